@@ -48,6 +48,7 @@
 #![forbid(unsafe_code)]
 
 mod cell;
+mod decode;
 mod driver;
 mod ends;
 mod error;

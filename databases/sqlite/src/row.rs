@@ -105,7 +105,8 @@ impl<'de> Deserialize<'de> for Row {
     }
 }
 
-fn cell(value: Json) -> Option<Cell> {
+/// The value that this JSON stands for in a row.
+pub(crate) fn cell(value: Json) -> Option<Cell> {
     Some(match value {
         Json::Null => Cell::Null,
         Json::Number(number) => match number.as_i64() {
