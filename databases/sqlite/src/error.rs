@@ -88,6 +88,13 @@ pub enum Error {
     Watch(WatchError),
     /// The driver has stopped.
     Stopped,
+    /// The tables are too large for the read-only mode: see [`ReadOnly::max_bytes`](crate::ReadOnly::max_bytes).
+    TooLarge {
+        /// The table in which the limit was reached.
+        table: String,
+        /// The limit for all tables together, in bytes.
+        limit: usize,
+    },
 }
 
 impl Error {
@@ -144,6 +151,11 @@ impl fmt::Display for Error {
             ),
             Self::Build(error) => error.fmt(f),
             Self::Watch(error) => error.fmt(f),
+            Self::TooLarge { table, limit } => write!(
+                f,
+                "with table `{table}`, the watched rows exceed the {limit} bytes that the read-only mode keeps in \
+                 memory: raise ReadOnly::max_bytes, or use Watched"
+            ),
             Self::Stopped => f.write_str("the driver has stopped"),
         }
     }

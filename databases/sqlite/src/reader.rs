@@ -1,6 +1,7 @@
 //! Reading watched tables at a revision, for mirrors and streams of rows.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
@@ -11,6 +12,7 @@ use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::file;
 use crate::key::table_prefix;
+use crate::latest::Latest;
 use crate::log::Shape;
 use crate::schema::{Table, quote};
 use crate::triggers::image;
@@ -38,7 +40,17 @@ use crate::triggers::image;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
-pub struct TableReader {
+pub struct TableReader(Source);
+
+#[derive(Debug)]
+enum Source {
+    File(Box<FileReader>),
+    /// The read-only mode has revisions only for the states that it has read itself.
+    Memory(Arc<Latest>),
+}
+
+#[derive(Debug)]
+struct FileReader {
     path: PathBuf,
     connections: Option<(Connection, Ends)>,
 }
@@ -52,11 +64,45 @@ pub(crate) struct Content {
 impl TableReader {
     pub(crate) fn new(path: PathBuf) -> Self {
         let connections = None;
-        Self { path, connections }
+        Self(Source::File(Box::new(FileReader { path, connections })))
+    }
+
+    pub(crate) fn in_memory(latest: Arc<Latest>) -> Self {
+        Self(Source::Memory(latest))
     }
 
     /// Reads the rows of all watched tables that the selector matches.
     pub(crate) fn read_rows(&mut self, selector: &Selector) -> Result<Content, Error> {
+        let (revision, rows) = match &mut self.0 {
+            Source::File(file) => return file.read_rows(selector),
+            Source::Memory(latest) => latest.get(),
+        };
+        let rows = rows.iter().filter(|(key, _)| selector.matches(key));
+        Ok(Content {
+            revision: revision.cast_signed(),
+            rows: rows.map(|(key, row)| (key.clone(), row.clone())).collect(),
+        })
+    }
+
+    /// The name of a watched table as it was created.
+    pub(crate) fn find(&self, table: &str) -> Result<String, Error> {
+        let watched = match &self.0 {
+            Source::File(file) => {
+                watched(&file::connect(&file.path)?).doing("read the watched tables")?
+            }
+            Source::Memory(latest) => latest.tables.clone(),
+        };
+        let found = watched
+            .into_iter()
+            .find(|name| name.eq_ignore_ascii_case(table));
+        found.ok_or_else(|| Error::NoSuchTable {
+            table: table.to_owned(),
+        })
+    }
+}
+
+impl FileReader {
+    fn read_rows(&mut self, selector: &Selector) -> Result<Content, Error> {
         let (reader, ends) = match self.connections.take() {
             Some(connections) => connections,
             None => {
@@ -77,18 +123,6 @@ impl TableReader {
         reader.execute_batch("COMMIT").doing("end a read")?;
         self.connections = Some((reader, ends));
         Ok(Content { revision, rows })
-    }
-
-    /// The name of a watched table as it was created.
-    pub(crate) fn find(&self, table: &str) -> Result<String, Error> {
-        let connection = file::connect(&self.path)?;
-        let watched = watched(&connection).doing("read the watched tables")?;
-        let found = watched
-            .into_iter()
-            .find(|name| name.eq_ignore_ascii_case(table));
-        found.ok_or_else(|| Error::NoSuchTable {
-            table: table.to_owned(),
-        })
     }
 }
 
@@ -132,22 +166,32 @@ fn read_table(
         // A migration has dropped it.
         Err(_) => return Ok(()),
     };
-    let shape = Shape::of(&table);
-    let sql = format!(
-        "SELECT {} FROM {}",
-        image(&table).join(", "),
-        quote(&table.name)
-    );
-    let mut read = || -> rusqlite::Result<()> {
-        let mut statement = connection.prepare(&sql)?;
-        let mut found = statement.query([])?;
-        while let Some(row) = found.next()? {
-            let (key, value) = shape.read(row, 0)?;
-            if selector.matches(&key) {
-                rows.push((key, value));
-            }
+    scan(connection, &table, |key, value| {
+        if selector.matches(&key) {
+            rows.push((key, value));
         }
         Ok(())
-    };
-    read().doing("read a table")
+    })
+}
+
+/// Calls `visit` with the key and the value of each row, until it fails.
+pub(crate) fn scan(
+    connection: &Connection,
+    table: &Table,
+    mut visit: impl FnMut(Bytes, Bytes) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let doing = "read a table";
+    let shape = Shape::of(table);
+    let sql = format!(
+        "SELECT {} FROM {}",
+        image(table).join(", "),
+        quote(&table.name)
+    );
+    let mut statement = connection.prepare(&sql).doing(doing)?;
+    let mut rows = statement.query([]).doing(doing)?;
+    while let Some(row) = rows.next().doing(doing)? {
+        let (key, value) = shape.read(row, 0).doing(doing)?;
+        visit(key, value)?;
+    }
+    Ok(())
 }

@@ -1,0 +1,43 @@
+//! The latest state of the tables in the read-only mode.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvwatch::Revision;
+use parking_lot::Mutex;
+
+/// Rows by their keys.
+pub(crate) type RowMap = BTreeMap<Bytes, Bytes>;
+
+/// The poller replaces the state, and readers share it.
+pub(crate) struct Latest {
+    /// The names of the watched tables.
+    pub(crate) tables: Vec<String>,
+    state: Mutex<(Revision, Arc<RowMap>)>,
+}
+
+impl Latest {
+    /// Starts with these rows at revision 0.
+    pub(crate) fn new(tables: Vec<String>, rows: RowMap) -> Self {
+        let state = Mutex::new((0, Arc::new(rows)));
+        Self { tables, state }
+    }
+
+    pub(crate) fn get(&self) -> (Revision, Arc<RowMap>) {
+        self.state.lock().clone()
+    }
+
+    pub(crate) fn set(&self, revision: Revision, rows: RowMap) {
+        *self.state.lock() = (revision, Arc::new(rows));
+    }
+}
+
+impl fmt::Debug for Latest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Latest")
+            .field("tables", &self.tables)
+            .finish_non_exhaustive()
+    }
+}

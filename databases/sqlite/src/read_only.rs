@@ -1,0 +1,141 @@
+//! The read-only mode, which compares states of the tables instead of reading a log.
+
+mod driver;
+mod file;
+mod poller;
+mod schedule;
+mod tables;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::{self, Path};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvwatch::{Builder, Hub, Lineage};
+
+pub use self::driver::ReadOnlyDriver;
+use self::poller::Poller;
+use self::tables::Tables;
+use crate::error::Error;
+use crate::latest::Latest;
+use crate::schema::Table;
+
+const POLL: Duration = Duration::from_millis(25);
+const MAX_BYTES: usize = 32 << 20;
+/// How long the start waits for a writer's lock.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Watches small tables of a database without writing to it.
+///
+/// It installs nothing and creates no file, so it suits the databases of other programs. It keeps the tables in
+/// memory, reads them again when the file changes, and publishes the difference as one revision. Keys and values are
+/// those of [`Watched`](crate::Watched).
+///
+/// ```
+/// use kvwatch_sqlite::{ReadOnly, table};
+///
+/// # let directory = tempfile::tempdir()?;
+/// # let path = directory.path().join("app.db");
+/// # let other_program = rusqlite::Connection::open(&path)?;
+/// # other_program.execute_batch("CREATE TABLE settings(name TEXT PRIMARY KEY, value)")?;
+/// let (hub, _driver) = ReadOnly::open(&path)?.table("settings")?.spawn()?;
+/// let mut settings = hub.watch(table("settings"))?;
+/// other_program.execute("INSERT INTO settings VALUES('port', 80)", [])?;
+/// assert_eq!(settings.recv()?.value().unwrap(), r#"{"name":"port","value":80}"#);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// - It sees states, not each change. A row that is inserted and deleted between two reads causes no event.
+/// - A migration or a replaced file is a difference like any other. A dropped table has no rows.
+/// - It remembers nothing across restarts, and refuses the bookmarks of an earlier run.
+/// - Each read takes time in proportion to the tables, which [`max_bytes`](Self::max_bytes) limits.
+#[derive(Debug)]
+#[must_use = "nothing is watched until `spawn`"]
+pub struct ReadOnly {
+    tables: Tables,
+    poll: Duration,
+    engine: Builder,
+}
+
+impl ReadOnly {
+    /// Opens the database at this path. The file and its directory may be read-only.
+    ///
+    /// # Errors
+    /// [`File`](Error::File) if there is no such file, and [`Sqlite`](Error::Sqlite) if SQLite cannot read it.
+    pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
+        let path = path.as_ref();
+        if path == Path::new(":memory:") {
+            return Err(Error::NotAFile);
+        }
+        file::read(path, PATIENCE, |_| Ok(()))?;
+        let tables = Tables {
+            // The program may change its working directory.
+            path: path::absolute(path).unwrap_or_else(|_| path.to_owned()),
+            names: Vec::new(),
+            max_bytes: MAX_BYTES,
+        };
+        Ok(Self {
+            tables,
+            poll: POLL,
+            engine: Builder::new(),
+        })
+    }
+
+    /// Watches this table. It must have a primary key.
+    ///
+    /// # Errors
+    /// Those of [`Watched::table`](crate::Watched::table).
+    pub fn table(mut self, name: &str) -> Result<Self, Error> {
+        let table = file::read(&self.tables.path, PATIENCE, |it| Table::inspect(it, name))?;
+        if !self.tables.names.contains(&table.name) {
+            self.tables.names.push(table.name);
+        }
+        Ok(self)
+    }
+
+    /// Limits the size of all watched tables together. A row counts as its key, its JSON value and 128 bytes. The
+    /// driver holds two states while it compares them. Default: 32 MiB, or about 150,000 short rows.
+    pub fn max_bytes(mut self, bytes: usize) -> Self {
+        self.tables.max_bytes = bytes;
+        self
+    }
+
+    /// Sets the time between two checks of the file's size and modification time. Default: 25 ms. At least 1 ms.
+    pub fn poll_interval(mut self, interval: Duration) -> Self {
+        self.poll = interval.max(Duration::from_millis(1));
+        self
+    }
+
+    /// Sets the engine's options, such as the size of its history. Each run has an epoch of its own, and starts at
+    /// revision 0.
+    pub fn engine(mut self, engine: Builder) -> Self {
+        self.engine = engine;
+        self
+    }
+
+    /// Reads the tables as revision 0, and polls the file on a thread of its own until the driver is dropped.
+    ///
+    /// # Errors
+    /// [`NothingWatched`](Error::NothingWatched) without a table, [`TooLarge`](Error::TooLarge),
+    /// [`Build`](Error::Build), and the errors of [`open`](Self::open).
+    pub fn spawn(self) -> Result<(Hub, ReadOnlyDriver), Error> {
+        if self.tables.names.is_empty() {
+            return Err(Error::NothingWatched);
+        }
+        let latest = Latest::new(self.tables.names.clone(), self.tables.read(PATIENCE)?);
+        // Revisions of another run mean other states, whatever the caller has set.
+        let engine = self.engine.epoch(RandomState::new().hash_one(()));
+        let (publisher, hub) = engine
+            .continues(Lineage::default())
+            .start_revision(0)
+            .spawn()?;
+        let poller = Poller {
+            tables: self.tables,
+            publisher,
+            latest: Arc::new(latest),
+            error: Arc::default(),
+            interval: self.poll,
+        };
+        Ok((hub, ReadOnlyDriver::start(poller)?))
+    }
+}

@@ -1,0 +1,100 @@
+//! The choice of when to read the tables.
+
+use std::time::{Duration, Instant};
+
+/// The coarsest file times in use. A second write within this time may leave the stamp unchanged.
+const TICK: Duration = Duration::from_secs(2);
+/// How long a burst of commits to a database with a rollback journal may put a read off.
+const BURST: Duration = Duration::from_secs(1);
+/// A read is followed by a pause this many times as long, which limits reading to a fifth of the time.
+const REST: u32 = 4;
+
+/// Decides from the changes of a file's stamp when its tables are read.
+///
+/// One read per change is not enough. File times are coarse, and a commit to a WAL becomes visible only after its last
+/// write has been synced. Reads therefore repeat, each when the change is four times as old as at the one before.
+#[derive(Debug)]
+pub(super) struct Schedule {
+    /// When the stamp last changed.
+    changed: Instant,
+    /// When it first changed after the last read.
+    unread: Option<Instant>,
+    repeat: Option<Instant>,
+    rested: Instant,
+}
+
+impl Schedule {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            changed: now,
+            unread: None,
+            repeat: Some(now),
+            rested: now,
+        }
+    }
+
+    /// Whether to read at this poll.
+    pub(super) fn is_due(&mut self, now: Instant, has_changed: bool, has_wal: bool) -> bool {
+        if has_changed {
+            self.changed = now;
+            self.unread.get_or_insert(now);
+        }
+        let is_due = match self.unread {
+            // Without a WAL, a reader's lock is in the way of the next commit.
+            Some(since) => has_wal || !has_changed || now >= since + BURST,
+            None => self.repeat.is_some_and(|repeat| now >= repeat),
+        };
+        is_due && now >= self.rested
+    }
+
+    /// Notes a read. One that has failed is due again.
+    pub(super) fn note_read(&mut self, start: Instant, end: Instant, is_done: bool, has_wal: bool) {
+        self.rested = end + (end - start) * REST;
+        let age = start - self.changed;
+        self.unread = None;
+        self.repeat = if is_done {
+            (has_wal || age < TICK).then(|| start + age * 3)
+        } else {
+            Some(end + age.min(BURST))
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The times of the reads in an hour of polls, in ms. The stamp changes at each poll before `quiet`.
+    fn reads(quiet: u64, has_wal: bool, duration: u64) -> Vec<u64> {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut schedule = Schedule::new(start);
+        let is_read = |ms: &u64| {
+            let is_due = schedule.is_due(at(*ms), *ms < quiet, has_wal);
+            if is_due {
+                schedule.note_read(at(*ms), at(ms + duration), true, has_wal);
+            }
+            is_due
+        };
+        (0..3_600_000).step_by(25).filter(is_read).collect()
+    }
+
+    #[test]
+    fn repeats_reads_ever_more_rarely() {
+        assert_eq!(reads(1, false, 0), [25, 100, 400, 1_600, 6_400]);
+        let with_wal = [
+            0, 25, 100, 400, 1_600, 6_400, 25_600, 102_400, 409_600, 1_638_400,
+        ];
+        assert_eq!(reads(1, true, 0), with_wal);
+    }
+
+    #[test]
+    fn puts_locks_off_during_a_burst() {
+        assert_eq!(reads(2_500, false, 0)[..3], [1_000, 2_025, 2_500]);
+    }
+
+    #[test]
+    fn rests_after_a_slow_read() {
+        assert_eq!(reads(2_000, true, 100)[..3], [0, 500, 1_000]);
+    }
+}

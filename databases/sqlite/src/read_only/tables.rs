@@ -1,0 +1,70 @@
+//! The state of the watched tables, and the difference between two states.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kvwatch::{Change, PrevValue};
+use rusqlite::Connection;
+
+use super::file;
+use crate::error::Error;
+use crate::latest::RowMap;
+use crate::reader::scan;
+use crate::schema::Table;
+
+/// What a row takes in memory beside its key and its value.
+const ROW_OVERHEAD: usize = 128;
+
+/// The tables to read.
+#[derive(Debug)]
+pub(super) struct Tables {
+    pub(super) path: PathBuf,
+    pub(super) names: Vec<String>,
+    pub(super) max_bytes: usize,
+}
+
+impl Tables {
+    /// Reads all rows in one transaction. A table that was dropped has none.
+    pub(super) fn read(&self, patience: Duration) -> Result<RowMap, Error> {
+        file::read(&self.path, patience, |connection| {
+            self.read_from(connection)
+        })
+    }
+
+    fn read_from(&self, connection: &Connection) -> Result<RowMap, Error> {
+        let (mut rows, mut bytes) = (RowMap::new(), 0_usize);
+        for name in &self.names {
+            let table = match Table::inspect(connection, name) {
+                Err(Error::NoSuchTable { .. }) => continue,
+                table => table?,
+            };
+            scan(connection, &table, |key, value| {
+                bytes += key.len() + value.len() + ROW_OVERHEAD;
+                if bytes > self.max_bytes {
+                    let (table, limit) = (name.clone(), self.max_bytes);
+                    return Err(Error::TooLarge { table, limit });
+                }
+                rows.insert(key, value);
+                Ok(())
+            })?;
+        }
+        Ok(rows)
+    }
+}
+
+/// The changes that turn one state into the next: deletes and then puts, each in the order of their keys.
+pub(super) fn difference(old: &RowMap, new: &RowMap) -> Vec<Change> {
+    let deleted = old.iter().filter(|(key, _)| !new.contains_key(*key));
+    let deletes = deleted.map(|(key, value)| {
+        Change::delete(key.clone()).with_prev_value(PrevValue::Value(value.clone()))
+    });
+    let puts = new.iter().filter_map(|(key, value)| {
+        let previous = match old.get(key) {
+            Some(previous) if previous == value => return None,
+            Some(previous) => PrevValue::Value(previous.clone()),
+            None => PrevValue::Absent,
+        };
+        Some(Change::put(key.clone(), value.clone()).with_prev_value(previous))
+    });
+    deletes.chain(puts).collect()
+}
