@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvwatch::{PublishErrorKind, Publisher, ReplayRequest, Revision, Selector, WaitError};
+use kvwatch::{Revision, WaitError};
 use parking_lot::Mutex;
 
-use crate::database::{LogDatabase, RowsMut};
-use crate::error::CommitError;
+use crate::database::{LogDatabase, RowsMut, force_commit};
+use crate::error::{CommitError, ReadError};
 use crate::limits::Limits;
-use crate::record::{Totals, Transaction};
+use crate::publishing::Publishing;
 use crate::retain::{self, Removed};
 use crate::retention::Retention;
-use crate::rows::{self, Step};
+use crate::rows::{self, Last};
 use crate::source::Slot;
+use crate::transaction::Transaction;
 
-/// What commits and the worker's thread share.
+/// The state that commits and the worker's thread share.
 pub(crate) struct Core<D> {
     pub(crate) slot: Arc<Slot<D>>,
     /// Held from before a commit until it is published, so that both have one order. Whoever has it may
@@ -23,198 +24,154 @@ pub(crate) struct Core<D> {
     /// this lock.
     publishing: Mutex<Publishing>,
     pub(crate) limits: Limits,
-    is_shared: bool,
 }
-
-struct Publishing {
-    publisher: Publisher,
-    /// The first revision that is committed, but perhaps not on disk.
-    deferred: Option<Revision>,
-    /// The last record, if no other process writes, and the last commit has succeeded.
-    last: Option<Last>,
-}
-
-/// The last revision of a log and its totals.
-type Last = (Revision, Totals);
 
 impl<D: LogDatabase> Core<D> {
-    pub(crate) fn new(
-        slot: Arc<Slot<D>>,
-        publisher: Publisher,
-        retention: Retention,
-        is_shared: bool,
-    ) -> Self {
-        let publishing = Publishing {
-            publisher,
-            deferred: None,
-            last: None,
-        };
+    pub(crate) fn new(slot: Arc<Slot<D>>, publishing: Publishing, retention: Retention) -> Self {
         Self {
             slot,
-            is_shared,
             publishing: Mutex::new(publishing),
             limits: Limits::new(retention),
         }
     }
 
+    /// Runs `work` under the lock, and then tells the worker how far the log and the publisher are.
+    fn publishing<T>(&self, work: impl FnOnce(&mut Publishing) -> T) -> T {
+        let mut publishing = self.publishing.lock();
+        let done = work(&mut publishing);
+        self.limits.note(publishing.seen.1, publishing.revision());
+        done
+    }
+
     pub(crate) fn commit(
         &self,
-        mut transaction: Transaction,
+        transaction: Transaction,
         is_durable: bool,
         commit: impl FnOnce(Entry<'_>) -> Result<Appended, CommitError<D::Error>>,
     ) -> Result<Revision, CommitError<D::Error>> {
-        let mut publishing = self.publishing.lock();
-        let last = match publishing.last.take() {
-            Some(last) => last,
-            // Not through the caller's transaction, which may see an older state.
-            None => self
-                .slot
-                .read(|log| rows::last(log))
-                .transpose()?
-                .unwrap_or_default(),
-        };
-        let entry = Entry {
-            transaction: &mut transaction,
-            last,
-        };
-        let Appended { revision, totals } = commit(entry)?;
-        publishing.last = Some((revision, totals)).filter(|_| !self.is_shared);
-        self.limits.note(totals);
-        if !is_durable {
-            if !transaction.is_empty() {
-                publishing.deferred.get_or_insert(revision);
+        self.publishing(|publishing| {
+            let entry = Entry {
+                transaction: &transaction,
+                // Not through the caller's transaction, which may see an older state.
+                last: publishing.last(&self.slot)?,
+                must_sync: is_durable && publishing.revision() < publishing.seen.0,
+            };
+            // If `commit` fails or panics, its record may be in the log nevertheless.
+            publishing.knows_last = false;
+            publishing.seen = commit(entry)?.0;
+            publishing.knows_last = self.slot.shared_epoch.get().is_none();
+            let revision = publishing.seen.0;
+            if !is_durable {
+                if !transaction.is_empty() {
+                    publishing.deferred.get_or_insert(revision);
+                }
+                return Ok(revision);
             }
-            return Ok(revision);
-        }
-        publishing.deferred = None;
-        if transaction.is_empty() {
-            self.publish_up_to(&mut publishing.publisher, revision)?;
-            return Ok(revision);
-        }
-        self.publish_up_to(&mut publishing.publisher, revision - 1)?;
-        let changes = rows::all_changes(revision, transaction.record());
-        let changes = changes.map_err(CommitError::Record)?;
-        let published = publishing.publisher.publish_many([(revision, changes)]);
-        published.map_err(|refused| unpublished(revision, refused.kind()))
+            publishing.deferred = None;
+            if !transaction.is_empty() {
+                publishing.publish_up_to(&self.slot, revision - 1)?;
+                publishing.publish(revision, transaction.into_parts())?;
+            } else if !publishing.is_reset() {
+                publishing.publish_up_to(&self.slot, revision)?;
+            }
+            Ok(revision)
+        })
     }
 
     pub(crate) fn publish_committed(&self) -> Result<Revision, CommitError<D::Error>> {
-        let mut publishing = self.publishing.lock();
-        let last = self.slot.read(|log| rows::last(log));
-        let (last, totals) = last.transpose()?.unwrap_or_default();
-        self.limits.note(totals);
-        let last = publishing.deferred.map_or(last, |deferred| deferred - 1);
-        self.publish_up_to(&mut publishing.publisher, last)?;
-        Ok(publishing.publisher.revision())
+        self.publishing(|publishing| {
+            publishing.knows_last = false;
+            let (last, _) = publishing.last(&self.slot)?;
+            let last = publishing.deferred.map_or(last, |deferred| deferred - 1);
+            publishing.publish_up_to(&self.slot, last)?;
+            Ok(publishing.revision())
+        })
     }
 
-    /// Brings deferred commits to the disk, and publishes them.
+    /// Syncs deferred commits, and publishes them.
     pub(crate) fn publish_deferred(&self) -> Result<(), CommitError<D::Error>> {
-        if self.publishing.lock().deferred.is_none() {
-            return Ok(());
-        }
-        let Some(database) = self.slot.get() else {
+        let publishing = self.publishing.lock();
+        let last = publishing.deferred.map(|_| publishing.seen.0);
+        drop(publishing);
+        let (Some(last), Some(database)) = (last, self.slot.get()) else {
             return Ok(());
         };
-        let synced = database.write(|log| rows::last_revision(log));
-        let synced = synced.map_err(CommitError::Database)??;
+        database.sync().map_err(CommitError::Database)?;
         drop(database);
-        let mut publishing = self.publishing.lock();
-        // Another thread may have deferred more since.
-        let next = publishing.deferred.map(|deferred| deferred.max(synced + 1));
-        let last = self.slot.read(|log| rows::last_revision(log)).transpose()?;
-        publishing.deferred = next.filter(|next| Some(*next) <= last);
-        self.publish_up_to(&mut publishing.publisher, synced)
+        self.publish_synced(last)
     }
 
-    /// Publishes what was committed up to this revision, from the log.
-    fn publish_up_to(
-        &self,
-        publisher: &mut Publisher,
-        last: Revision,
-    ) -> Result<(), CommitError<D::Error>> {
-        let all = Selector::all();
-        while publisher.revision() < last {
-            let request = ReplayRequest::new(&all, publisher.revision() + 1, last);
-            let Some(step) = self.slot.read(|log| rows::read(log, &request)) else {
+    /// Publishes the deferred commits up to this revision, which is on disk.
+    pub(crate) fn publish_synced(&self, synced: Revision) -> Result<(), CommitError<D::Error>> {
+        self.publishing(|publishing| {
+            let Some(deferred) = publishing.deferred else {
                 return Ok(());
             };
-            let published = match step? {
-                Step::Read(step) => {
-                    let published = publisher.publish_many(step.transactions);
-                    published.map(drop).map_err(|refused| refused.kind())
-                }
-                // Another process has removed them.
-                Step::Compacted { oldest } => {
-                    let lost = publisher.lost(oldest - 1);
-                    lost.map_err(|refused| refused.kind())
-                }
-            };
-            published.map_err(|reason| unpublished(last, reason))?;
-        }
-        Ok(())
+            // Another thread may have deferred more since.
+            let next = deferred.max(synced + 1);
+            publishing.deferred = (next <= publishing.seen.0).then_some(next);
+            publishing.publish_up_to(&self.slot, synced)
+        })
+    }
+
+    pub(crate) fn is_reset(&self) -> bool {
+        self.publishing.lock().is_reset()
     }
 
     pub(crate) fn shutdown(&self, timeout: Duration) -> Result<(), WaitError> {
-        self.publishing.lock().publisher.close(timeout)
+        self.publishing.lock().close(timeout)
     }
 
     /// Removes some of what exceeds the retention.
     pub(crate) fn remove_step(&self) -> Result<Removed, CommitError<D::Error>> {
-        let published = self.publishing.lock().publisher.revision();
+        let published = self.publishing.lock().revision();
         let plan = self
             .slot
             .read(|log| retain::plan(log, &self.limits.retention, published));
         let Some(plan) = plan.transpose()? else {
             return Ok(Removed::default());
         };
-        if let (Some(revisions), Some(database)) = (plan.revisions.clone(), self.slot.get()) {
+        if let (Some(&(upto, _)), Some(database)) = (plan.records.last(), self.slot.get()) {
             let removed = database.write_later(|log| {
-                let mut keys = revisions.map(rows::record_key);
-                keys.try_for_each(|key| log.remove(&key))
+                // Another process may have restored the database since the plan.
+                if self.slot.has_other_epoch(log)? || rows::last_revision(log)? <= upto {
+                    return Ok(());
+                }
+                rows::remove(log, &plan.records).map_err(ReadError::Database)
             });
-            removed
-                .and_then(|removed| removed)
-                .map_err(CommitError::Database)?;
+            removed.map_err(CommitError::Database)??;
         }
         Ok(plan.removed)
     }
-}
-
-fn unpublished<E>(revision: Revision, reason: PublishErrorKind) -> CommitError<E> {
-    CommitError::Unpublished { revision, reason }
 }
 
 /// The record of a transaction that is about to commit: see
 /// [`ChangeLog::commit`](crate::ChangeLog::commit).
 #[derive(Debug)]
 pub struct Entry<'a> {
-    transaction: &'a mut Transaction,
+    transaction: &'a Transaction,
     last: Last,
+    /// Whether unpublished commits wait for the sync of this one.
+    must_sync: bool,
 }
 
 /// The proof that an [`Entry`] was appended.
 #[derive(Debug)]
-pub struct Appended {
-    revision: Revision,
-    totals: Totals,
-}
+pub struct Appended(Last);
 
 impl Entry<'_> {
-    /// Appends the record to the log, under the next revision. Without changes, it writes nothing.
+    /// Appends the record to the log, under the next revision. A transaction without changes gets no record.
     ///
     /// # Errors
     /// If the log cannot be written. The transaction must not be committed then.
     pub fn append<E>(self, log: &mut dyn RowsMut<Error = E>) -> Result<Appended, CommitError<E>> {
-        let (last, before) = self.last;
-        if self.transaction.is_empty() {
-            let (revision, totals) = (last, before);
-            return Ok(Appended { revision, totals });
-        }
-        let revision = last + 1;
-        let (totals, record) = self.transaction.seal(before);
-        let put = log.put(&rows::record_key(revision), record);
-        put.map_err(CommitError::Database)?;
-        Ok(Appended { revision, totals })
+        let appended = if !self.transaction.is_empty() {
+            rows::append(log, self.last, self.transaction)
+        } else if self.must_sync {
+            force_commit(log).map(|()| self.last)
+        } else {
+            Ok(self.last)
+        };
+        appended.map(Appended).map_err(CommitError::Database)
     }
 }

@@ -66,7 +66,7 @@ pub trait LogDatabase: Send + Sync + 'static {
     ) -> Result<T, Self::Error>;
 
     /// Runs `work` in a write transaction, and commits it if the result is `Ok`. It must be on disk when
-    /// this returns.
+    /// this returns, and so must all earlier commits.
     ///
     /// # Errors
     /// If the transaction cannot begin or commit.
@@ -87,4 +87,18 @@ pub trait LogDatabase: Send + Sync + 'static {
     ) -> Result<Result<T, E>, Self::Error> {
         self.write(work)
     }
+
+    /// Puts all earlier commits on disk, including [deferred](crate::ChangeLog::commit_deferred) ones. The default
+    /// changes one row through [`write`](Self::write).
+    ///
+    /// # Errors
+    /// If the database cannot be written.
+    fn sync(&self) -> Result<(), Self::Error> {
+        self.write(|log| force_commit(log))?
+    }
+}
+
+/// Changes a row, because some databases skip an empty transaction together with its sync.
+pub(crate) fn force_commit<E>(log: &mut dyn RowsMut<Error = E>) -> Result<(), E> {
+    log.put(b"synced", b"")
 }

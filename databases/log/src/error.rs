@@ -5,7 +5,8 @@ use std::fmt;
 
 use kvwatch::{BuildError, LineageError, PublishErrorKind, Revision};
 
-use crate::record::{RecordError, TooLarge};
+use crate::record::RecordError;
+use crate::transaction::TooLarge;
 
 /// The reason for which a [`ChangeLog`](crate::ChangeLog) was not opened. `E` is the error of the database.
 #[derive(Debug)]
@@ -58,10 +59,10 @@ pub enum CommitError<E> {
     Database(E),
     /// The log cannot be read. The transaction is undone, unless the log was damaged after its commit.
     Record(RecordError),
-    /// The transaction has more in its changes than its record can hold. It is undone.
+    /// Never occurs: a transaction that is too large commits, and watchers get a lag in its place.
     TooLarge(TooLarge),
     /// The transaction is committed, but its events were not delivered. The next commit delivers them, or the
-    /// next start if the engine has ended.
+    /// next start if the engine has ended. A restored [shared](crate::Options::shared) database ends it too.
     Unpublished {
         /// The revision of the transaction.
         revision: Revision,
@@ -129,6 +130,12 @@ impl<E: Error + 'static> Error for ReadError<E> {
     }
 }
 
+impl<E> From<RecordError> for ReadError<E> {
+    fn from(error: RecordError) -> Self {
+        Self::Record(error)
+    }
+}
+
 impl<E> From<ReadError<E>> for CommitError<E> {
     fn from(error: ReadError<E>) -> Self {
         match error {
@@ -143,6 +150,29 @@ impl<E> From<ReadError<E>> for OpenError<E> {
         match error {
             ReadError::Database(error) => Self::Database(error),
             ReadError::Record(error) => Self::Record(error),
+        }
+    }
+}
+
+/// Lets `?` work in functions that return redb's error. Errors of the log become a `Backend` error. `kvwatch-redb`
+/// cannot implement this, because it defines neither type.
+#[cfg(feature = "redb")]
+impl<E: Error + Into<redb::Error> + Send + Sync + 'static> From<CommitError<E>> for redb::Error {
+    fn from(error: CommitError<E>) -> Self {
+        match error {
+            CommitError::Database(error) => error.into(),
+            other => Self::Backend(other.into()),
+        }
+    }
+}
+
+/// Converts as a [`CommitError`] does.
+#[cfg(feature = "redb")]
+impl<E: Error + Into<redb::Error> + Send + Sync + 'static> From<OpenError<E>> for redb::Error {
+    fn from(error: OpenError<E>) -> Self {
+        match error {
+            OpenError::Database(error) => error.into(),
+            other => Self::Backend(other.into()),
         }
     }
 }

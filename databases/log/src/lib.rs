@@ -5,19 +5,24 @@
 //! [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/databases.md) shows how.
 #![forbid(unsafe_code)]
 
+mod change;
 mod commits;
 mod database;
+mod epochs;
 mod error;
 pub mod key;
 mod limits;
 mod log;
 mod options;
 mod positions;
+mod publishing;
 mod record;
+mod replay;
 mod retain;
 mod retention;
 mod rows;
 mod source;
+mod transaction;
 mod worker;
 
 pub use commits::{Appended, Entry};
@@ -26,7 +31,8 @@ pub use error::{CommitError, OpenError, ReadError};
 pub use log::ChangeLog;
 pub use options::Options;
 pub use positions::{LogPositions, PositionError, store_position};
-pub use record::{RecordError, TooLarge, Transaction};
+pub use record::RecordError;
 pub use retention::Retention;
 pub use rows::last_revision;
 pub use source::Handle;
+pub use transaction::{TooLarge, Transaction};

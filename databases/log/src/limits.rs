@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvwatch::Revision;
 use parking_lot::{Condvar, Mutex};
 
 use crate::record::Totals;
@@ -25,12 +26,16 @@ struct Signal {
     totals: Totals,
     /// The totals above which the thread has to look.
     limit: Totals,
+    published: Revision,
+    /// The oldest record, if it was kept because it is unpublished.
+    unpublished: Option<Revision>,
 }
 
 impl Signal {
     fn compare(&mut self) {
-        self.is_exceeded |=
-            self.totals.events > self.limit.events || self.totals.bytes > self.limit.bytes;
+        self.is_exceeded |= self.totals.events > self.limit.events
+            || self.totals.bytes > self.limit.bytes
+            || self.unpublished.is_some_and(|it| it <= self.published);
     }
 }
 
@@ -44,15 +49,18 @@ impl Limits {
                 is_exceeded: true,
                 totals: Totals::default(),
                 limit: Totals::default(),
+                published: 0,
+                unpublished: None,
             }),
             changed: Condvar::new(),
         }
     }
 
-    /// Notes the totals after a commit.
-    pub(crate) fn note(&self, totals: Totals) {
+    /// Notes the totals after a commit, and the last published revision.
+    pub(crate) fn note(&self, totals: Totals, published: Revision) {
         let mut signal = self.signal.lock();
         signal.totals = totals;
+        signal.published = published;
         signal.compare();
         if signal.is_exceeded {
             drop(signal);
@@ -67,22 +75,28 @@ impl Limits {
 
     /// Sets the totals at which the thread has to look again.
     pub(crate) fn set(&self, removed: &Removed) {
-        let limit = |before: u64, max: Option<u64>| {
+        let (before, end) = (removed.before, removed.end);
+        let limit = |before: u64, end: u64, max: Option<u64>| {
             max.map_or(u64::MAX, |max| {
-                before.saturating_add(max).saturating_add(max / SLACK)
+                // Records that must stay may exceed the limit. Only a later commit changes that.
+                before
+                    .saturating_add(max)
+                    .saturating_add(max / SLACK)
+                    .max(end)
             })
         };
         let mut signal = self.signal.lock();
         signal.limit = if self.retention.max_age().is_some() && removed.expires_in.is_none() {
             // The next commit makes the newest transaction one that can expire.
-            removed.end
+            end
         } else {
             Totals {
-                events: limit(removed.before.events, self.retention.max_events()),
-                bytes: limit(removed.before.bytes, self.retention.max_bytes()),
-                ..removed.before
+                events: limit(before.events, end.events, self.retention.max_events()),
+                bytes: limit(before.bytes, end.bytes, self.retention.max_bytes()),
+                ..before
             }
         };
+        signal.unpublished = removed.unpublished;
         signal.compare();
     }
 

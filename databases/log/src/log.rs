@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use kvwatch::{Bookmark, Builder, Hub, Lineage, LineageError, Publisher, Revision, WaitError};
+use kvwatch::{Hub, Revision, WaitError};
 
 use crate::commits::{Appended, Core, Entry};
 use crate::database::LogDatabase;
+use crate::epochs;
 use crate::error::{CommitError, OpenError, ReadError};
 use crate::options::Options;
 use crate::positions::LogPositions;
-use crate::record::Transaction;
-use crate::rows;
-use crate::source::{Handle, Slot, Source};
+use crate::publishing::Publishing;
+use crate::replay::{self, Source};
+use crate::source::{Handle, Slot};
+use crate::transaction::{Keeps, Transaction};
 use crate::worker;
 
 /// For the dispatcher, which needs microseconds for each event.
@@ -33,8 +35,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 #[must_use = "dropping it ends the engine"]
 pub struct ChangeLog<D: LogDatabase> {
     core: Arc<Core<D>>,
-    keeps_values: bool,
-    keeps_prev_values: bool,
+    keeps: Keeps,
     /// Removes old transactions, and looks for those of other processes.
     worker: Option<JoinHandle<()>>,
 }
@@ -46,29 +47,22 @@ impl<D: LogDatabase> ChangeLog<D> {
     /// If the database cannot be read or written, or what it contains was not written by this crate.
     pub fn open(database: D, options: Options) -> Result<(Self, Hub), OpenError<D::Error>> {
         let slot = Slot::new(database);
-        let joined = match options.shared {
-            Some(_) if !options.restored => slot.read(|log| {
-                let lineage = log.get(rows::LINEAGE).map_err(ReadError::Database)?;
-                Ok((rows::last(log)?.0, lineage))
-            }),
-            _ => None,
+        let Options { keeps, shared, .. } = options;
+        let source = Source {
+            slot: Arc::clone(&slot),
+            needs_values: keeps.values,
         };
-        let engine = options.engine.replay(Source(Arc::clone(&slot)));
-        let (publisher, hub) = match joined.transpose()? {
-            Some((last, Some(lineage))) => {
-                let (epoch, earlier) = join(&lineage).map_err(OpenError::Lineage)?;
-                let engine = engine.start_revision(last).epoch(epoch).continues(earlier);
-                engine.spawn().map_err(OpenError::Engine)?
-            }
-            _ => begin_epoch(&slot, engine)?,
-        };
-        let is_shared = options.shared.is_some();
-        let core = Arc::new(Core::new(slot, publisher, options.retention, is_shared));
-        let worker = worker::start(&core, options.shared).map_err(OpenError::Thread)?;
+        let joins = shared.is_some() && !options.restored;
+        let (publisher, hub, last) = epochs::start(&slot, options.engine.replay(source), joins)?;
+        if shared.is_some() {
+            slot.shared_epoch.get_or_init(|| hub.epoch());
+        }
+        let publishing = Publishing::new(publisher, last, keeps.values);
+        let core = Arc::new(Core::new(slot, publishing, options.retention));
+        let worker = worker::start(&core, shared).map_err(OpenError::Thread)?;
         let log = Self {
             core,
-            keeps_values: options.values,
-            keeps_prev_values: options.prev_values,
+            keeps,
             worker,
         };
         Ok((log, hub))
@@ -90,13 +84,32 @@ impl<D: LogDatabase> ChangeLog<D> {
     /// A transaction that records what the [`Options`] ask for.
     #[must_use]
     pub fn begin(&self) -> Transaction {
-        Transaction::with(self.keeps_values, self.keeps_prev_values)
+        Transaction::with(self.keeps)
     }
 
     /// Whether events have values: see [`Options::values`].
     #[must_use]
     pub fn keeps_values(&self) -> bool {
-        self.keeps_values
+        self.keeps.values
+    }
+
+    /// Whether an event after this revision may have an empty value in place of the real one. Check this before you
+    /// decode the values of past events.
+    ///
+    /// In a log that keeps values, it concerns only records of format 1, which do not say whether their empty values
+    /// are real. Later formats give a lag for a missing value.
+    ///
+    /// # Errors
+    /// If the log cannot be read.
+    pub fn may_lack_values_after(&self, revision: Revision) -> Result<bool, ReadError<D::Error>> {
+        if !self.keeps.values {
+            return Ok(true);
+        }
+        let read = self
+            .core
+            .slot
+            .read(|log| replay::may_lack_values_after(log, revision));
+        read.unwrap_or(Ok(false))
     }
 
     /// Commits a transaction of the database together with its record, and publishes it. Returns its revision,
@@ -122,7 +135,8 @@ impl<D: LogDatabase> ChangeLog<D> {
     }
 
     /// [`commit`](Self::commit) for a transaction that need not be on disk when `commit` returns. Watchers get
-    /// it together with the next one that is.
+    /// it after the next sync: a durable commit, an acknowledgement, or the shutdown. Do not defer commits in a
+    /// [shared](Options::shared) database, because other processes publish each commit that they see.
     ///
     /// # Errors
     /// As `commit`; [`Record`](CommitError::Record) if the last record cannot be read.
@@ -158,7 +172,7 @@ impl<D: LogDatabase> ChangeLog<D> {
     /// The positions of subscriptions, in this database.
     #[must_use]
     pub fn positions(&self) -> LogPositions<D> {
-        LogPositions::new(Arc::clone(&self.core.slot))
+        LogPositions::new(&self.core)
     }
 
     /// Delivers everything that was published, and then ends every watcher. The database stays open. What is
@@ -207,34 +221,4 @@ impl<D: LogDatabase> fmt::Debug for ChangeLog<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ChangeLog").finish_non_exhaustive()
     }
-}
-
-/// The last epoch of a lineage, and the epochs before it.
-fn join(lineage: &[u8]) -> Result<(u64, Lineage), LineageError> {
-    let text = str::from_utf8(lineage).map_err(|_| LineageError)?;
-    let (earlier, last) = text.rsplit_once(' ').unwrap_or(("", text));
-    let last: Bookmark = last.parse().map_err(|_| LineageError)?;
-    Ok((last.epoch, earlier.parse()?))
-}
-
-/// Builds the engine with a new epoch, and notes that in the log.
-fn begin_epoch<D: LogDatabase>(
-    slot: &Slot<D>,
-    engine: Builder,
-) -> Result<(Publisher, Hub), OpenError<D::Error>> {
-    let database = slot.get().expect("it was just put there");
-    let begun = database.write(|log| {
-        let last = rows::last(log)?.0;
-        let lineage = log.get(rows::LINEAGE).map_err(OpenError::Database)?;
-        let lineage = String::from_utf8(lineage.unwrap_or_default());
-        let lineage = lineage.map_err(|_| LineageError).and_then(|it| it.parse());
-        let lineage = lineage.map_err(OpenError::Lineage)?;
-        let engine = engine.start_revision(last).continues(lineage);
-        let (publisher, hub) = engine.spawn().map_err(OpenError::Engine)?;
-        let lineage = hub.lineage().to_string();
-        let put = log.put(rows::LINEAGE, lineage.as_bytes());
-        put.map_err(OpenError::Database)?;
-        Ok((publisher, hub))
-    });
-    begun.map_err(OpenError::Database)?
 }

@@ -6,6 +6,10 @@ use std::time::Duration;
 use kvwatch::Builder;
 
 use crate::retention::Retention;
+use crate::transaction::{Keeps, MAX_BYTES};
+
+/// A shorter interval would keep a core busy.
+const MIN_INTERVAL: Duration = Duration::from_micros(100);
 
 /// The options of a watched database.
 ///
@@ -23,8 +27,7 @@ use crate::retention::Retention;
 pub struct Options {
     pub(crate) engine: Builder,
     pub(crate) retention: Retention,
-    pub(crate) values: bool,
-    pub(crate) prev_values: bool,
+    pub(crate) keeps: Keeps,
     pub(crate) shared: Option<Duration>,
     pub(crate) restored: bool,
 }
@@ -35,8 +38,11 @@ impl Options {
         Self {
             engine: Builder::new(),
             retention: Retention::new(),
-            values: true,
-            prev_values: false,
+            keeps: Keeps {
+                values: true,
+                prev_values: false,
+                bytes: MAX_BYTES,
+            },
             shared: None,
             restored: false,
         }
@@ -50,26 +56,43 @@ impl Options {
 
     /// Whether events have values. Default: yes. Without them the log is small, and an event only tells which
     /// key has changed: the value of a put is empty. Mirrors and typed streams need values.
+    ///
+    /// If a log is opened with values later, watchers get a lag in place of the puts that have none.
     pub fn values(mut self, values: bool) -> Self {
-        self.values = values;
+        self.keeps.values = values;
         self
     }
 
     /// Whether events have the values that their keys held before. Default: no, because they may double the
     /// size of the log.
     pub fn prev_values(mut self, prev_values: bool) -> Self {
-        self.prev_values = prev_values;
+        self.keeps.prev_values = prev_values;
         self
     }
 
-    /// For a database that other processes write to while this one has it open: looks for their commits every
-    /// `interval`. Each look is a read transaction. Default: no other process writes.
+    /// The size of the largest transaction that watchers receive. A larger one still commits, and all watchers get
+    /// a lag in its place. The default and the maximum is 1 GiB.
+    ///
+    /// The size counts keys, values, previous values and up to 13 bytes per change. A transaction is delivered
+    /// whole, so this also bounds the memory that its events take.
+    ///
+    /// ```
+    /// let options = kvwatch_log::Options::new().transaction_bytes(64 << 20);
+    /// # let _ = options;
+    /// ```
+    pub fn transaction_bytes(mut self, bytes: usize) -> Self {
+        self.keeps.bytes = bytes.min(MAX_BYTES);
+        self
+    }
+
+    /// For a database that other processes write to while this one has it open: polls for their commits every
+    /// `interval`, which is at least 100 µs. Each poll is a read transaction. Default: no other process writes.
     ///
     /// All processes that share the database must set this. Then they have one epoch, and a bookmark of one is
     /// good in the others. Without it, each start begins a new epoch, which is how a restored backup is
     /// noticed. A shared database needs [`restored`](Self::restored) for that.
     pub fn shared(mut self, interval: Duration) -> Self {
-        self.shared = Some(interval);
+        self.shared = Some(interval.max(MIN_INTERVAL));
         self
     }
 
@@ -83,6 +106,9 @@ impl Options {
     /// restored. Watches that go on after a lost commit are refused with
     /// [`WatchError::RolledBack`](kvwatch::WatchError::RolledBack) then, instead of missing the commits that
     /// took its revision.
+    ///
+    /// In processes that still have the database open, watchers end with
+    /// [`SourceReset`](kvwatch::EndReason::SourceReset). Those processes must open it again, without this option.
     pub fn restored(mut self, restored: bool) -> Self {
         self.restored = restored;
         self
@@ -106,8 +132,9 @@ impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Options")
             .field("retention", &self.retention)
-            .field("values", &self.values)
-            .field("prev_values", &self.prev_values)
+            .field("values", &self.keeps.values)
+            .field("prev_values", &self.keeps.prev_values)
+            .field("transaction_bytes", &self.keeps.bytes)
             .field("shared", &self.shared)
             .field("restored", &self.restored)
             .field("engine", &self.engine)

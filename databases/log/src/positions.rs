@@ -2,16 +2,21 @@
 
 use std::error::Error;
 use std::fmt;
-use std::sync::Arc;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
 
 use kvwatch::subscription::Positions;
 use kvwatch::{Bookmark, BookmarkError};
 
+use crate::commits::Core;
 use crate::database::{LogDatabase, RowsMut};
+use crate::rows;
 use crate::source::{Closed, Slot};
 
+const PREFIX: &[u8] = b"position/";
+
 fn key(name: &str) -> Vec<u8> {
-    [b"position/", name.as_bytes()].concat()
+    [PREFIX, name.as_bytes()].concat()
 }
 
 /// Stores the position of a subscription in a transaction of the caller, together with what the events up to
@@ -27,15 +32,38 @@ pub fn store_position<E>(
     log.put(&key(name), position.to_string().as_bytes())
 }
 
+/// Replaces each stored position for which `renewed` returns another one.
+pub(crate) fn renew<E>(
+    log: &mut dyn RowsMut<Error = E>,
+    renewed: impl Fn(Bookmark) -> Option<Bookmark>,
+) -> Result<(), E> {
+    let mut rows = Vec::new();
+    log.scan(PREFIX, &mut |key, stored| {
+        if !key.starts_with(PREFIX) {
+            return ControlFlow::Break(());
+        }
+        let position = str::from_utf8(stored).ok().and_then(|it| it.parse().ok());
+        rows.extend(position.and_then(&renewed).map(|it| (key.to_vec(), it)));
+        ControlFlow::Continue(())
+    })?;
+    let mut rows = rows.into_iter();
+    rows.try_for_each(|(key, position)| log.put(&key, position.to_string().as_bytes()))
+}
+
 /// Keeps the positions of [subscriptions](kvwatch::Subscription) in the database of a
 /// [`ChangeLog`](crate::ChangeLog): from [`ChangeLog::positions`](crate::ChangeLog::positions).
 pub struct LogPositions<D> {
     slot: Arc<Slot<D>>,
+    /// Weak, because the engine must end with its log.
+    core: Weak<Core<D>>,
 }
 
 impl<D> LogPositions<D> {
-    pub(crate) fn new(slot: Arc<Slot<D>>) -> Self {
-        Self { slot }
+    pub(crate) fn new(core: &Arc<Core<D>>) -> Self {
+        Self {
+            slot: Arc::clone(&core.slot),
+            core: Arc::downgrade(core),
+        }
     }
 }
 
@@ -55,15 +83,29 @@ impl<D: LogDatabase> Positions for LogPositions<D> {
 
     fn store(&mut self, name: &str, position: Bookmark) -> Result<(), Self::Error> {
         let database = self.slot.get().ok_or(PositionError::Closed)?;
-        let stored = database.write(|log| store_position(log, name, position));
+        let stored = database.write(|log| {
+            store_position(log, name, position)?;
+            Ok(rows::last_revision(log))
+        });
+        drop(database);
         let stored = stored.and_then(|stored| stored);
-        stored.map_err(PositionError::Database)
+        let last = stored.map_err(PositionError::Database)?;
+        // The write has also synced the deferred commits before it.
+        if let (Ok(last), Some(core)) = (last, self.core.upgrade())
+            && let Err(error) = core.publish_synced(last)
+        {
+            tracing::warn!(%error, "deferred commits could not be published");
+        }
+        Ok(())
     }
 }
 
 impl<D> Clone for LogPositions<D> {
     fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.slot))
+        Self {
+            slot: Arc::clone(&self.slot),
+            core: Weak::clone(&self.core),
+        }
     }
 }
 

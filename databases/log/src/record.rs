@@ -1,177 +1,177 @@
 //! The record of one transaction, as it is stored.
 //!
 //! ```text
-//! 1 byte    the version of the format, which is 1
+//! 1 byte    the version of the format, which is 2
 //! 8 bytes   the time of the commit, in milliseconds since 1970
 //! 8 bytes   the events of the log up to this record, also those that were removed since
 //! 8 bytes   the same for the bytes in keys, values and previous values
-//! then for each change:
-//! 1 byte    bit 0: a put; bit 1: the old value is known; bit 2: the key did not exist before
-//! 4 bytes   the length of the key, and the key
-//! 4 bytes   the length of the value, and the value, for a put
-//! 4 bytes   the length of the old value, and the old value, if it is known
+//! 4 bytes   the number of parts, each in a row of its own. Version 1 lacks this field, and has no parts
+//! without parts:
+//!           the changes, as `change.rs` encodes them
+//! with parts:
+//! 8 bytes   the events in all parts
+//! 8 bytes   the bytes in their keys, values and previous values
 //! ```
 //!
-//! Numbers are big-endian.
+//! Numbers are big-endian. Version 1 stores a value that was not kept as an empty one.
 
 use std::error::Error;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bytes::{Buf, Bytes};
-use kvwatch::{Change, PrevValue, Revision, Selector};
+use bytes::{Buf, BufMut};
+use kvwatch::Revision;
 
-const VERSION: u8 = 1;
-const HEADER: usize = 25;
-/// LMDB, RocksDB and redb store values of this size.
-const MAX_RECORD: usize = 1 << 30;
+use crate::change::{Kind, RawChange};
 
-const PUT: u8 = 1;
-const OLD: u8 = 2;
-const ABSENT: u8 = 4;
+const VERSION: u8 = 2;
 
-/// The changes of one transaction, collected in the order in which they are made.
-///
-/// ```
-/// use kvwatch::PrevValue;
-/// use kvwatch_log::Transaction;
-///
-/// let mut transaction = Transaction::new();
-/// transaction.push(b"app/port", Some(b"80"), PrevValue::Absent)?;
-/// transaction.push(b"app/host", None, PrevValue::Unavailable)?;
-/// assert_eq!(transaction.events(), 2);
-/// # Ok::<(), kvwatch_log::TooLarge>(())
-/// ```
-#[derive(Clone)]
-pub struct Transaction {
-    record: Vec<u8>,
-    events: u64,
-    bytes: u64,
-    keeps_values: bool,
-    keeps_prev_values: bool,
+/// Larger transactions are stored in parts, so that no reader loads them in one piece. A part and its key fit into
+/// a page of 256 KiB.
+pub(crate) const PART_BYTES: usize = 255 << 10;
+
+/// A record that borrows its bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct Record<'a> {
+    pub(crate) revision: Revision,
+    version: u8,
+    pub(crate) totals: Totals,
+    pub(crate) body: Body<'a>,
 }
 
-impl Transaction {
-    /// A transaction without changes.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::with(true, true)
-    }
+#[derive(Clone, Copy)]
+pub(crate) enum Body<'a> {
+    Inline(&'a [u8]),
+    Parts { count: u32, events: u64, bytes: u64 },
+}
 
-    pub(crate) fn with(keeps_values: bool, keeps_prev_values: bool) -> Self {
-        Self {
-            record: Vec::new(),
-            events: 0,
-            bytes: 0,
-            keeps_values,
-            keeps_prev_values,
+pub(crate) fn encode(totals: Totals, body: Body<'_>) -> Vec<u8> {
+    let mut record = Vec::with_capacity(64);
+    record.put_u8(VERSION);
+    record.put_u64(totals.time);
+    record.put_u64(totals.events);
+    record.put_u64(totals.bytes);
+    match body {
+        Body::Inline(changes) => {
+            record.put_u32(0);
+            record.put_slice(changes);
+        }
+        Body::Parts {
+            count,
+            events,
+            bytes,
+        } => {
+            record.put_u32(count);
+            record.put_u64(events);
+            record.put_u64(bytes);
         }
     }
+    record
+}
 
-    /// Adds a change. Without a value, it is a delete.
-    ///
-    /// # Errors
-    /// [`TooLarge`] if the record would exceed 1 GiB. The transaction is as it was before.
-    pub fn push(
-        &mut self,
-        key: &[u8],
-        value: Option<&[u8]>,
-        prev: PrevValue<&[u8]>,
-    ) -> Result<(), TooLarge> {
-        let value = value.map(|value| if self.keeps_values { value } else { b"" });
-        let (flag, old) = match prev {
-            _ if !self.keeps_prev_values => (0, None),
-            PrevValue::Absent => (ABSENT, None),
-            PrevValue::Value(old) => (OLD, Some(old)),
-            PrevValue::Unavailable => (0, None),
-        };
-        let parts = [Some(key), value, old];
-        let bytes: usize = parts.iter().flatten().map(|part| part.len()).sum();
-        if bytes > MAX_RECORD || self.record.len() + bytes > MAX_RECORD {
-            return Err(TooLarge { bytes });
+impl<'a> Record<'a> {
+    /// Reads the header. The changes are checked when they are read.
+    pub(crate) fn decode(revision: Revision, mut stored: &'a [u8]) -> Result<Self, RecordError> {
+        let damaged = |_| RecordError::Damaged { revision };
+        let version = stored.try_get_u8().map_err(damaged)?;
+        if !(1..=VERSION).contains(&version) {
+            return Err(RecordError::Version { revision, version });
         }
-        if self.record.is_empty() {
-            self.record.resize(HEADER, 0);
-        }
-        let put = if value.is_some() { PUT } else { 0 };
-        self.record.push(flag | put);
-        for part in parts.into_iter().flatten() {
-            // At most `MAX_RECORD`.
-            self.record.extend((part.len() as u32).to_be_bytes());
-            self.record.extend(part);
-        }
-        self.events += 1;
-        self.bytes += bytes as u64;
-        Ok(())
-    }
-
-    /// The number of changes.
-    #[must_use]
-    pub fn events(&self) -> u64 {
-        self.events
-    }
-
-    /// Whether there are no changes.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.events == 0
-    }
-
-    /// The record that follows a log with these totals.
-    pub(crate) fn seal(&mut self, before: Totals) -> (Totals, &[u8]) {
         let totals = Totals {
-            time: milliseconds_now().max(before.time),
-            events: before.events + self.events,
-            bytes: before.bytes + self.bytes,
+            time: stored.try_get_u64().map_err(damaged)?,
+            events: stored.try_get_u64().map_err(damaged)?,
+            bytes: stored.try_get_u64().map_err(damaged)?,
         };
-        self.record[0] = VERSION;
-        self.record[1..9].copy_from_slice(&totals.time.to_be_bytes());
-        self.record[9..17].copy_from_slice(&totals.events.to_be_bytes());
-        self.record[17..HEADER].copy_from_slice(&totals.bytes.to_be_bytes());
-        (totals, &self.record)
+        let count = match version {
+            1 => 0,
+            _ => stored.try_get_u32().map_err(damaged)?,
+        };
+        let body = match count {
+            0 => Body::Inline(stored),
+            _ => Body::Parts {
+                count,
+                events: stored.try_get_u64().map_err(damaged)?,
+                bytes: stored.try_get_u64().map_err(damaged)?,
+            },
+        };
+        Ok(Self {
+            revision,
+            version,
+            totals,
+            body,
+        })
     }
 
-    /// The record, once it is sealed.
-    pub(crate) fn record(&self) -> &[u8] {
-        &self.record
+    pub(crate) fn part_count(&self) -> u32 {
+        match self.body {
+            Body::Inline(_) => 0,
+            Body::Parts { count, .. } => count,
+        }
+    }
+
+    /// Estimates the bytes of the record and its parts.
+    pub(crate) fn size(&self) -> usize {
+        match self.body {
+            Body::Inline(changes) => changes.len(),
+            Body::Parts { count, bytes, .. } => {
+                (bytes as usize).max(PART_BYTES.saturating_mul(count as usize))
+            }
+        }
+    }
+
+    /// The totals of the log before this record.
+    pub(crate) fn totals_before(&self) -> Result<Totals, RecordError> {
+        let (events, bytes) = match self.body {
+            Body::Parts { events, bytes, .. } => (events, bytes),
+            Body::Inline(part) => changes(self.revision, part)
+                .try_fold((0, 0), |(events, bytes), change| {
+                    Ok((events + 1, bytes + change?.bytes() as u64))
+                })?,
+        };
+        Ok(Totals {
+            events: self.totals.events.saturating_sub(events),
+            bytes: self.totals.bytes.saturating_sub(bytes),
+            ..self.totals
+        })
+    }
+
+    pub(crate) fn is_first_version(&self) -> bool {
+        self.version == 1
+    }
+
+    /// Whether this is a record of version 1 that has puts, all with empty values. They may not have been kept.
+    pub(crate) fn may_lack_values(&self) -> Result<bool, RecordError> {
+        let (1, Body::Inline(part)) = (self.version, self.body) else {
+            return Ok(false);
+        };
+        let mut has_puts = false;
+        for change in changes(self.revision, part) {
+            match change?.kind {
+                Kind::Put([]) => has_puts = true,
+                Kind::Put(_) => return Ok(false),
+                _ => {}
+            }
+        }
+        Ok(has_puts)
     }
 }
 
-impl Default for Transaction {
-    fn default() -> Self {
-        Self::new()
-    }
+/// Iterates over the changes in a part. Ends after an error.
+pub(crate) fn changes(
+    revision: Revision,
+    mut part: &[u8],
+) -> impl Iterator<Item = Result<RawChange<'_>, RecordError>> {
+    std::iter::from_fn(move || {
+        if part.is_empty() {
+            return None;
+        }
+        let change = RawChange::decode(&mut part);
+        if change.is_none() {
+            part = &[];
+        }
+        Some(change.ok_or(RecordError::Damaged { revision }))
+    })
 }
-
-impl fmt::Debug for Transaction {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Transaction")
-            .field("events", &self.events)
-            .field("bytes", &self.bytes)
-            .finish_non_exhaustive()
-    }
-}
-
-/// A transaction has more in its changes than a record can hold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TooLarge {
-    /// The bytes of the change that did not fit.
-    pub bytes: usize,
-}
-
-impl fmt::Display for TooLarge {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "a change of {} bytes does not fit into the record of its transaction, which holds 1 GiB: \
-             commit in smaller transactions",
-            self.bytes
-        )
-    }
-}
-
-impl Error for TooLarge {}
 
 /// What a log has contained up to a record, with the record's time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -183,14 +183,29 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
+    /// The totals after a commit that happens now.
+    pub(crate) fn advance(self, events: u64, bytes: u64) -> Self {
+        Self {
+            time: (now().as_millis() as u64).max(self.time),
+            events: self.events.saturating_add(events),
+            bytes: self.bytes.saturating_add(bytes),
+        }
+    }
+
     pub(crate) fn age(&self) -> Duration {
-        Duration::from_millis(milliseconds_now().saturating_sub(self.time))
+        now().saturating_sub(Duration::from_millis(self.time))
+    }
+
+    /// The time until the record has this age.
+    pub(crate) fn time_until(&self, age: Duration) -> Duration {
+        let reached = Duration::from_millis(self.time).saturating_add(age);
+        reached.saturating_sub(now())
     }
 }
 
-fn milliseconds_now() -> u64 {
+fn now() -> Duration {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
+    since.unwrap_or_default()
 }
 
 /// The reason for which a record of the log cannot be read.
@@ -222,7 +237,7 @@ impl fmt::Display for RecordError {
             Self::Version { revision, version } => write!(
                 f,
                 "revision {revision} of the change log has format {version}, and this release reads \
-                 format {VERSION}: use the release that wrote it, or a later one"
+                 formats 1 to {VERSION}: use the release that wrote it, or a later one"
             ),
             Self::Damaged { revision } => write!(
                 f,
@@ -239,154 +254,47 @@ impl fmt::Display for RecordError {
 
 impl Error for RecordError {}
 
-/// Reads the header of a record.
-pub(crate) fn totals(revision: Revision, record: &[u8]) -> Result<Totals, RecordError> {
-    match record.first() {
-        None => return Err(RecordError::Damaged { revision }),
-        Some(&VERSION) => {}
-        Some(&version) => return Err(RecordError::Version { revision, version }),
-    }
-    let mut header = &record[1..];
-    let mut number = || {
-        let number = header.try_get_u64();
-        number.map_err(|_| RecordError::Damaged { revision })
-    };
-    Ok(Totals {
-        time: number()?,
-        events: number()?,
-        bytes: number()?,
-    })
-}
-
-/// The totals of the log before a record.
-pub(crate) fn totals_before(revision: Revision, record: &[u8]) -> Result<Totals, RecordError> {
-    let mut before = totals(revision, record)?;
-    let mut rest = &record[HEADER..];
-    while !rest.is_empty() {
-        let parts = take_change(&mut rest).ok_or(RecordError::Damaged { revision })?;
-        before.events = before.events.saturating_sub(1);
-        before.bytes = before.bytes.saturating_sub(parts.len() as u64);
-    }
-    Ok(before)
-}
-
-/// The changes of a record that a selector matches, with their previous values if they are wanted.
-pub(crate) fn changes(
-    revision: Revision,
-    record: &[u8],
-    selector: &Selector,
-    prev_values: bool,
-) -> Result<Vec<Change>, RecordError> {
-    totals(revision, record)?;
-    let mut rest = &record[HEADER..];
-    let mut changes = Vec::new();
-    while !rest.is_empty() {
-        let mut parts = take_change(&mut rest).ok_or(RecordError::Damaged { revision })?;
-        if selector.matches(parts.key) {
-            if !prev_values {
-                parts.prev = PrevValue::Unavailable;
-            }
-            changes.push(parts.copy());
-        }
-    }
-    Ok(changes)
-}
-
-struct Parts<'a> {
-    key: &'a [u8],
-    value: Option<&'a [u8]>,
-    prev: PrevValue<&'a [u8]>,
-}
-
-fn take_change<'a>(rest: &mut &'a [u8]) -> Option<Parts<'a>> {
-    let flags = rest.try_get_u8().ok()?;
-    let mut part = || -> Option<&'a [u8]> {
-        let length = rest.try_get_u32().ok()? as usize;
-        let (part, after) = rest.split_at_checked(length)?;
-        *rest = after;
-        Some(part)
-    };
-    let key = part()?;
-    let value = if flags & PUT != 0 {
-        Some(part()?)
-    } else {
-        None
-    };
-    let prev = match flags & !PUT {
-        0 => PrevValue::Unavailable,
-        ABSENT => PrevValue::Absent,
-        OLD => PrevValue::Value(part()?),
-        _ => return None,
-    };
-    Some(Parts { key, value, prev })
-}
-
-impl Parts<'_> {
-    fn len(&self) -> usize {
-        let prev = if let PrevValue::Value(old) = self.prev {
-            old.len()
-        } else {
-            0
-        };
-        self.key.len() + self.value.map_or(0, <[u8]>::len) + prev
-    }
-
-    /// The change in one allocation of its own.
-    fn copy(&self) -> Change {
-        let mut buffer = Vec::with_capacity(self.len());
-        buffer.extend(self.key);
-        buffer.extend(self.value.unwrap_or_default());
-        if let PrevValue::Value(old) = self.prev {
-            buffer.extend(old);
-        }
-        let mut buffer = Bytes::from(buffer);
-        let key = buffer.split_to(self.key.len());
-        let change = match self.value {
-            Some(value) => Change::put(key, buffer.split_to(value.len())),
-            None => Change::delete(key),
-        };
-        change.with_prev_value(self.prev.map(|_| buffer))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use kvwatch::{Change, PrevValue};
+
     use super::*;
 
-    type Push<'a> = (&'a [u8], Option<&'a [u8]>, PrevValue<&'a [u8]>);
+    const HEADER: usize = 29;
 
-    fn record(pushes: &[Push<'_>]) -> Vec<u8> {
-        let mut transaction = Transaction::new();
-        for (key, value, prev) in pushes {
-            transaction.push(key, *value, *prev).unwrap();
+    fn record(changes: &[(&[u8], Kind<'_>, PrevValue<&[u8]>)]) -> Vec<u8> {
+        let mut part = Vec::new();
+        for &(key, kind, prev) in changes {
+            RawChange { key, kind, prev }.encode(&mut part);
         }
-        transaction.seal(Totals::default()).1.to_vec()
+        encode(Totals::default(), Body::Inline(&part))
+    }
+
+    fn read(stored: &[u8]) -> Result<Vec<Change>, RecordError> {
+        let Body::Inline(part) = Record::decode(3, stored)?.body else {
+            panic!("it has parts")
+        };
+        changes(3, part).map(|it| Ok(it?.to_change())).collect()
     }
 
     #[test]
     fn returns_changes_as_they_were_recorded() {
-        let every_byte: Vec<u8> = (0..=255).collect();
+        let all: Vec<u8> = (0..=255).collect();
         let record = record(&[
-            (b"a", Some(b""), PrevValue::Absent),
-            (
-                &every_byte,
-                Some(&every_byte),
-                PrevValue::Value(&every_byte),
-            ),
-            (b"", None, PrevValue::Value(b"")),
-            (b"b", None, PrevValue::Unavailable),
+            (b"a", Kind::Put(b""), PrevValue::Absent),
+            (&all, Kind::Put(&all), PrevValue::Value(&all)),
+            (b"", Kind::Delete, PrevValue::Value(b"")),
+            (b"b", Kind::Delete, PrevValue::Unavailable),
         ]);
-        let read = changes(7, &record, &Selector::all(), true).unwrap();
-        let all = Bytes::from(every_byte);
+        let all = Bytes::from(all);
         let expected = [
             Change::put("a", "").with_prev_value(PrevValue::Absent),
             Change::put(all.clone(), all.clone()).with_prev_value(PrevValue::Value(all)),
             Change::delete("").with_prev_value(PrevValue::Value(Bytes::new())),
             Change::delete("b"),
         ];
-        assert_eq!(read, expected);
-        let read = changes(7, &record, &Selector::exact("b"), true).unwrap();
-        assert_eq!(read, [Change::delete("b")]);
+        assert_eq!(read(&record).unwrap(), expected);
     }
 
     /// Files of this version must be readable for ever: do not edit these bytes.
@@ -394,72 +302,52 @@ mod tests {
     fn first_version_stays_readable() {
         let stored = b"\x01\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x20\
             \x05\0\0\0\x01a\0\0\0\x01x\x03\0\0\0\x01b\0\0\0\x01y\0\0\0\x01z\0\0\0\0\x01c";
-        let totals = totals(1, stored).unwrap();
+        let totals = Record::decode(1, stored).unwrap().totals;
         assert_eq!((totals.time, totals.events, totals.bytes), (5, 9, 32));
         let expected = [
             Change::put("a", "x").with_prev_value(PrevValue::Absent),
             Change::put("b", "y").with_prev_value(PrevValue::Value("z".into())),
             Change::delete("c"),
         ];
-        assert_eq!(
-            changes(1, stored, &Selector::all(), true).unwrap(),
-            expected
-        );
+        assert_eq!(read(stored).unwrap(), expected);
+    }
+
+    /// Files of this version must be readable for ever: do not edit these bytes.
+    #[test]
+    fn second_version_stays_readable() {
+        let header = b"\x02\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x20";
+        let inline = b"\0\0\0\0\x01\0\0\0\x01a\0\0\0\0\x0c\0\0\0\x01b\x10\0\0\0\x02c/";
+        let stored = [&header[..], inline].concat();
+        let Body::Inline(part) = Record::decode(1, &stored).unwrap().body else {
+            panic!()
+        };
+        let read = changes(1, part).map(|it| it.map(|it| (it.key, it.kind)).unwrap());
+        assert!(read.eq([
+            (&b"a"[..], Kind::Put(b"")),
+            (b"b", Kind::PutWithoutValue),
+            (b"c/", Kind::Unknown)
+        ]));
+
+        let parts = b"\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x10";
+        let stored = [&header[..], parts].concat();
+        let record = Record::decode(1, &stored).unwrap();
+        let Totals { events, bytes, .. } = record.totals_before().unwrap();
+        assert_eq!((record.part_count(), events, bytes), (3, 5, 16));
     }
 
     #[test]
     fn names_records_that_cannot_be_read() {
-        let whole = record(&[(b"key", Some(b"value"), PrevValue::Value(b"old"))]);
+        let whole = record(&[(b"key", Kind::Put(b"value"), PrevValue::Value(b"old"))]);
         for length in (0..HEADER).chain(HEADER + 1..whole.len()) {
-            let read = changes(3, &whole[..length], &Selector::all(), true);
-            assert_eq!(
-                read,
-                Err(RecordError::Damaged { revision: 3 }),
-                "{length} bytes"
-            );
+            let damaged = Err(RecordError::Damaged { revision: 3 });
+            assert_eq!(read(&whole[..length]), damaged, "{length} bytes");
         }
         let mut later = whole;
-        later[0] = 2;
-        let refused = changes(3, &later, &Selector::all(), true).unwrap_err();
-        assert_eq!(
-            refused,
-            RecordError::Version {
-                revision: 3,
-                version: 2
-            }
-        );
-        assert!(
-            refused
-                .to_string()
-                .contains("use the release that wrote it")
-        );
-    }
-
-    #[test]
-    fn refuses_changes_that_do_not_fit() {
-        let mut transaction = Transaction::new();
-        transaction
-            .push(b"a", Some(b"1"), PrevValue::Absent)
-            .unwrap();
-        let before = (
-            transaction.events,
-            transaction.bytes,
-            transaction.record.len(),
-        );
-        // Never written to, so the system gives it no memory.
-        let large = vec![0; MAX_RECORD];
-        let refused = transaction.push(b"b", Some(&large), PrevValue::Absent);
-        assert_eq!(
-            refused,
-            Err(TooLarge {
-                bytes: MAX_RECORD + 1
-            })
-        );
-        let after = (
-            transaction.events,
-            transaction.bytes,
-            transaction.record.len(),
-        );
-        assert_eq!(before, after);
+        later[0] = 3;
+        let refused = read(&later).unwrap_err();
+        let (revision, version) = (3, 3);
+        assert_eq!(refused, RecordError::Version { revision, version });
+        let message = refused.to_string();
+        assert!(message.contains("use the release that wrote it"));
     }
 }

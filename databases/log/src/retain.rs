@@ -1,18 +1,18 @@
 //! Chooses what is removed from a log next.
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use kvwatch::Revision;
 
 use crate::database::Rows;
 use crate::error::ReadError;
-use crate::record::{self, Totals};
+use crate::record::Totals;
 use crate::retention::Retention;
 use crate::rows;
 
 /// What one write transaction removes at most. Other writers wait for it.
-const STEP_RECORDS: u64 = 1_000;
+const STEP_RECORDS: usize = 1_000;
 const STEP_BYTES: usize = 4 << 20;
 
 /// Records have their time in milliseconds.
@@ -20,7 +20,8 @@ const CLOCK_STEP: Duration = Duration::from_millis(1);
 
 /// What a step removes.
 pub(crate) struct Plan {
-    pub(crate) revisions: Option<RangeInclusive<Revision>>,
+    /// The revision of each record, and the number of its parts.
+    pub(crate) records: Vec<(Revision, u32)>,
     pub(crate) removed: Removed,
 }
 
@@ -35,6 +36,8 @@ pub(crate) struct Removed {
     pub(crate) end: Totals,
     /// When the oldest record becomes too old.
     pub(crate) expires_in: Option<Duration>,
+    /// The oldest record, if it must stay until it is published.
+    pub(crate) unpublished: Option<Revision>,
 }
 
 /// Finds the oldest records that exceed the retention. The newest one stays, because the next revision is
@@ -49,12 +52,11 @@ pub(crate) fn plan<E>(
         end,
         ..Removed::default()
     };
-    let (mut first, mut last, mut size) = (0, 0, 0);
-    rows::scan(log, 0, |revision, bytes| {
-        let totals = record::totals(revision, bytes)?;
-        if first == 0 {
-            first = revision;
-            removed.before = record::totals_before(revision, bytes)?;
+    let (mut records, mut size) = (Vec::new(), 0);
+    rows::scan(log, 0, |record| {
+        let (revision, totals) = (record.revision, record.totals);
+        if records.is_empty() {
+            removed.before = record.totals_before()?;
         }
         let (events, content) = (
             end.events.saturating_sub(removed.before.events),
@@ -63,20 +65,18 @@ pub(crate) fn plan<E>(
         let is_kept = revision >= newest || revision > published;
         if is_kept || !retention.is_exceeded(events, content, totals.age()) {
             let age = retention.max_age().filter(|_| !is_kept);
-            removed.expires_in = age.map(|age| age.saturating_sub(totals.age()) + CLOCK_STEP);
+            removed.expires_in = age.map(|age| totals.time_until(age).saturating_add(CLOCK_STEP));
+            removed.unpublished = Some(revision).filter(|_| revision > published);
             return Ok(ControlFlow::Break(()));
         }
-        if revision - first >= STEP_RECORDS || size >= STEP_BYTES {
+        if records.len() >= STEP_RECORDS || size >= STEP_BYTES {
             removed.is_unfinished = true;
             return Ok(ControlFlow::Break(()));
         }
-        last = revision;
-        size += bytes.len();
+        records.push((revision, record.part_count()));
+        size = record.size().saturating_add(size);
         removed.before = totals;
         Ok(ControlFlow::Continue(()))
     })?;
-    Ok(Plan {
-        revisions: (last > 0).then_some(first..=last),
-        removed,
-    })
+    Ok(Plan { records, removed })
 }

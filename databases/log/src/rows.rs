@@ -1,22 +1,36 @@
 //! The rows of a log: its state by names, and after that its records by revisions.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 
-use kvwatch::{Change, ReplayRequest, Replayed, Revision, Selector};
+use kvwatch::{Bookmark, Revision};
 
-use crate::database::Rows;
+use crate::database::{Rows, RowsMut};
 use crate::error::ReadError;
-use crate::record::{self, RecordError, Totals};
+use crate::record::{self, Body, Record, RecordError, Totals};
+use crate::transaction::Transaction;
 
 /// Starts the key of each record. No byte of a text in UTF-8 is as high, so all names come before.
 const RECORD: u8 = 255;
 
 pub(crate) const LINEAGE: &[u8] = b"lineage";
 
-pub(crate) fn record_key(revision: Revision) -> [u8; 9] {
+/// The revision below which all records were removed. Scans start there, because an LSM tree would otherwise step
+/// over the tombstone of each removed record.
+const FLOOR: &[u8] = b"records from";
+
+/// The last revision of a log and its totals.
+pub(crate) type Last = (Revision, Totals);
+
+fn record_key(revision: Revision) -> [u8; 9] {
     let mut key = [RECORD; 9];
     key[1..].copy_from_slice(&revision.to_be_bytes());
     key
+}
+
+/// Parts sort before all records, so the last row is always a record, and starts with its version.
+fn part_key(revision: Revision, nth: u32) -> Vec<u8> {
+    [&b"part/"[..], &revision.to_be_bytes(), &nth.to_be_bytes()].concat()
 }
 
 /// The revision of a record, unless the row is of another kind.
@@ -27,15 +41,15 @@ fn revision_of(key: &[u8]) -> Option<Revision> {
 }
 
 /// The last revision of the log and its totals: 0 for a log without records.
-pub(crate) fn last<E>(rows: &dyn Rows<Error = E>) -> Result<(Revision, Totals), ReadError<E>> {
-    let mut last = Ok((0, Totals::default()));
-    let read = rows.last(&mut |key, record| {
+pub(crate) fn last<E>(rows: &dyn Rows<Error = E>) -> Result<Last, ReadError<E>> {
+    let mut last = Ok(Last::default());
+    let read = rows.last(&mut |key, stored| {
         if let Some(revision) = revision_of(key) {
-            last = record::totals(revision, record).map(|totals| (revision, totals));
+            last = Record::decode(revision, stored).map(|record| (revision, record.totals));
         }
     });
     read.map_err(ReadError::Database)?;
-    last.map_err(ReadError::Record)
+    Ok(last?)
 }
 
 /// The last revision that a log has, as one transaction of the database sees it: what else the same transaction
@@ -47,24 +61,41 @@ pub fn last_revision<E>(log: &dyn Rows<Error = E>) -> Result<Revision, ReadError
     last(log).map(|last| last.0)
 }
 
+/// The newest epoch of the lineage.
+pub(crate) fn epoch<E>(rows: &dyn Rows<Error = E>) -> Result<Option<u64>, ReadError<E>> {
+    let lineage = rows.get(LINEAGE).map_err(ReadError::Database)?;
+    let lineage = String::from_utf8(lineage.unwrap_or_default()).unwrap_or_default();
+    let newest = lineage.rsplit(' ').next().and_then(|it| it.parse().ok());
+    Ok(newest.map(|Bookmark { epoch, .. }| epoch))
+}
+
+fn floor<E>(rows: &dyn Rows<Error = E>) -> Result<Revision, E> {
+    let stored = rows.get(FLOOR)?.and_then(|it| it.try_into().ok());
+    Ok(stored.map_or(0, Revision::from_be_bytes))
+}
+
 /// Passes the records from a revision on to `visit`, in order, until it breaks or fails.
 pub(crate) fn scan<E>(
     rows: &dyn Rows<Error = E>,
     from: Revision,
-    mut visit: impl FnMut(Revision, &[u8]) -> Result<ControlFlow<()>, RecordError>,
+    mut visit: impl FnMut(Record<'_>) -> Result<ControlFlow<()>, ReadError<E>>,
 ) -> Result<(), ReadError<E>> {
+    let from = from.max(floor(rows).map_err(ReadError::Database)?);
     let mut next = None;
+    let mut visit = |revision: Revision, stored: &[u8]| match next.replace(revision.wrapping_add(1))
+    {
+        Some(missing) if missing != revision => {
+            Err(RecordError::Missing { revision: missing }.into())
+        }
+        _ => visit(Record::decode(revision, stored)?),
+    };
     let mut result = Ok(());
-    let read = rows.scan(&record_key(from), &mut |key, record| {
+    let read = rows.scan(&record_key(from), &mut |key, stored| {
         let Some(revision) = revision_of(key) else {
             return ControlFlow::Continue(());
         };
-        let visited = match next.replace(revision + 1) {
-            Some(missing) if missing != revision => Err(RecordError::Missing { revision: missing }),
-            _ => visit(revision, record),
-        };
-        visited.unwrap_or_else(|error| {
-            result = Err(ReadError::Record(error));
+        visit(revision, stored).unwrap_or_else(|error| {
+            result = Err(error);
             ControlFlow::Break(())
         })
     });
@@ -72,60 +103,61 @@ pub(crate) fn scan<E>(
     result
 }
 
-/// The oldest revision from which the log can be read: the next one for a log without records.
-pub(crate) fn oldest<E>(rows: &dyn Rows<Error = E>) -> Result<Revision, ReadError<E>> {
-    let mut oldest = 1;
-    scan(rows, 0, |revision, _| {
-        oldest = revision;
+/// The revision and the totals of the first record from a revision on.
+pub(crate) fn first_from<E>(
+    rows: &dyn Rows<Error = E>,
+    from: Revision,
+) -> Result<Option<Last>, ReadError<E>> {
+    let mut first = None;
+    scan(rows, from, |record| {
+        first = Some((record.revision, record.totals));
         Ok(ControlFlow::Break(()))
     })?;
-    Ok(oldest)
+    Ok(first)
 }
 
-/// One step of a replay, or the oldest revision if the first one was removed.
-pub(crate) enum Step {
-    Read(Replayed),
-    Compacted { oldest: Revision },
+/// Reads the changes of a record, one part at a time.
+pub(crate) fn parts<'a, E>(
+    rows: &'a dyn Rows<Error = E>,
+    record: Record<'a>,
+) -> impl Iterator<Item = Result<Cow<'a, [u8]>, ReadError<E>>> {
+    let revision = record.revision;
+    (0..record.part_count().max(1)).map(move |nth| {
+        if let Body::Inline(changes) = record.body {
+            return Ok(changes.into());
+        }
+        let part = rows.get(&part_key(revision, nth));
+        let part = part.map_err(ReadError::Database)?;
+        Ok(part.ok_or(RecordError::Damaged { revision })?.into())
+    })
 }
 
-/// Reads a step of the log. What a step reads is bounded too, and not only what it returns: otherwise a
-/// selector that matches little would read the whole log at once.
-pub(crate) fn read<E>(
-    rows: &dyn Rows<Error = E>,
-    request: &ReplayRequest<'_>,
-) -> Result<Step, ReadError<E>> {
-    let mut step = Replayed::default();
-    let (mut events, mut bytes) = (0, 0);
-    let mut compacted = None;
-    scan(rows, request.from, |revision, record| {
-        if step.upto == 0 && revision > request.from {
-            compacted = Some(revision);
-            return Ok(ControlFlow::Break(()));
-        }
-        let changes = record::changes(revision, record, request.selector, request.prev_values)?;
-        step.upto = revision;
-        events += changes.len();
-        bytes += record.len();
-        if !changes.is_empty() {
-            step.transactions.push((revision, changes));
-        }
-        let is_full = events >= request.max_events || bytes >= request.max_bytes;
-        Ok(if is_full || revision >= request.to {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        })
-    })?;
-    match compacted {
-        Some(oldest) => Ok(Step::Compacted { oldest }),
-        None if step.upto == 0 => Err(ReadError::Record(RecordError::Missing {
-            revision: request.from,
-        })),
-        None => Ok(Step::Read(step)),
+/// Writes the record that follows the last one.
+pub(crate) fn append<E>(
+    rows: &mut dyn RowsMut<Error = E>,
+    (last, before): Last,
+    transaction: &Transaction,
+) -> Result<Last, E> {
+    let revision = last + 1;
+    let totals = before.advance(transaction.events(), transaction.bytes());
+    let (body, parts) = transaction.body();
+    for (nth, part) in (0..).zip(parts) {
+        rows.put(&part_key(revision, nth), part)?;
     }
+    rows.put(&record_key(revision), &record::encode(totals, body))?;
+    Ok((revision, totals))
 }
 
-/// All changes of a sealed record.
-pub(crate) fn all_changes(revision: Revision, record: &[u8]) -> Result<Vec<Change>, RecordError> {
-    record::changes(revision, record, &Selector::all(), true)
+/// Removes the oldest records, each given by its revision and the number of its parts.
+pub(crate) fn remove<E>(
+    rows: &mut dyn RowsMut<Error = E>,
+    records: &[(Revision, u32)],
+) -> Result<(), E> {
+    let mut floor = floor(rows)?;
+    for &(revision, parts) in records {
+        (0..parts).try_for_each(|nth| rows.remove(&part_key(revision, nth)))?;
+        rows.remove(&record_key(revision))?;
+        floor = floor.max(revision + 1);
+    }
+    rows.put(FLOOR, &floor.to_be_bytes())
 }

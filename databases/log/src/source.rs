@@ -1,34 +1,51 @@
-//! The database, as everything that reads the log shares it, and the log as a replay source.
+//! The database, as everything that reads the log shares it.
 
 use std::error::Error;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use kvwatch::{Replay, ReplayError, ReplayRequest, Replayed, Revision};
 use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::database::{LogDatabase, Rows};
 use crate::error::ReadError;
-use crate::rows::{self, Step};
+use crate::rows;
 
 /// The database, until it is closed.
-pub(crate) struct Slot<D>(RwLock<Option<D>>);
+pub(crate) struct Slot<D> {
+    database: RwLock<Option<D>>,
+    /// The epoch of this process, if the database is shared.
+    pub(crate) shared_epoch: OnceLock<u64>,
+}
 
 impl<D: LogDatabase> Slot<D> {
     pub(crate) fn new(database: D) -> Arc<Self> {
-        Arc::new(Self(RwLock::new(Some(database))))
+        Arc::new(Self {
+            database: RwLock::new(Some(database)),
+            shared_epoch: OnceLock::new(),
+        })
     }
 
     /// Keeps the database open until the result is dropped. Until then, the thread must not call this again: it
     /// would wait for a thread that closes the database, which waits for it.
     pub(crate) fn get(&self) -> Option<impl Deref<Target = D> + '_> {
-        RwLockReadGuard::try_map(self.0.read(), Option::as_ref).ok()
+        RwLockReadGuard::try_map(self.database.read(), Option::as_ref).ok()
     }
 
     /// Waits for reads under way, and takes the database out.
     pub(crate) fn close(&self) -> Option<D> {
-        self.0.write().take()
+        self.database.write().take()
+    }
+
+    /// Whether another process has begun a new epoch. Revisions in the log have another meaning then.
+    pub(crate) fn has_other_epoch(
+        &self,
+        log: &dyn Rows<Error = D::Error>,
+    ) -> Result<bool, ReadError<D::Error>> {
+        match self.shared_epoch.get() {
+            Some(&own) => Ok(rows::epoch(log)? != Some(own)),
+            None => Ok(false),
+        }
     }
 
     /// Reads the log, unless the database is closed.
@@ -64,30 +81,6 @@ impl<D> Clone for Handle<D> {
 impl<D> fmt::Debug for Handle<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle").finish_non_exhaustive()
-    }
-}
-
-/// Serves watchers from the log.
-pub(crate) struct Source<D>(pub(crate) Arc<Slot<D>>);
-
-impl<D: LogDatabase> Replay for Source<D> {
-    fn oldest(&self) -> Revision {
-        // If the log cannot be read, a read tells the watcher so.
-        match self.0.read(|log| rows::oldest(log)) {
-            Some(Ok(oldest)) => oldest,
-            _ => 1,
-        }
-    }
-
-    fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
-        let read = self.0.read(|log| rows::read(log, &request));
-        match read {
-            Some(Ok(Step::Read(step))) => Ok(step),
-            Some(Ok(Step::Compacted { oldest })) => Err(ReplayError::Compacted { oldest }),
-            Some(Err(ReadError::Database(error))) => Err(ReplayError::Failed(error.into())),
-            Some(Err(ReadError::Record(error))) => Err(ReplayError::Failed(error.into())),
-            None => Err(ReplayError::Failed(Closed.into())),
-        }
     }
 }
 

@@ -40,6 +40,9 @@ fn run<D: LogDatabase>(core: &Core<D>, look_every: Option<Duration>) {
         if look_every.is_some()
             && let Err(error) = core.publish_committed()
         {
+            if core.is_reset() {
+                return;
+            }
             tracing::warn!(%error, "commits of other processes could not be published");
             if core.limits.pause(RETRY) {
                 return;
@@ -50,7 +53,9 @@ fn run<D: LogDatabase>(core: &Core<D>, look_every: Option<Duration>) {
             let Some(removed) = remove(core) else {
                 return;
             };
-            expires = removed.expires_in.map(|time| Instant::now() + time);
+            expires = removed
+                .expires_in
+                .and_then(|time| Instant::now().checked_add(time));
         }
     }
 }

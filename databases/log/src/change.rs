@@ -1,0 +1,168 @@
+//! The encoding of the changes in a record.
+//!
+//! ```text
+//! 1 byte    flags: see the constants
+//! 4 bytes   the length of the key, and the key
+//! 4 bytes   the length of the value, and the value, for a put that has one
+//! 4 bytes   the length of the old value, and the old value, if it is known
+//! ```
+
+use bytes::{Buf, Bytes};
+use kvwatch::{Change, PrevValue, Selector, SelectorPart};
+
+const PUT: u8 = 1;
+/// The old value follows.
+const OLD: u8 = 2;
+/// The key did not exist before.
+const ABSENT: u8 = 4;
+/// A put whose value was not kept. Since version 2.
+const PUT_WITHOUT_VALUE: u8 = 8;
+/// The key is a prefix, below which anything may have changed. Since version 2.
+const UNKNOWN: u8 = 16;
+
+/// A change that borrows its bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct RawChange<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) kind: Kind<'a>,
+    pub(crate) prev: PrevValue<&'a [u8]>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Kind<'a> {
+    Put(&'a [u8]),
+    PutWithoutValue,
+    Delete,
+    /// Any key that starts with this one may have changed.
+    Unknown,
+}
+
+impl<'a> RawChange<'a> {
+    fn fields(&self) -> [Option<&'a [u8]>; 3] {
+        let value = match self.kind {
+            Kind::Put(value) => Some(value),
+            _ => None,
+        };
+        let old = match self.prev {
+            PrevValue::Value(old) => Some(old),
+            _ => None,
+        };
+        [Some(self.key), value, old]
+    }
+
+    /// The bytes in the key, the value and the old value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.fields().into_iter().flatten().map(<[u8]>::len).sum()
+    }
+
+    pub(crate) fn encoded_len(&self) -> usize {
+        1 + 4 * self.fields().iter().flatten().count() + self.bytes()
+    }
+
+    /// Appends the change. Each field must be shorter than 4 GiB.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let kind = match self.kind {
+            Kind::Put(_) => PUT,
+            Kind::PutWithoutValue => PUT_WITHOUT_VALUE,
+            Kind::Delete => 0,
+            Kind::Unknown => UNKNOWN,
+        };
+        let prev = match self.prev {
+            PrevValue::Value(_) => OLD,
+            PrevValue::Absent => ABSENT,
+            PrevValue::Unavailable => 0,
+        };
+        out.push(kind | prev);
+        for field in self.fields().into_iter().flatten() {
+            out.extend_from_slice(&(field.len() as u32).to_be_bytes());
+            out.extend_from_slice(field);
+        }
+    }
+
+    /// Reads the next change, unless it is damaged.
+    pub(crate) fn decode(rest: &mut &'a [u8]) -> Option<Self> {
+        let flags = rest.try_get_u8().ok()?;
+        let mut field = || -> Option<&'a [u8]> {
+            let length = rest.try_get_u32().ok()? as usize;
+            rest.split_off(..length)
+        };
+        let key = field()?;
+        let kind = match flags & !(OLD | ABSENT) {
+            0 => Kind::Delete,
+            PUT => Kind::Put(field()?),
+            PUT_WITHOUT_VALUE => Kind::PutWithoutValue,
+            UNKNOWN => Kind::Unknown,
+            _ => return None,
+        };
+        let prev = match flags & (OLD | ABSENT) {
+            0 => PrevValue::Unavailable,
+            ABSENT => PrevValue::Absent,
+            OLD => PrevValue::Value(field()?),
+            _ => return None,
+        };
+        Some(Self { key, kind, prev })
+    }
+
+    /// Whether the change may affect a key of the selector.
+    pub(crate) fn concerns(&self, selector: &Selector) -> bool {
+        let starts_below = |part| match part {
+            SelectorPart::Exact(start)
+            | SelectorPart::Prefix(start)
+            | SelectorPart::Range(start, _)
+            | SelectorPart::FromKey(start) => start.starts_with(self.key),
+            _ => true,
+        };
+        selector.matches(self.key)
+            || self.kind == Kind::Unknown && selector.parts().any(starts_below)
+    }
+
+    /// Whether the change can become an event. Otherwise its watchers get a lag.
+    pub(crate) fn is_deliverable(&self, needs_values: bool) -> bool {
+        match self.kind {
+            Kind::Put(_) | Kind::Delete => true,
+            Kind::PutWithoutValue => !needs_values,
+            Kind::Unknown => false,
+        }
+    }
+
+    /// Copies a deliverable change into one allocation.
+    pub(crate) fn to_change(self) -> Change {
+        let mut buffer = Bytes::from(self.fields().map(Option::unwrap_or_default).concat());
+        let key = buffer.split_to(self.key.len());
+        let change = match self.kind {
+            Kind::Put(value) => Change::put(key, buffer.split_to(value.len())),
+            Kind::PutWithoutValue => Change::put(key, Bytes::new()),
+            Kind::Delete | Kind::Unknown => Change::delete(key),
+        };
+        change.with_prev_value(self.prev.map(|_| buffer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_prefix_concerns_overlapping_selectors() {
+        let unknown = RawChange {
+            key: b"b/",
+            kind: Kind::Unknown,
+            prev: PrevValue::Unavailable,
+        };
+        for (selector, overlaps) in [
+            (Selector::all(), true),
+            (Selector::exact("b/1"), true),
+            (Selector::prefix("b"), true),
+            (Selector::prefix("b/1"), true),
+            (Selector::range("a".."b/1"), true),
+            (Selector::range("b/5".."z"), true),
+            (Selector::from_key("a"), true),
+            (Selector::exact("b"), false),
+            (Selector::prefix("a/"), false),
+            (Selector::range("a".."b/"), false),
+            (Selector::from_key("b0"), false),
+        ] {
+            assert_eq!(unknown.concerns(&selector), overlaps, "{selector:?}");
+        }
+    }
+}

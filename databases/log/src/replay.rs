@@ -1,0 +1,137 @@
+//! The log as a replay source.
+
+use std::ops::ControlFlow::{Break, Continue};
+use std::sync::Arc;
+
+use kvwatch::{Change, PrevValue, Replay, ReplayError, ReplayRequest, Replayed, Revision};
+
+use crate::database::{LogDatabase, Rows};
+use crate::error::ReadError;
+use crate::record::{self, Record, RecordError};
+use crate::rows;
+use crate::source::{Closed, Slot};
+
+/// Serves watchers from the log.
+pub(crate) struct Source<D> {
+    pub(crate) slot: Arc<Slot<D>>,
+    pub(crate) needs_values: bool,
+}
+
+impl<D: LogDatabase> Replay for Source<D> {
+    fn oldest(&self) -> Revision {
+        // If the log cannot be read, a read tells the watcher so.
+        match self.slot.read(|log| rows::first_from(log, 0)) {
+            Some(Ok(Some((oldest, _)))) => oldest,
+            _ => 1,
+        }
+    }
+
+    fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+        let read = self.slot.read(|log| {
+            if self.slot.has_other_epoch(log)? {
+                let restored = "another process has restored the database: open it again";
+                return Ok(Err(ReplayError::Failed(restored.into())));
+            }
+            read_step(log, &request, self.needs_values)
+        });
+        match read {
+            Some(Ok(step)) => step,
+            Some(Err(ReadError::Database(error))) => Err(ReplayError::Failed(error.into())),
+            Some(Err(ReadError::Record(error))) => Err(ReplayError::Failed(error.into())),
+            None => Err(ReplayError::Failed(Closed.into())),
+        }
+    }
+}
+
+/// Reads either events or one lag. The bound applies to the bytes read, and not only to those returned: otherwise a
+/// selector that matches little would read the whole log at once.
+fn read_step<E>(
+    log: &dyn Rows<Error = E>,
+    request: &ReplayRequest<'_>,
+    needs_values: bool,
+) -> Result<Result<Replayed, ReplayError>, ReadError<E>> {
+    let mut step = Replayed::default();
+    let (mut events, mut bytes) = (0, 0);
+    let mut lag_end = None;
+    rows::scan(log, request.from, |record| {
+        let revision = record.revision;
+        let is_first = step.upto == 0 && lag_end.is_none();
+        if is_first && revision > request.from {
+            lag_end = Some(revision - 1);
+            return Ok(Break(()));
+        }
+        // A large transaction is a step of its own, which watchers with different starts can share.
+        if !is_first && record.size() >= request.max_bytes {
+            return Ok(Break(()));
+        }
+        match matching(log, record, request, needs_values)? {
+            None if step.upto == 0 => lag_end = Some(revision),
+            Some(changes) if lag_end.is_none() => {
+                step.upto = revision;
+                events += changes.len();
+                if !changes.is_empty() {
+                    step.transactions.push((revision, changes));
+                }
+            }
+            _ => return Ok(Break(())),
+        }
+        bytes = record.size().saturating_add(bytes);
+        let is_full = events >= request.max_events || bytes >= request.max_bytes;
+        Ok(if is_full || revision >= request.to {
+            Break(())
+        } else {
+            Continue(())
+        })
+    })?;
+    match lag_end {
+        Some(last) => Ok(Err(ReplayError::Compacted { oldest: last + 1 })),
+        None if step.upto == 0 => Err(ReadError::Record(RecordError::Missing {
+            revision: request.from,
+        })),
+        None => Ok(Ok(step)),
+    }
+}
+
+/// The changes of a record that a request asks for, or `None` if one of them cannot be delivered.
+fn matching<E>(
+    log: &dyn Rows<Error = E>,
+    record: Record<'_>,
+    request: &ReplayRequest<'_>,
+    needs_values: bool,
+) -> Result<Option<Vec<Change>>, ReadError<E>> {
+    let mut matching = Vec::new();
+    for part in rows::parts(log, record) {
+        for change in record::changes(record.revision, &part?) {
+            let mut change = change?;
+            if !change.concerns(request.selector) {
+                continue;
+            }
+            if !change.is_deliverable(needs_values) {
+                return Ok(None);
+            }
+            if !request.prev_values {
+                change.prev = PrevValue::Unavailable;
+            }
+            matching.push(change.to_change());
+        }
+    }
+    Ok(Some(matching))
+}
+
+/// Whether a record of version 1 after this revision may lack its values.
+pub(crate) fn may_lack_values_after<E>(
+    log: &dyn Rows<Error = E>,
+    revision: Revision,
+) -> Result<bool, ReadError<E>> {
+    let mut may_lack = false;
+    rows::scan(log, revision.saturating_add(1), |record| {
+        may_lack = record.may_lack_values()?;
+        // A release that writes version 1 refuses a log that ends with a later one.
+        Ok(if may_lack || !record.is_first_version() {
+            Break(())
+        } else {
+            Continue(())
+        })
+    })?;
+    Ok(may_lack)
+}

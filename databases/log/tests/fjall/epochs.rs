@@ -1,0 +1,137 @@
+//! Restarts, restored backups, and processes that share a database.
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use kvwatch::subscription::Positions;
+use kvwatch::{Bookmark, EndReason, RecvTimeoutError, Selector, WatchError, WatchOptions};
+use kvwatch_log::{ChangeLog, CommitError, LogDatabase, Options};
+
+use crate::probe::{Probe, commit, puts};
+use crate::{TIMEOUT, watch_all};
+
+/// Polls only when a test says so.
+fn shared() -> Options {
+    let unlimited = kvwatch_log::Retention::unlimited();
+    Options::new().shared(Duration::MAX).retention(unlimited)
+}
+
+fn after(bookmark: Bookmark) -> WatchOptions {
+    WatchOptions::new().after(bookmark)
+}
+
+/// Puts the log back to its first record, as a backup would.
+fn restore(probe: &Probe) {
+    let records = probe.keys().into_iter().filter(|key| key[0] == 255);
+    let removed = probe.write(|log| records.skip(1).try_for_each(|key| log.remove(&key)));
+    removed.unwrap().unwrap();
+}
+
+fn with_three_commits(options: Options) -> (Probe, ChangeLog<Probe>, kvwatch::Hub) {
+    let probe = Probe::new();
+    let (log, hub) = probe.open(options);
+    (0..3).for_each(|_| _ = commit(&log, puts(&log, 1)));
+    (probe, log, hub)
+}
+
+#[test]
+fn restored_backup_is_noticed() {
+    let (probe, log, hub) = with_three_commits(Options::new());
+    let last = hub.bookmark();
+    drop(log);
+    restore(&probe);
+    let (log, hub) = probe.open(Options::new());
+    (0..2).for_each(|_| _ = commit(&log, puts(&log, 2)));
+    let refused = hub.watch_with(Selector::all(), after(last)).unwrap_err();
+    let (requested, kept) = (3, 1);
+    assert_eq!(refused, WatchError::RolledBack { requested, kept });
+    let first = after(Bookmark {
+        revision: 1,
+        ..last
+    });
+    let mut resumed = hub.watch_with(Selector::all(), first).unwrap();
+    let revisions = [(); 3].map(|()| resumed.recv_timeout(TIMEOUT).unwrap().revision());
+    assert_eq!(revisions, [2, 2, 3]);
+}
+
+#[test]
+fn processes_see_the_same_revisions() {
+    let probe = Probe::new();
+    let open = || probe.open(Options::new().shared(Duration::from_millis(1)));
+    let (one, two) = (open(), open());
+    let mut watchers = [&one.1, &two.1].map(watch_all);
+    for log in [&one.0, &two.0, &one.0] {
+        commit(log, puts(log, 1));
+    }
+    let [first, second] = watchers.each_mut().map(|it| crate::receive(it, 3));
+    assert!(first == second && first[2].starts_with("3 "));
+    // A consumer may resume in another process.
+    let bookmark = watchers[0].bookmark();
+    assert_eq!(bookmark, watchers[1].bookmark());
+    let (late, hub) = open();
+    commit(&late, puts(&late, 1));
+    let mut resumed = hub.watch_with(Selector::all(), after(bookmark)).unwrap();
+    assert_eq!(resumed.recv_timeout(TIMEOUT).unwrap().revision(), 4);
+
+    let (_, hub) = probe.open(shared().restored(true));
+    assert_ne!(hub.epoch(), bookmark.epoch);
+}
+
+#[test]
+fn processes_that_start_together_share_an_epoch() {
+    let probe = Probe::new();
+    let (other, (epochs, epoch)) = (probe.clone(), mpsc::channel());
+    let start_other = move || epochs.send(other.open(shared()).1.epoch()).unwrap();
+    *probe.0.after_read.lock() = Some(Box::new(start_other));
+    let (_log, hub) = probe.open(shared());
+    assert_eq!(epoch.try_recv(), Ok(hub.epoch()));
+}
+
+/// The follower may find the log shorter, as long or longer, with or without a new epoch.
+#[test]
+fn restore_resets_running_processes() {
+    for (commits, is_announced) in [(0, false), (2, false), (3, false), (2, true), (3, true)] {
+        let (probe, follower, hub) = with_three_commits(shared());
+        let mut watcher = hub.watch(Selector::all()).unwrap();
+        restore(&probe);
+        let (writer, _) = probe.open(shared().restored(is_announced));
+        (0..commits).for_each(|_| _ = commit(&writer, puts(&writer, 2)));
+        let polled = follower.publish_committed();
+        assert!(matches!(polled, Err(CommitError::Unpublished { .. })));
+        let reset = RecvTimeoutError::Closed(EndReason::SourceReset);
+        assert_eq!(watcher.recv_timeout(TIMEOUT), Err(reset));
+    }
+}
+
+#[test]
+fn replay_never_crosses_a_restore() {
+    let no_history = kvwatch::Builder::new().history_events(0);
+    let (probe, _follower, hub) = with_three_commits(shared().engine(no_history));
+    let mut behind = watch_all(&hub);
+    restore(&probe);
+    let (writer, _) = probe.open(shared().restored(true));
+    (0..2).for_each(|_| _ = commit(&writer, puts(&writer, 2)));
+    let received = behind.recv_timeout(TIMEOUT);
+    assert!(matches!(received, Err(RecvTimeoutError::Lagged(_))));
+}
+
+#[test]
+fn positions_outlive_a_full_lineage() {
+    let (probe, log, _) = with_three_commits(Options::new());
+    let epochs = Vec::from_iter((1..=1_000).map(|epoch| format!("{epoch:x}-2")));
+    let stored = probe.write(|log| log.put(b"lineage", epochs.join(" ").as_bytes()));
+    stored.unwrap().unwrap();
+    for (name, position) in [("quiet", "1-2"), ("rolled back", "1-3")] {
+        let stored = log.positions().store(name, position.parse().unwrap());
+        stored.unwrap();
+    }
+    drop(log);
+
+    let (log, hub) = probe.open(Options::new());
+    let resume = |name| {
+        let position = log.positions().load(name).unwrap().unwrap();
+        hub.watch_with(Selector::all(), after(position))
+    };
+    assert_eq!(resume("quiet").unwrap().recv().unwrap().revision(), 3);
+    assert!(resume("rolled back").is_err());
+}
