@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use kvwatch::Revision;
 use kvwatch::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
@@ -10,28 +11,37 @@ use kvwatch_log::key::{KeyWriter, table_prefix};
 use redb::{ReadableTable, TableDefinition, TableError, Value};
 
 use crate::key::WatchKey;
-use crate::store::{RedbStore, StoreError, revision};
+use crate::registry::Registered;
+use crate::store::{RedbStore, StoreError, read_log, revision};
 
 /// Reads a table for a mirror: from [`WatchedDatabase::mirror`](crate::WatchedDatabase::mirror).
 pub struct TableReader<K, V> {
     database: Handle<RedbStore>,
     name: String,
     prefix: String,
+    /// A follower may read a table before the writer watches it.
+    is_watched: AtomicBool,
     types: PhantomData<fn() -> (K, V)>,
 }
 
 impl<K: WatchKey, V: Value + 'static> TableReader<K, V> {
-    pub(crate) fn new(database: Handle<RedbStore>, name: &str) -> Self {
+    pub(crate) fn new(database: Handle<RedbStore>, name: &str, is_watched: bool) -> Self {
         Self {
             database,
             name: name.to_owned(),
             prefix: table_prefix(name),
+            is_watched: is_watched.into(),
             types: PhantomData,
         }
     }
 
     pub(crate) fn prefix(&self) -> &str {
         &self.prefix
+    }
+
+    /// Whether the table was watched at the last read. Otherwise its events may have any type.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.is_watched.load(Relaxed)
     }
 
     /// Passes the rows of one read transaction to `visit`, and returns their revision.
@@ -43,6 +53,14 @@ impl<K: WatchKey, V: Value + 'static> TableReader<K, V> {
         let transaction = database.begin_read()?;
         drop(database);
         let revision = revision(&transaction)?;
+        match read_log(&transaction, |log| {
+            Registered::read_as::<K, V>(log, &self.name)
+        })? {
+            Ok(Some(_)) => self.is_watched.store(true, Relaxed),
+            Ok(None) if !self.is_watched() => {}
+            Err(crate::error::TableError::Database(error)) => return Err(error),
+            Ok(None) | Err(_) => return Err(StoreError::NotWatched),
+        }
         let table: TableDefinition<'_, K, V> = TableDefinition::new(&self.name);
         let table = match transaction.open_table(table) {
             Ok(table) => table,

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use kvwatch::mirror::{Mirror, MirrorDriver};
 use kvwatch::{Bookmark, Hub, Revision, WaitError, WatchError, WatchOptions};
-use kvwatch_log::{ChangeLog, LogDatabase, LogPositions, Options, Retention};
-use redb::{Database, ReadOnlyDatabase, ReadTransaction, TableDefinition, TableHandle, Value};
+use kvwatch_log::{ChangeLog, LogDatabase, LogPositions, Options, Retention, Rows};
+use redb::{
+    CacheStats, Database, ReadOnlyDatabase, ReadTransaction, TableDefinition, TableHandle, Value,
+};
 
 use crate::content::TableReader;
 use crate::error::{CommitError, OpenError, TableError};
 use crate::key::{WatchKey, selector};
+use crate::registry::{self, Registered};
 use crate::store::{RedbStore, StoreError};
-use crate::transaction::{Registered, WriteTransaction, registration, types};
+use crate::transaction::WriteTransaction;
 use crate::watcher::TableWatcher;
 
 /// A redb database whose commits are published, in their order, once they are on disk.
@@ -102,6 +105,9 @@ impl WatchedDatabase {
             return Err(OpenError::Database(StoreError::Shared));
         }
         let (log, hub) = ChangeLog::open(store, options)?;
+        if !log.database().is_follower() {
+            registry::repair(&log.database()).map_err(OpenError::Database)?;
+        }
         let of_own = hub.clone();
         Ok((Self { log, hub: of_own }, hub))
     }
@@ -134,6 +140,21 @@ impl WatchedDatabase {
     pub fn begin_write(&self) -> Result<WriteTransaction<'_>, StoreError> {
         let (transaction, turn) = self.log.database().begin_write()?;
         Ok(WriteTransaction::new(&self.log, transaction, turn))
+    }
+
+    /// [`begin_write`](Self::begin_write) without waiting.
+    ///
+    /// # Errors
+    /// As redb, which answers `WouldBlock` while another write transaction is open.
+    pub fn try_begin_write(&self) -> Result<WriteTransaction<'_>, StoreError> {
+        let (transaction, turn) = self.log.database().begin_with(Database::try_begin_write)?;
+        Ok(WriteTransaction::new(&self.log, transaction, turn))
+    }
+
+    /// See [`redb::ReadableDatabase::cache_stats`].
+    #[must_use]
+    pub fn cache_stats(&self) -> CacheStats {
+        self.log.database().cache_stats()
     }
 
     /// Begins a read transaction. A watcher that has received an event sees its change here.
@@ -203,19 +224,25 @@ impl WatchedDatabase {
     /// ```
     ///
     /// # Errors
-    /// As [`watch_table`](Self::watch_table).
+    /// As [`watch_table`](Self::watch_table). In a follower, [`NotWatched`](StoreError::NotWatched) if the writer has
+    /// the table and does not watch it.
     pub fn mirror<K: WatchKey, V: Value + 'static>(
         &self,
         table: TableDefinition<'_, K, V>,
     ) -> Result<(Mirror, MirrorDriver<TableReader<K, V>>), WatchTableError> {
-        let (reader, _) = self.reader(table)?;
+        // Checked first: the writer may create and watch the table in between.
+        let exists = self.log.database().is_follower() && self.exists(table)?;
+        let (reader, since) = self.reader(table)?;
+        if exists && since.is_none() {
+            return Err(StoreError::NotWatched.into());
+        }
         Ok(Mirror::watch(&self.hub, selector(table), reader)?)
     }
 
     /// Watches a table: its content, and then each change, as the types of the table.
     ///
-    /// The table is watched from then on, as if it was opened with
-    /// [`open_watched_table`](WriteTransaction::open_watched_table).
+    /// This [declares](Self::declare_table) the table. A follower can watch a table before the writer does, and then
+    /// gets the content again with the first change.
     ///
     /// ```
     /// # use kvwatch_redb::{Options, WatchedDatabase};
@@ -285,42 +312,89 @@ impl WatchedDatabase {
     ) -> Result<TableWatcher<K, V>, WatchTableError> {
         let (reader, since) = self.reader(table)?;
         let after = WatchOptions::new().after(bookmark);
-        let resumed = self.hub.watch_with(selector(table), after);
-        match resumed {
-            Ok(watcher) if bookmark.revision >= since => {
-                Ok(TableWatcher::new(watcher, reader, Some(bookmark.revision)))
-            }
-            _ => {
-                let watcher = self.hub.watch(selector(table))?;
-                Ok(TableWatcher::new(watcher, reader, None))
-            }
+        let may_lack_values = || {
+            let lacks = self.log.may_lack_values_after(bookmark.revision);
+            V::fixed_width() != Some(0) && lacks.unwrap_or(true)
+        };
+        if since.is_some_and(|since| bookmark.revision >= since)
+            && let Ok(watcher) = self.hub.watch_with(selector(table), after)
+            && !may_lack_values()
+        {
+            return Ok(TableWatcher::new(watcher, reader, Some(bookmark.revision)));
         }
+        let watcher = self.hub.watch(selector(table))?;
+        Ok(TableWatcher::new(watcher, reader, None))
     }
 
-    /// Reads a table, which is watched from now on at the latest. Also returns the last revision before it was
-    /// watched.
-    fn reader<K: WatchKey, V: Value + 'static>(
+    /// Watches a table from now on, and creates it if it does not exist. Declare your tables right after
+    /// [`open`](Self::open): a plain [`open_table`](WriteTransaction::open_table) of one of them is then an error, and
+    /// not a change without events.
+    ///
+    /// The file remembers the table, so later calls write nothing. In a [follower](Self::follow), this only checks
+    /// the types.
+    ///
+    /// ```
+    /// # use kvwatch_redb::{Options, TableError, WatchedDatabase};
+    /// # use redb::{Database, TableDefinition, backends::InMemoryBackend};
+    /// # const SETTINGS: TableDefinition<&str, &str> = TableDefinition::new("settings");
+    /// # let file = Database::builder().create_with_backend(InMemoryBackend::new())?;
+    /// let (database, hub) = WatchedDatabase::open(file, Options::new())?;
+    /// database.declare_table(SETTINGS)?;
+    ///
+    /// let write = database.begin_write()?;
+    /// assert!(matches!(write.open_table(SETTINGS), Err(TableError::Watched { .. })));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Table`](WatchTableError::Table) if the table has other types, or the database cannot be read or written.
+    pub fn declare_table<K: WatchKey, V: Value + 'static>(
         &self,
         table: TableDefinition<'_, K, V>,
-    ) -> Result<(TableReader<K, V>, Revision), WatchTableError> {
-        if !self.log.keeps_values() {
-            return Err(WatchTableError::NoValues);
+    ) -> Result<(), WatchTableError> {
+        self.declare(table).map(drop)
+    }
+
+    /// Returns the last revision before the table was watched, or `None` in a follower whose writer does not watch
+    /// it yet.
+    fn declare<K: WatchKey, V: Value + 'static>(
+        &self,
+        table: TableDefinition<'_, K, V>,
+    ) -> Result<Option<Revision>, WatchTableError> {
+        let registered = |log: &dyn Rows<Error = _>| Registered::read_as::<K, V>(log, table.name());
+        if let Some(registered) = self.log.database().read(registered)?? {
+            return Ok(Some(registered.since));
         }
-        let reader = TableReader::new(self.log.handle(), table.name());
-        let row = registration(reader.prefix().as_bytes());
-        let registered = || -> Result<_, StoreError> {
-            let stored = self.log.database().read(|log| log.get(&row))??;
-            Ok(stored.map(|stored| Registered::parse(&stored)))
-        };
-        match registered()? {
-            Some(registered) if registered.types == types::<K, V>() => {
-                return Ok((reader, registered.since));
-            }
-            _ => {}
+        if self.log.database().is_follower() {
+            return self.exists(table).map(|_| None);
         }
         let write = self.begin_write()?;
         drop(write.open_watched_table(table)?);
-        let since = write.commit()?;
+        Ok(Some(write.commit()?))
+    }
+
+    /// Whether the table exists. Fails if it has other types.
+    fn exists<K: WatchKey, V: Value + 'static>(
+        &self,
+        table: TableDefinition<'_, K, V>,
+    ) -> Result<bool, WatchTableError> {
+        match self.begin_read()?.open_table(table) {
+            Ok(_) => Ok(true),
+            Err(redb::TableError::TableDoesNotExist(_)) => Ok(false),
+            Err(error) => Err(WatchTableError::Table(error.into())),
+        }
+    }
+
+    /// Declares a table, and returns its reader with the result of [`declare`](Self::declare).
+    fn reader<K: WatchKey, V: Value + 'static>(
+        &self,
+        table: TableDefinition<'_, K, V>,
+    ) -> Result<(TableReader<K, V>, Option<Revision>), WatchTableError> {
+        if !self.log.keeps_values() {
+            return Err(WatchTableError::NoValues);
+        }
+        let since = self.declare(table)?;
+        let reader = TableReader::new(self.log.handle(), table.name(), since.is_some());
         Ok((reader, since))
     }
 
@@ -456,5 +530,16 @@ impl From<CommitError> for WatchTableError {
 impl From<WatchError> for WatchTableError {
     fn from(error: WatchError) -> Self {
         Self::Watch(error)
+    }
+}
+
+/// Converts as a [`StoreError`] does.
+impl From<WatchTableError> for redb::Error {
+    fn from(error: WatchTableError) -> Self {
+        match error {
+            WatchTableError::Table(error) => error.into(),
+            WatchTableError::Commit(error) => error.into(),
+            other => Self::Backend(other.into()),
+        }
     }
 }

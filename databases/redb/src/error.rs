@@ -59,7 +59,7 @@ impl fmt::Display for TableError {
             } => write!(
                 f,
                 "watched table {table:?} has keys and values of types {stored}, and {requested} were asked \
-                 for: use another name for the new types"
+                 for: call unwatch_table first, or use another name for the new types"
             ),
             Self::RecordedByHand { table } => write!(
                 f,
@@ -85,6 +85,16 @@ impl Error for TableError {
 impl<E: Into<StoreError>> From<E> for TableError {
     fn from(error: E) -> Self {
         Self::Database(error.into())
+    }
+}
+
+/// Converts as a [`StoreError`] does.
+impl From<TableError> for redb::Error {
+    fn from(error: TableError) -> Self {
+        match error {
+            TableError::Database(error) => error.into(),
+            other => Self::Backend(other.into()),
+        }
     }
 }
 
@@ -126,5 +136,15 @@ impl Error for RecordChangeError {
 impl From<StoreError> for RecordChangeError {
     fn from(error: StoreError) -> Self {
         Self::Database(error)
+    }
+}
+
+/// Converts as a [`StoreError`] does.
+impl From<RecordChangeError> for redb::Error {
+    fn from(error: RecordChangeError) -> Self {
+        match error {
+            RecordChangeError::Database(error) => error.into(),
+            other => Self::Backend(other.into()),
+        }
     }
 }

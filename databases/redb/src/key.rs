@@ -1,15 +1,17 @@
 //! Keys of watched tables, as watchers see them.
 
+use std::num::NonZero;
+
 use kvwatch_log::key::table_prefix;
 pub use kvwatch_log::key::{KeyReader, KeyWriter};
-use redb::{Key, TableDefinition, TableHandle, Value};
+use redb::{Key, Legacy, TableDefinition, TableHandle, Value};
 
 /// A key of redb that can be watched: its bytes sort as the keys do.
 ///
 /// redb stores integers little-endian and compares them as numbers. Watchers compare bytes: a range of keys
-/// is a range of bytes. This trait translates between the two. It is implemented for integers, `bool`,
-/// `char`, text, bytes, `()`, and for an `Option` or a tuple of up to six of them. Implement it for a key type
-/// of your own with the methods of [`KeyWriter`] and [`KeyReader`], in the order in which your type compares
+/// is a range of bytes. This trait translates between the two. It is implemented for every key type of redb:
+/// integers, `NonZero` integers, `bool`, `char`, text, bytes, `()`, and options, arrays and tuples of them. Implement
+/// it for a key type of your own with the methods of [`KeyWriter`] and [`KeyReader`], in the order in which your type compares
 /// its parts.
 ///
 /// ```
@@ -149,6 +151,45 @@ macro_rules! signed {
 unsigned!(u8 u16 u32 u64 u128);
 signed!(i8 i16 i32 i64 i128);
 
+macro_rules! non_zero {
+    ($($type:ty)*) => { $(
+        impl WatchKey for NonZero<$type> {
+            fn write(value: &Self, key: &mut KeyWriter) {
+                <$type>::write(&value.get(), key);
+            }
+
+            fn read(key: &mut KeyReader<'_>) -> Option<Vec<u8>> {
+                <$type>::read(key).filter(|stored| <$type>::from_bytes(stored) != 0)
+            }
+        }
+    )* };
+}
+
+non_zero!(u8 u16 u32 u64 u128 i8 i16 i32 i64 i128);
+
+impl<T: WatchKey> WatchKey for Legacy<T> {
+    fn write(value: &T::SelfType<'_>, key: &mut KeyWriter) {
+        T::write(value, key);
+    }
+
+    fn read(key: &mut KeyReader<'_>) -> Option<Vec<u8>> {
+        T::read(key)
+    }
+}
+
+impl<T: WatchKey, const N: usize> WatchKey for [T; N] {
+    fn write(value: &Self::SelfType<'_>, key: &mut KeyWriter) {
+        key.inner(|key| value.iter().for_each(|item| T::write(item, key)));
+    }
+
+    fn read(key: &mut KeyReader<'_>) -> Option<Vec<u8>> {
+        let items: Vec<_> = (0..N).map(|_| key.inner(T::read)).collect::<Option<_>>()?;
+        let value = std::array::from_fn(|nth| T::from_bytes(&items[nth]));
+        let bytes = <Self as Value>::as_bytes(&value);
+        Some(AsRef::<[u8]>::as_ref(&bytes).to_vec())
+    }
+}
+
 impl WatchKey for () {
     fn write((): &(), _: &mut KeyWriter) {}
 
@@ -241,7 +282,7 @@ impl<const N: usize> WatchKey for &'static [u8; N] {
 
 macro_rules! tuple {
     ($($part:ident $name:ident $at:tt)* | $last:ident $last_name:ident $last_at:tt) => {
-        impl<$($part: WatchKey,)* $last: WatchKey> WatchKey for ($($part,)* $last) {
+        impl<$($part: WatchKey,)* $last: WatchKey> WatchKey for ($($part,)* $last,) {
             fn write(value: &Self::SelfType<'_>, key: &mut KeyWriter) {
                 $( key.inner(|key| $part::write(&value.$at, key)); )*
                 $last::write(&value.$last_at, key);
@@ -250,7 +291,7 @@ macro_rules! tuple {
             fn read(key: &mut KeyReader<'_>) -> Option<Vec<u8>> {
                 $( let $name = key.inner($part::read)?; )*
                 let $last_name = $last::read(key)?;
-                let value = ($( $part::from_bytes(&$name), )* $last::from_bytes(&$last_name));
+                let value = ($( $part::from_bytes(&$name), )* $last::from_bytes(&$last_name),);
                 let bytes = <Self as Value>::as_bytes(&value);
                 Some(AsRef::<[u8]>::as_ref(&bytes).to_vec())
             }
@@ -258,11 +299,18 @@ macro_rules! tuple {
     };
 }
 
+tuple!(| A a 0);
 tuple!(A a 0 | B b 1);
 tuple!(A a 0 B b 1 | C c 2);
 tuple!(A a 0 B b 1 C c 2 | D d 3);
 tuple!(A a 0 B b 1 C c 2 D d 3 | E e 4);
 tuple!(A a 0 B b 1 C c 2 D d 3 E e 4 | F f 5);
+tuple!(A a 0 B b 1 C c 2 D d 3 E e 4 F f 5 | G g 6);
+tuple!(A a 0 B b 1 C c 2 D d 3 E e 4 F f 5 G g 6 | H h 7);
+tuple!(A a 0 B b 1 C c 2 D d 3 E e 4 F f 5 G g 6 H h 7 | I i 8);
+tuple!(A a 0 B b 1 C c 2 D d 3 E e 4 F f 5 G g 6 H h 7 I i 8 | J j 9);
+tuple!(A a 0 B b 1 C c 2 D d 3 E e 4 F f 5 G g 6 H h 7 I i 8 J j 9 | K k 10);
+tuple!(A a 0 B b 1 C c 2 D d 3 E e 4 F f 5 G g 6 H h 7 I i 8 J j 9 K k 10 | L l 11);
 
 #[cfg(test)]
 mod tests {
@@ -307,6 +355,17 @@ mod tests {
         check::<&[u8]>(&[&[], &[0], &[0, 255], &[255]]);
         check::<&[u8; 2]>(&[&[0, 1], &[1, 0]]);
         check::<()>(&[()]);
+        check::<[u8; 2]>(&[[0, 1], [0, 255], [1, 0]]);
+        check::<[i16; 2]>(&[[-1, 256], [0, -256], [0, 1]]);
+        check::<[&str; 2]>(&[["", "b"], ["a", ""], ["a", "a"], ["a\0", ""]]);
+        check::<NonZero<i16>>(&[-256, -1, 1, 256].map(|it| NonZero::new(it).unwrap()));
+        check::<Option<NonZero<u32>>>(&[0, 1, 256].map(NonZero::new));
+        check::<Legacy<(u16, &str)>>(&[(1, "b"), (256, "a")]);
+        check::<(&str,)>(&[("a",), ("ab",)]);
+        check::<(u8, u8, u8, u8, u8, u8, u8, u8, u8, u8, &str, i8)>(&[
+            (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, "a", 1),
+            (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, "ab", -1),
+        ]);
         check::<Option<u16>>(&[None, Some(0), Some(256)]);
         check::<(Option<&str>, i8)>(&[(None, 1), (Some(""), -1), (Some("a"), -1), (Some("a"), 1)]);
         check::<(i32, &str)>(&[(-1, "b"), (0, "a"), (0, "ab"), (1, "")]);
@@ -320,6 +379,7 @@ mod tests {
         assert_eq!(stored_key::<u32>(b"table/abcde", "table/"), None);
         assert_eq!(stored_key::<u32>(b"tables/abcd", "table/"), None);
         assert_eq!(stored_key::<&str>(b"table/\xff", "table/"), None);
+        assert_eq!(stored_key::<NonZero<u8>>(b"table/\0", "table/"), None);
         assert_eq!(stored_key::<bool>(b"table/\x02", "table/"), None);
         assert_eq!(
             stored_key::<char>(b"table/\xff\xff\xff\xff", "table/"),

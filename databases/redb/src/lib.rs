@@ -21,6 +21,9 @@
 //! The [`Hub`](kvwatch::Hub) works with everything that [`kvwatch`] offers: watchers for threads and tasks,
 //! mirrors, subscriptions, work queues. [`WatchedDatabase`] says what is guaranteed, and the page on
 //! [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/databases.md) compares durability settings.
+//!
+//! This crate takes redb 5, and re-exports it as [`redb`]. The feature `redb` of `kvwatch` is unrelated: it takes
+//! redb 4, and only stores the positions of subscriptions. Use [`WatchedDatabase::positions`] instead.
 #![forbid(unsafe_code)]
 
 #[cfg(doctest)]
@@ -30,8 +33,10 @@ mod readme {}
 mod content;
 mod database;
 mod error;
+mod guards;
 pub mod key;
 mod recorder;
+mod registry;
 mod store;
 mod table;
 mod transaction;
@@ -40,6 +45,7 @@ mod watcher;
 pub use content::TableReader;
 pub use database::{WatchTableError, WatchedDatabase};
 pub use error::{CommitError, OpenError, RecordChangeError, TableError};
+pub use guards::{ExtractIf, ValueMut};
 pub use key::{WatchKey, selector, watched_key};
 pub use kvwatch_log::{Options, Retention};
 /// The version of redb whose types this crate takes.

@@ -4,8 +4,11 @@ use std::cell::RefCell;
 use std::thread;
 
 use kvwatch::PrevValue;
+use kvwatch_log::key::KeyWriter;
+use redb::{AccessGuard, Value};
 
 use crate::error::CommitError;
+use crate::key::WatchKey;
 use crate::store::StoreError;
 
 /// The changes so far.
@@ -25,7 +28,7 @@ impl Recorder {
         self.changes.into_inner()
     }
 
-    /// Records a change that was made. If the record cannot hold it, the commit fails.
+    /// Records a change that was made.
     pub(crate) fn push(&self, key: &[u8], value: Option<&[u8]>, prev: PrevValue<&[u8]>) {
         let mut changes = self.changes.borrow_mut();
         let pushed = changes
@@ -33,6 +36,13 @@ impl Recorder {
             .map(|changes| changes.push(key, value, prev));
         if let Ok(Err(too_large)) = pushed {
             *changes = Err(too_large.into());
+        }
+    }
+
+    /// Records a lag for the watchers of this prefix.
+    pub(crate) fn invalidate(&self, prefix: &[u8]) {
+        if let Ok(changes) = &mut *self.changes.borrow_mut() {
+            changes.invalidate(prefix);
         }
     }
 
@@ -54,5 +64,42 @@ impl Drop for Changing<'_> {
         if thread::panicking() {
             self.0.fail();
         }
+    }
+}
+
+/// Records the changes of one table.
+#[derive(Clone)]
+pub(crate) struct TableRecorder<'a> {
+    pub(crate) all: &'a Recorder,
+    /// The prefix of the table, and after it the key that was written last.
+    key: KeyWriter,
+    prefix: usize,
+}
+
+impl<'a> TableRecorder<'a> {
+    pub(crate) fn new(all: &'a Recorder, prefix: &str) -> Self {
+        let (key, prefix) = (KeyWriter::after(prefix), prefix.len());
+        Self { all, key, prefix }
+    }
+
+    /// The key as watchers see it.
+    pub(crate) fn key<K: WatchKey>(&mut self, key: &K::SelfType<'_>) -> &[u8] {
+        self.key.truncate(self.prefix);
+        K::write(key, &mut self.key);
+        self.key.as_bytes()
+    }
+
+    /// Records a put, or a delete if there is no value.
+    pub(crate) fn push<K: WatchKey, V: Value + 'static>(
+        &mut self,
+        key: &K::SelfType<'_>,
+        value: Option<&[u8]>,
+        old: Option<&AccessGuard<'_, V>>,
+    ) {
+        let old = old.map(AccessGuard::value);
+        let old = old.as_ref().map(V::as_bytes);
+        let prev = old.as_ref().map(AsRef::as_ref);
+        let prev = prev.map_or(PrevValue::Absent, PrevValue::Value);
+        self.all.push(self.key::<K>(key), value, prev);
     }
 }

@@ -10,8 +10,8 @@ use kvwatch::Revision;
 use kvwatch_log::{LogDatabase, ReadError, Rows, RowsMut, VisitRow, last_revision};
 use parking_lot::Mutex;
 use redb::{
-    Database, Durability, ReadOnlyDatabase, ReadTransaction, ReadableDatabase, ReadableTable,
-    SetDurabilityError, Table, TableDefinition, TableError,
+    CacheStats, Database, Durability, ReadOnlyDatabase, ReadTransaction, ReadableDatabase,
+    ReadableTable, SetDurabilityError, Table, TableDefinition, TableError, TransactionError,
 };
 
 type Bytes = &'static [u8];
@@ -45,9 +45,13 @@ impl RedbStore {
         Self { handle, writing }
     }
 
+    pub(crate) fn is_follower(&self) -> bool {
+        matches!(self.handle, Handle::Reader(_))
+    }
+
     /// Whether other processes can have the database open.
     pub(crate) fn is_shared(&self) -> Result<bool, StoreError> {
-        if let Handle::Reader(_) = self.handle {
+        if self.is_follower() {
             return Ok(true);
         }
         // redb does not tell its mode, but refuses this in the modes that share.
@@ -72,16 +76,30 @@ impl RedbStore {
         })
     }
 
+    pub(crate) fn cache_stats(&self) -> CacheStats {
+        match &self.handle {
+            Handle::Writer(database) => database.cache_stats(),
+            Handle::Reader(database) => database.cache_stats(),
+        }
+    }
+
     /// Waits until no other thread has a write transaction open.
     pub(crate) fn begin_write(&self) -> Result<(redb::WriteTransaction, Turn), StoreError> {
+        if *self.writing.lock() == Some(thread::current().id()) {
+            return Err(StoreError::AlreadyWriting);
+        }
+        self.begin_with(Database::begin_write)
+    }
+
+    pub(crate) fn begin_with(
+        &self,
+        begin: fn(&Database) -> Result<redb::WriteTransaction, TransactionError>,
+    ) -> Result<(redb::WriteTransaction, Turn), StoreError> {
         let Handle::Writer(database) = &self.handle else {
             return Err(StoreError::ReadOnly);
         };
+        let transaction = begin(database)?;
         let thread = thread::current().id();
-        if *self.writing.lock() == Some(thread) {
-            return Err(StoreError::AlreadyWriting);
-        }
-        let transaction = database.begin_write()?;
         *self.writing.lock() = Some(thread);
         let writing = Arc::clone(&self.writing);
         Ok((transaction, Turn { writing, thread }))
@@ -271,6 +289,8 @@ pub enum StoreError {
     Record(kvwatch_log::RecordError),
     /// An operation of this transaction has failed in its middle, so the transaction cannot be committed.
     Interrupted,
+    /// The table is not watched, or not with these types. Its changes have no events that could be decoded.
+    NotWatched,
 }
 
 impl fmt::Display for StoreError {
@@ -290,6 +310,10 @@ impl fmt::Display for StoreError {
             Self::Record(_) => "the change log cannot be read",
             Self::Interrupted => {
                 "an operation of this transaction has failed in its middle: begin another transaction"
+            }
+            Self::NotWatched => {
+                "the table is not watched with these types: declare it in the process that writes, and watch \
+                 it again"
             }
         })
     }
@@ -315,7 +339,17 @@ macro_rules! from_redb {
     )* };
 }
 
-from_redb!(Error StorageError TableError TransactionError CommitError);
+from_redb!(Error StorageError TableError TransactionError CommitError SavepointError SetDurabilityError);
+
+/// Lets `?` work in functions that return redb's error. Errors that redb does not have become a `Backend` error.
+impl From<StoreError> for redb::Error {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Redb(error) => error,
+            other => Self::Backend(other.into()),
+        }
+    }
+}
 
 impl From<ReadError<StoreError>> for StoreError {
     fn from(error: ReadError<StoreError>) -> Self {

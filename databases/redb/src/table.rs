@@ -2,20 +2,23 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::ops::Deref;
+use std::ops::{Bound, Deref};
 
 use kvwatch::PrevValue;
-use kvwatch_log::key::KeyWriter;
-use redb::{AccessGuard, KeyRange, StorageError, Table, Value};
+use redb::{
+    AccessGuard, Cursor, KeyRange, Range, ReadableTable, ReadableTableMetadata, StorageError,
+    Table, TableStats, Value,
+};
 
+use crate::guards::{ExtractIf, ValueMut};
 use crate::key::WatchKey;
-use crate::recorder::Recorder;
+use crate::recorder::{Recorder, TableRecorder};
 
 /// A table of a [`WriteTransaction`](crate::WriteTransaction) whose changes are recorded.
 ///
-/// It reads as redb's [`Table`], to which it dereferences. For its `get` and `range`, import redb's trait
-/// `ReadableTable`. It has no `get_mut`, `entry` and `insert_reserve`, whose guards change values without a
-/// call: read the value, and insert another one.
+/// It has the methods of redb's [`Table`], to which it dereferences. For `get` and `range`, import redb's trait
+/// [`ReadableTable`]. It has no `entry`, `insert_reserve` and mutable cursors: use [`get_mut`](Self::get_mut),
+/// [`insert`](Self::insert) and [`remove`](Self::remove).
 ///
 /// ```
 /// # use kvwatch_redb::{Options, WatchedDatabase};
@@ -35,20 +38,13 @@ use crate::recorder::Recorder;
 /// ```
 pub struct WatchedTable<'txn, K: WatchKey, V: Value + 'static> {
     table: Table<'txn, K, V>,
-    recorder: &'txn Recorder,
-    /// The prefix of the table, and after it the key that was written last.
-    key: KeyWriter,
-    prefix: usize,
+    recorder: TableRecorder<'txn>,
 }
 
 impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
     pub(crate) fn new(table: Table<'txn, K, V>, recorder: &'txn Recorder, prefix: &str) -> Self {
-        Self {
-            table,
-            recorder,
-            key: KeyWriter::after(prefix),
-            prefix: prefix.len(),
-        }
+        let recorder = TableRecorder::new(recorder, prefix);
+        Self { table, recorder }
     }
 
     /// Inserts a key, or replaces its value. Returns the old value, if there was one.
@@ -60,14 +56,30 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         key: impl Borrow<K::SelfType<'k>>,
         value: impl Borrow<V::SelfType<'v>>,
     ) -> Result<Option<AccessGuard<'_, V>>, StorageError> {
-        let _changing = self.recorder.changing();
+        let _changing = self.recorder.all.changing();
         let (key, value) = (key.borrow(), value.borrow());
         let old = self.table.insert(key, value)?;
-        self.key.truncate(self.prefix);
-        K::write(key, &mut self.key);
         let value = V::as_bytes(value);
-        push::<V>(self.recorder, &self.key, Some(value.as_ref()), old.as_ref());
+        self.recorder
+            .push::<K, V>(key, Some(value.as_ref()), old.as_ref());
         Ok(old)
+    }
+
+    /// Returns the value of a key, if there is one, so that you can replace it.
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn get_mut<'k>(
+        &mut self,
+        key: impl Borrow<K::SelfType<'k>>,
+    ) -> Result<Option<ValueMut<'_, V>>, StorageError> {
+        let key = key.borrow();
+        let guard = self.table.get_mut(key)?;
+        Ok(guard.map(|guard| ValueMut {
+            guard,
+            recorder: self.recorder.all,
+            key: self.recorder.key::<K>(key),
+        }))
     }
 
     /// Removes a key. Returns its value, if there was one. Without one, nothing is recorded.
@@ -78,13 +90,11 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         &mut self,
         key: impl Borrow<K::SelfType<'k>>,
     ) -> Result<Option<AccessGuard<'_, V>>, StorageError> {
-        let _changing = self.recorder.changing();
+        let _changing = self.recorder.all.changing();
         let key = key.borrow();
         let old = self.table.remove(key)?;
         if old.is_some() {
-            self.key.truncate(self.prefix);
-            K::write(key, &mut self.key);
-            push::<V>(self.recorder, &self.key, None, old.as_ref());
+            self.recorder.push::<K, V>(key, None, old.as_ref());
         }
         Ok(old)
     }
@@ -93,13 +103,11 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
     ///
     /// # Errors
     /// As redb.
-    pub fn pop_first(&mut self) -> Popped<'_, K, V> {
-        let _changing = self.recorder.changing();
+    pub fn pop_first(&mut self) -> Row<'_, K, V> {
+        let _changing = self.recorder.all.changing();
         let popped = self.table.pop_first()?;
         if let Some((key, old)) = &popped {
-            self.key.truncate(self.prefix);
-            K::write(&key.value(), &mut self.key);
-            push::<V>(self.recorder, &self.key, None, Some(old));
+            self.recorder.push::<K, V>(&key.value(), None, Some(old));
         }
         Ok(popped)
     }
@@ -108,15 +116,29 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
     ///
     /// # Errors
     /// As redb.
-    pub fn pop_last(&mut self) -> Popped<'_, K, V> {
-        let _changing = self.recorder.changing();
+    pub fn pop_last(&mut self) -> Row<'_, K, V> {
+        let _changing = self.recorder.all.changing();
         let popped = self.table.pop_last()?;
         if let Some((key, old)) = &popped {
-            self.key.truncate(self.prefix);
-            K::write(&key.value(), &mut self.key);
-            push::<V>(self.recorder, &self.key, None, Some(old));
+            self.recorder.push::<K, V>(&key.value(), None, Some(old));
         }
         Ok(popped)
+    }
+
+    /// Returns an iterator that removes and yields the rows of a range for which `predicate` returns `true`. Rows
+    /// that it does not reach stay in the table.
+    ///
+    /// # Errors
+    /// As redb. After the iterator has yielded an error, the transaction cannot be committed.
+    pub fn extract_if<F: for<'f> FnMut(K::SelfType<'f>, V::SelfType<'f>) -> bool>(
+        &mut self,
+        range: impl KeyRange<K>,
+        predicate: F,
+    ) -> Result<ExtractIf<'_, K, V, F>, StorageError> {
+        Ok(ExtractIf {
+            rows: self.table.extract_if(range, predicate)?,
+            recorder: self.recorder.clone(),
+        })
     }
 
     /// Removes the rows for which `keep` returns `false`.
@@ -155,15 +177,14 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         range: impl KeyRange<K>,
         mut keep: impl for<'f> FnMut(K::SelfType<'f>, V::SelfType<'f>) -> bool,
     ) -> Result<(), StorageError> {
-        let _changing = self.recorder.changing();
-        let (written, prefix, recorder) = (&mut self.key, self.prefix, self.recorder);
+        let _changing = self.recorder.all.changing();
+        let recorder = self.recorder.all;
         let removed = self.table.retain_in(range, |key, value| {
-            written.truncate(prefix);
-            K::write(&key, written);
+            let watched = self.recorder.key::<K>(&key);
             let old = V::as_bytes(&value).as_ref().to_vec();
             let is_kept = keep(key, value);
             if !is_kept {
-                recorder.push(written.as_bytes(), None, PrevValue::Value(&old));
+                recorder.push(watched, None, PrevValue::Value(&old));
             }
             is_kept
         });
@@ -171,22 +192,51 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
     }
 }
 
-/// A row that was removed, if there was one.
-type Popped<'a, K, V> = Result<Option<(AccessGuard<'a, K>, AccessGuard<'a, V>)>, StorageError>;
+/// A row, if there is one.
+type Row<'a, K, V> = Result<Option<(AccessGuard<'a, K>, AccessGuard<'a, V>)>, StorageError>;
 
-fn push<V: Value + 'static>(
-    recorder: &Recorder,
-    key: &KeyWriter,
-    value: Option<&[u8]>,
-    old: Option<&AccessGuard<'_, V>>,
-) {
-    match old {
-        None => recorder.push(key.as_bytes(), value, PrevValue::Absent),
-        Some(old) => {
-            let old = old.value();
-            let old = V::as_bytes(&old);
-            recorder.push(key.as_bytes(), value, PrevValue::Value(old.as_ref()));
-        }
+impl<K: WatchKey, V: Value + 'static> ReadableTableMetadata for WatchedTable<'_, K, V> {
+    fn stats(&self) -> Result<TableStats, StorageError> {
+        self.table.stats()
+    }
+
+    fn len(&self) -> Result<u64, StorageError> {
+        self.table.len()
+    }
+}
+
+impl<K: WatchKey, V: Value + 'static> ReadableTable<K, V> for WatchedTable<'_, K, V> {
+    fn get<'a>(
+        &self,
+        key: impl Borrow<K::SelfType<'a>>,
+    ) -> Result<Option<AccessGuard<'_, V>>, StorageError> {
+        self.table.get(key)
+    }
+
+    fn range(&self, range: impl KeyRange<K>) -> Result<Range<'_, K, V>, StorageError> {
+        self.table.range(range)
+    }
+
+    fn first(&self) -> Row<'_, K, V> {
+        self.table.first()
+    }
+
+    fn last(&self) -> Row<'_, K, V> {
+        self.table.last()
+    }
+
+    fn lower_bound<'a>(
+        &self,
+        bound: Bound<impl Borrow<K::SelfType<'a>>>,
+    ) -> Result<Cursor<'_, K, V>, StorageError> {
+        self.table.lower_bound(bound)
+    }
+
+    fn upper_bound<'a>(
+        &self,
+        bound: Bound<impl Borrow<K::SelfType<'a>>>,
+    ) -> Result<Cursor<'_, K, V>, StorageError> {
+        self.table.upper_bound(bound)
     }
 }
 

@@ -7,15 +7,17 @@ use std::marker::PhantomData;
 
 use kvwatch::{Bookmark, Change, Revision};
 use kvwatch_log::key::table_prefix;
-use kvwatch_log::{ChangeLog, Rows, RowsMut, last_revision, store_position};
+use kvwatch_log::{ChangeLog, RowsMut, last_revision, store_position};
 use redb::{
-    Durability, Key, MultimapTable, MultimapTableDefinition, SetDurabilityError, Table,
-    TableDefinition, TableHandle, UntypedTableHandle, Value,
+    DatabaseStats, Durability, Key, MultimapTable, MultimapTableDefinition, MultimapTableHandle,
+    Savepoint, SavepointError, SetDurabilityError, StorageError, Table, TableDefinition,
+    TableHandle, UntypedMultimapTableHandle, UntypedTableHandle, Value,
 };
 
 use crate::error::{CommitError, RecordChangeError, TableError};
 use crate::key::WatchKey;
 use crate::recorder::Recorder;
+use crate::registry::{self, Registered};
 use crate::store::{LOG, LogTable, RedbStore, StoreError, Turn};
 use crate::table::WatchedTable;
 
@@ -23,7 +25,8 @@ use crate::table::WatchedTable;
 /// what it [records](Self::record), is one revision of the log.
 ///
 /// It offers what redb's [`WriteTransaction`](redb::WriteTransaction) does, except for operations after which
-/// watchers would miss something: restoring savepoints, and renaming watched tables.
+/// watchers would miss something: restoring savepoints, and renaming watched tables. To restore a savepoint, take
+/// the database out with [`into_database`](crate::WatchedDatabase::into_database).
 ///
 /// Dropping it undoes its changes. It stays on its thread, so that a second transaction on the same thread is
 /// refused, instead of waiting for the first one for ever.
@@ -93,39 +96,62 @@ impl<'db> WriteTransaction<'db> {
         let name = definition.name();
         self.refuse_log(name)?;
         let prefix = table_prefix(name);
-        self.register::<K, V>(name, &prefix)?;
+        let mut log = self.log_table()?;
+        let is_watched = Registered::read_as::<K, V>(&log, name)?.is_some();
+        if !is_watched && self.by_hand.borrow().contains(prefix.as_bytes()) {
+            let table = name.to_owned();
+            return Err(TableError::RecordedByHand { table });
+        }
+        // Opened after every check and before the table is registered, so that a failed call stores nothing.
         let table = self.inner.open_table(definition)?;
+        if !is_watched {
+            let since = last_revision(&log).map_err(StoreError::from)?;
+            Registered::new::<K, V>(since).write(&mut log, prefix.as_bytes())?;
+        }
         Ok(WatchedTable::new(table, &self.recorder, &prefix))
     }
 
-    /// Notes that a table is watched, and the types of its keys and values. Watchers decode by them.
-    fn register<K: Key, V: Value>(&self, name: &str, prefix: &str) -> Result<(), TableError> {
-        let mut log = LogTable(self.inner.open_table(LOG)?);
-        let row = registration(prefix.as_bytes());
-        let types = types::<K, V>();
-        let Some(stored) = log.get(&row)? else {
-            if self.by_hand.borrow().contains(prefix.as_bytes()) {
-                let table = name.to_owned();
-                return Err(TableError::RecordedByHand { table });
-            }
-            let since = last_revision(&log).map_err(StoreError::from)?;
-            let registered = Registered { since, types };
-            return Ok(log.put(&row, registered.to_string().as_bytes())?);
-        };
-        let stored = Registered::parse(&stored);
-        if stored.types != types {
-            return Err(TableError::OtherTypes {
-                table: name.to_owned(),
-                stored: stored.types,
-                requested: types,
-            });
+    /// Stops watching a table, and keeps its rows. Returns whether it was watched. From then on you can open, rename
+    /// and delete it as a plain table, and watch a table of this name with other types.
+    ///
+    /// The watchers of its keys get a lag in place of this transaction. Its mirrors and table watchers then fail
+    /// with [`NotWatched`](StoreError::NotWatched). Watchers of other tables notice nothing.
+    ///
+    /// ```
+    /// # use kvwatch_redb::{Options, WatchedDatabase};
+    /// # use redb::{Database, TableDefinition, backends::InMemoryBackend};
+    /// const OLD: TableDefinition<&str, &str> = TableDefinition::new("ports");
+    /// const NEW: TableDefinition<&str, u16> = TableDefinition::new("ports");
+    /// # let file = Database::builder().create_with_backend(InMemoryBackend::new())?;
+    /// # let (database, hub) = WatchedDatabase::open(file, Options::new())?;
+    /// database.declare_table(OLD)?;
+    ///
+    /// let write = database.begin_write()?;
+    /// write.unwatch_table(OLD)?;
+    /// write.delete_table(OLD)?;
+    /// write.open_watched_table(NEW)?.insert("web", 80)?;
+    /// write.commit()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// If the database cannot be read or written.
+    pub fn unwatch_table(&self, table: impl TableHandle) -> Result<bool, TableError> {
+        let prefix = table_prefix(table.name());
+        let is_watched = self.is_watched(prefix.as_bytes())?;
+        if is_watched {
+            registry::unregister(&mut self.log_table()?, prefix.as_bytes())?;
+            self.recorder.invalidate(prefix.as_bytes());
         }
-        Ok(())
+        Ok(is_watched)
+    }
+
+    fn log_table(&self) -> Result<impl RowsMut<Error = StoreError> + '_, StoreError> {
+        Ok(LogTable(self.inner.open_table(LOG)?))
     }
 
     fn is_watched(&self, prefix: &[u8]) -> Result<bool, StoreError> {
-        let log = LogTable(self.inner.open_table(LOG)?);
-        Ok(log.get(&registration(prefix))?.is_some())
+        Ok(Registered::read(&self.log_table()?, prefix)?.is_some())
     }
 
     fn refuse_log(&self, name: &str) -> Result<(), TableError> {
@@ -251,6 +277,40 @@ impl<'db> WriteTransaction<'db> {
         Ok(self.inner.list_tables()?)
     }
 
+    /// The multimap tables of the database.
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn list_multimap_tables(
+        &self,
+    ) -> Result<impl Iterator<Item = UntypedMultimapTableHandle> + '_, TableError> {
+        Ok(self.inner.list_multimap_tables()?)
+    }
+
+    /// Deletes a multimap table. Returns whether it existed.
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn delete_multimap_table(
+        &self,
+        table: impl MultimapTableHandle,
+    ) -> Result<bool, TableError> {
+        Ok(self.inner.delete_multimap_table(table)?)
+    }
+
+    /// Renames a multimap table.
+    ///
+    /// # Errors
+    /// [`Watched`](TableError::Watched) if the new name is that of a watched table; otherwise as redb.
+    pub fn rename_multimap_table(
+        &self,
+        table: impl MultimapTableHandle,
+        new_name: impl MultimapTableHandle,
+    ) -> Result<(), TableError> {
+        self.refuse_watched(new_name.name())?;
+        Ok(self.inner.rename_multimap_table(table, new_name)?)
+    }
+
     /// Records a change that no watched table shows: one of a multimap table, or something that happened
     /// outside of the database.
     ///
@@ -329,12 +389,11 @@ impl<'db> WriteTransaction<'db> {
     /// # Errors
     /// If the database cannot be written.
     pub fn store_position(&self, name: &str, position: Bookmark) -> Result<(), StoreError> {
-        let mut log = LogTable(self.inner.open_table(LOG)?);
-        store_position(&mut log, name, position)
+        store_position(&mut self.log_table()?, name, position)
     }
 
     /// Sets whether [`commit`](Self::commit) waits for the disk. With [`Durability::None`], watchers get the
-    /// events together with the next commit that does wait. So no event is delivered that a crash could undo.
+    /// events after the next commit or acknowledgement that does wait. No event is delivered that a crash could undo.
     ///
     /// ```
     /// # use kvwatch_redb::{Options, WatchedDatabase};
@@ -373,12 +432,67 @@ impl<'db> WriteTransaction<'db> {
         self.inner.set_quick_repair(enabled);
     }
 
+    /// See [`redb::WriteTransaction::stats`].
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn stats(&self) -> Result<DatabaseStats, StorageError> {
+        self.inner.stats()
+    }
+
+    /// See [`redb::WriteTransaction::ephemeral_savepoint`].
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn ephemeral_savepoint(&self) -> Result<Savepoint, SavepointError> {
+        self.inner.ephemeral_savepoint()
+    }
+
+    /// See [`redb::WriteTransaction::persistent_savepoint`].
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn persistent_savepoint(&self) -> Result<u64, SavepointError> {
+        self.inner.persistent_savepoint()
+    }
+
+    /// See [`redb::WriteTransaction::get_persistent_savepoint`].
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn get_persistent_savepoint(&self, id: u64) -> Result<Savepoint, SavepointError> {
+        self.inner.get_persistent_savepoint(id)
+    }
+
+    /// See [`redb::WriteTransaction::delete_persistent_savepoint`].
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn delete_persistent_savepoint(&self, id: u64) -> Result<bool, SavepointError> {
+        self.inner.delete_persistent_savepoint(id)
+    }
+
+    /// See [`redb::WriteTransaction::list_persistent_savepoints`].
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn list_persistent_savepoints(&self) -> Result<impl Iterator<Item = u64>, StorageError> {
+        self.inner.list_persistent_savepoints()
+    }
+
+    /// Undoes the transaction, as dropping it does. Nothing is published.
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn abort(self) -> Result<(), StorageError> {
+        self.inner.abort()
+    }
+
     /// Commits the data and their log in one step, and then publishes the events. Returns the revision of the
     /// transaction, or the last one if it has recorded nothing.
     ///
     /// # Errors
-    /// [`Database`](CommitError::Database) if redb fails, and [`TooLarge`](CommitError::TooLarge) if more was
-    /// changed than a record can hold: nothing is published then. After
+    /// [`Database`](CommitError::Database) if redb fails: nothing is published then. After
     /// [`Unpublished`](CommitError::Unpublished) everything is committed, and watchers get it later.
     pub fn commit(self) -> Result<Revision, CommitError> {
         let Self {
@@ -402,40 +516,6 @@ impl<'db> WriteTransaction<'db> {
         drop(turn);
         revision
     }
-}
-
-/// The types of a table's keys and values, as redb names them.
-pub(crate) fn types<K: Key, V: Value>() -> String {
-    format!("{} {}", K::type_name().name(), V::type_name().name())
-}
-
-/// What the log notes of a watched table.
-pub(crate) struct Registered {
-    /// The last revision before the table was watched. Up to there, its keys may have been recorded by hand.
-    pub(crate) since: Revision,
-    pub(crate) types: String,
-}
-
-impl Registered {
-    pub(crate) fn parse(stored: &[u8]) -> Self {
-        let text = String::from_utf8_lossy(stored);
-        let (since, types) = text.split_once(' ').unwrap_or_default();
-        Self {
-            since: since.parse().unwrap_or(Revision::MAX),
-            types: types.to_owned(),
-        }
-    }
-}
-
-impl fmt::Display for Registered {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.since, self.types)
-    }
-}
-
-/// The row of the log that says that the table with this prefix is watched.
-pub(crate) fn registration(prefix: &[u8]) -> Vec<u8> {
-    [b"table/", prefix].concat()
 }
 
 impl fmt::Debug for WriteTransaction<'_> {

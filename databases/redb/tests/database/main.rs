@@ -1,5 +1,10 @@
 //! What programs do with a watched database, and what they must not do.
 
+mod porting;
+#[cfg(target_os = "linux")]
+mod shared;
+mod tables;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -636,7 +641,7 @@ fn files_of_the_first_release_open() {
 
 #[test]
 fn file_of_a_later_format_is_refused() {
-    let refused = WatchedDatabase::open(first_format(2), Options::new()).unwrap_err();
+    let refused = WatchedDatabase::open(first_format(3), Options::new()).unwrap_err();
     let source = std::error::Error::source(&refused).unwrap().to_string();
     assert!(source.contains("use the release that wrote it"), "{source}");
 }

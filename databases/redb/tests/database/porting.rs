@@ -1,0 +1,109 @@
+//! Code that was written for plain redb.
+
+use std::num::NonZeroU64;
+
+use kvwatch::{PrevValue, Selector, WatchOptions};
+use kvwatch_redb::{Options, StoreError, WatchedDatabase, watched_key};
+use redb::{MultimapTableDefinition, MultimapTableHandle, ReadableTable, TableDefinition};
+
+use crate::{NUMBERS, TEXTS, in_memory, open, put, receive};
+
+const HASHES: TableDefinition<[u8; 4], u64> = TableDefinition::new("hashes");
+const IDS: TableDefinition<NonZeroU64, u64> = TableDefinition::new("ids");
+const TAGS: MultimapTableDefinition<&str, &str> = MultimapTableDefinition::new("tags");
+const LABELS: MultimapTableDefinition<&str, &str> = MultimapTableDefinition::new("labels");
+
+fn sum(table: &impl ReadableTable<i64, u64>) -> Result<u64, redb::Error> {
+    table.iter()?.map(|row| Ok(row?.1.value())).sum()
+}
+
+#[test]
+fn works_with_the_types_of_redb() -> Result<(), redb::Error> {
+    let (database, hub) = WatchedDatabase::open(in_memory(), Options::new())?;
+    database.declare_table(IDS)?;
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    let write = database.begin_write()?;
+    write.open_watched_table(TEXTS)?.insert("undone", "")?;
+    write.abort()?;
+
+    let write = database.try_begin_write()?;
+    let busy = database.try_begin_write().map_err(redb::Error::from);
+    assert!(matches!(busy, Err(redb::Error::WouldBlock)));
+    let savepoint = write.persistent_savepoint()?;
+    write.open_watched_table(HASHES)?.insert(*b"abcd", 1)?;
+    write.open_watched_table(IDS)?.insert(NonZeroU64::MIN, 1)?;
+    write.open_multimap_table(TAGS)?.insert("a", "new")?;
+    write.rename_multimap_table(TAGS, LABELS)?;
+    assert!(
+        write
+            .list_multimap_tables()?
+            .any(|it| it.name() == "labels")
+    );
+    assert!(write.delete_multimap_table(LABELS)?);
+    assert!(write.stats()?.page_size() > 0);
+    assert!(write.list_persistent_savepoints()?.eq([savepoint]));
+    assert!(write.delete_persistent_savepoint(savepoint)?);
+    assert_eq!(write.commit()?, 1);
+    assert_eq!(receive(&mut watcher).key(), "hashes/abcd");
+    let id = watched_key(IDS, NonZeroU64::MIN);
+    assert_eq!(receive(&mut watcher).key_bytes(), id);
+    Ok(())
+}
+
+#[test]
+fn converted_errors_keep_their_cause() {
+    let (database, _hub) = open();
+    put(&database, "a", "1");
+    let write = database.begin_write().unwrap();
+    let watched = redb::Error::from(write.open_table(TEXTS).unwrap_err());
+    assert!(watched.to_string().contains("open_watched_table"));
+    let redb::Error::Backend(second) = database.begin_write().unwrap_err().into() else {
+        panic!()
+    };
+    assert!(matches!(
+        second.downcast_ref(),
+        Some(StoreError::AlreadyWriting)
+    ));
+}
+
+#[test]
+fn guards_record_their_changes() -> Result<(), redb::Error> {
+    let (database, hub) = WatchedDatabase::open(in_memory(), Options::new().prev_values(true))?;
+    let write = database.begin_write()?;
+    let mut numbers = write.open_watched_table(NUMBERS)?;
+    (1..=8).try_for_each(|key| numbers.insert(key, key as u64).map(drop))?;
+    drop(numbers);
+    write.commit()?;
+    let with_prev = WatchOptions::new().prev_value(true);
+    let mut watcher = hub.watch_with(Selector::all(), with_prev).unwrap();
+
+    let write = database.begin_write()?;
+    let mut numbers = write.open_watched_table(NUMBERS)?;
+    let mut even = numbers.extract_if(.., |key, _| key % 2 == 0)?;
+    assert_eq!(even.next().unwrap()?.0.value(), 2);
+    assert_eq!(even.next_back().unwrap()?.0.value(), 8);
+    even.close()?;
+    let mut three = numbers.get_mut(3)?.unwrap();
+    three.insert(three.value() + 100)?;
+    drop(three);
+    assert!(numbers.get_mut(2)?.is_none());
+    assert_eq!(sum(&numbers)?, 126);
+    drop(numbers);
+    write.commit()?;
+
+    let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().unwrap());
+    let batch = watcher.recv_batch().unwrap();
+    let changes = batch.iter().map(|event| {
+        let value = event.value().map(|it| number(it));
+        (
+            event.key_bytes(),
+            value,
+            event.prev_value().map(|it| number(it)),
+        )
+    });
+    let expected = [(2, None), (8, None), (3, Some(103))];
+    let expected =
+        expected.map(|(key, new)| (watched_key(NUMBERS, key), new, PrevValue::Value(key as u64)));
+    assert_eq!(Vec::from_iter(changes), expected);
+    Ok(())
+}

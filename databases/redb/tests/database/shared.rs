@@ -1,0 +1,97 @@
+//! Files that processes share. Here the processes are handles of one process.
+
+use std::path::Path;
+use std::sync::Barrier;
+use std::time::Duration;
+
+use kvwatch::{EndReason, Hub, RecvTimeoutError, Selector};
+use kvwatch_redb::{Options, TableEvent, WatchedDatabase};
+use redb::{Builder, ConcurrencyMode};
+
+use crate::{TEXTS, TIMEOUT, put, receive};
+
+fn builder(mode: ConcurrencyMode) -> Builder {
+    let mut builder = Builder::new();
+    builder.set_concurrency_mode(mode);
+    builder
+}
+
+fn shared() -> Options {
+    Options::new().shared(Duration::from_millis(1))
+}
+
+fn writer_and_follower(directory: &Path) -> (WatchedDatabase, WatchedDatabase, Hub) {
+    let (builder, path) = (
+        builder(ConcurrencyMode::SingleWriter),
+        directory.join("app.redb"),
+    );
+    let (writer, _) = WatchedDatabase::open(builder.create(&path).unwrap(), shared()).unwrap();
+    let file = builder.open_read_only(&path).unwrap();
+    let (follower, hub) = WatchedDatabase::follow(file, shared()).unwrap();
+    (writer, follower, hub)
+}
+
+#[test]
+fn restored_savepoint_resets_a_follower() {
+    let directory = tempfile::tempdir().unwrap();
+    let (writer, _follower, hub) = writer_and_follower(directory.path());
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    put(&writer, "a", "1");
+    let file = writer.into_database().unwrap();
+    let write = file.begin_write().unwrap();
+    let id = write.persistent_savepoint().unwrap();
+    write.commit().unwrap();
+    let (writer, _) = WatchedDatabase::open(file, shared()).unwrap();
+    put(&writer, "a", "undone");
+    assert_eq!([(); 2].map(|()| receive(&mut watcher).revision()), [1, 2]);
+
+    let file = writer.into_database().unwrap();
+    let mut write = file.begin_write().unwrap();
+    let savepoint = write.get_persistent_savepoint(id).unwrap();
+    write.restore_savepoint(&savepoint).unwrap();
+    write.commit().unwrap();
+    let (writer, _) = WatchedDatabase::open(file, shared().restored(true)).unwrap();
+    assert_eq!([put(&writer, "a", "2"), put(&writer, "a", "3")], [2, 3]);
+    let reset = RecvTimeoutError::Closed(EndReason::SourceReset);
+    assert_eq!(watcher.recv_timeout(TIMEOUT), Err(reset));
+}
+
+#[test]
+fn writers_of_a_new_file_share_an_epoch() {
+    let directory = tempfile::tempdir().unwrap();
+    for round in 0..5 {
+        let path = directory.path().join(round.to_string());
+        let files = [(); 4].map(|()| builder(ConcurrencyMode::MultiWriter).create(&path).unwrap());
+        let together = Barrier::new(files.len());
+        let open = |file| {
+            together.wait();
+            WatchedDatabase::open(file, shared()).unwrap().1.epoch()
+        };
+        let epochs = std::thread::scope(|scope| {
+            let opening = files.map(|file| scope.spawn(|| open(file)));
+            opening.map(|it| it.join().unwrap())
+        });
+        assert_eq!(epochs, [epochs[0]; 4]);
+    }
+}
+
+#[test]
+fn follower_watches_a_table_before_the_writer() {
+    let directory = tempfile::tempdir().unwrap();
+    let (writer, follower, _) = writer_and_follower(directory.path());
+    let mut texts = follower.watch_table(TEXTS).unwrap();
+    assert_eq!(texts.recv().unwrap().changes().count(), 0);
+    let (mirror, mut driver) = follower.mirror(TEXTS).unwrap();
+    let driving = std::thread::spawn(move || driver.run());
+
+    let view = mirror.wait_for(put(&writer, "a", "1"), TIMEOUT).unwrap();
+    assert_eq!(view.get("texts/a").unwrap(), "1");
+    assert_eq!(
+        Vec::from_iter(texts.recv().unwrap().changes()),
+        [("a", Some("1"))]
+    );
+    put(&writer, "b", "2");
+    assert!(matches!(texts.recv(), Ok(TableEvent::Put(..))));
+    drop(follower);
+    driving.join().unwrap().unwrap();
+}
