@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvwatch::mirror::{Mirror, MirrorDriver};
 use kvwatch::{Hub, Revision, Selector, WaitError};
@@ -12,14 +12,21 @@ use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
 use serde::de::DeserializeOwned;
 
+use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
-use crate::file::{self, Followers};
-use crate::follower::{Follower, Next, in_transaction};
+use crate::file::{self, Followers, in_transaction};
+use crate::follower::{Follower, Next};
+use crate::hints::Hints;
 use crate::reader::TableReader;
 use crate::rows::Rows;
 use crate::{install, state};
 
-/// The longest pause after an error that may pass.
+const POLL: Duration = Duration::from_millis(1);
+/// The longest pause of an idle driver that gets no hints, unless the program has set an interval.
+const MAX_BLIND_PAUSE: Duration = Duration::from_millis(10);
+/// An idle driver pauses for this part of the time since the last write.
+const IDLE_PART: u32 = 8;
+/// The longest pause of an idle driver that gets hints, and after an error that may pass.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// How long watchers may take to get what was published before a database that was replaced.
 const RESET: Duration = Duration::from_secs(10);
@@ -45,67 +52,92 @@ struct Shared {
     error: Mutex<Option<Arc<Error>>>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Signal {
     is_notified: bool,
+    is_hinted: bool,
     is_stopped: bool,
     has_ended: bool,
 }
 
 impl Shared {
-    /// Waits for the next look. Returns whether there is something new for sure, or `None` at the end.
-    fn wait(&self, pause: Duration) -> Option<bool> {
-        let mut signal = self.signal.lock();
-        if !signal.is_notified && !signal.is_stopped && !pause.is_zero() {
-            self.changed.wait_for(&mut signal, pause);
-        }
-        let is_notified = std::mem::take(&mut signal.is_notified);
-        (!signal.is_stopped).then_some(is_notified)
+    fn hint(&self) {
+        self.signal.lock().is_hinted = true;
+        self.changed.notify_one();
     }
 
-    fn run(&self, mut follower: Follower, poll: Duration) {
-        let mut pause = Duration::ZERO;
-        while let Some(is_notified) = self.wait(pause) {
-            let failed = match follower.step(is_notified) {
-                Ok(next) => {
-                    pause = if next == Next::More {
-                        Duration::ZERO
-                    } else {
-                        poll
-                    };
-                    if self.error.lock().take().is_some() {
-                        tracing::info!("the database is followed again");
+    /// Waits for the next poll: for `pause`, or for `shortest` if there is a hint. Returns the signal, and resets it.
+    fn wait(&self, shortest: Duration, pause: Duration) -> Signal {
+        let (start, mut signal) = (Instant::now(), self.signal.lock());
+        while !signal.is_notified && !signal.is_stopped {
+            let pause = if signal.is_hinted {
+                pause.min(shortest)
+            } else {
+                pause
+            };
+            let left = pause.saturating_sub(start.elapsed());
+            if left.is_zero() {
+                break;
+            }
+            self.changed.wait_for(&mut signal, left);
+        }
+        let received = *signal;
+        (signal.is_notified, signal.is_hinted) = (false, false);
+        received
+    }
+
+    /// Polls in intervals between `shortest` and `longest`, until the driver is stopped or fails for good.
+    fn run(&self, follower: &mut Follower, shortest: Duration, longest: Duration) {
+        let (mut pause, mut written) = (Duration::ZERO, Instant::now());
+        loop {
+            let signal = self.wait(shortest, pause);
+            if signal.is_stopped {
+                return;
+            }
+            let next = match follower.step(signal.is_notified) {
+                Ok(next) => next,
+                Err(error) => {
+                    if !self.fail(error) {
+                        return;
                     }
+                    pause = pause
+                        .saturating_mul(2)
+                        .min(MAX_PAUSE)
+                        .max(shortest.max(POLL));
                     continue;
                 }
-                Err(error) => error,
             };
-            let is_retryable = failed.is_retryable();
-            let is_reset = matches!(failed, Error::Replaced { .. });
-            if !is_retryable || self.error.lock().is_none() {
-                tracing::error!(error = %failed, is_retryable, "the database cannot be followed");
+            if self.error.lock().take().is_some() {
+                tracing::info!("the database is followed again");
             }
-            *self.error.lock() = Some(Arc::new(failed));
-            if is_reset {
-                _ = follower.into_publisher().reset(RESET);
-                return;
+            if signal.is_hinted || next != Next::Idle {
+                written = Instant::now();
             }
-            if !is_retryable {
-                return;
-            }
-            pause = (pause * 2).clamp(poll, MAX_PAUSE.max(poll));
+            pause = match next {
+                Next::More => Duration::ZERO,
+                _ => (written.elapsed() / IDLE_PART).min(longest).max(shortest),
+            };
         }
-        follower.finish();
+    }
+
+    /// Records an error, and returns whether it may pass.
+    fn fail(&self, error: Error) -> bool {
+        let is_retryable = error.is_retryable();
+        if !is_retryable || self.error.lock().is_none() {
+            tracing::error!(%error, is_retryable, "the database cannot be followed");
+        }
+        *self.error.lock() = Some(Arc::new(error));
+        is_retryable
     }
 }
 
 impl Driver {
     pub(crate) fn start(
-        follower: Follower,
+        mut follower: Follower,
         followers: Followers,
         hub: Hub,
         path: PathBuf,
-        poll: Duration,
+        poll: Option<Duration>,
     ) -> Result<Self, Error> {
         let shared = Arc::new(Shared {
             signal: Mutex::default(),
@@ -114,11 +146,22 @@ impl Driver {
             error: Mutex::default(),
         });
         let thread = thread::Builder::new().name("kvwatch-sqlite".to_owned());
-        let running = Arc::clone(&shared);
+        let (running, hinted) = (Arc::clone(&shared), Arc::clone(&shared));
+        let hints = Hints::start(&path, move || hinted.hint());
+        let longest = match hints {
+            Some(_) => MAX_PAUSE,
+            None => poll.unwrap_or(MAX_BLIND_PAUSE),
+        };
         let thread = thread.spawn(move || {
-            running.run(follower, poll);
+            running.run(&mut follower, poll.unwrap_or(POLL), longest);
+            let publisher = follower.close();
             // Others may begin a new epoch from now on.
-            drop(followers);
+            drop((followers, hints));
+            let error = running.error.lock().clone();
+            match error.as_deref() {
+                Some(Error::Replaced { .. }) => _ = publisher.reset(RESET),
+                _ => drop(publisher),
+            }
             running.signal.lock().has_ended = true;
             running.ended.notify_all();
         });
@@ -302,9 +345,11 @@ impl Suspended<'_> {
         let Some(connection) = self.connection.take() else {
             return Ok(());
         };
+        let doing = "install the triggers again";
+        let ends = Ends::open(&self.driver.path).doing(doing)?;
         in_transaction(&connection, |connection| {
-            state::unset(connection, "suspended").doing("install the triggers again")?;
-            install::repair(connection)
+            state::unset(connection, "suspended").doing(doing)?;
+            install::repair(connection, &ends)
         })?;
         self.driver.notify();
         Ok(())

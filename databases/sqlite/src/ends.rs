@@ -1,201 +1,292 @@
 //! The ends of revisions, in a small database beside the watched one.
 //!
-//! A revision ends where a follower has looked, and all followers must agree on that. Noting it in the watched
+//! A revision ends where a follower has polled, and all followers must agree on that. Noting it in the watched
 //! database would be a write, after which SQLite refuses to let any open transaction go from reading to writing.
-//! So the ends are here first, and move into the log together, now and then.
 
-use std::path::PathBuf;
+use std::path::Path;
 
-use rusqlite::{Connection, OpenFlags, OptionalExtension as _, params};
+use rusqlite::{Connection, OpenFlags, OptionalExtension as _};
 
-use crate::error::{Doing as _, Error};
-use crate::file;
-use crate::state::{self, Position};
+use crate::error::Error;
+use crate::file::{self, PATIENCE};
+use crate::schema::query;
+use crate::state::{self, Health, Position, WHOLE};
+use crate::triggers::size;
+
+/// The engine holds a revision in memory. Changes beyond these limits go into the next one, even in the middle of a
+/// transaction: the log does not tell where transactions end.
+const MAX_CHANGES: i64 = 100_000;
+const MAX_BYTES: i64 = 16 << 20;
+/// The most revisions in a [`Span`].
+const MAX_ENDS: usize = 1_024;
+const ENDING: &str = "-kvwatch-ends";
 
 /// Whoever has the write lock decides where the next revision ends. `mark` is that of the last row.
 const CREATE: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; \
-    CREATE TABLE IF NOT EXISTS ends(revision INTEGER PRIMARY KEY, mark)";
+    CREATE TABLE IF NOT EXISTS revisions(revision INTEGER PRIMARY KEY, mark); \
+    CREATE TABLE IF NOT EXISTS kvwatch_state(name TEXT PRIMARY KEY, value) WITHOUT ROWID";
 
-/// A connection to the ends of revisions that the log does not have yet.
+/// A connection to the ends of revisions.
 #[derive(Debug)]
 pub(crate) struct Ends {
     connection: Connection,
 }
 
+/// Revisions that follow each other.
+#[derive(Debug)]
+pub(crate) struct Span {
+    /// The end of the revision before them, or 0.
+    pub(crate) after: i64,
+    pub(crate) ends: Vec<i64>,
+    /// No other revision ends up to here.
+    pub(crate) upto: i64,
+}
+
+/// The state in which a read transaction finds the log.
+#[derive(Debug)]
+pub(crate) enum Begun {
+    At(Position, Span),
+    /// Tables of the log were dropped or emptied.
+    Missing,
+    /// The log lacks a revision that was ended: it was replaced.
+    Diverged,
+}
+
 impl Ends {
     /// Opens the ends beside this database, and creates them if they are missing.
-    pub(crate) fn open(log: &Connection) -> Result<Self, Error> {
-        let doing = "open the ends of revisions";
+    pub(crate) fn open(database: &Path) -> rusqlite::Result<Self> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
-        let path = file::beside(log, "-kvwatch-ends")?;
-        let connection = Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX);
-        let connection = file::patient(connection.doing(doing)?)?;
-        connection.execute_batch(CREATE).doing(doing)?;
+        let path = file::beside(database, ENDING);
+        let connection =
+            Connection::open_with_flags(&path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+        file::share_access(database, &path);
+        file::retry(&connection, PATIENCE, || connection.execute_batch(CREATE))?;
         Ok(Self { connection })
     }
 
-    /// Begins a read transaction of the log, and ends a revision with the last row that it sees. Returns how far
-    /// the log goes, and the ends after `after`.
-    pub(crate) fn begin(
+    /// The database of the ends, for other state that followers keep beside the watched one.
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    /// Runs this in a write transaction of the ends.
+    pub(crate) fn write<T>(
         &self,
-        log: &Connection,
-        after: i64,
-    ) -> rusqlite::Result<(Position, Vec<i64>)> {
-        self.connection.execute_batch("BEGIN IMMEDIATE")?;
-        let begin = || {
+        write: impl FnOnce() -> rusqlite::Result<T>,
+    ) -> rusqlite::Result<T> {
+        let connection = &self.connection;
+        file::retry(connection, PATIENCE, || {
+            connection.execute_batch("BEGIN IMMEDIATE")
+        })?;
+        let written = write().and_then(|value| connection.execute_batch("COMMIT").map(|()| value));
+        file::roll_back(connection)?;
+        written
+    }
+
+    /// Begins a read transaction of the log, and ends a revision with the last row that it sees. The span has the
+    /// revisions from `from` on.
+    pub(crate) fn begin(&self, log: &Connection, from: i64) -> rusqlite::Result<Begun> {
+        self.write(|| {
             // Not earlier: others must have ended their revisions before this transaction sees the log.
-            log.execute_batch("BEGIN")?;
-            let position = Position::read(log)?;
-            if !position.is_ended && position.last > after {
-                self.connection
-                    .prepare_cached("INSERT OR IGNORE INTO ends VALUES(?1, ?2)")?
-                    .execute(params![position.last, position.mark])?;
+            file::begin_read(log)?;
+            match Health::glance(log)? {
+                Health::Intact => {}
+                Health::Missing => return Ok(Begun::Missing),
+                Health::OtherFormat(_) => return Ok(Begun::Diverged),
             }
-            Ok((position, self.between(after, position.last)?))
+            let (position, last) = (Position::read(log)?, self.last()?);
+            if !is_in(log, position, last)? {
+                return Ok(Begun::Diverged);
+            }
+            if last.0 < position.last {
+                self.extend(log, (last.0 + 1).max(position.floor))?;
+            }
+            Ok(Begun::At(position, self.span(from, position.last)?))
+        })
+    }
+
+    /// Ends revisions in the rows from this one on: where the log says so, where they grow too large, and at the last.
+    fn extend(&self, log: &Connection, first: i64) -> rusqlite::Result<()> {
+        let sql = "INSERT INTO revisions VALUES(?1, ?2)";
+        let mut insert = self.connection.prepare_cached(sql)?;
+        // Rows of format 1 have no size.
+        let size = match state::get::<i64>(log, "columns")? {
+            Some(_) => format!("ifnull(size, {})", size(&state::values_of_log(log)?)),
+            None => "ifnull(size, 0)".to_owned(),
         };
-        let begun = begin();
-        let end = if begun.is_ok() { "COMMIT" } else { "ROLLBACK" };
-        self.connection.execute_batch(end)?;
-        begun
-    }
-
-    /// The ends after one revision, up to another that was reached. Read them before the log: they may move there.
-    pub(crate) fn between(&self, after: i64, upto: i64) -> rusqlite::Result<Vec<i64>> {
-        let mut ends = self.connection.prepare_cached(
-            "SELECT revision FROM ends WHERE revision > ?1 AND revision <= ?2 ORDER BY revision",
-        )?;
-        ends.query_map([after, upto], |row| row.get(0))?.collect()
-    }
-
-    /// The last end before this revision, or 0.
-    pub(crate) fn before(&self, revision: i64) -> rusqlite::Result<i64> {
-        let sql = "SELECT ifnull(max(revision), 0) FROM ends WHERE revision < ?1";
-        let mut last = self.connection.prepare_cached(sql)?;
-        last.query_row([revision], |row| row.get(0))
-    }
-
-    /// Syncs what was noted so far.
-    pub(crate) fn sync(&self) -> rusqlite::Result<()> {
-        // Only a commit with a change syncs.
-        self.connection.execute_batch(
-            "PRAGMA synchronous = FULL; \
-             INSERT OR REPLACE INTO ends VALUES(0, random()); \
-             PRAGMA synchronous = NORMAL",
-        )
-    }
-
-    /// Moves the ends into the log, which is synced. `false` if another connection keeps its write lock.
-    pub(crate) fn save(&self, log: &Connection) -> rusqlite::Result<bool> {
-        let ends = self.between(0, i64::MAX)?;
-        let Some(last) = ends.last() else {
-            return Ok(true);
-        };
-        log.execute_batch("PRAGMA synchronous = FULL")?;
-        let saved = file::write_unless_locked(file::FEW_TRIES, log, || {
-            let sql = "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1";
-            let mut save = log.prepare_cached(sql)?;
-            ends.iter()
-                .try_for_each(|end| save.execute([end]).map(drop))
-        });
-        log.execute_batch("PRAGMA synchronous = NORMAL")?;
-        if saved?.is_none() {
-            return Ok(false);
+        let sql =
+            format!("SELECT seq, mark, ends, {size} FROM kvwatch_log WHERE seq >= ?1 ORDER BY seq");
+        let mut rows = log.prepare_cached(&sql)?;
+        let (mut splits, mut open, mut changes, mut bytes) = (Vec::new(), None, 0, 0);
+        for row in rows.query_map([first], |row| row.try_into())? {
+            let (seq, mark, ends, size): (i64, i64, Option<i64>, i64) = row?;
+            (open, changes, bytes) = (Some((seq, mark)), changes + 1, bytes + size);
+            if ends == Some(WHOLE) {
+                splits.clear();
+            }
+            if ends.is_some() || changes >= MAX_CHANGES || bytes >= MAX_BYTES {
+                splits.extend(open.take());
+                (changes, bytes) = (0, 0);
+            }
+            if ends.is_some() {
+                splits
+                    .drain(..)
+                    .try_for_each(|end| insert.execute(end).map(drop))?;
+            }
         }
-        let sql = "DELETE FROM ends WHERE revision <= ?1";
-        self.connection.execute(sql, [last])?;
-        Ok(true)
+        let mut ends = splits.into_iter().chain(open);
+        ends.try_for_each(|end| insert.execute(end).map(drop))
     }
 
-    /// The last revision whose rows are in the log, after a time without followers. A power cut, or a restored
-    /// backup, has taken those after it, and others may have their numbers now. Forgets these.
+    /// The first revisions in `from..=to`. Read them before the log, so that none is older than its floor.
+    pub(crate) fn span(&self, from: i64, to: i64) -> rusqlite::Result<Span> {
+        let sql = "SELECT revision FROM revisions WHERE revision <= ?2 AND revision >= \
+                   (SELECT ifnull(max(revision), 0) FROM revisions WHERE revision < ?1) ORDER BY revision LIMIT ?3";
+        let values = (from, to, MAX_ENDS as i64);
+        let mut ends: Vec<i64> = query(&self.connection, sql, values, |row| row.get(0))?;
+        let upto = ends.get(MAX_ENDS - 1).copied().unwrap_or(to);
+        let after = match ends.first() {
+            Some(first) if *first < from => ends.remove(0),
+            _ => 0,
+        };
+        Ok(Span { after, ends, upto })
+    }
+
+    /// The end of the revision that has this row. If that is still open, the row itself.
+    pub(crate) fn at_or_after(&self, seq: i64) -> rusqlite::Result<i64> {
+        let sql = "SELECT ifnull(min(revision), ?1) FROM revisions WHERE revision >= ?1 AND ?1 > 0";
+        self.connection.query_row(sql, [seq], |row| row.get(0))
+    }
+
+    /// The last end with its mark, or zeros.
+    pub(crate) fn last(&self) -> rusqlite::Result<(i64, i64)> {
+        let sql = "SELECT revision, mark FROM revisions ORDER BY revision DESC LIMIT 1";
+        let mut last = self.connection.prepare_cached(sql)?;
+        let last = last.query_row([], |row| row.try_into()).optional()?;
+        Ok(last.unwrap_or_default())
+    }
+
+    /// Whether the log has the last revision that was ended.
+    pub(crate) fn fit(&self, log: &Connection) -> rusqlite::Result<bool> {
+        is_in(log, Position::read(log)?, self.last()?)
+    }
+
+    /// Forgets the ends below the floor of the log, and syncs the others.
+    pub(crate) fn sync(&self, floor: i64) -> rusqlite::Result<()> {
+        let connection = &self.connection;
+        connection.execute_batch("PRAGMA synchronous = FULL")?;
+        let synced = self.write(|| {
+            connection.execute("DELETE FROM revisions WHERE revision < ?1", [floor])?;
+            // Only a commit with a change syncs.
+            connection.execute_batch("REPLACE INTO kvwatch_state VALUES('synced', random())")
+        });
+        connection.execute_batch("PRAGMA synchronous = NORMAL")?;
+        synced
+    }
+
+    /// The last end that the log still has, after a time without followers. A power cut, or a restored backup, has
+    /// taken those after it, and other rows may have their numbers now. Forgets these.
     pub(crate) fn recover(&self, log: &Connection) -> rusqlite::Result<i64> {
-        let floor = Position::read(log)?.floor;
-        let mut survived = floor;
-        let mut ends = self
-            .connection
-            .prepare("SELECT revision, mark FROM ends ORDER BY revision DESC")?;
-        let mut ends = ends.query([])?;
-        while let Some(end) = ends.next()? {
-            let (revision, mark): (i64, Option<i64>) = (end.get(0)?, end.get(1)?);
-            if revision <= floor || state::mark(log, revision)? == mark {
-                survived = survived.max(revision);
+        let (position, mut kept) = (Position::read(log)?, 0);
+        let sql = "SELECT revision, mark FROM revisions ORDER BY revision DESC";
+        let mut ends = self.connection.prepare(sql)?;
+        for end in ends.query_map([], |row| row.try_into())? {
+            let end = end?;
+            if is_in(log, position, end)? {
+                kept = end.0;
                 break;
             }
         }
-        drop(ends);
-        let sql = "SELECT seq FROM kvwatch_log WHERE ends AND seq > ?1 ORDER BY seq DESC LIMIT 1";
-        let saved = log
-            .query_row(sql, [survived], |row| row.get(0))
-            .optional()?;
-        let survived = saved.unwrap_or(survived);
-        let sql = "DELETE FROM ends WHERE revision > ?1";
-        self.connection.execute(sql, [survived])?;
-        Ok(survived)
+        let sql = "DELETE FROM revisions WHERE revision > ?1";
+        self.write(|| self.connection.execute(sql, [kept]))?;
+        Ok(kept)
     }
 
     /// Removes the file.
-    pub(crate) fn remove(self) -> Result<(), Error> {
-        let path = PathBuf::from(self.connection.path().unwrap_or_default());
+    pub(crate) fn remove(self, database: &Path) -> Result<(), Error> {
         // The last connection takes the WAL with it.
         drop(self);
+        let path = file::beside(database, ENDING);
         std::fs::remove_file(&path).map_err(|source| Error::File { path, source })
     }
+}
+
+/// Whether the log has the row with this number and this mark, or has removed it as old.
+pub(crate) fn is_in(
+    log: &Connection,
+    position: Position,
+    end: (i64, i64),
+) -> rusqlite::Result<bool> {
+    let (seq, mark) = end;
+    Ok(seq == 0 || seq < position.floor || state::mark(log, seq)? == Some(mark))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A log with a row for each number.
-    fn log(folder: &tempfile::TempDir, rows: i64) -> Connection {
-        let log = Connection::open(folder.path().join("app.db")).unwrap();
-        state::create(&log).unwrap();
-        (0..rows).for_each(|_| append(&log));
-        log
+    struct Log {
+        log: Connection,
+        ends: Ends,
+        _folder: tempfile::TempDir,
     }
 
-    fn append(log: &Connection) {
-        let append = "INSERT INTO kvwatch_log(tag) VALUES(0)";
-        log.execute(append, []).unwrap();
-    }
+    impl Log {
+        fn new() -> Self {
+            let folder = tempfile::tempdir().unwrap();
+            let log = Connection::open_in_memory().unwrap();
+            state::create(&log, 0).unwrap();
+            let fill = "INSERT INTO kvwatch_tables(name) VALUES('t'); INSERT INTO kvwatch_shapes(id) VALUES(1)";
+            log.execute_batch(fill).unwrap();
+            let ends = Ends::open(&folder.path().join("app.db")).unwrap();
+            Self {
+                log,
+                ends,
+                _folder: folder,
+            }
+        }
 
-    fn begin(ends: &Ends, log: &Connection) -> Vec<i64> {
-        let begun = ends.begin(log, 0).unwrap().1;
-        log.execute_batch("COMMIT").unwrap();
-        begun
+        fn append(&self, rows: usize, size: i64) {
+            for _ in 0..rows {
+                let append = "INSERT INTO kvwatch_log(tag, size) VALUES(5, ?1)";
+                self.log.execute(append, [size]).unwrap();
+            }
+        }
+
+        fn poll(&self) -> Option<Vec<i64>> {
+            let begun = self.ends.begin(&self.log, 1).unwrap();
+            file::roll_back(&self.log).unwrap();
+            match begun {
+                Begun::At(_, span) => Some(span.ends),
+                _ => None,
+            }
+        }
     }
 
     #[test]
-    fn ends_move_into_the_log() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = log(&folder, 2);
-        let (ends, other) = (Ends::open(&log).unwrap(), Ends::open(&log).unwrap());
-        assert_eq!(begin(&ends, &log), [2]);
-        append(&log);
-        assert_eq!(begin(&other, &log), [2, 3]);
-        assert!(ends.save(&log).unwrap());
-        assert!(begin(&ends, &log).is_empty());
-        append(&log);
-        assert_eq!(begin(&ends, &log), [4]);
-        assert_eq!((ends.before(4).unwrap(), ends.before(5).unwrap()), (0, 4));
-        assert_eq!(ends.recover(&log).unwrap(), 4);
+    fn splits_large_revisions_unless_they_are_whole() {
+        let log = Log::new();
+        log.append(5, MAX_BYTES / 2);
+        state::seal(&log.log).unwrap();
+        log.append(5, MAX_BYTES / 2);
+        state::seal_whole(&log.log).unwrap();
+        log.append(3, MAX_BYTES / 2);
+        assert_eq!(log.poll().unwrap(), [2, 4, 5, 10, 12, 13]);
     }
 
     #[test]
     fn ends_of_lost_rows_are_forgotten() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = log(&folder, 1);
-        let ends = Ends::open(&log).unwrap();
+        let log = Log::new();
         for _ in 0..3 {
-            begin(&ends, &log);
-            append(&log);
+            log.append(1, 0);
+            log.poll();
         }
         // The disk has forgotten two rows, and others have their numbers.
         let forget = "DELETE FROM kvwatch_log WHERE seq > 1";
-        log.execute(forget, []).unwrap();
-        (0..5).for_each(|_| append(&log));
-        ends.sync().unwrap();
-        assert_eq!(ends.recover(&log).unwrap(), 1);
-        assert_eq!(ends.between(0, 9).unwrap(), [1]);
+        log.log.execute(forget, []).unwrap();
+        log.append(5, 0);
+        assert_eq!(log.poll(), None);
+        assert_eq!(log.ends.recover(&log.log).unwrap(), 1);
+        assert_eq!(log.poll().unwrap(), [1, 6]);
     }
 }

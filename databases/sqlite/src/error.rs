@@ -67,7 +67,7 @@ pub enum Error {
     NothingWatched,
     /// The connection belongs to another database than the driver, or to one that is not watched.
     OtherDatabase,
-    /// A program follows the database.
+    /// A program follows the database, so the log cannot be removed or migrated.
     InUse,
     /// A later release of this crate has written the log.
     Format {
@@ -95,6 +95,13 @@ pub enum Error {
         /// The limit for all tables together, in bytes.
         limit: usize,
     },
+    /// The table has no such column.
+    NoSuchColumn {
+        /// The table.
+        table: String,
+        /// The name that was asked for.
+        column: String,
+    },
 }
 
 impl Error {
@@ -117,6 +124,10 @@ impl fmt::Display for Error {
                 f,
                 "the database has no table `{table}`: create it before it is watched"
             ),
+            Self::NoSuchColumn { table, column } => write!(
+                f,
+                "table `{table}` has no column `{column}`: create it, or leave it out"
+            ),
             Self::NotATable { table, kind } => write!(
                 f,
                 "`{table}` is {kind}, and only ordinary tables can be watched"
@@ -128,10 +139,10 @@ impl fmt::Display for Error {
             ),
             Self::TooManyColumns { table, columns } => write!(
                 f,
-                "table `{table}` has {columns} columns, too many for the log: split it"
+                "table `{table}` has {columns} columns, too many for the log: choose some with Watched::table_columns"
             ),
             Self::NothingWatched => {
-                f.write_str("no table of the database is watched: name one with Watched::table")
+                f.write_str("no table of the database is watched: name one with Watched::table, or call Watched::remove")
             }
             Self::OtherDatabase => f.write_str(
                 "the connection belongs to another database than the driver: open the same file",

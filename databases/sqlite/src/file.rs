@@ -1,100 +1,140 @@
-//! The database file: connections to it, and who follows it.
+//! The database file: connections to it, the files beside it, and who follows it.
 
-use std::cell::Cell;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use crate::error::{Doing as _, Error};
 
+/// How long a connection waits for a lock.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// The pause before a locked database is tried again. SQLite's own pauses grow to 100 ms, and a busy writer
 /// leaves the lock free for less.
 const RETRY: Duration = Duration::from_micros(100);
-pub(crate) const MAX_TRIES: i32 = 50_000;
-pub(crate) const FEW_TRIES: i32 = 5;
-/// With a rollback journal, a commit waits for all readers, and meanwhile nobody begins to read.
-const COMMIT_TRIES: i32 = 100;
+/// The ending of the file that followers lock.
+pub(crate) const FOLLOWERS: &str = "-kvwatch";
 
-thread_local! {
-    /// How often this thread tries again. A busy handler of SQLite has no state of its own.
-    static TRIES: Cell<i32> = const { Cell::new(MAX_TRIES) };
-}
-
-/// Runs this with so much patience for locks. `None` if another connection keeps one.
-pub(crate) fn unless_locked<T>(
-    tries: i32,
-    run: impl FnOnce() -> rusqlite::Result<T>,
-) -> rusqlite::Result<Option<T>> {
-    TRIES.set(tries);
-    let result = run();
-    TRIES.set(MAX_TRIES);
-    match result {
-        Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-/// Opens a connection of this crate. Its commits are not synced by themselves: see [`Followers`].
+/// Opens a connection of this crate.
 pub(crate) fn connect(path: &Path) -> Result<Connection, Error> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags).doing("open the database")?;
-    let is_file = connection
-        .path()
-        .is_some_and(|path| !path.is_empty() && path != ":memory:");
-    if !is_file {
-        return Err(Error::NotAFile);
-    }
-    patient(connection)
-}
-
-/// Makes a connection wait for locks.
-pub(crate) fn patient(connection: Connection) -> Result<Connection, Error> {
-    // Only some releases of rusqlite need it to be mutable.
-    #[allow(unused_mut)]
-    let mut connection = connection;
-    let wait = |tries| {
-        let goes_on = tries < TRIES.get();
-        if goes_on {
-            thread::sleep(RETRY);
-        }
-        goes_on
-    };
-    connection
-        .busy_handler(Some(wait))
-        .doing("set the connection up")?;
+    location(&connection).ok_or(Error::NotAFile)?;
+    wait_for_locks(&connection, PATIENCE).doing("set the connection up")?;
     Ok(connection)
 }
 
-/// Writes in a transaction, with so much patience for the write lock. `None` if another connection keeps that, or has a
-/// transaction that this one would have to wait for.
-pub(crate) fn write_unless_locked<T>(
-    tries: i32,
+/// Sets the busy timeout. The method of rusqlite needs a function that older libraries of SQLite lack.
+pub(crate) fn wait_for_locks(connection: &Connection, patience: Duration) -> rusqlite::Result<()> {
+    let sql = format!("PRAGMA busy_timeout = {}", patience.as_millis());
+    connection.query_row(&sql, [], |_| Ok(()))
+}
+
+pub(crate) fn is_locked(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
+}
+
+/// Runs something that takes a lock, and tries again in short intervals for this long.
+pub(crate) fn retry<T>(
     connection: &Connection,
-    write: impl FnOnce() -> rusqlite::Result<T>,
-) -> rusqlite::Result<Option<T>> {
+    patience: Duration,
+    mut run: impl FnMut() -> rusqlite::Result<T>,
+) -> rusqlite::Result<T> {
+    wait_for_locks(connection, Duration::ZERO)?;
+    let start = Instant::now();
+    let mut result = run();
+    while result.as_ref().is_err_and(is_locked) && start.elapsed() < patience {
+        thread::sleep(RETRY);
+        result = run();
+    }
+    wait_for_locks(connection, PATIENCE)?;
+    result
+}
+
+/// Begins a read transaction, and takes its snapshot.
+pub(crate) fn begin_read(connection: &Connection) -> rusqlite::Result<()> {
+    let read = || connection.query_row("PRAGMA schema_version", [], |_| Ok(()));
+    connection.execute_batch("BEGIN")?;
+    retry(connection, PATIENCE, read)
+}
+
+/// Ends the transaction of a connection, if it has one, without a change.
+pub(crate) fn roll_back(connection: &Connection) -> rusqlite::Result<()> {
+    if connection.is_autocommit() {
+        return Ok(());
+    }
+    connection.execute_batch("ROLLBACK")
+}
+
+/// Runs this in a write transaction, which an error rolls back.
+pub(crate) fn in_transaction<T>(
+    connection: &Connection,
+    run: impl FnOnce(&Connection) -> Result<T, Error>,
+) -> Result<T, Error> {
     let begin = || connection.execute_batch("BEGIN IMMEDIATE");
-    if unless_locked(tries, begin)?.is_none() {
-        return Ok(None);
-    }
-    let commit = || connection.execute_batch("COMMIT");
-    let written = write().and_then(|value| {
-        let committed = unless_locked(COMMIT_TRIES, commit)?;
-        Ok(committed.map(|()| value))
+    retry(connection, PATIENCE, begin).doing("write to the database")?;
+    commit_after(connection, run)
+}
+
+/// Runs this in the transaction that the caller has begun, and commits it. An error rolls it back.
+pub(crate) fn commit_after<T>(
+    connection: &Connection,
+    run: impl FnOnce(&Connection) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let doing = "write to the database";
+    let result = run(connection).and_then(|value| {
+        connection.execute_batch("COMMIT").doing(doing)?;
+        Ok(value)
     });
-    if !connection.is_autocommit() {
-        connection.execute_batch("ROLLBACK")?;
-    }
-    written
+    roll_back(connection).doing(doing)?;
+    result
+}
+
+/// The absolute path of a database, without links. `None` if it is not a file.
+pub(crate) fn location(connection: &Connection) -> Option<&Path> {
+    let path = connection.path();
+    let path = path.filter(|path| !path.is_empty() && *path != ":memory:");
+    path.map(Path::new)
 }
 
 /// A file with the name of the database and this ending.
-pub(crate) fn beside(connection: &Connection, ending: &str) -> Result<PathBuf, Error> {
-    let path = connection.path().ok_or(Error::NotAFile)?;
-    Ok(PathBuf::from(format!("{path}{ending}")))
+pub(crate) fn beside(database: &Path, ending: &str) -> PathBuf {
+    let mut path = database.as_os_str().to_owned();
+    path.push(ending);
+    path.into()
 }
+
+/// Gives a file the mode and the owner of the database, as SQLite does for its journals, as far as this process may.
+///
+/// It opens neither: closing a descriptor would drop the locks that SQLite holds in this process.
+#[cfg(unix)]
+pub(crate) fn share_access(database: &Path, path: &Path) {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
+
+    let (Ok(wanted), Ok(found)) = (fs::metadata(database), fs::symlink_metadata(path)) else {
+        return;
+    };
+    if !found.is_file() || found.nlink() > 1 {
+        return;
+    }
+    if found.mode() & 0o777 != wanted.mode() & 0o666 {
+        _ = fs::set_permissions(path, Permissions::from_mode(wanted.mode() & 0o666));
+    }
+    // Only root may give a file away, but members of a group may hand it to that group.
+    if found.gid() != wanted.gid() {
+        _ = lchown(path, None, Some(wanted.gid()));
+    }
+    if found.uid() != wanted.uid() {
+        _ = lchown(path, Some(wanted.uid()), None);
+    }
+}
+
+/// Files inherit their access from the directory there.
+#[cfg(not(unix))]
+pub(crate) fn share_access(_: &Path, _: &Path) {}
 
 /// What tells a file from another one that took its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +157,31 @@ impl Identity {
     }
 }
 
+/// Where a database is, and which file was there when it was opened.
+#[derive(Debug)]
+pub(crate) struct Place {
+    /// The [`location`], and the path that the program gave: a link in it may be changed.
+    paths: [PathBuf; 2],
+    files: [Option<Identity>; 2],
+}
+
+impl Place {
+    pub(crate) fn of(connection: &Connection, given: &Path) -> Self {
+        let given = std::path::absolute(given).unwrap_or_else(|_| given.to_owned());
+        let paths = [location(connection).unwrap_or(&given).to_owned(), given];
+        let files = paths.each_ref().map(|path| Identity::of(path));
+        Self { paths, files }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.paths[0]
+    }
+
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.files != self.paths.each_ref().map(|path| Identity::of(path))
+    }
+}
+
 /// A lock beside the database that each follower shares. While somebody holds it, the epoch of the log stays,
 /// so consumers can change between followers. The first follower after a time without one begins a new epoch,
 /// because the file may have been replaced or have lost its last commits.
@@ -127,13 +192,14 @@ pub(crate) struct Followers {
 }
 
 impl Followers {
-    pub(crate) fn open(connection: &Connection) -> Result<Self, Error> {
-        let path = beside(connection, "-kvwatch")?;
+    pub(crate) fn open(database: &Path) -> Result<Self, Error> {
+        let path = beside(database, FOLLOWERS);
         let file = File::options()
             .create(true)
             .truncate(false)
             .write(true)
             .open(&path);
+        share_access(database, &path);
         match file {
             Ok(file) => Ok(Self { path, file }),
             Err(source) => Err(Error::File { path, source }),

@@ -1,299 +1,222 @@
-//! Following the log: it ends batches, and publishes them.
+//! Following the log: it ends revisions, and publishes them.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use kvwatch::{PublishErrorKind, Publisher};
-use kvwatch_log::Retention;
-use rusqlite::Connection;
 
+use crate::ends::{self, Begun};
 use crate::error::{Doing as _, Error};
-use crate::file::Identity;
-use crate::install;
-use crate::log::{Limits, LogReader};
-use crate::retention::Remover;
+use crate::file::{self, PATIENCE, Place};
+use crate::log::{Limits, LogReader, Read};
+use crate::repair::Repairer;
+use crate::replay::LogReplay;
+use crate::stamps::{Stamps, Turn};
 use crate::state;
 
-/// What is published at once, in whole batches.
-const EVENTS: usize = 1_024;
-const BYTES: usize = 1 << 20;
-/// The ends of batches are synced after this time without a new one, and once a second while there are new ones.
+/// What is published at once, in whole revisions.
+const LIMITS: Limits<'static> = Limits {
+    events: 1_024,
+    bytes: 1 << 20,
+    selector: None,
+    prev_values: true,
+};
+/// The ends of revisions are synced after this time without a new one, and once per second while there are new ones.
 const QUIET: Duration = Duration::from_millis(50);
 const BUSY: Duration = Duration::from_secs(1);
-/// After so many batches, or this time, their ends go into the log. It is a rare write, because it makes transactions
-/// fail that have read before it, and write after it.
-const SAVE: (usize, Duration) = (1_024, Duration::from_secs(10));
-/// After so many revisions or changes, the WAL goes back into the database. SQLite makes a commit do that after some
-/// 1,000 pages, and this is sooner.
-const CHECKPOINT: (usize, usize) = (128, 2_000);
-/// How often the file is looked at.
-const LOOK: Duration = Duration::from_secs(1);
 
 /// Turns the log of one database into events.
 pub(crate) struct Follower {
     log: LogReader,
+    replay: LogReplay,
     publisher: Publisher,
-    path: PathBuf,
-    file: Option<Identity>,
-    next_look: Instant,
+    repairer: Repairer,
+    place: Place,
+    stamps: Stamps,
+    epoch: i64,
     /// The revision that was published last, and the mark of its row.
-    published: i64,
-    mark: Option<i64>,
-    /// SQLite's numbers for the last commit of others, and for the last change of the schema.
+    published: (i64, i64),
+    floor: i64,
+    /// SQLite's number for the last commit of others that was followed, and when a commit was last seen.
     version: Option<i64>,
-    schema: Option<i64>,
-    /// When the first and the last batch were published that no sync has covered yet.
+    committed: Instant,
+    /// When the first and the last revision were published that no sync has covered yet.
     unsynced: Option<(Instant, Instant)>,
-    /// Batches whose ends the log may not have, and when the first of them was published.
-    unsaved: (usize, Instant),
-    /// Revisions and changes since the last checkpoint.
-    written: (usize, usize),
-    /// When suspended triggers are due again.
-    resume: Option<Instant>,
-    remover: Remover,
 }
 
-/// What a step has left to do.
+/// What a step has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    Nothing,
+    Idle,
+    /// Somebody writes.
+    Active,
+    /// The next step has work to do at once.
     More,
 }
 
 impl Follower {
+    /// `mark` is that of the row at which the publisher starts.
     pub(crate) fn new(
-        connection: Connection,
+        log: LogReader,
+        replay: LogReplay,
         publisher: Publisher,
-        path: PathBuf,
-        retention: Retention,
-    ) -> Result<Self, Error> {
-        Ok(Self {
-            log: LogReader::new(connection)?,
-            published: publisher.revision().cast_signed(),
-            mark: None,
+        repairer: Repairer,
+        place: Place,
+        mark: i64,
+    ) -> Self {
+        Self {
+            log,
+            replay,
+            epoch: publisher.hub().epoch().cast_signed(),
+            published: (publisher.revision().cast_signed(), mark),
             publisher,
-            file: Identity::of(&path),
-            path,
-            next_look: Instant::now() + LOOK,
+            repairer,
+            stamps: Stamps::new(place.path()),
+            place,
+            floor: 0,
             version: None,
-            schema: None,
+            committed: Instant::now(),
             unsynced: None,
-            unsaved: (0, Instant::now()),
-            written: (0, 0),
-            resume: None,
-            remover: Remover::new(retention),
-        })
-    }
-
-    pub(crate) fn into_publisher(self) -> Publisher {
-        self.publisher
-    }
-
-    /// Completes the log, for backups that are made while nobody follows.
-    pub(crate) fn finish(self) {
-        if let Err(error) = self.log.ends.save(&self.log.connection) {
-            tracing::warn!(%error, "the ends of the last revisions are beside the database only");
         }
+    }
+
+    /// Closes every connection to the database.
+    pub(crate) fn close(self) -> Publisher {
+        self.replay.release();
+        if self.place.is_replaced() {
+            // SQLite leaves the WAL of a replaced file behind, and the next program would apply it to the new one.
+            let sql = "PRAGMA wal_checkpoint(TRUNCATE)";
+            if let Err(error) = self.log.connection.query_row(sql, [], |_| Ok(())) {
+                tracing::warn!(%error, "the WAL of the replaced database is left behind");
+            }
+        }
+        self.publisher
     }
 
     /// Publishes what was committed since the last step. `is_notified` tells that something was.
     pub(crate) fn step(&mut self, is_notified: bool) -> Result<Next, Error> {
-        let doing = "follow the log";
-        let version = pragma(&self.log.connection, "PRAGMA data_version").doing(doing)?;
-        if !is_notified && self.version == Some(version) {
-            return self.idle();
+        if self.place.is_replaced() {
+            return Err(self.replaced());
         }
-        let result = self.follow();
-        if result.is_err() && !self.log.connection.is_autocommit() {
-            self.log.connection.execute_batch("ROLLBACK").doing(doing)?;
+        let turn = match is_notified || self.version.is_none() {
+            true => Turn::Now,
+            false => self.stamps.turn(),
+        };
+        let next = self.poll(turn)?;
+        let is_old =
+            |(first, last): (Instant, Instant)| last.elapsed() > QUIET || first.elapsed() > BUSY;
+        if self.unsynced.is_some_and(is_old) {
+            // Bookmarks above the last end that survives a power cut are refused.
+            let synced = self.log.ends.sync(self.floor);
+            synced.doing("sync the ends of revisions")?;
+            self.unsynced = None;
+        }
+        if self.stamps.has_unread() {
+            self.committed = Instant::now();
+        }
+        let (log, quiet) = (&self.log, self.committed.elapsed());
+        if self.repairer.step(&log.connection, &log.ends, quiet)? {
+            // SQLite does not count the commits of this connection.
+            self.version = None;
+            return Ok(Next::More);
+        }
+        Ok(next)
+    }
+
+    fn poll(&mut self, turn: Turn) -> Result<Next, Error> {
+        let doing = "follow the log";
+        let patience = match turn {
+            Turn::Wait if self.stamps.has_unread() => return Ok(Next::Active),
+            Turn::Wait => return Ok(Next::Idle),
+            Turn::IfFree => Duration::ZERO,
+            Turn::Now => PATIENCE,
+        };
+        let connection = &self.log.connection;
+        let read = || {
+            let mut version = connection.prepare_cached("PRAGMA data_version")?;
+            version.query_row([], |row| row.get(0))
+        };
+        let version = match file::retry(connection, patience, read) {
+            Err(error) if turn == Turn::IfFree && file::is_locked(&error) => {
+                self.stamps.note_write();
+                return Ok(Next::Active);
+            }
+            version => Some(version.doing(doing)?),
+        };
+        self.stamps.note_read(turn);
+        if self.version == version {
+            return Ok(Next::Idle);
         }
         // After an error, the next step tries again.
-        let is_done = matches!(result, Ok(Next::Nothing));
-        self.version = is_done.then_some(version);
-        let next = result?;
-        if self.written.0 >= CHECKPOINT.0 || self.written.1 >= CHECKPOINT.1 {
-            self.written = (0, 0);
-            // It waits for nobody, and does nothing without a WAL.
-            let sql = "PRAGMA wal_checkpoint(PASSIVE)";
-            pragma(&self.log.connection, sql).doing("checkpoint the WAL")?;
+        (self.version, self.committed) = (None, Instant::now());
+        let next = self.follow();
+        file::roll_back(&self.log.connection).doing(doing)?;
+        if matches!(next, Ok(Next::Active)) {
+            self.version = version;
         }
-        self.keep_ends()?;
-        match next {
-            Next::Nothing => self.remove(),
-            Next::More => Ok(Next::More),
-        }
+        next
     }
 
     fn follow(&mut self) -> Result<Next, Error> {
         let doing = "read the log";
-        let begun = self.log.ends.begin(&self.log.connection, self.published);
-        let (position, ends) = begun.map_err(|error| self.explain(error))?;
-        let schema = pragma(&self.log.connection, "PRAGMA schema_version").doing(doing)?;
-        let mark = state::mark(&self.log.connection, self.published).doing(doing)?;
-        let is_other = |(known, found)| known != found;
-        if position.last < self.published || self.mark.zip(mark).is_some_and(is_other) {
+        let (connection, ends) = (&self.log.connection, &self.log.ends);
+        let (position, span) = match ends.begin(connection, self.published.0 + 1).doing(doing)? {
+            Begun::At(position, span) => (position, span),
+            Begun::Diverged => return Err(self.replaced()),
+            Begun::Missing => {
+                self.repairer.note_missing_log(connection)?;
+                return Ok(Next::Active);
+            }
+        };
+        if state::get(connection, "epoch").doing(doing)? != Some(self.epoch)
+            || !ends::is_in(connection, position, self.published).doing(doing)?
+        {
             return Err(self.replaced());
         }
-        if self.schema != Some(schema) {
-            self.log.connection.execute_batch("COMMIT").doing(doing)?;
-            self.repair(schema)?;
-            return Ok(Next::More);
+        if !self.repairer.check(connection, ends)? || self.published.0 == position.last {
+            return Ok(Next::Active);
         }
-        if position.floor > self.published {
-            self.lose(position.floor)?;
-        }
-        let limits = Limits {
-            events: EVENTS,
-            bytes: BYTES,
-            selector: None,
-            prev_values: true,
-        };
-        let batches = self.log.read(self.published, position.last, &ends, &limits);
-        let mut batches = batches.doing(doing)?;
-        let mark = state::mark(&self.log.connection, batches.upto).doing(doing)?;
-        self.log.connection.execute_batch("COMMIT").doing(doing)?;
-        if batches.upto > self.published {
-            self.remover.measure(self.published, &batches);
-            let changes = batches
-                .transactions
-                .iter()
-                .map(|(_, changes)| changes.len());
-            self.written.0 += changes.len();
-            self.written.1 += changes.sum::<usize>();
-            let upto = batches.upto.unsigned_abs();
-            if batches.transactions.last().is_none_or(|last| last.0 < upto) {
-                // The revision is reached, though nothing is left of it.
-                batches.transactions.push((upto, Vec::new()));
-            }
-            let published = self.publisher.publish_many(batches.transactions);
-            published.map_err(|error| refused(&error.kind()))?;
-            (self.published, self.mark) = (batches.upto, mark);
-            let now = Instant::now();
-            self.unsynced = Some((self.unsynced.map_or(now, |(first, _)| first), now));
-            if self.unsaved.0 == 0 {
-                self.unsaved.1 = now;
-            }
-            self.unsaved.0 += 1;
-        }
-        let is_done = self.published == position.last;
-        Ok(if is_done { Next::Nothing } else { Next::More })
+        let read = self.log.read(&span, position.floor, &LIMITS).doing(doing)?;
+        let (Read::Changes(_, upto) | Read::Missing(upto)) = read;
+        let mark = state::mark(&self.log.connection, upto).doing(doing)?;
+        // Publishing may wait for the dispatcher, and writers must not.
+        file::roll_back(&self.log.connection).doing(doing)?;
+        self.publish(read)?;
+        (self.published, self.floor) = ((upto, mark.unwrap_or_default()), position.floor);
+        let now = Instant::now();
+        self.unsynced = Some((self.unsynced.map_or(now, |(first, _)| first), now));
+        Ok(match upto < position.last {
+            true => Next::More,
+            false => Next::Active,
+        })
     }
 
-    fn explain(&self, error: rusqlite::Error) -> Error {
-        match error {
-            // Somebody has removed the log.
-            rusqlite::Error::SqliteFailure(failure, _)
-                if failure.code == rusqlite::ErrorCode::Unknown =>
-            {
-                self.replaced()
+    fn publish(&mut self, read: Read) -> Result<(), Error> {
+        match read {
+            Read::Changes(mut transactions, upto) => {
+                let upto = upto.unsigned_abs();
+                if transactions.last().is_none_or(|last| last.0 < upto) {
+                    // The revision is reached, though nothing is left of it.
+                    transactions.push((upto, Vec::new()));
+                }
+                let published = self.publisher.publish_many(transactions);
+                published.map(drop).map_err(|error| refused(&error.kind()))
             }
-            source => Error::Sqlite {
-                doing: "read the log",
-                source,
-            },
+            Read::Missing(upto) => {
+                let published = self.published.0;
+                tracing::warn!(published, upto, "changes are missing in the log");
+                let lost = self.publisher.lost(upto.unsigned_abs());
+                lost.map_err(|error| refused(&error.kind()))
+            }
         }
     }
 
     fn replaced(&self) -> Error {
-        Error::Replaced {
-            published: self.published.unsigned_abs(),
-        }
-    }
-
-    /// Tells watchers that everything up to `floor` cannot be read any more.
-    fn lose(&mut self, floor: i64) -> Result<(), Error> {
-        tracing::warn!(
-            published = self.published,
-            floor,
-            "changes are missing in the log"
-        );
-        let lost = self.publisher.lost(floor.unsigned_abs());
-        lost.map_err(|error| refused(&error.kind()))?;
-        (self.published, self.mark) = (floor, None);
-        Ok(())
-    }
-
-    /// After a change of the schema: installs the triggers that it has removed.
-    fn repair(&mut self, schema: i64) -> Result<(), Error> {
-        let connection = &self.log.connection;
-        let suspended = install::suspended_for(connection).doing("read the state")?;
-        self.resume = suspended.map(|left| Instant::now() + left);
-        if suspended.is_none() && !install::is_complete(connection)? {
-            in_transaction(connection, install::repair)?;
-            // Its own changes of the schema are looked at in the next step.
-            self.schema = None;
-            return Ok(());
-        }
-        self.schema = Some(schema);
-        Ok(())
-    }
-
-    /// What is to do while nothing is committed.
-    fn idle(&mut self) -> Result<Next, Error> {
-        let now = Instant::now();
-        if self.resume.is_some_and(|resume| resume <= now) {
-            (self.resume, self.schema, self.version) = (None, None, None);
-            return Ok(Next::More);
-        }
-        if self.next_look <= now {
-            self.next_look = now + LOOK;
-            if self.file != Identity::of(&self.path) {
-                let published = self.published.unsigned_abs();
-                return Err(Error::Replaced { published });
-            }
-        }
-        self.keep_ends()?;
-        self.remove()
-    }
-
-    /// Syncs the ends of batches, as bookmarks above the last one that survives a power cut are refused. Now and then,
-    /// moves them into the log.
-    fn keep_ends(&mut self) -> Result<(), Error> {
-        let is_old =
-            |(first, last): (Instant, Instant)| last.elapsed() > QUIET || first.elapsed() > BUSY;
-        if self.unsynced.is_some_and(is_old) {
-            self.log.ends.sync().doing("sync the ends of revisions")?;
-            self.unsynced = None;
-        }
-        let (batches, since) = self.unsaved;
-        let is_due = batches >= SAVE.0 || batches > 0 && since.elapsed() > SAVE.1;
-        let save = || self.log.ends.save(&self.log.connection);
-        if is_due && save().doing("save the ends of revisions")? {
-            self.unsaved.0 = 0;
-        }
-        Ok(())
-    }
-
-    /// Does one step of the removal of old changes.
-    fn remove(&mut self) -> Result<Next, Error> {
-        let has_more = self.remover.step(&mut self.log, self.published);
-        let has_more = has_more.doing("remove old changes from the log")?;
-        Ok(if has_more { Next::More } else { Next::Nothing })
+        let published = self.published.0.unsigned_abs();
+        Error::Replaced { published }
     }
 }
 
 fn refused(kind: &PublishErrorKind) -> Error {
     tracing::error!(%kind, "the engine refused the changes of the log");
     Error::Stopped
-}
-
-fn pragma(connection: &Connection, sql: &str) -> rusqlite::Result<i64> {
-    connection
-        .prepare_cached(sql)?
-        .query_row([], |row| row.get(0))
-}
-
-/// Runs this in a write transaction, which an error rolls back.
-pub(crate) fn in_transaction<T>(
-    connection: &Connection,
-    run: impl FnOnce(&Connection) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let doing = "write to the database";
-    connection.execute_batch("BEGIN IMMEDIATE").doing(doing)?;
-    let result = run(connection);
-    let end = if result.is_ok() { "COMMIT" } else { "ROLLBACK" };
-    let ended = connection.execute_batch(end).doing(doing);
-    let value = result?;
-    ended?;
-    Ok(value)
 }

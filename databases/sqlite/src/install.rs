@@ -1,210 +1,221 @@
 //! Bringing the triggers in line with the tables, also after a migration.
+//!
+//! Callers of the functions that write have begun a write transaction.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rusqlite::{Connection, OptionalExtension as _, params};
+use rusqlite::{Connection, params};
 
+use crate::catalog::Catalog;
+use crate::conflicts::Conflicts;
+use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::log::Shape;
-use crate::schema::{Table, quote};
-use crate::state;
-use crate::triggers::{INSERT, LAST, SHAPE, image, log_columns, triggers};
+use crate::retention;
+use crate::schema::{Table, query, quote};
+use crate::settings::{Choice, Settings};
+use crate::state::{self, Position, unless_dropped};
+use crate::triggers::{self, INSERT, Trigger, image};
 
 /// A table that is watched from now on beside others gets its rows into the log, if it has no more than this.
 /// Otherwise every watcher is told that it lagged.
 const MAX_COPIED_ROWS: i64 = 10_000;
 
-/// Adds a table to those that are watched. The caller has begun a write transaction.
-pub(crate) fn add(connection: &Connection, name: &str) -> Result<(), Error> {
-    let table = Table::inspect(connection, name)?;
-    let doing = "watch a table";
-    let sql = "SELECT 1 FROM kvwatch_tables WHERE name = ?1";
-    let is_known = connection
-        .query_row(sql, [&table.name], |_| Ok(()))
-        .optional();
-    if is_known.doing(doing)?.is_some() {
-        return Ok(());
-    }
-    let shape = install_shape(connection, &table).doing(doing)?;
-    let insert = "INSERT INTO kvwatch_tables VALUES(?1, ?2)";
-    connection
-        .execute(insert, params![table.name, shape])
-        .doing(doing)?;
-    let created = create_triggers(connection, &triggers(&table, shape));
-    created
-        .and_then(|()| create_last(connection))
-        .doing(doing)?;
-    // Nobody has followed an empty log.
-    let has_followers = state::Position::read(connection).doing(doing)?.last > 0
-        || state::get::<i64>(connection, "epoch")
-            .doing(doing)?
-            .is_some();
-    if has_followers {
-        announce_rows(connection, &table, shape).doing(doing)?;
-    }
-    Ok(())
-}
+/// SQLite runs a newer trigger first, and `RAISE(IGNORE)` or a failure in it skips the older ones.
+pub(crate) const IS_OVERTAKEN: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_master AS own, sqlite_master AS other \
+    WHERE own.type = 'trigger' AND own.name = 'kvwatch_insert_' || own.tbl_name AND other.type = 'trigger' \
+    AND other.rowid > own.rowid AND other.tbl_name = own.tbl_name COLLATE NOCASE \
+    AND other.name NOT LIKE 'kvwatch\\_%' ESCAPE '\\')";
 
-/// Tells those who follow the log already about the rows of a new table.
-fn announce_rows(connection: &Connection, table: &Table, shape: i64) -> rusqlite::Result<()> {
-    let name = quote(&table.name);
-    let count = format!(
-        "SELECT count(*) FROM (SELECT 1 FROM {name} LIMIT {})",
-        MAX_COPIED_ROWS + 1
-    );
-    let rows: i64 = connection.query_row(&count, [], |row| row.get(0))?;
-    if rows > MAX_COPIED_ROWS {
-        return state::add_gap(connection);
-    }
-    let image = image(table);
-    let copy = format!(
-        "INSERT INTO kvwatch_log(tag, {}) SELECT {}, {} FROM {name}",
-        log_columns(image.len()),
-        shape * SHAPE + INSERT,
-        image.join(", ")
-    );
-    connection.execute(&copy, [])?;
-    state::seal(connection)
-}
-
-/// Whether each watched table has its triggers.
-pub(crate) fn is_complete(connection: &Connection) -> Result<bool, Error> {
-    let wanted = wanted(connection)?;
-    let existing = existing(connection).doing("read the triggers")?;
-    Ok(wanted.iter().all(|table| table.is_installed) && existing == expected(&wanted))
-}
-
-/// A watched table, and the triggers that it should have.
-struct Wanted {
-    name: String,
+/// A watched table as the schema has it now.
+struct Found<'a> {
+    choice: &'a Choice,
     /// `None` if the table is missing.
     table: Option<Table>,
-    shape: Option<i64>,
-    is_installed: bool,
-    triggers: Vec<(String, String)>,
 }
 
-fn wanted(connection: &Connection) -> Result<Vec<Wanted>, Error> {
-    let doing = "read the watched tables";
-    let mut statement = connection
-        .prepare_cached("SELECT name, shape FROM kvwatch_tables ORDER BY name")
-        .doing(doing)?;
-    let tables = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)));
-    let tables: Result<Vec<(String, Option<i64>)>, _> =
-        tables.and_then(Iterator::collect).doing(doing);
-    let look_up = |(name, shape): (String, Option<i64>)| {
-        let table = match Table::inspect(connection, &name) {
-            Ok(table) => Some(table),
-            Err(error @ Error::Sqlite { .. }) => return Err(error),
-            // Dropped, or changed beyond what can be watched.
-            Err(_) => None,
-        };
-        let current = match &table {
-            Some(table) => Shape::find(connection, table).doing(doing)?,
-            None => None,
-        };
-        let triggers = match (&table, shape) {
-            (Some(table), Some(shape)) => triggers(table, shape),
-            _ => Vec::new(),
-        };
-        // A table that is back may have a shape that was never stored.
-        let is_installed = shape == current && shape.is_some() == table.is_some();
-        Ok(Wanted {
-            name,
-            table,
-            shape,
-            is_installed,
-            triggers,
-        })
+fn inspect<'a>(connection: &Connection, settings: &'a Settings) -> Result<Vec<Found<'a>>, Error> {
+    let inspect = |choice: &'a Choice| {
+        let table = Table::if_watchable(connection, &choice.table, choice.columns.as_deref())?;
+        Ok(Found { choice, table })
     };
-    tables?.into_iter().map(look_up).collect()
+    settings.tables.iter().map(inspect).collect()
 }
 
-/// The triggers by name, with whether they come after the last one.
-type Found = BTreeMap<String, (String, bool)>;
-
-fn expected(wanted: &[Wanted]) -> Found {
-    let triggers = wanted.iter().flat_map(|table| &table.triggers).cloned();
-    let last = (LAST.0.to_owned(), LAST.1.to_owned());
-    let triggers = triggers.chain([last]);
-    triggers.map(|(name, sql)| (name, (sql, false))).collect()
+/// Whether the log has every change since the schema was last checked, and will get the next ones.
+pub(crate) fn is_sound(connection: &Connection, ends: &Ends) -> Result<bool, Error> {
+    let doing = "check the triggers";
+    let settings = Settings::load(connection).doing(doing)?;
+    let found = inspect(connection, &settings)?;
+    let check = || {
+        let (now, checked) = (
+            Catalog::read(connection)?,
+            Catalog::checked(connection, ends.connection())?,
+        );
+        Ok(checked.is_some_and(|checked| now.follows(&checked))
+            && !connection.query_row(IS_OVERTAKEN, [], |row| row.get(0))?
+            && has_shapes(connection, &found)?
+            && existing(connection)? == BTreeSet::from_iter(wanted(connection, &settings, &found)?))
+    };
+    check().doing(doing)
 }
 
-fn existing(connection: &Connection) -> rusqlite::Result<Found> {
-    let mut statement = connection.prepare_cached(
-        "SELECT name, sql, rowid > (SELECT rowid FROM sqlite_master WHERE name = 'kvwatch_last') \
-         FROM sqlite_master WHERE type = 'trigger' AND name LIKE 'kvwatch\\_%' ESCAPE '\\'",
-    )?;
-    let triggers = statement.query_map([], |row| {
-        let is_after: Option<bool> = row.get(2)?;
-        Ok((row.get(0)?, (row.get(1)?, is_after.unwrap_or(true))))
-    })?;
-    triggers.collect()
+/// Whether each watched table has the columns with which its changes are logged.
+pub(crate) fn has_logged_shapes(connection: &Connection) -> Result<bool, Error> {
+    let doing = "check the triggers";
+    let settings = Settings::load(connection).doing(doing)?;
+    has_shapes(connection, &inspect(connection, &settings)?).doing(doing)
 }
 
-/// Installs the triggers anew if a migration has changed them or their tables. Changes are missing in the log
-/// then, so every follower gets a lag. The caller has begun a write transaction.
-pub(crate) fn repair(connection: &Connection) -> Result<bool, Error> {
-    if suspended_for(connection).doing("read the state")?.is_some() || is_complete(connection)? {
-        return Ok(false);
-    }
-    let doing = "install the triggers again";
-    drop_triggers(connection).doing(doing)?;
-    for wanted in wanted(connection)? {
-        let shape = match &wanted.table {
-            Some(table) => Some(install_shape(connection, table).doing(doing)?),
-            None => None,
+fn has_shapes(connection: &Connection, found: &[Found<'_>]) -> rusqlite::Result<bool> {
+    for Found { choice, table } in found {
+        let sql = "SELECT shape FROM kvwatch_tables WHERE name = ?1";
+        let logged: Option<i64> = connection.query_row(sql, [&choice.table], |row| row.get(0))?;
+        let is_same = match table {
+            Some(table) => logged.is_some() && logged == Shape::find(connection, table)?,
+            None => logged.is_none(),
         };
-        if wanted.table.is_none() {
-            tracing::warn!(table = wanted.name, "a watched table is missing");
-        }
-        if shape != wanted.shape {
-            let update = "UPDATE kvwatch_tables SET shape = ?2 WHERE name = ?1";
-            connection
-                .execute(update, params![wanted.name, shape])
-                .doing(doing)?;
-        }
-        if let (Some(table), Some(shape)) = (&wanted.table, shape) {
-            create_triggers(connection, &triggers(table, shape)).doing(doing)?;
+        if !is_same {
+            return Ok(false);
         }
     }
-    create_last(connection)
-        .and_then(|()| state::add_gap(connection))
-        .doing(doing)?;
     Ok(true)
 }
 
-fn install_shape(connection: &Connection, table: &Table) -> rusqlite::Result<i64> {
-    state::widen(connection, 2 * image(table).len())?;
-    match Shape::find(connection, table)? {
-        Some(shape) => Ok(shape),
-        None => Shape::store(connection, table),
+/// The triggers that the database should have. The shapes of its tables are stored.
+fn wanted(
+    connection: &Connection,
+    settings: &Settings,
+    found: &[Found<'_>],
+) -> rusqlite::Result<Vec<Trigger>> {
+    let mut wanted = vec![retention::trigger(settings.retention)];
+    let widths = state::widths(connection)?;
+    wanted.extend(widths.into_iter().flat_map(state::wide_triggers));
+    for Found { choice, table } in found {
+        if let Some(table) = table
+            && let Some(shape) = Shape::find(connection, table)?
+        {
+            let (conflicts, chosen) =
+                (Conflicts::of(connection, table)?, choice.columns.as_deref());
+            wanted.extend(triggers::triggers(table, &conflicts, chosen, shape));
+        }
     }
+    Ok(wanted)
 }
 
-fn create_triggers(connection: &Connection, triggers: &[(String, String)]) -> rusqlite::Result<()> {
-    triggers
-        .iter()
-        .try_for_each(|(_, sql)| connection.execute_batch(sql))
+pub(crate) fn existing(connection: &Connection) -> rusqlite::Result<BTreeSet<Trigger>> {
+    let sql = "SELECT name, sql FROM sqlite_master \
+               WHERE type = 'trigger' AND name LIKE 'kvwatch\\_%' ESCAPE '\\'";
+    let triggers = query(connection, sql, [], |row| row.try_into())?;
+    Ok(triggers.into_iter().collect())
 }
 
-fn create_last(connection: &Connection) -> rusqlite::Result<()> {
-    connection.execute_batch(&format!("DROP TRIGGER IF EXISTS {}", LAST.0))?;
-    connection.execute_batch(LAST.1)
+/// Stores the settings, and replaces all triggers.
+pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<(), Error> {
+    let found = inspect(connection, settings)?;
+    let install = || {
+        drop_triggers(connection)?;
+        retention::store(connection, settings.retention)?;
+        connection.execute("DELETE FROM kvwatch_tables", [])?;
+        let mut widest = 0;
+        for Found { choice, table } in &found {
+            let shape = match table {
+                Some(table) => {
+                    let width = image(table).len();
+                    widest = widest.max(width);
+                    state::widen(connection, width)?;
+                    state::widen(connection, 2 * width)?;
+                    Some(Shape::store(connection, table)?)
+                }
+                None => {
+                    tracing::warn!(table = choice.table, "a watched table is missing");
+                    None
+                }
+            };
+            let name = table.as_ref().map_or(&choice.table, |table| &table.name);
+            let chosen = choice
+                .columns
+                .as_ref()
+                .map(|it| serde_json::json!(it).to_string());
+            let insert = "INSERT INTO kvwatch_tables VALUES(?1, ?2, ?3)";
+            connection.execute(insert, params![name, shape, chosen])?;
+        }
+        state::create_notes(connection, widest)?;
+        if suspended_for(connection)?.is_none() {
+            for (_, sql) in wanted(connection, settings, &found)? {
+                connection.execute_batch(&sql)?;
+            }
+        }
+        Catalog::read(connection)?.store(connection)
+    };
+    install().doing("install the triggers")
+}
+
+/// Installs the triggers anew, with a gap in the log, if changes may be missing.
+pub(crate) fn repair(connection: &Connection, ends: &Ends) -> Result<(), Error> {
+    let doing = "install the triggers again";
+    if suspended_for(connection).doing(doing)?.is_some() || is_sound(connection, ends)? {
+        return Ok(());
+    }
+    install(connection, &Settings::load(connection).doing(doing)?)?;
+    state::add_gap(connection).doing(doing)
+}
+
+/// Replaces the remains of a log with an empty one that begins after every revision so far. Returns the `known`
+/// settings with those that the remains tell. The caller installs the triggers.
+pub(crate) fn rebuild(
+    connection: &Connection,
+    ends: &Ends,
+    known: Settings,
+) -> rusqlite::Result<Settings> {
+    tracing::warn!("tables of the log were dropped or emptied, and are created again");
+    let settings = Settings::salvage(connection, known)?;
+    let epoch = unless_dropped(state::get::<i64>(connection, "epoch"))?.flatten();
+    let lineage = unless_dropped(state::get::<String>(connection, "lineage"))?.flatten();
+    let sql = "SELECT ifnull(max(seq), 0) FROM kvwatch_log";
+    let last = unless_dropped(connection.query_row(sql, [], |row| row.get(0)))?;
+    drop_triggers(connection)?;
+    state::create(connection, ends.last()?.0.max(last.unwrap_or(0)) + 1)?;
+    if let Some((epoch, lineage)) = epoch.zip(lineage) {
+        state::set(connection, "epoch", epoch)?;
+        state::set(connection, "lineage", lineage)?;
+    }
+    Ok(settings)
+}
+
+/// Tells those who follow the log already about the rows of a new table.
+pub(crate) fn announce_rows(connection: &Connection, choice: &Choice) -> Result<(), Error> {
+    let table = Table::inspect_columns(connection, &choice.table, choice.columns.as_deref())?;
+    let from = format!("FROM {}", quote(&table.name));
+    let announce = || {
+        let count = format!("SELECT count(*) FROM (SELECT 1 {from} LIMIT {MAX_COPIED_ROWS} + 1)");
+        if connection.query_row(&count, [], |row| row.get::<_, i64>(0))? > MAX_COPIED_ROWS {
+            return state::add_gap(connection);
+        }
+        state::seal(connection)?;
+        let shape = Shape::store(connection, &table)?;
+        connection.execute_batch(&triggers::log(&table, shape, INSERT, &image(&table), &from))
+    };
+    announce().doing("log the rows of a new table")
+}
+
+/// Whether anybody may have followed the log.
+pub(crate) fn was_followed(connection: &Connection) -> rusqlite::Result<bool> {
+    Ok(Position::read(connection)?.last > 0 || state::get::<i64>(connection, "epoch")?.is_some())
 }
 
 /// Removes every trigger of this crate.
 pub(crate) fn drop_triggers(connection: &Connection) -> rusqlite::Result<()> {
-    for trigger in existing(connection)?.keys() {
-        connection.execute_batch(&format!("DROP TRIGGER {}", quote(trigger)))?;
+    for (trigger, _) in existing(connection)? {
+        connection.execute_batch(&format!("DROP TRIGGER {}", quote(&trigger)))?;
     }
     Ok(())
 }
 
 /// Drops the triggers for a migration, which takes at most this long.
 pub(crate) fn suspend(connection: &Connection, limit: Duration) -> rusqlite::Result<()> {
-    let end = i64::try_from((now() + limit).as_millis()).unwrap_or(i64::MAX);
+    let end = i64::try_from(now().saturating_add(limit).as_millis()).unwrap_or(i64::MAX);
     state::set(connection, "suspended", end)?;
     drop_triggers(connection)
 }

@@ -27,15 +27,18 @@
 //! | commit as one revision, and publish at once | [`Driver::begin`] |
 //! | keep a copy of tables in memory | [`Driver::mirror`] |
 //! | receive the rows of a table, and then its changes, as a type of yours | [`Driver::rows`] |
+//! | keep blobs and secrets out of the log | [`Watched::table_columns`] |
 //! | handle each event exactly once | [`SqlitePositions`] |
 //! | run a migration that the triggers are in the way of | [`Driver::suspend`] |
 //! | end all watchers, while threads share the driver | [`Driver::shutdown`] |
+//! | stop watching a table | [`Watched::unwatch_table`] |
 //! | remove everything that this crate has added | [`Watched::remove`] |
 //!
 //! # Revisions
 //!
-//! A revision is one or more whole transactions: those that were committed between two looks of a driver. Every
-//! program that follows the file gets the same ones. A commit through [`Driver::begin`] is a revision of its own.
+//! A revision is one or more whole transactions: those that were committed between two polls of a driver. Every
+//! program that follows the file gets the same ones. A commit through [`Driver::begin`] is a revision of its own. Other
+//! revisions are split after 100,000 changes or 16 MiB, even within a transaction, so that memory stays bounded.
 //!
 //! # SQLite
 //!
@@ -47,26 +50,36 @@
 
 #![forbid(unsafe_code)]
 
+mod catalog;
 mod cell;
+mod conflicts;
 mod decode;
 mod driver;
 mod ends;
 mod error;
 mod file;
 mod follower;
+mod hints;
 mod install;
 mod key;
 mod latest;
 mod log;
+mod migrate;
 mod positions;
+mod previous;
 mod read_only;
 mod reader;
+mod repair;
 mod replay;
 mod retention;
 mod row;
 mod rows;
 mod schema;
+mod settings;
+mod stamps;
+mod start;
 mod state;
+mod tokens;
 mod transaction;
 mod triggers;
 mod watched;

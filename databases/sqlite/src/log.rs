@@ -1,19 +1,23 @@
 //! Reading the log: from rows to changes.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
 use kvwatch::{Change, PrevValue, Revision, Selector};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension as _, params};
 
-use crate::ends::Ends;
-use crate::error::Error;
+use crate::ends::{Ends, Span};
 use crate::key::{print_column, table_prefix};
+use crate::previous;
 use crate::row::RowWriter;
 use crate::schema::Table;
-use crate::triggers::{DELETE, INSERT, SHAPE, UPDATE};
+use crate::state::{self, GAP, log_for};
+use crate::triggers::{DELETE, INSERT, MOVE, SHAPE};
+
+/// The values of a row come after its id, its tag and its size.
+const START: usize = 3;
 
 /// The columns of a table at some time. Log rows name theirs, so they stay readable after a migration.
 #[derive(Debug)]
@@ -38,7 +42,11 @@ impl Shape {
             .optional()
     }
 
+    /// The number of the shape that this table has now. Stores it if it is new.
     pub(crate) fn store(connection: &Connection, table: &Table) -> rusqlite::Result<i64> {
+        if let Some(id) = Self::find(connection, table)? {
+            return Ok(id);
+        }
         let (columns, keys) = Self::as_json(table);
         let sql = "INSERT INTO kvwatch_shapes(name, columns, keys, rowid) VALUES(?1, ?2, ?3, ?4)";
         let values = params![table.name, columns, keys, table.has_nullable_key()];
@@ -136,11 +144,13 @@ pub(crate) struct Limits<'a> {
     pub(crate) prev_values: bool,
 }
 
-/// Batches by their revisions, and the revision up to which they are complete.
-#[derive(Debug, Default)]
-pub(crate) struct Batches {
-    pub(crate) transactions: Vec<(Revision, Vec<Change>)>,
-    pub(crate) upto: i64,
+/// The result of one read.
+#[derive(Debug)]
+pub(crate) enum Read {
+    /// Revisions with their changes, and the revision up to which they are complete.
+    Changes(Vec<(Revision, Vec<Change>)>, i64),
+    /// The log lacks changes of the revisions up to this one.
+    Missing(i64),
 }
 
 /// A connection that reads the log.
@@ -148,63 +158,86 @@ pub(crate) struct Batches {
 pub(crate) struct LogReader {
     pub(crate) connection: Connection,
     pub(crate) ends: Ends,
-    shapes: HashMap<i64, Arc<Shape>>,
+    /// The version of the schema for which `select` and `shapes` hold. A rebuilt log has others.
+    schema: Option<i64>,
+    select: String,
+    shapes: HashMap<i64, Shape>,
 }
 
 impl LogReader {
-    pub(crate) fn new(connection: Connection) -> Result<Self, Error> {
-        Ok(Self {
-            ends: Ends::open(&connection)?,
+    pub(crate) fn new(connection: Connection, ends: Ends) -> Self {
+        Self {
             connection,
+            ends,
+            schema: None,
+            select: String::new(),
             shapes: HashMap::new(),
-        })
+        }
     }
 
-    /// Reads the batches after `after`, which is the end of one, up to `upto`, which is another. `ends` has those
-    /// between that the log may not have. The caller has begun a read transaction.
+    /// Reads the first revisions of a span. The caller has begun a read transaction, in which the log has this floor.
     pub(crate) fn read(
         &mut self,
-        after: i64,
-        upto: i64,
-        ends: &[i64],
+        span: &Span,
+        floor: i64,
         limits: &Limits<'_>,
-    ) -> rusqlite::Result<Batches> {
-        let connection = &self.connection;
-        let mut rows = connection.prepare_cached(
-            "SELECT * FROM kvwatch_log WHERE seq > ?1 AND seq <= ?2 ORDER BY seq",
-        )?;
-        let mut rows = rows.query([after, upto])?;
-        let (mut events, mut bytes) = (0, 0);
-        let mut batches = Batches::default();
-        let mut changes = Vec::new();
-        while let Some(row) = rows.next()? {
-            let first = changes.len();
-            read_changes(connection, &mut self.shapes, row, limits, &mut changes)?;
-            bytes += changes[first..].iter().map(size).sum::<usize>();
-            let seq = row.get(0)?;
-            let is_end = row.get::<_, Option<bool>>(1)?.unwrap_or(false);
-            if !is_end && ends.binary_search(&seq).is_err() {
-                continue;
+    ) -> rusqlite::Result<Read> {
+        if span.after < floor {
+            // The rest of a transaction that has lost its beginning is missing too.
+            return Ok(Read::Missing(self.ends.at_or_after(floor)?));
+        }
+        self.refresh()?;
+        let mut select = self.connection.prepare_cached(&self.select)?;
+        let mut rows = select.query([span.after])?;
+        let mut decoder = Decoder {
+            connection: &self.connection,
+            shapes: &mut self.shapes,
+            limits,
+            changes: Vec::new(),
+        };
+        let (mut transactions, mut upto, mut events, mut bytes) = (Vec::new(), span.after, 0, 0);
+        for &end in &span.ends {
+            for seq in upto + 1..=end {
+                let is_read = match rows.next()? {
+                    Some(row) => row.get::<_, i64>(0)? == seq && decoder.decode(row)?,
+                    None => false,
+                };
+                match is_read {
+                    true => {}
+                    false if upto == span.after => return Ok(Read::Missing(end)),
+                    false => return Ok(Read::Changes(transactions, upto)),
+                }
             }
-            batches.upto = seq;
+            let changes = previous::reconcile(std::mem::take(&mut decoder.changes));
             events += changes.len();
+            bytes += changes.iter().map(size).sum::<usize>();
             if !changes.is_empty() {
-                let revision = batches.upto.unsigned_abs();
-                batches
-                    .transactions
-                    .push((revision, std::mem::take(&mut changes)));
+                transactions.push((end.unsigned_abs(), changes));
             }
+            upto = end;
             if events >= limits.events || bytes >= limits.bytes {
-                return Ok(batches);
+                return Ok(Read::Changes(transactions, upto));
             }
         }
-        batches.upto = upto;
-        Ok(batches)
+        Ok(Read::Changes(transactions, span.upto))
+    }
+
+    fn refresh(&mut self) -> rusqlite::Result<()> {
+        let schema = Some(state::schema_version(&self.connection)?);
+        if self.schema != schema {
+            let columns = state::values_of_log(&self.connection)?.join(", ");
+            self.select = format!(
+                "SELECT seq, tag, size, {columns} FROM kvwatch_log WHERE seq > ?1 ORDER BY seq"
+            );
+            self.shapes.clear();
+            self.schema = schema;
+        }
+        Ok(())
     }
 }
 
 /// The bytes that a change keeps in memory.
-pub(crate) fn size(change: &Change) -> usize {
+fn size(change: &Change) -> usize {
     let prev = match change.prev_value() {
         PrevValue::Value(value) => value.len(),
         _ => 0,
@@ -212,61 +245,59 @@ pub(crate) fn size(change: &Change) -> usize {
     change.key().len() + change.value().map_or(0, Bytes::len) + prev
 }
 
-fn read_changes(
-    connection: &Connection,
-    shapes: &mut HashMap<i64, Arc<Shape>>,
-    row: &rusqlite::Row<'_>,
-    limits: &Limits<'_>,
-    changes: &mut Vec<Change>,
-) -> rusqlite::Result<()> {
-    /// The images of a row come after its number, whether it ends a batch, its tag and its mark.
-    const START: usize = 4;
-    let tag: i64 = row.get(2)?;
-    let (id, operation) = (tag / SHAPE, tag % SHAPE);
-    if id == 0 {
-        // A gap: it only takes a number.
-        return Ok(());
-    }
-    let shape = match shapes.get(&id) {
-        Some(shape) => Arc::clone(shape),
-        None => {
-            let shape = Arc::new(Shape::load(connection, id)?);
-            shapes.insert(id, Arc::clone(&shape));
-            shape
-        }
-    };
-    let matches = |key: &Bytes| limits.selector.is_none_or(|selector| selector.matches(key));
-    let key = shape.read_key(row, START)?;
-    let read = |start| shape.writer.write(|nth| row.get_ref(start + nth));
-    let read_old = |start| {
-        Ok::<_, rusqlite::Error>(if limits.prev_values {
-            PrevValue::Value(read(start)?)
-        } else {
-            PrevValue::Unavailable
-        })
-    };
-    match operation {
-        INSERT if matches(&key) => changes.push(Change::put(key, read(START)?)),
-        DELETE if matches(&key) => {
-            changes.push(Change::delete(key).with_prev_value(read_old(START)?));
-        }
-        UPDATE => {
-            let old = START + shape.width();
-            let old_key = shape.read_key(row, old)?;
-            let is_same = old_key == key;
-            if !is_same && matches(&old_key) {
-                changes.push(Change::delete(old_key).with_prev_value(read_old(old)?));
+/// Collects the changes of one revision.
+struct Decoder<'a> {
+    connection: &'a Connection,
+    shapes: &'a mut HashMap<i64, Shape>,
+    limits: &'a Limits<'a>,
+    changes: Vec<Change>,
+}
+
+impl Decoder<'_> {
+    /// Adds the changes of a row. `false` for a gap, and if the shape or the values of the row were removed.
+    fn decode(&mut self, row: &rusqlite::Row<'_>) -> rusqlite::Result<bool> {
+        let decoded = match row.get::<_, i64>(1)? {
+            GAP => return Ok(false),
+            tag @ 1.. => self.decode_values(tag, row),
+            negated => {
+                let (id, width): (i64, u16) = (row.get(START)?, row.get(START + 1)?);
+                let sql = format!("SELECT * FROM {} WHERE id = ?1", log_for(width.into()));
+                let mut wide = self.connection.prepare_cached(&sql)?;
+                wide.query_row([id], |row| self.decode_values(-negated, row))
             }
-            if matches(&key) {
-                let put = Change::put(key, read(START)?);
-                changes.push(if is_same {
-                    put.with_prev_value(read_old(old)?)
-                } else {
-                    put
-                });
-            }
-        }
-        _ => {}
+        };
+        Ok(decoded.optional()?.is_some())
     }
-    Ok(())
+
+    fn decode_values(&mut self, tag: i64, row: &rusqlite::Row<'_>) -> rusqlite::Result<()> {
+        let (id, operation, limits) = (tag / SHAPE, tag % SHAPE, self.limits);
+        let shape = match self.shapes.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Shape::load(self.connection, id)?),
+        };
+        let matches = |key: &Bytes| limits.selector.is_none_or(|selector| selector.matches(key));
+        let read = |start| shape.writer.write(|nth| row.get_ref(start + nth));
+        let read_old = |start| match limits.prev_values {
+            true => read(start).map(PrevValue::Value),
+            false => Ok(PrevValue::Unavailable),
+        };
+        let (key, old) = (shape.read_key(row, START)?, START + shape.width());
+        let old_key = match operation {
+            INSERT | DELETE => None,
+            _ => Some(shape.read_key(row, old)?),
+        };
+        let is_same = old_key.as_ref() == Some(&key);
+        if let Some(old_key) = old_key.filter(|it| operation == MOVE && !is_same && matches(it)) {
+            let delete = Change::delete(old_key).with_prev_value(read_old(old)?);
+            self.changes.push(delete);
+        }
+        if matches(&key) {
+            self.changes.push(match operation {
+                DELETE => Change::delete(key).with_prev_value(read_old(START)?),
+                _ if is_same => Change::put(key, read(START)?).with_prev_value(read_old(old)?),
+                _ => Change::put(key, read(START)?),
+            });
+        }
+        Ok(())
+    }
 }

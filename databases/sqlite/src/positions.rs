@@ -1,19 +1,32 @@
-//! Positions of subscriptions in a SQLite database.
+//! Positions of subscriptions in a SQLite database, or beside a watched one.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvwatch::Bookmark;
 use kvwatch::subscription::Positions;
-use rusqlite::{Connection, OpenFlags, OptionalExtension as _, params};
+use rusqlite::types::Type;
+use rusqlite::{Connection, OpenFlags, params};
+
+use crate::ends::Ends;
+use crate::file;
+use crate::schema::query;
+use crate::state::unless_dropped;
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS kvwatch_positions(\
     name TEXT PRIMARY KEY, epoch INTEGER NOT NULL, revision INTEGER NOT NULL) WITHOUT ROWID";
+/// Beside a watched database. `replaces` is the position that the database had when this one was stored.
+const CREATE_BESIDE: &str = "CREATE TABLE IF NOT EXISTS positions(\
+    name TEXT PRIMARY KEY, position TEXT NOT NULL, replaces TEXT) WITHOUT ROWID";
 const BUSY: Duration = Duration::from_secs(60);
 
 /// Keeps the positions of [subscriptions](kvwatch::Subscription) in the table `kvwatch_positions` of a SQLite
 /// database: that of the consumer, which may be the watched one.
+///
+/// If the database is watched, acknowledgements go into the file `-kvwatch-ends` beside it, because a write to the
+/// database could make transactions of its application fail. Include that file in backups.
 ///
 /// A consumer that writes to this database commits the position [with its effect](Self::store_in), and so handles
 /// each event exactly once.
@@ -48,7 +61,15 @@ const BUSY: Duration = Duration::from_secs(60);
 /// ```
 pub struct SqlitePositions {
     path: PathBuf,
-    connection: Connection,
+    /// Opened when it is needed.
+    store: Option<Store>,
+    /// The positions in the database, as they were loaded.
+    loaded: HashMap<String, Option<Bookmark>>,
+}
+
+enum Store {
+    Inside(Connection),
+    Beside(Ends),
 }
 
 impl SqlitePositions {
@@ -57,14 +78,14 @@ impl SqlitePositions {
     /// # Errors
     /// If it cannot be opened.
     pub fn open(path: impl AsRef<Path>) -> rusqlite::Result<Self> {
-        let path = path.as_ref().to_owned();
-        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
-        let connection =
-            Connection::open_with_flags(&path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
-        connection.busy_timeout(BUSY)?;
-        // A position must survive a power cut.
-        connection.execute_batch("PRAGMA synchronous = FULL")?;
-        Ok(Self { path, connection })
+        let connection = connect(path.as_ref())?;
+        let location = file::location(&connection).map(Path::to_owned);
+        Ok(Self {
+            // A database in memory lasts as long as its connection.
+            store: location.is_none().then_some(Store::Inside(connection)),
+            path: location.unwrap_or_else(|| path.as_ref().to_owned()),
+            loaded: HashMap::new(),
+        })
     }
 
     /// Stores a position in a transaction of the caller, together with what the events up to it have changed, so
@@ -88,43 +109,118 @@ impl SqlitePositions {
             .execute(params![name, epoch, revision])?;
         Ok(())
     }
+
+    /// Where positions are written now. The database may have become watched since the last call.
+    fn connected(&mut self) -> rusqlite::Result<&Store> {
+        let is_watched = file::beside(&self.path, file::FOLLOWERS).exists();
+        let store = match self.store.take() {
+            Some(store) if matches!(store, Store::Beside(_)) == is_watched => store,
+            _ if is_watched => {
+                let ends = Ends::open(&self.path)?;
+                ends.write(|| ends.connection().execute_batch(CREATE_BESIDE))?;
+                ends.connection().execute_batch(DURABLE)?;
+                Store::Beside(ends)
+            }
+            _ => Store::Inside(connect(&self.path)?),
+        };
+        Ok(self.store.insert(store))
+    }
 }
 
-/// Forgets the positions of subscriptions to a log that is removed, and the table if it has no others.
-pub(crate) fn forget(connection: &Connection, lineage: &str) -> rusqlite::Result<()> {
-    connection.execute_batch(CREATE)?;
-    for kept in lineage
-        .split(' ')
-        .filter_map(|kept| kept.parse::<Bookmark>().ok())
-    {
-        let sql = "DELETE FROM kvwatch_positions WHERE epoch = ?1";
-        connection.execute(sql, [kept.epoch.cast_signed()])?;
+/// A position must survive a power cut.
+const DURABLE: &str = "PRAGMA synchronous = FULL";
+
+fn connect(path: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
+    let connection = Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+    file::wait_for_locks(&connection, BUSY)?;
+    connection.execute_batch(DURABLE)?;
+    Ok(connection)
+}
+
+/// The positions in a database, by their names.
+pub(crate) fn inside(connection: &Connection) -> rusqlite::Result<HashMap<String, Bookmark>> {
+    let sql = "SELECT name, epoch, revision FROM kvwatch_positions";
+    let positions = query(connection, sql, [], |row| {
+        let epoch = row.get::<_, i64>(1)?.cast_unsigned();
+        let revision = row.get::<_, i64>(2)?.cast_unsigned();
+        Ok((row.get(0)?, Bookmark { epoch, revision }))
+    });
+    Ok(unless_dropped(positions)?.into_iter().flatten().collect())
+}
+
+/// For each name, the position that was stored last: one of those `inside`, or one beside the database.
+fn latest(
+    mut inside: HashMap<String, Bookmark>,
+    ends: &Ends,
+) -> rusqlite::Result<HashMap<String, Bookmark>> {
+    let sql = "SELECT name, position, ifnull(replaces, '') FROM positions";
+    let beside =
+        query::<(String, String, String)>(ends.connection(), sql, [], |row| row.try_into());
+    for (name, position, replaces) in unless_dropped(beside)?.into_iter().flatten() {
+        let position: Bookmark = position.parse().map_err(|error| {
+            rusqlite::Error::FromSqlConversionFailure(1, Type::Text, Box::new(error))
+        })?;
+        // If both have moved since a subscription was opened, they have moved forward.
+        let is_later = inside.get(&name).is_none_or(|inside| {
+            replaces.parse() == Ok(*inside)
+                || position.epoch == inside.epoch && position.revision > inside.revision
+        });
+        if is_later {
+            inside.insert(name, position);
+        }
     }
-    let sql = "SELECT count(*) FROM kvwatch_positions";
-    if connection.query_row(sql, [], |row| row.get::<_, i64>(0))? == 0 {
-        connection.execute_batch("DROP TABLE kvwatch_positions")?;
-    }
-    Ok(())
+    Ok(inside)
+}
+
+/// Forgets the positions of subscriptions to a log that is removed, and keeps all others in the database.
+pub(crate) fn forget(log: &Connection, ends: &Ends, epochs: &[Bookmark]) -> rusqlite::Result<()> {
+    let mut others = latest(inside(log)?, ends)?;
+    others.retain(|_, position| epochs.iter().all(|kept| kept.epoch != position.epoch));
+    log.execute_batch("DROP TABLE IF EXISTS kvwatch_positions")?;
+    let mut others = others.iter();
+    others.try_for_each(|(name, position)| SqlitePositions::store_in(log, name, *position))
 }
 
 impl Positions for SqlitePositions {
     type Error = rusqlite::Error;
 
     fn load(&mut self, name: &str) -> rusqlite::Result<Option<Bookmark>> {
-        self.connection.execute_batch(CREATE)?;
-        self.connection
-            .prepare_cached("SELECT epoch, revision FROM kvwatch_positions WHERE name = ?1")?
-            .query_row([name], |row| {
-                Ok(Bookmark {
-                    epoch: row.get::<_, i64>(0)?.cast_unsigned(),
-                    revision: row.get::<_, i64>(1)?.cast_unsigned(),
-                })
-            })
-            .optional()
+        let path = self.path.clone();
+        let (inside, latest) = match self.connected()? {
+            Store::Inside(connection) => {
+                inside(connection).map(|it| (it.get(name).copied(), it))?
+            }
+            Store::Beside(ends) => {
+                let inside = inside(&connect(&path)?)?;
+                (inside.get(name).copied(), latest(inside, ends)?)
+            }
+        };
+        self.loaded.insert(name.to_owned(), inside);
+        Ok(latest.get(name).copied())
     }
 
     fn store(&mut self, name: &str, position: Bookmark) -> rusqlite::Result<()> {
-        Self::store_in(&self.connection, name, position)
+        if !self.loaded.contains_key(name) {
+            // A position that cannot be read is replaced all the same.
+            _ = self.load(name);
+        }
+        let replaces = self.loaded.get(name).copied().flatten();
+        match self.connected()? {
+            Store::Inside(connection) => Self::store_in(connection, name, position),
+            Store::Beside(ends) => ends.write(|| {
+                let sql = "INSERT OR REPLACE INTO positions VALUES(?1, ?2, ?3)";
+                let values = (
+                    name,
+                    position.to_string(),
+                    replaces.map(|it| it.to_string()),
+                );
+                ends.connection()
+                    .prepare_cached(sql)?
+                    .execute(values)
+                    .map(drop)
+            }),
+        }
     }
 }
 

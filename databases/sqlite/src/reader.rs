@@ -1,20 +1,23 @@
 //! Reading watched tables at a revision, for mirrors and streams of rows.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
 use kvwatch::{Selector, SelectorPart};
 use rusqlite::Connection;
 
-use crate::ends::Ends;
+use crate::ends::{Begun, Ends};
 use crate::error::{Doing as _, Error};
 use crate::file;
 use crate::key::table_prefix;
 use crate::latest::Latest;
 use crate::log::Shape;
 use crate::schema::{Table, quote};
+use crate::settings::{Choice, Settings};
 use crate::triggers::image;
 
 /// Reads the watched tables for a mirror: from [`Driver::reader`](crate::Driver::reader).
@@ -44,15 +47,9 @@ pub struct TableReader(Source);
 
 #[derive(Debug)]
 enum Source {
-    File(Box<FileReader>),
+    File(PathBuf),
     /// The read-only mode has revisions only for the states that it has read itself.
     Memory(Arc<Latest>),
-}
-
-#[derive(Debug)]
-struct FileReader {
-    path: PathBuf,
-    connections: Option<(Connection, Ends)>,
 }
 
 /// Rows by their keys, and the revision at which they are the content of their tables.
@@ -63,8 +60,7 @@ pub(crate) struct Content {
 
 impl TableReader {
     pub(crate) fn new(path: PathBuf) -> Self {
-        let connections = None;
-        Self(Source::File(Box::new(FileReader { path, connections })))
+        Self(Source::File(path))
     }
 
     pub(crate) fn in_memory(latest: Arc<Latest>) -> Self {
@@ -73,8 +69,8 @@ impl TableReader {
 
     /// Reads the rows of all watched tables that the selector matches.
     pub(crate) fn read_rows(&mut self, selector: &Selector) -> Result<Content, Error> {
-        let (revision, rows) = match &mut self.0 {
-            Source::File(file) => return file.read_rows(selector),
+        let (revision, rows) = match &self.0 {
+            Source::File(path) => return read_file(path, selector),
             Source::Memory(latest) => latest.get(),
         };
         let rows = rows.iter().filter(|(key, _)| selector.matches(key));
@@ -87,8 +83,9 @@ impl TableReader {
     /// The name of a watched table as it was created.
     pub(crate) fn find(&self, table: &str) -> Result<String, Error> {
         let watched = match &self.0 {
-            Source::File(file) => {
-                watched(&file::connect(&file.path)?).doing("read the watched tables")?
+            Source::File(path) => {
+                let watched = watched(&file::connect(path)?)?;
+                watched.into_iter().map(|choice| choice.table).collect()
             }
             Source::Memory(latest) => latest.tables.clone(),
         };
@@ -101,29 +98,33 @@ impl TableReader {
     }
 }
 
-impl FileReader {
-    fn read_rows(&mut self, selector: &Selector) -> Result<Content, Error> {
-        let (reader, ends) = match self.connections.take() {
-            Some(connections) => connections,
-            None => {
-                let reader = file::connect(&self.path)?;
-                let ends = Ends::open(&reader)?;
-                (reader, ends)
-            }
-        };
-        // An error drops the connections, and with them the transaction.
-        let begun = ends.begin(&reader, 0).doing("begin to read the tables")?;
-        let revision = begun.0.last;
-        let mut rows = Vec::new();
-        for name in watched(&reader).doing("read the watched tables")? {
-            if may_match(selector, &name) {
-                read_table(&reader, &name, selector, &mut rows)?;
+fn read_file(path: &Path, selector: &Selector) -> Result<Content, Error> {
+    let doing = "begin to read the tables";
+    // Readers outlive their driver, and keep no connection: it would hold on to the WAL of a replaced file.
+    let reader = file::connect(path)?;
+    let ends = Ends::open(path).doing(doing)?;
+    let start = Instant::now();
+    let revision = loop {
+        match ends.begin(&reader, i64::MAX).doing(doing)? {
+            Begun::At(position, _) => break position.last,
+            // The driver creates the log again.
+            Begun::Missing if start.elapsed() < file::PATIENCE => {}
+            Begun::Missing => return Err(Error::NothingWatched),
+            Begun::Diverged => {
+                let published = ends.last().doing(doing)?.0.unsigned_abs();
+                return Err(Error::Replaced { published });
             }
         }
-        reader.execute_batch("COMMIT").doing("end a read")?;
-        self.connections = Some((reader, ends));
-        Ok(Content { revision, rows })
+        file::roll_back(&reader).doing(doing)?;
+        thread::sleep(Duration::from_millis(20));
+    };
+    let mut rows = Vec::new();
+    for choice in watched(&reader)? {
+        if may_match(selector, &choice.table) {
+            read_table(&reader, &choice, selector, &mut rows)?;
+        }
     }
+    Ok(Content { revision, rows })
 }
 
 impl SnapshotReader for TableReader {
@@ -138,10 +139,9 @@ impl SnapshotReader for TableReader {
     }
 }
 
-fn watched(connection: &Connection) -> rusqlite::Result<Vec<String>> {
-    let sql = "SELECT name FROM kvwatch_tables WHERE shape IS NOT NULL ORDER BY name";
-    let mut statement = connection.prepare_cached(sql)?;
-    statement.query_map([], |row| row.get(0))?.collect()
+fn watched(connection: &Connection) -> Result<Vec<Choice>, Error> {
+    let settings = Settings::load(connection).doing("read the watched tables")?;
+    Ok(settings.tables)
 }
 
 /// Whether the selector may match a row of this table.
@@ -156,15 +156,13 @@ fn may_match(selector: &Selector, table: &str) -> bool {
 
 fn read_table(
     connection: &Connection,
-    name: &str,
+    choice: &Choice,
     selector: &Selector,
     rows: &mut Vec<(Bytes, Bytes)>,
 ) -> Result<(), Error> {
-    let table = match Table::inspect(connection, name) {
-        Ok(table) => table,
-        Err(error @ Error::Sqlite { .. }) => return Err(error),
-        // A migration has dropped it.
-        Err(_) => return Ok(()),
+    let chosen = choice.columns.as_deref();
+    let Some(table) = Table::if_watchable(connection, &choice.table, chosen)? else {
+        return Ok(());
     };
     scan(connection, &table, |key, value| {
         if selector.matches(&key) {

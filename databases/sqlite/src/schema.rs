@@ -1,102 +1,117 @@
 //! The tables of the user, as SQLite describes them.
 
-use rusqlite::{Connection, OptionalExtension as _, params};
+use rusqlite::{Connection, OptionalExtension as _, Params, Row, params};
 
 use crate::error::{Doing as _, Error};
+use crate::tokens::tokenize;
 
 /// A log row holds the new and the old row, and SQLite allows 2,000 columns.
-const MAX_COLUMNS: usize = 990;
+pub(crate) const MAX_COLUMNS: usize = 990;
+pub(crate) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// A table that can be watched.
 #[derive(Debug)]
 pub(crate) struct Table {
     /// As it was created: SQLite finds it under a name in any case.
     pub(crate) name: String,
+    /// The watched columns.
     pub(crate) columns: Vec<Column>,
     /// The columns of the primary key in its order.
     pub(crate) keys: Vec<usize>,
+    /// The collations of the primary key's index. Empty if the key is the rowid.
+    pub(crate) key_collations: Vec<String>,
     /// The name of the rowid, if there is one and no column hides it.
     pub(crate) rowid: Option<&'static str>,
-    /// What a `REPLACE` deletes other rows for.
-    pub(crate) uniques: Vec<Vec<Term>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Column {
     pub(crate) name: String,
-    is_integer: bool,
     /// SQLite converts values to the type of the column, so equal values are stored alike.
     has_one_form: bool,
-    is_not_null: bool,
+    pub(crate) is_not_null: bool,
+    pub(crate) default: Option<String>,
+    /// The place in the primary key, from 1. Otherwise 0.
+    key: i64,
 }
 
-/// A term of a unique index.
-#[derive(Debug)]
-pub(crate) enum Term {
-    Column {
-        name: String,
-        collation: String,
-    },
-    /// As it was written.
-    Expression(String),
+impl Column {
+    /// All columns of a table.
+    pub(crate) fn all(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Self>> {
+        let sql = "SELECT name, upper(type), \"notnull\", dflt_value, pk FROM pragma_table_xinfo(?1) \
+                   WHERE hidden <> 1";
+        query(connection, sql, [table], |row| {
+            Ok(Self {
+                name: row.get(0)?,
+                has_one_form: has_one_form(&row.get::<_, String>(1)?),
+                is_not_null: row.get(2)?,
+                default: row.get(3)?,
+                key: row.get(4)?,
+            })
+        })
+    }
+
+    pub(crate) fn is_called(&self, name: &str) -> bool {
+        self.name.eq_ignore_ascii_case(name)
+    }
 }
 
 impl Table {
-    /// Looks a table up.
+    /// Looks a table up, with all its columns.
     pub(crate) fn inspect(connection: &Connection, name: &str) -> Result<Self, Error> {
+        Self::inspect_columns(connection, name, None)
+    }
+
+    /// Looks a table up, with its primary key and the `chosen` columns that it has.
+    pub(crate) fn inspect_columns(
+        connection: &Connection,
+        name: &str,
+        chosen: Option<&[String]>,
+    ) -> Result<Self, Error> {
         let name = find(connection, name)?;
         let doing = "read the columns of a table";
-        let mut keys = Vec::new();
-        let columns = connection
-            .prepare(
-                "SELECT name, type, \"notnull\", pk FROM pragma_table_xinfo(?1) WHERE hidden <> 1",
-            )
-            .and_then(|mut statement| {
-                let mut columns = Vec::new();
-                let mut rows = statement.query([&name])?;
-                while let Some(row) = rows.next()? {
-                    let kind: String = row.get::<_, String>(1)?.to_ascii_uppercase();
-                    let position: i64 = row.get(3)?;
-                    if position > 0 {
-                        keys.push((position, columns.len()));
-                    }
-                    columns.push(Column {
-                        name: row.get(0)?,
-                        is_integer: kind == "INTEGER",
-                        has_one_form: has_one_form(&kind),
-                        is_not_null: row.get(2)?,
-                    });
-                }
-                Ok(columns)
-            })
-            .doing(doing)?;
+        let mut columns = Column::all(connection, &name).doing(doing)?;
+        let rowid = rowid(connection, &name, &columns).doing(doing)?;
+        if let Some(chosen) = chosen {
+            columns.retain(|column| column.key > 0 || chosen.iter().any(|it| column.is_called(it)));
+        }
+        let mut keys: Vec<usize> = (0..columns.len()).collect();
+        keys.retain(|nth| columns[*nth].key > 0);
+        keys.sort_unstable_by_key(|nth| columns[*nth].key);
         if keys.is_empty() {
             return Err(Error::NoPrimaryKey { table: name });
         }
         if columns.len() > MAX_COLUMNS {
-            let columns = columns.len();
-            return Err(Error::TooManyColumns {
-                table: name,
-                columns,
-            });
+            let (table, columns) = (name, columns.len());
+            return Err(Error::TooManyColumns { table, columns });
         }
-        keys.sort_unstable();
-        let mut table = Self {
-            rowid: rowid(connection, &name, &columns),
+        let sql = "SELECT term.coll FROM pragma_index_list(?1) AS list, pragma_index_xinfo(list.name) AS term \
+                   WHERE list.origin = 'pk' AND term.key ORDER BY term.seqno";
+        Ok(Self {
+            key_collations: query(connection, sql, [&name], |row| row.get(0)).doing(doing)?,
             name,
             columns,
-            keys: keys.into_iter().map(|(_, column)| column).collect(),
-            uniques: Vec::new(),
-        };
-        table.uniques = table
-            .read_uniques(connection)
-            .doing("read the indexes of a table")?;
-        Ok(table)
+            keys,
+            rowid,
+        })
+    }
+
+    /// Like [`inspect_columns`](Self::inspect_columns). `None` if a migration has dropped the table, or changed it
+    /// beyond what can be watched.
+    pub(crate) fn if_watchable(
+        connection: &Connection,
+        name: &str,
+        chosen: Option<&[String]>,
+    ) -> Result<Option<Self>, Error> {
+        match Self::inspect_columns(connection, name, chosen) {
+            Err(error @ Error::Sqlite { .. }) => Err(error),
+            table => Ok(table.ok()),
+        }
     }
 
     /// Whether the primary key is another name of the rowid.
     pub(crate) fn has_integer_key(&self) -> bool {
-        self.rowid.is_some() && self.keys.len() == 1 && self.columns[self.keys[0]].is_integer
+        self.key_collations.is_empty()
     }
 
     /// Whether several rows may have the same key, as it may be NULL.
@@ -105,41 +120,18 @@ impl Table {
         self.rowid.is_some() && !self.has_integer_key() && self.keys.iter().any(is_nullable)
     }
 
+    /// Whether keys that are equal for SQLite are the same bytes.
+    pub(crate) fn has_exact_key(&self) -> bool {
+        let is_binary = |collation: &String| collation.eq_ignore_ascii_case("BINARY");
+        self.key_collations.iter().all(is_binary)
+            && self.keys.iter().all(|key| self.columns[*key].has_one_form)
+    }
+
     pub(crate) fn column_names(&self) -> Vec<String> {
         self.columns
             .iter()
             .map(|column| column.name.clone())
             .collect()
-    }
-
-    /// The unique indexes for which a `REPLACE` deletes rows with other keys.
-    fn read_uniques(&self, connection: &Connection) -> rusqlite::Result<Vec<Vec<Term>>> {
-        let mut uniques = Vec::new();
-        let mut indexes = connection.prepare(
-            "SELECT i.name, i.origin, s.sql FROM pragma_index_list(?1) AS i \
-             LEFT JOIN sqlite_master AS s ON s.type = 'index' AND s.name = i.name \
-             WHERE i.\"unique\" ORDER BY i.name",
-        )?;
-        let mut rows = indexes.query([&self.name])?;
-        while let Some(row) = rows.next()? {
-            let (index, origin): (String, String) = (row.get(0)?, row.get(1)?);
-            let sql: Option<String> = row.get(2)?;
-            let terms = read_terms(connection, &index, sql.as_deref())?;
-            // A row with the same key takes the place of the old one, unless equal keys may differ.
-            if origin != "pk" || !self.has_exact_key(&terms) {
-                uniques.push(terms);
-            }
-        }
-        Ok(uniques)
-    }
-
-    /// Whether keys that are equal for SQLite are the same bytes.
-    fn has_exact_key(&self, terms: &[Term]) -> bool {
-        let is_binary = |term: &Term| match term {
-            Term::Column { collation, .. } => collation.eq_ignore_ascii_case("BINARY"),
-            Term::Expression(_) => false,
-        };
-        terms.iter().all(is_binary) && self.keys.iter().all(|key| self.columns[*key].has_one_form)
     }
 }
 
@@ -164,12 +156,7 @@ fn find(connection: &Connection, name: &str) -> Result<String, Error> {
     };
     let sql = sql.unwrap_or_default();
     let lower = found.to_ascii_lowercase();
-    let is_virtual = || {
-        let mut words = sql.split_ascii_whitespace();
-        words
-            .nth(1)
-            .is_some_and(|word| word.eq_ignore_ascii_case("VIRTUAL"))
-    };
+    let is_virtual = || tokenize(&sql).get(1).is_some_and(|word| word.is("VIRTUAL"));
     let kind = if lower.starts_with("kvwatch_") {
         "a table of kvwatch-sqlite"
     } else if lower.starts_with("sqlite_") {
@@ -190,95 +177,16 @@ fn has_one_form(kind: &str) -> bool {
     contains(&["INT", "CHAR", "CLOB", "TEXT", "REAL", "FLOA", "DOUB"])
 }
 
-fn rowid(connection: &Connection, table: &str, columns: &[Column]) -> Option<&'static str> {
-    let is_free = |name: &&str| {
-        let mut columns = columns.iter();
-        !columns.any(|column| column.name.eq_ignore_ascii_case(name))
-    };
-    let name = ["rowid", "_rowid_", "oid"].into_iter().find(is_free)?;
-    // A table `WITHOUT ROWID` has none of them.
-    let sql = format!("SELECT {name} FROM {}", quote(table));
-    connection.prepare(&sql).is_ok().then_some(name)
-}
-
-fn read_terms(
+fn rowid(
     connection: &Connection,
-    index: &str,
-    sql: Option<&str>,
-) -> rusqlite::Result<Vec<Term>> {
-    let written = sql.map(index_terms).unwrap_or_default();
-    let mut statement = connection.prepare(
-        "SELECT seqno, name, coll, cid FROM pragma_index_xinfo(?1) WHERE key ORDER BY seqno",
-    )?;
-    let terms = statement.query_map([index], |row| {
-        let position: usize = row.get::<_, i64>(0)?.try_into().unwrap_or(usize::MAX);
-        Ok(match (row.get(1)?, written.get(position)) {
-            (Some(name), _) => {
-                let collation = row.get(2)?;
-                Term::Column { name, collation }
-            }
-            (None, Some(written)) => Term::Expression(written.clone()),
-            // Every row might be in conflict: `1 = 1`.
-            (None, None) => Term::Expression("1".to_owned()),
-        })
-    })?;
-    terms.collect()
-}
-
-/// The terms of an index in the statement that created it, without their directions.
-fn index_terms(sql: &str) -> Vec<String> {
-    let mut terms = Vec::new();
-    let mut term = String::new();
-    let mut depth = 0_usize;
-    let mut chars = sql.chars();
-    while let Some(c) = chars.next() {
-        let closing = match c {
-            '\'' | '"' | '`' => Some(c),
-            '[' => Some(']'),
-            _ => None,
-        };
-        match c {
-            '(' => depth += 1,
-            ')' => depth -= 1,
-            _ => {}
-        }
-        let is_end = depth == 0 && c == ')';
-        if is_end || depth == 1 && c == ',' {
-            terms.push(without_direction(&term).to_owned());
-            term.clear();
-            if is_end {
-                break;
-            }
-            continue;
-        }
-        let is_opening = depth == 1 && c == '(' && terms.is_empty() && term.is_empty();
-        if depth > 0 && !is_opening {
-            term.push(c);
-        }
-        // A doubled quote ends one text and begins the next.
-        if let Some(closing) = closing {
-            for c in chars.by_ref() {
-                if depth > 0 {
-                    term.push(c);
-                }
-                if c == closing {
-                    break;
-                }
-            }
-        }
-    }
-    terms
-}
-
-fn without_direction(term: &str) -> &str {
-    let term = term.trim();
-    for direction in [" ASC", " DESC"] {
-        let at = term.len().saturating_sub(direction.len());
-        if term.is_char_boundary(at) && term[at..].eq_ignore_ascii_case(direction) {
-            return term[..at].trim_end();
-        }
-    }
-    term
+    table: &str,
+    columns: &[Column],
+) -> rusqlite::Result<Option<&'static str>> {
+    // Only a table `WITHOUT ROWID` is an index too.
+    let sql = "SELECT count(*) FROM pragma_index_info(?1)";
+    let is_index: bool = connection.query_row(sql, [table], |row| row.get(0))?;
+    let is_free = |name: &&str| !columns.iter().any(|column| column.is_called(name));
+    Ok(ROWID_NAMES.into_iter().find(is_free).filter(|_| !is_index))
 }
 
 /// A name as SQLite reads it, whatever characters it has.
@@ -286,18 +194,25 @@ pub(crate) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
+/// A text as an SQL literal.
+pub(crate) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Collects the rows of a query.
+pub(crate) fn query<T>(
+    connection: &Connection,
+    sql: &str,
+    values: impl Params,
+    read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+) -> rusqlite::Result<Vec<T>> {
+    let mut statement = connection.prepare_cached(sql)?;
+    statement.query_map(values, read)?.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn reads_the_terms_of_an_index() {
-        let sql = "CREATE UNIQUE INDEX \"i(\" ON t (lower(a, ')') DESC, \"b,\" COLLATE NOCASE asc,[c]) WHERE (d)";
-        assert_eq!(
-            index_terms(sql),
-            ["lower(a, ')')", "\"b,\" COLLATE NOCASE", "[c]"]
-        );
-    }
 
     #[test]
     fn finds_the_rowid_behind_columns() {

@@ -1,29 +1,34 @@
-//! What this crate keeps in the user's database: the log, its batches, and the state of the whole.
+//! What this crate keeps in the user's database: the log, and the state of the whole.
 //!
-//! The triggers append to the log, and SQLite numbers its rows. A batch is a range of rows that ends where no
-//! transaction was open, and its revision is the number of its last row. Whoever ends a batch, every follower
-//! finds the same ones: in the log, or in [`Ends`](crate::ends::Ends).
+//! The triggers append to the log, and SQLite numbers its rows. A revision is a range of rows, and has the number of
+//! the last one. Followers agree on these ends in [`Ends`](crate::ends::Ends). A program that writes anyway marks an
+//! end in the log itself.
+//!
+//! Each column of a table costs every row a byte. The log has few, and the values of a wider change are in one of the
+//! tables `kvwatch_wide_N`. Its log row has the negated tag, the id there, and `N`.
 
 use rusqlite::types::{FromSql, ToSql};
 use rusqlite::{Connection, OptionalExtension as _, params};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use crate::error::{Doing as _, Error};
+use crate::schema::{MAX_COLUMNS, query, quote};
 
 /// The number of today's tables and triggers. A later one comes with a migration.
-pub(crate) const FORMAT: i64 = 1;
-/// Columns of a new log. It grows with the tables that are watched.
-const COLUMNS: usize = 8;
+pub(crate) const FORMAT: i64 = 2;
+/// The columns for values in the log itself.
+pub(crate) const COLUMNS: usize = 16;
+/// In the column `ends`: the revision that ends here is one transaction, and is never split.
+pub(crate) const WHOLE: i64 = 2;
+/// The tag of a row that stands for changes that may be missing.
+pub(crate) const GAP: i64 = 0;
 
 const CREATE: &str = "
 CREATE TABLE kvwatch_state(name TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE kvwatch_marks(revision INTEGER PRIMARY KEY, time INTEGER, bytes INTEGER);
 CREATE TABLE kvwatch_shapes(id INTEGER PRIMARY KEY, name TEXT, columns TEXT, keys TEXT, rowid INTEGER);
-CREATE TABLE kvwatch_tables(name TEXT COLLATE NOCASE PRIMARY KEY, shape INTEGER) WITHOUT ROWID;
-CREATE TABLE kvwatch_log(seq INTEGER PRIMARY KEY, ends, tag, mark DEFAULT (random() & 0x7FFFFFFF));
-CREATE TABLE kvwatch_notes(tag);
+CREATE TABLE kvwatch_tables(name TEXT COLLATE NOCASE PRIMARY KEY, shape INTEGER, chosen TEXT) WITHOUT ROWID;
 ";
-
-/// The tables of this crate, for their removal.
 const TABLES: [&str; 6] = [
     "kvwatch_state",
     "kvwatch_marks",
@@ -34,101 +39,198 @@ const TABLES: [&str; 6] = [
 ];
 
 // Each commit runs these, so they may read the last row at most.
-const POSITION: &str = "SELECT state.value, log.seq, log.mark, log.ends FROM kvwatch_state AS state \
-    LEFT JOIN (SELECT seq, mark, ends FROM kvwatch_log ORDER BY seq DESC LIMIT 1) AS log \
-    WHERE state.name = 'floor'";
-const SEAL: &str = "UPDATE kvwatch_log SET ends = 1 \
+const POSITION: &str = "SELECT value, ifnull((SELECT max(seq) FROM kvwatch_log), 0) \
+    FROM kvwatch_state WHERE name = 'floor'";
+const SEAL: &str = "UPDATE kvwatch_log SET ends = ?1 \
     WHERE seq = (SELECT max(seq) FROM kvwatch_log) AND ends IS NULL";
+const IS_FILLED: &str = "SELECT EXISTS (SELECT 1 FROM kvwatch_tables) AND EXISTS (SELECT 1 FROM kvwatch_shapes) \
+    AND EXISTS (SELECT 1 FROM kvwatch_state WHERE name = 'floor' \
+        AND value <= ifnull((SELECT max(seq) FROM kvwatch_log), 0))";
 
 /// How far the log goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// Everything up to this revision was removed, or is not complete.
+    /// The changes up to this row were removed. It may be in the middle of a transaction.
     pub(crate) floor: i64,
     /// The last row.
     pub(crate) last: i64,
-    /// What tells the last row from another one that gets its number after a power cut.
-    pub(crate) mark: Option<i64>,
-    /// Whether the log says that a batch ends with the last row.
-    pub(crate) is_ended: bool,
 }
 
 impl Position {
     pub(crate) fn read(connection: &Connection) -> rusqlite::Result<Self> {
-        connection.prepare_cached(POSITION)?.query_row([], |row| {
-            let floor: i64 = row.get(0)?;
-            let last = row.get::<_, Option<i64>>(1)?.unwrap_or(floor);
-            let ends: Option<bool> = row.get(3)?;
-            Ok(Self {
-                floor,
-                last: last.max(floor),
-                mark: row.get(2)?,
-                is_ended: last <= floor || ends.unwrap_or(false),
-            })
-        })
+        let mut position = connection.prepare_cached(POSITION)?;
+        let (floor, last) = position.query_row([], |row| row.try_into())?;
+        Ok(Self { floor, last })
     }
 }
 
-/// The mark of a row, if it is there: see [`Position::mark`].
+/// What a database has of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Health {
+    Intact,
+    /// There never was a log, or a tool has dropped or emptied tables of it.
+    Missing,
+    OtherFormat(i64),
+}
+
+impl Health {
+    /// A check that is quick enough for each commit. It overlooks tables that only writers need.
+    pub(crate) fn glance(connection: &Connection) -> rusqlite::Result<Self> {
+        Ok(match unless_dropped(get(connection, "format"))?.flatten() {
+            Some(FORMAT) if is_filled(connection)? => Self::Intact,
+            Some(FORMAT) | None => Self::Missing,
+            Some(other) => Self::OtherFormat(other),
+        })
+    }
+
+    pub(crate) fn check(connection: &Connection) -> rusqlite::Result<Self> {
+        match Self::glance(connection)? {
+            Self::Intact if !has_tables(connection)? => Ok(Self::Missing),
+            health => Ok(health),
+        }
+    }
+}
+
+/// Whether no table that readers need was emptied.
+pub(crate) fn is_filled(connection: &Connection) -> rusqlite::Result<bool> {
+    let is_filled = connection.prepare_cached(IS_FILLED);
+    let is_filled = is_filled.and_then(|mut it| it.query_row([], |row| row.get(0)));
+    Ok(unless_dropped(is_filled)?.unwrap_or(false))
+}
+
+/// Whether no table of the log was dropped.
+pub(crate) fn has_tables(connection: &Connection) -> rusqlite::Result<bool> {
+    let found = tables(connection)?;
+    let has = |table: &str| found.iter().any(|it| it == table);
+    Ok(TABLES.into_iter().all(has) && widths(connection)?.iter().all(|it| has(&log_for(*it))))
+}
+
+/// The tables of the log that the database has.
+pub(crate) fn tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
+    let sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND name GLOB 'kvwatch_*'";
+    let mut tables: Vec<String> = query(connection, sql, [], |row| row.get(0))?;
+    tables.retain(|table| TABLES.contains(&&**table) || table.starts_with("kvwatch_wide_"));
+    Ok(tables)
+}
+
+/// `None` if the statement has failed because a table is missing.
+pub(crate) fn unless_dropped<T>(result: rusqlite::Result<T>) -> rusqlite::Result<Option<T>> {
+    match result {
+        Err(error) if error.to_string().starts_with("no such table") => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The random number that tells a row from another one that gets its place after a power cut or a restore.
 pub(crate) fn mark(connection: &Connection, seq: i64) -> rusqlite::Result<Option<i64>> {
     let sql = "SELECT mark FROM kvwatch_log WHERE seq = ?1";
     let mut mark = connection.prepare_cached(sql)?;
     mark.query_row([seq], |row| row.get(0)).optional()
 }
 
-/// Ends the batch, if one is open, in a write transaction. SQLite has one writer at a time, so no transaction is cut.
+/// Ends the revision, if one is open, in a write transaction. SQLite has one writer at a time, so no transaction is cut.
 ///
 /// It marks the last row, which costs a user's transaction no further page, and leaves its `last_insert_rowid`.
 pub(crate) fn seal(connection: &Connection) -> rusqlite::Result<()> {
-    connection.prepare_cached(SEAL)?.execute([])?;
-    Ok(())
+    connection.prepare_cached(SEAL)?.execute([1]).map(drop)
 }
 
-/// Whether the database has a log.
-pub(crate) fn exists(connection: &Connection) -> rusqlite::Result<bool> {
-    let sql = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'kvwatch_state'";
-    Ok(connection
-        .query_row(sql, [], |_| Ok(()))
-        .optional()?
-        .is_some())
+/// Like [`seal`], for a revision that the caller's transaction has written alone.
+pub(crate) fn seal_whole(connection: &Connection) -> rusqlite::Result<()> {
+    connection.prepare_cached(SEAL)?.execute([WHOLE]).map(drop)
 }
 
-/// Creates the log, or checks the format of the one that is there.
-pub(crate) fn create(connection: &Connection) -> Result<(), Error> {
-    let doing = "create the log";
-    if exists(connection).doing(doing)? {
-        return match get(connection, "format").doing("read the format of the log")? {
-            Some(FORMAT) => Ok(()),
-            found => Err(Error::Format {
-                found: found.unwrap_or_default(),
-                known: FORMAT,
-            }),
-        };
+/// Replaces what is left of a log with an empty one, whose rows come after `floor`.
+pub(crate) fn create(connection: &Connection, floor: i64) -> rusqlite::Result<()> {
+    drop_all(connection)?;
+    connection.execute_batch(CREATE)?;
+    connection.execute_batch(&format!(
+        "CREATE TABLE kvwatch_log(seq INTEGER PRIMARY KEY, ends, tag, mark DEFAULT (random() & 0x7FFFFFFF), size, {})",
+        log_columns(COLUMNS).join(", ")
+    ))?;
+    set(connection, "format", FORMAT)?;
+    set(connection, "floor", floor)?;
+    end_at_floor(connection)
+}
+
+/// Ensures that the log has its floor as a row, and that a revision ends there.
+pub(crate) fn end_at_floor(connection: &Connection) -> rusqlite::Result<()> {
+    let sql = "INSERT OR IGNORE INTO kvwatch_log(seq, ends, tag) \
+               SELECT value, 1, ?1 FROM kvwatch_state WHERE name = 'floor' AND value > 0";
+    connection.execute(sql, [GAP]).map(drop)
+}
+
+/// The first columns for values.
+pub(crate) fn log_columns(count: usize) -> Vec<String> {
+    (0..count).map(|nth| format!("c{nth}")).collect()
+}
+
+/// The columns for values that the log has. A log of format 1 may have more than a new one.
+pub(crate) fn values_of_log(connection: &Connection) -> rusqlite::Result<Vec<String>> {
+    let columns = get::<u16>(connection, "columns")?.map_or(0, usize::from);
+    Ok(log_columns(columns.max(COLUMNS)))
+}
+
+fn width_for(values: usize) -> usize {
+    values.next_power_of_two().min(2 * (MAX_COLUMNS + 1))
+}
+
+/// The table that takes a change with so many values.
+pub(crate) fn log_for(values: usize) -> String {
+    if values <= COLUMNS {
+        return "kvwatch_log".to_owned();
     }
-    connection.execute_batch(CREATE).doing(doing)?;
-    let values = [("format", FORMAT), ("floor", 0), ("columns", 0)];
-    for (name, value) in values {
-        set(connection, name, value).doing(doing)?;
-    }
-    widen(connection, COLUMNS).doing(doing)
+    format!("kvwatch_wide_{}", width_for(values))
 }
 
-/// Gives the log at least this number of columns. SQLite adds them without touching a row.
-pub(crate) fn widen(connection: &Connection, columns: usize) -> rusqlite::Result<()> {
-    let has = get(connection, "columns")?.unwrap_or(0_i64);
-    let wanted = i64::try_from(columns).unwrap_or(i64::MAX);
-    for nth in has..wanted {
-        for table in ["kvwatch_log", "kvwatch_notes"] {
-            connection.execute_batch(&format!("ALTER TABLE {table} ADD COLUMN c{nth}"))?;
-        }
-    }
-    set(connection, "columns", has.max(wanted))
+/// The widths of the tables for wide changes.
+pub(crate) fn widths(connection: &Connection) -> rusqlite::Result<Vec<usize>> {
+    Ok(get_json(connection, "widths")?.unwrap_or_default())
 }
 
-/// Removes every table of this crate.
+/// Creates the table for changes with so many values, if it is missing.
+pub(crate) fn widen(connection: &Connection, values: usize) -> rusqlite::Result<()> {
+    let (mut widths, width) = (widths(connection)?, width_for(values));
+    if values <= COLUMNS || widths.contains(&width) {
+        return Ok(());
+    }
+    let (table, columns) = (log_for(width), log_columns(width).join(", "));
+    let create = format!("CREATE TABLE {table}(id INTEGER PRIMARY KEY, tag, size, {columns})");
+    connection.execute_batch(&create)?;
+    widths.push(width);
+    set_json(connection, "widths", &widths)
+}
+
+/// The triggers that give each wide change its log row, and remove both together.
+pub(crate) fn wide_triggers(width: usize) -> [(String, String); 2] {
+    let table = log_for(width);
+    let insert = format!(
+        "AFTER INSERT ON {table} BEGIN \
+         INSERT INTO kvwatch_log(tag, size, c0, c1) VALUES(-NEW.tag, NEW.size, NEW.id, {width}); END"
+    );
+    let delete = format!(
+        "AFTER DELETE ON kvwatch_log WHEN OLD.tag < 0 AND OLD.c1 = {width} BEGIN \
+         DELETE FROM {table} WHERE id = OLD.c0; END"
+    );
+    [("insert", insert), ("delete", delete)].map(|(what, sql)| {
+        let name = format!("{table}_{what}");
+        let sql = format!("CREATE TRIGGER {name} {sql}");
+        (name, sql)
+    })
+}
+
+/// Replaces the table in which triggers note rows that a `REPLACE` may delete.
+pub(crate) fn create_notes(connection: &Connection, values: usize) -> rusqlite::Result<()> {
+    connection.execute_batch(&format!(
+        "DROP TABLE IF EXISTS kvwatch_notes; CREATE TABLE kvwatch_notes(tag, time, {})",
+        log_columns(values.max(1)).join(", ")
+    ))
+}
+
+/// Removes every table of the log.
 pub(crate) fn drop_all(connection: &Connection) -> rusqlite::Result<()> {
-    for table in TABLES {
-        connection.execute_batch(&format!("DROP TABLE IF EXISTS {table}"))?;
+    for table in tables(connection)? {
+        connection.execute_batch(&format!("DROP TABLE {}", quote(&table)))?;
     }
     Ok(())
 }
@@ -147,17 +249,38 @@ pub(crate) fn set(connection: &Connection, name: &str, value: impl ToSql) -> rus
     Ok(())
 }
 
+pub(crate) fn get_json<T: DeserializeOwned>(
+    connection: &Connection,
+    name: &str,
+) -> rusqlite::Result<Option<T>> {
+    let json: Option<String> = get(connection, name)?;
+    Ok(json.and_then(|json| serde_json::from_str(&json).ok()))
+}
+
+pub(crate) fn set_json(
+    connection: &Connection,
+    name: &str,
+    value: &impl Serialize,
+) -> rusqlite::Result<()> {
+    set(connection, name, serde_json::json!(value).to_string())
+}
+
 pub(crate) fn unset(connection: &Connection, name: &str) -> rusqlite::Result<()> {
     connection.execute("DELETE FROM kvwatch_state WHERE name = ?1", [name])?;
     Ok(())
 }
 
-/// Makes everything up to now unreadable: changes may be missing there. Followers get a lag.
+/// Records that changes may be missing up to here. Watchers get the log before it, and then a lag.
 pub(crate) fn add_gap(connection: &Connection) -> rusqlite::Result<()> {
-    connection.execute("INSERT INTO kvwatch_log(tag) VALUES(0)", [])?;
     seal(connection)?;
-    let gap = Position::read(connection)?.last;
-    set(connection, "floor", gap)
+    let sql = "INSERT INTO kvwatch_log(ends, tag) VALUES(1, ?1)";
+    connection.execute(sql, [GAP]).map(drop)
+}
+
+/// The number that SQLite raises with each statement that changes the schema.
+pub(crate) fn schema_version(connection: &Connection) -> rusqlite::Result<i64> {
+    let mut version = connection.prepare_cached("PRAGMA schema_version")?;
+    version.query_row([], |row| row.get(0))
 }
 
 #[cfg(test)]
@@ -169,28 +292,15 @@ mod tests {
     #[test]
     fn reads_only_the_end_of_a_long_log() {
         let connection = Connection::open_in_memory().unwrap();
-        create(&connection).unwrap();
+        create(&connection, 0).unwrap();
         let fill = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT 10000) \
-                    INSERT INTO kvwatch_log(seq, ends) SELECT n, 1 FROM n";
+                    INSERT INTO kvwatch_log(seq) SELECT n FROM n";
         connection.execute(fill, []).unwrap();
-        let add = "INSERT INTO kvwatch_log(tag) VALUES(0), (0)";
-        connection.execute(add, []).unwrap();
-        let run = |sql: &str| {
+        for sql in [POSITION, IS_FILLED, SEAL] {
             let mut statement = connection.prepare(sql).unwrap();
-            let changed = if sql == POSITION {
-                assert!(statement.raw_query().next().unwrap().is_some());
-                0
-            } else {
-                statement.raw_execute().unwrap()
-            };
+            statement.raw_query().next().unwrap();
             let steps = statement.get_status(StatementStatus::VmStep);
             assert!(steps < 200, "{steps} steps: {sql}");
-            changed
-        };
-        run(POSITION);
-        assert_eq!(run(SEAL), 1);
-        assert_eq!(run(SEAL), 0);
-        connection.execute(add, []).unwrap();
-        assert_eq!(run(SEAL), 1);
+        }
     }
 }

@@ -60,7 +60,7 @@ impl<'a> Transaction<'a> {
         if epoch.map(i64::cast_unsigned) != Some(driver.hub().epoch()) {
             return Err(Error::OtherDatabase);
         }
-        // What others have committed is a batch of its own.
+        // What others have committed is a revision of its own.
         state::seal(&transaction).doing(doing)?;
         Ok(Self {
             driver,
@@ -75,7 +75,7 @@ impl<'a> Transaction<'a> {
     /// [`Sqlite`](Error::Sqlite). The transaction is rolled back then.
     pub fn commit(self) -> Result<Revision, Error> {
         let doing = "commit";
-        state::seal(&self.transaction).doing(doing)?;
+        state::seal_whole(&self.transaction).doing(doing)?;
         let revision = Position::read(&self.transaction).doing(doing)?.last;
         self.transaction.commit().doing(doing)?;
         self.driver.notify();

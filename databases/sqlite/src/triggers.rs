@@ -1,48 +1,94 @@
 //! The triggers that record each change in the transaction of its writer.
 //!
-//! Three triggers log what is inserted, updated and deleted. `REPLACE` needs more: it deletes rows that are
-//! in the way of a unique index, and SQLite fires no trigger for them unless the connection has
-//! `recursive_triggers` on. For such tables, a trigger before the change notes the rows in the way, and one
-//! after it logs those that are gone.
+//! Other triggers and foreign keys may change a row again before ours run. Each trigger therefore logs the row as
+//! the table has it now, and a deletion only if the key is gone now: the last entry of a key is always its state.
+//!
+//! `REPLACE` deletes rows that are in the way of a unique index, and SQLite fires no trigger for them unless the
+//! connection has `recursive_triggers` on. A trigger before the change notes these rows, and one after it logs those
+//! that are gone.
+//!
+//! Every writer parses this SQL, so it uses nothing that old versions of SQLite lack.
 
-use crate::schema::{Table, Term, quote};
+use std::collections::BTreeSet;
+
+use crate::conflicts::{Conflicts, Lookup};
+use crate::schema::{ROWID_NAMES, Table, quote};
+use crate::state::{log_columns, log_for};
 
 /// What a log row records, in the lowest bits of its tag. The other bits are the shape of the table.
+///
+/// An `UPDATE` holds the new and the old row. If their keys differ, the deletion has a log row of its own.
+pub(crate) const UPDATE: i64 = 0;
 pub(crate) const INSERT: i64 = 1;
-pub(crate) const UPDATE: i64 = 2;
+/// An update of format 1, which stands for the deletion of an old key too.
+pub(crate) const MOVE: i64 = 2;
 pub(crate) const DELETE: i64 = 3;
 pub(crate) const SHAPE: i64 = 4;
 
-/// The trigger that was created last. One that comes after it was created anew by somebody else, together with
-/// its table, so changes may be missing in the log. `VACUUM` keeps the order.
-pub(crate) const LAST: (&str, &str) = (
-    "kvwatch_last",
-    "CREATE TRIGGER \"kvwatch_last\" AFTER DELETE ON kvwatch_state WHEN 0 BEGIN SELECT 1; END",
-);
+/// Notes that a table keeps beside those of its current change. A skipped row leaves its notes, as no trigger runs
+/// after it, and SQL cannot tell them from the notes of an outer change.
+const SPARE_NOTES: usize = 32;
+/// The same throughout one statement.
+const NOW: &str = "julianday('now')";
+/// Starts the comment that lists the chosen columns. It outlasts a tool that drops the tables of this crate.
+const CHOSEN: &str = "/* kvwatch columns ";
 
-const HAS_NOTES: &str = "EXISTS (SELECT 1 FROM kvwatch_notes)";
+/// The name of a trigger, and the statement that creates it.
+pub(crate) type Trigger = (String, String);
 
 /// Writes the triggers of one table.
 struct Triggers<'a> {
     table: &'a Table,
-    name: String,
+    conflicts: &'a Conflicts,
+    /// The table under the name `o`.
+    from: String,
     shape: i64,
 }
 
-/// The names of the triggers of a table, and the statements that create them.
-pub(crate) fn triggers(table: &Table, shape: i64) -> Vec<(String, String)> {
-    let name = quote(&table.name);
-    let writer = Triggers { table, name, shape };
+/// The triggers of a table, in the order of their creation. SQLite runs the newest first.
+pub(crate) fn triggers(
+    table: &Table,
+    conflicts: &Conflicts,
+    chosen: Option<&[String]>,
+    shape: i64,
+) -> Vec<Trigger> {
+    let writer = Triggers {
+        table,
+        conflicts,
+        from: format!("FROM {} AS o", quote(&table.name)),
+        shape,
+    };
+    let mut insert = writer.log_written(INSERT, &[]);
+    if let Some(chosen) = chosen {
+        let names = serde_json::json!(chosen).to_string().replace('/', "\\/");
+        insert[0] += &format!(" {CHOSEN}{names} */");
+    }
+    let old = writer.row("OLD");
+    let is_gone = format!("NOT {}", writer.exists(&old));
+    let delete = [log(table, shape, DELETE, &old, "")];
+    let keys = table
+        .keys
+        .iter()
+        .map(|key| quote(&table.columns[*key].name));
+    let rekey = update_of(&keys.chain(ROWID_NAMES.map(quote)).collect());
+    let update = writer.log_written(UPDATE, &old);
     let mut triggers = vec![
-        writer.log("insert", INSERT, &["NEW"]),
-        writer.log("update", UPDATE, &["NEW", "OLD"]),
-        writer.log("delete", DELETE, &["OLD"]),
+        writer.trigger("insert", "AFTER INSERT", "", &insert),
+        writer.trigger("update", "AFTER UPDATE", "", &update),
+        writer.trigger("rekey", &format!("AFTER {rekey}"), &is_gone, &delete),
+        writer.trigger("delete", "AFTER DELETE", &is_gone, &delete),
     ];
-    let has_hidden_key = table.rowid.is_some() && !table.has_integer_key();
-    if has_hidden_key || !table.uniques.is_empty() {
-        triggers.extend(writer.replaced());
+    if !conflicts.lookups.is_empty() {
+        triggers.extend(writer.note_conflicts());
+        triggers.extend(writer.log_replaced());
     }
     triggers
+}
+
+/// The columns that were chosen when this trigger for inserts was written.
+pub(crate) fn chosen_in(sql: &str) -> Option<Vec<String>> {
+    let (names, _) = sql.rsplit_once(CHOSEN)?.1.split_once(" */")?;
+    serde_json::from_str(names).ok()
 }
 
 /// The columns of a row as the log has them: those of the table, and the rowid if only that tells rows with a
@@ -53,185 +99,180 @@ pub(crate) fn image(table: &Table) -> Vec<String> {
     columns.chain(rowid.map(str::to_owned)).collect()
 }
 
-/// The first columns of the log.
-pub(crate) fn log_columns(count: usize) -> String {
-    let columns: Vec<String> = (0..count).map(|nth| format!("c{nth}")).collect();
-    columns.join(", ")
+/// The statement that logs these values for each row that the clauses in `from` select.
+pub(crate) fn log(
+    table: &Table,
+    shape: i64,
+    operation: i64,
+    values: &[String],
+    from: &str,
+) -> String {
+    // An event has the name of its table, and the names of the columns with their punctuation.
+    let names: usize = table.columns.iter().map(|it| it.name.len() + 4).sum();
+    let names = table.name.len() + names * (values.len() / table.columns.len()).max(1);
+    format!(
+        "INSERT INTO {}(tag, size, {}) SELECT {}, {names} + {}, {} {from}",
+        log_for(values.len()),
+        log_columns(values.len()).join(", "),
+        shape * SHAPE + operation,
+        size(values),
+        values.join(", ")
+    )
+}
+
+/// The bytes in these values, as SQL.
+pub(crate) fn size(values: &[String]) -> String {
+    let bytes = |value: &String| format!("ifnull(length(CAST({value} AS BLOB)), 0)");
+    // SQLite limits the depth of an expression.
+    let sum = |values: &[String]| values.iter().map(bytes).collect::<Vec<_>>().join(" + ");
+    let sums: Vec<String> = values.chunks(45).map(sum).collect();
+    format!("({})", sums.join(") + ("))
+}
+
+fn update_of(columns: &BTreeSet<String>) -> String {
+    let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
+    format!("UPDATE OF {}", columns.join(", "))
 }
 
 impl Triggers<'_> {
-    fn trigger(&self, what: &str, event: &str, when: &str, body: &[String]) -> (String, String) {
+    fn trigger(&self, what: &str, event: &str, when: &str, body: &[String]) -> Trigger {
         let name = format!("kvwatch_{what}_{}", self.table.name);
-        let body = body.join("; ");
-        let when = if when.is_empty() {
-            String::new()
-        } else {
-            format!(" WHEN {when}")
-        };
+        let keyword = if when.is_empty() { "" } else { " WHEN " };
         let sql = format!(
-            "CREATE TRIGGER {} {event} ON {}{when} BEGIN {body}; END",
+            "CREATE TRIGGER {} {event} ON {}{keyword}{when} BEGIN {}; END",
             quote(&name),
-            self.name
+            quote(&self.table.name),
+            body.join("; ")
         );
         (name, sql)
     }
 
     /// The columns of a row, each behind this prefix.
     fn row(&self, row: &str) -> Vec<String> {
-        image(self.table)
-            .iter()
-            .map(|column| format!("{row}.{column}"))
-            .collect()
+        let columns = image(self.table).into_iter();
+        columns.map(|column| format!("{row}.{column}")).collect()
     }
 
-    fn log(&self, what: &str, operation: i64, rows: &[&str]) -> (String, String) {
-        let values: Vec<String> = rows.iter().flat_map(|row| self.row(row)).collect();
-        let insert = format!(
-            "INSERT INTO kvwatch_log(tag, {}) VALUES({}, {})",
-            log_columns(values.len()),
-            self.shape * SHAPE + operation,
-            values.join(", ")
-        );
-        self.trigger(
-            what,
-            &format!("AFTER {}", what.to_uppercase()),
-            "",
-            &[insert],
+    /// The columns of a note.
+    fn noted(&self) -> Vec<String> {
+        let columns = log_columns(image(self.table).len()).into_iter();
+        columns.map(|it| format!("kvwatch_notes.{it}")).collect()
+    }
+
+    /// Joins a condition for each column of the key. It gets the column of `o`, the value in `row`, and the collation.
+    fn each_key(&self, row: &[String], condition: impl Fn(&str, &str, &str) -> String) -> String {
+        let (own, table) = (self.row("o"), self.table);
+        let conditions = table.keys.iter().enumerate().map(|(nth, key)| {
+            let collation = table.key_collations.get(nth).map_or("BINARY", |it| it);
+            condition(&own[*key], &row[*key], &quote(collation))
+        });
+        conditions.collect::<Vec<_>>().join(" AND ")
+    }
+
+    /// Whether `o` is stored in the place of `NEW` or `OLD`.
+    fn is_at(&self, row: &str) -> String {
+        match self.table.rowid {
+            Some(rowid) => format!("o.{rowid} = {row}.{rowid}"),
+            None => self.each_key(&self.row(row), |own, key, collation| {
+                format!("{own} IS {key} COLLATE {collation}")
+            }),
+        }
+    }
+
+    /// Whether the table has a row with exactly the key of this one.
+    fn exists(&self, row: &[String]) -> String {
+        let exists = |condition: &str| format!("EXISTS (SELECT 1 {} WHERE {condition})", self.from);
+        let is_exact = self.table.has_integer_key() || self.table.has_exact_key();
+        let has_key = self.each_key(row, |own, key, collation| {
+            let is_found = format!("{own} IS {key} COLLATE {collation}");
+            if is_exact {
+                return is_found;
+            }
+            // The sign keeps SQLite from putting the value in the place of the column.
+            format!(
+                "{is_found} AND +{own} IS {key} COLLATE BINARY AND typeof({own}) = typeof({key})"
+            )
+        });
+        let (Some(rowid), Some(at)) = (self.table.rowid, row.get(self.table.columns.len())) else {
+            return exists(&has_key);
+        };
+        format!(
+            "CASE WHEN {} THEN {} ELSE {} END",
+            self.each_key(row, |_, key, _| format!("{key} NOTNULL")),
+            exists(&has_key),
+            exists(&format!("o.{rowid} = {at} AND {has_key}"))
         )
     }
 
-    /// Whether a row has exactly this key. The first comparison is for the index, the second tells apart what
-    /// the collation of the column does not.
-    fn has_key(&self, row: &str, key: impl Fn(usize) -> String) -> String {
-        let is_key = |column: &usize| {
-            let own = format!("{row}.{}", quote(&self.table.columns[*column].name));
-            let key = key(*column);
-            format!(
-                "{own} IS {key} AND {own} IS {key} COLLATE BINARY AND typeof({own}) = typeof({key})"
-            )
-        };
-        let keys: Vec<String> = self.table.keys.iter().map(is_key).collect();
-        keys.join(" AND ")
-    }
-
-    fn column_of(&self, row: &str) -> impl Fn(usize) -> String {
-        move |column| format!("{row}.{}", quote(&self.table.columns[column].name))
-    }
-
-    /// For each unique index, whether an update changes it, and whether row `o` is in the way of the new row.
-    fn conflicts(&self) -> Vec<(String, String)> {
-        let table = self.table;
-        let columns = table.columns.iter().map(|column| quote(&column.name));
-        let new: Vec<String> = columns
-            .map(|name| format!("NEW.{name} AS {name}"))
-            .collect();
-        let new = new.join(", ");
-        let conflict = |terms: &Vec<Term>| {
-            let terms = terms.iter().map(|term| match term {
-                Term::Column { name, collation } => {
-                    let (name, collation) = (quote(name), quote(collation));
-                    let changes = format!("NEW.{name} IS NOT OLD.{name} COLLATE BINARY");
-                    (
-                        changes,
-                        format!("o.{name} = NEW.{name} COLLATE {collation}"),
-                    )
-                }
-                Term::Expression(sql) => {
-                    let equal = format!("({sql}) = (SELECT {sql} FROM (SELECT {new}))");
-                    ("1".to_owned(), equal)
-                }
-            });
-            let (changes, equal): (Vec<_>, Vec<_>) = terms.unzip();
-            (changes.join(" OR "), equal.join(" AND "))
-        };
-        let mut conflicts: Vec<_> = table.uniques.iter().map(conflict).collect();
-        if let Some(rowid) = table.rowid.filter(|_| !table.has_integer_key()) {
-            let changes = format!("NEW.{rowid} <> OLD.{rowid}");
-            conflicts.push((changes, format!("o.{rowid} = NEW.{rowid}")));
+    /// Logs the row that was inserted or updated.
+    fn log_written(&self, operation: i64, old: &[String]) -> Vec<String> {
+        let (values, is_new) = ([&self.row("o"), old].concat(), self.is_at("NEW"));
+        let from = format!("{} WHERE {is_new}", self.from);
+        let mut body = vec![log(self.table, self.shape, operation, &values, &from)];
+        if self.conflicts.writes_before {
+            body.extend(self.note(&[is_new]));
         }
-        conflicts
+        body
     }
 
-    /// Whether a note is about the old row, which is logged by itself.
-    fn notes_old(&self) -> String {
-        let old = self.column_of("OLD");
-        let is_old = |key: &usize| {
-            let old = old(*key);
-            format!("c{key} IS {old} COLLATE BINARY AND typeof(c{key}) = typeof({old})")
-        };
-        let keys: Vec<String> = self.table.keys.iter().map(is_old).collect();
-        keys.join(" AND ")
-    }
-
-    /// The triggers for rows that a `REPLACE` deletes.
-    fn replaced(&self) -> Vec<(String, String)> {
-        let (table, shape) = (&self.name, self.shape);
-        let (conflicts, row) = (self.conflicts(), self.row("o"));
-        let columns = log_columns(row.len());
-        let has_noted_key = self.has_key("o", |column| format!("kvwatch_notes.c{column}"));
-        let exists = format!("EXISTS (SELECT 1 FROM {table} AS o WHERE {has_noted_key})");
-        let noted = format!("kvwatch_notes.tag = {shape}");
-        // Rows that an earlier statement did not replace after all.
-        let forget = format!("DELETE FROM kvwatch_notes WHERE {noted} AND {exists}");
-        let note = |limit: &str| {
-            let found = conflicts
-                .iter()
-                .map(|(_, conflict)| format!("({conflict})"));
+    /// Notes the rows that meet one of these conditions.
+    fn note(&self, conditions: &[String]) -> Vec<String> {
+        let (shape, row) = (self.shape, self.row("o"));
+        let forget = format!(
+            "DELETE FROM kvwatch_notes WHERE tag = {shape} AND rowid <= (SELECT rowid FROM kvwatch_notes \
+             WHERE tag = {shape} ORDER BY rowid DESC LIMIT 1 OFFSET {}) AND {}",
+            SPARE_NOTES + self.conflicts.lookups.len(),
+            self.exists(&self.noted())
+        );
+        let (columns, row) = (log_columns(row.len()).join(", "), row.join(", "));
+        let notes = conditions.iter().map(|condition| {
             format!(
-                "INSERT INTO kvwatch_notes(tag, {columns}) SELECT {shape}, {} FROM {table} AS o \
-                 WHERE ({}){limit}",
-                row.join(", "),
-                found.collect::<Vec<_>>().join(" OR ")
+                "INSERT INTO kvwatch_notes(tag, time, {columns}) SELECT {shape}, {NOW}, {row} {} WHERE {condition}",
+                self.from
             )
+        });
+        [forget].into_iter().chain(notes).collect()
+    }
+
+    /// The triggers that note the rows in the way of a change.
+    fn note_conflicts(&self) -> Vec<Trigger> {
+        let trigger = |what: &str, event: &str, conditions: &[String]| {
+            let exists = |condition| format!("EXISTS (SELECT 1 {} WHERE {condition})", self.from);
+            let any: Vec<String> = conditions.iter().map(exists).collect();
+            self.trigger(what, event, &any.join(" OR "), &self.note(conditions))
         };
-        let any = |is_update: bool, limit: &str| {
-            let found = conflicts.iter().map(|(changes, conflict)| {
-                let exists = format!("EXISTS (SELECT 1 FROM {table} AS o WHERE {conflict}{limit})");
-                if is_update {
-                    format!("({changes}) AND {exists}")
-                } else {
-                    exists
-                }
-            });
-            found.collect::<Vec<_>>().join(" OR ")
+        let lookups = self.conflicts.lookups.iter();
+        let on_insert: Vec<String> = lookups
+            .clone()
+            .flat_map(|it| it.on_insert.clone())
+            .collect();
+        let on_update = |(nth, lookup): (usize, &Lookup)| {
+            let other = format!("{} AND NOT ({})", lookup.on_update, self.is_at("OLD"));
+            let event = format!("BEFORE {}", update_of(&lookup.columns));
+            trigger(&format!("before_update{nth}"), &event, &[other])
         };
-        let log = format!(
-            "INSERT INTO kvwatch_log(tag, {columns}) SELECT {}, {columns} FROM kvwatch_notes \
-             WHERE {noted} AND NOT {exists}",
-            shape * SHAPE + DELETE
-        );
-        let done = format!("DELETE FROM kvwatch_notes WHERE {noted} AND NOT {exists}");
-        let drop_old = format!(
-            "DELETE FROM kvwatch_notes WHERE {noted} AND {}",
-            self.notes_old()
-        );
-        let other = format!(" AND NOT ({})", self.has_key("o", self.column_of("OLD")));
-        vec![
-            self.trigger(
-                "before_insert",
-                "BEFORE INSERT",
-                &any(false, ""),
-                &[forget.clone(), note("")],
-            ),
-            self.trigger(
-                "before_update",
-                "BEFORE UPDATE",
-                &any(true, &other),
-                &[forget, note(&other)],
-            ),
-            self.trigger(
-                "after_insert",
-                "AFTER INSERT",
-                HAS_NOTES,
-                &[log.clone(), done.clone()],
-            ),
-            self.trigger(
-                "after_update",
-                "AFTER UPDATE",
-                HAS_NOTES,
-                &[drop_old.clone(), log, done],
-            ),
-            self.trigger("after_delete", "AFTER DELETE", HAS_NOTES, &[drop_old]),
-        ]
+        let mut triggers = vec![trigger("before_insert", "BEFORE INSERT", &on_insert)];
+        triggers.extend(lookups.enumerate().map(on_update));
+        triggers
+    }
+
+    /// The triggers that log the noted rows that are gone. A row may be logged twice: readers drop the repetition.
+    fn log_replaced(&self) -> [Trigger; 3] {
+        let (shape, noted) = (self.shape, self.noted());
+        let notes = format!("FROM kvwatch_notes WHERE tag = {shape}");
+        let is_gone = format!("NOT {}", self.exists(&noted));
+        let gone = format!("{notes} AND {is_gone}");
+        let forget = if self.conflicts.nests {
+            // An outer change of this statement may still delete the others.
+            format!("DELETE {notes} AND (time <> {NOW} OR {is_gone})")
+        } else {
+            format!("DELETE {notes}")
+        };
+        let body = [log(self.table, shape, DELETE, &noted, &gone), forget];
+        let has_notes = format!("EXISTS (SELECT 1 {notes})");
+        ["insert", "update", "delete"].map(|event| {
+            let after = format!("AFTER {}", event.to_uppercase());
+            self.trigger(&format!("after_{event}"), &after, &has_notes, &body)
+        })
     }
 }

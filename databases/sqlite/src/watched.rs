@@ -1,24 +1,22 @@
 //! Opening a database for its watchers.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use kvwatch::{Bookmark, Builder, Hub, Lineage, Publisher, Revision};
+use kvwatch::{Builder, Hub};
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
 use crate::driver::Driver;
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
-use crate::file::{self, Followers};
-use crate::follower::{Follower, in_transaction};
-use crate::install;
-use crate::positions;
-use crate::replay::LogReplay;
+use crate::file::{self, Followers, Place};
 use crate::schema::Table;
-use crate::state::{self, Position};
+use crate::settings::Choice;
+use crate::start::{self, Request};
+use crate::{install, positions, state};
 
-const POLL: Duration = Duration::from_millis(1);
+const REPAIR_DELAY: Duration = Duration::from_secs(1);
 
 /// A database whose changes are to be watched: the options, and the start.
 ///
@@ -40,15 +38,16 @@ const POLL: Duration = Duration::from_millis(1);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// The set of watched tables belongs to the file: a table stays watched until [`remove`](Self::remove), whoever
-/// named it, and each program that follows the file gets the changes of all of them.
+/// The watched tables, their columns and the retention belong to the file. A table stays watched until
+/// [`unwatch_table`](Self::unwatch_table) or [`remove`](Self::remove), whoever named it, and each program that follows
+/// the file gets the changes of all of them.
 #[must_use = "nothing is watched until `spawn`"]
 pub struct Watched {
     connection: Connection,
-    path: PathBuf,
-    tables: Vec<String>,
-    retention: Retention,
-    poll: Duration,
+    place: Place,
+    request: Request,
+    poll: Option<Duration>,
+    repair_delay: Duration,
     engine: Builder,
 }
 
@@ -59,13 +58,13 @@ impl Watched {
     /// [`Sqlite`](Error::Sqlite) if it cannot be opened, and [`NotAFile`](Error::NotAFile) for a database in
     /// memory.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
-        let path = path.as_ref();
+        let connection = file::connect(path.as_ref())?;
         Ok(Self {
-            connection: file::connect(path)?,
-            path: path.to_owned(),
-            tables: Vec::new(),
-            retention: Retention::new(),
-            poll: POLL,
+            place: Place::of(&connection, path.as_ref()),
+            connection,
+            request: Request::default(),
+            poll: None,
+            repair_delay: REPAIR_DELAY,
             engine: Builder::new(),
         })
     }
@@ -74,28 +73,95 @@ impl Watched {
     /// [`RowKey`](crate::RowKey).
     ///
     /// If others follow the database already, they get the rows of the new table as changes, or a lag if it has
-    /// more than 10,000.
+    /// more than 10,000. If a program has [chosen columns](Self::table_columns) of it, that choice stays.
     ///
     /// # Errors
     /// [`NoSuchTable`](Error::NoSuchTable), [`NotATable`](Error::NotATable),
     /// [`NoPrimaryKey`](Error::NoPrimaryKey) and [`TooManyColumns`](Error::TooManyColumns).
     pub fn table(mut self, name: &str) -> Result<Self, Error> {
-        self.tables
-            .push(Table::inspect(&self.connection, name)?.name);
+        let (table, columns) = (Table::inspect(&self.connection, name)?.name, None);
+        self.request.watch.push(Choice { table, columns });
         Ok(self)
     }
 
-    /// How much of the log is kept, for watchers that start in the past. Every follower removes what its own
-    /// setting does not keep. Default: [`Retention::new`].
-    pub fn retention(mut self, retention: Retention) -> Self {
-        self.retention = retention;
+    /// Watches only the primary key and these columns of a table. The others stay out of the log and the events, and
+    /// migrations can drop them. Every update of a row is still an event, so no column at all gives you keys only.
+    ///
+    /// It replaces an earlier choice, and watchers get a lag then. What the log already holds stays until the retention
+    /// removes it. To return to all columns, call [`unwatch_table`](Self::unwatch_table) and [`table`](Self::table).
+    ///
+    /// ```
+    /// # use kvwatch_sqlite::{Watched, table};
+    /// # let folder = tempfile::tempdir()?;
+    /// # let path = folder.path().join("app.db");
+    /// # let writer = rusqlite::Connection::open(&path)?;
+    /// writer.execute_batch("CREATE TABLE users(id INTEGER PRIMARY KEY, name, password)")?;
+    /// let (hub, _driver) = Watched::open(&path)?.table_columns("users", &["name"])?.spawn()?;
+    /// let mut users = hub.watch(table("users"))?;
+    /// writer.execute("INSERT INTO users VALUES(1, 'ann', 'secret')", [])?;
+    /// assert_eq!(users.recv()?.value().unwrap(), r#"{"id":1,"name":"ann"}"#);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`NoSuchColumn`](Error::NoSuchColumn), and those of [`table`](Self::table).
+    pub fn table_columns(mut self, name: &str, columns: &[&str]) -> Result<Self, Error> {
+        let chosen: Vec<String> = columns.iter().map(|&it| it.to_owned()).collect();
+        let table = Table::inspect_columns(&self.connection, name, Some(&chosen))?;
+        let is_missing = |name: &String| !table.columns.iter().any(|it| it.is_called(name));
+        if let Some(column) = chosen.into_iter().find(is_missing) {
+            let table = table.name;
+            return Err(Error::NoSuchColumn { table, column });
+        }
+        let (columns, table) = (Some(table.column_names()), table.name);
+        self.request.watch.push(Choice { table, columns });
+        Ok(self)
+    }
+
+    /// Stops watching a table, for every program that follows the database. Watchers get a lag, and mirrors lose its
+    /// rows. Does nothing if the table is not watched. For the last table, call [`remove`](Self::remove) instead.
+    ///
+    /// ```
+    /// # use kvwatch_sqlite::{Row, Watched};
+    /// # let folder = tempfile::tempdir()?;
+    /// # let path = folder.path().join("app.db");
+    /// # rusqlite::Connection::open(&path)?.execute_batch("CREATE TABLE old(id INTEGER PRIMARY KEY);
+    /// #     CREATE TABLE new(id INTEGER PRIMARY KEY)")?;
+    /// # drop(Watched::open(&path)?.table("old")?.spawn()?);
+    /// let (_hub, driver) = Watched::open(&path)?.unwatch_table("old").table("new")?.spawn()?;
+    /// assert!(driver.rows::<Row>("old").is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn unwatch_table(mut self, name: &str) -> Self {
+        let watch = &mut self.request.watch;
+        watch.retain(|choice| !choice.table.eq_ignore_ascii_case(name));
+        self.request.unwatch.push(name.to_owned());
         self
     }
 
-    /// The time between two looks for commits of others. Default: 1 ms, which takes some 3 % of a core, also while
-    /// nothing happens.
+    /// How much of the log is kept, for watchers that start in the past. Writers remove the rest as they write, with
+    /// or without a follower. A transaction that alone exceeds a limit becomes a lag.
+    ///
+    /// The setting stays in the file until a program gives another one. Default: [`Retention::new`].
+    pub fn retention(mut self, retention: Retention) -> Self {
+        self.request.retention = Some(retention);
+        self
+    }
+
+    /// The time between two polls for commits of others. Default: 1 ms after a commit, growing to 10 ms while nothing
+    /// happens. On Linux an idle driver sleeps longer, because the system wakes it when the file is written.
     pub fn poll_interval(mut self, interval: Duration) -> Self {
-        self.poll = interval;
+        self.poll = Some(interval);
+        self
+    }
+
+    /// How long the database must be at rest after a migration before the driver repairs the triggers. The repair is a
+    /// write, which could make the next step of the migration fail. Watchers get their lag after it. Default: 1 s.
+    ///
+    /// A database that never rests is repaired between two transactions after 10 times this delay, and in any case after
+    /// 60 times.
+    pub fn repair_delay(mut self, delay: Duration) -> Self {
+        self.repair_delay = delay;
         self
     }
 
@@ -113,47 +179,18 @@ impl Watched {
     ///
     /// # Errors
     /// [`NothingWatched`](Error::NothingWatched) if neither this program nor an earlier one has named a table;
-    /// [`Format`](Error::Format) if a later release has written the log; [`Build`](Error::Build) and
-    /// [`Sqlite`](Error::Sqlite).
+    /// [`Format`](Error::Format) if a later release has written the log; [`InUse`](Error::InUse) while an earlier release
+    /// follows it; [`Build`](Error::Build) and [`Sqlite`](Error::Sqlite).
     pub fn spawn(self) -> Result<(Hub, Driver), Error> {
-        let Self {
-            connection,
-            path,
-            tables,
-            retention,
-            poll,
-            engine,
-        } = self;
-        let followers = Followers::open(&connection)?;
-        let ends = Ends::open(&connection)?;
-        let (publisher, hub) = in_transaction(&connection, |connection| {
-            state::create(connection)?;
-            // Before anything else ends a batch: rows after the last one may have taken the numbers of lost ones.
-            let survived = if followers.is_alone()? {
-                Some(ends.recover(connection).doing("read the log")?)
-            } else {
-                None
-            };
-            tables
-                .iter()
-                .try_for_each(|table| install::add(connection, table))?;
-            let sql = "SELECT count(*) FROM kvwatch_tables";
-            let watched: i64 = connection
-                .query_row(sql, [], |row| row.get(0))
-                .doing("read the log")?;
-            if watched == 0 {
-                return Err(Error::NothingWatched);
-            }
-            install::repair(connection)?;
-            start(connection, engine, &followers, &path, survived)
-        })?;
-        // Batches are synced later, together: see `Follower::sync`.
-        let sql = "PRAGMA synchronous = NORMAL";
-        connection
-            .execute_batch(sql)
-            .doing("set the connection up")?;
-        let follower = Follower::new(connection, publisher, path.clone(), retention)?;
-        let driver = Driver::start(follower, followers, hub.clone(), path, poll)?;
+        let (path, request) = (self.place.path().to_owned(), &self.request);
+        let (follower, followers, hub) = start::start(
+            self.connection,
+            self.place,
+            request,
+            self.engine,
+            self.repair_delay,
+        )?;
+        let driver = Driver::start(follower, followers, hub.clone(), path, self.poll)?;
         Ok((hub, driver))
     }
 
@@ -162,83 +199,28 @@ impl Watched {
     /// # Errors
     /// [`InUse`](Error::InUse) while a program follows the database.
     pub fn remove(self) -> Result<(), Error> {
-        let followers = Followers::open(&self.connection)?;
-        in_transaction(&self.connection, |connection| {
+        let (doing, path) = ("remove the log", self.place.path());
+        let (followers, ends) = (Followers::open(path)?, Ends::open(path).doing(doing)?);
+        file::in_transaction(&self.connection, |log| {
             if !followers.is_alone()? {
                 return Err(Error::InUse);
             }
-            if state::exists(connection).doing("remove the log")? {
-                let lineage: Option<String> =
-                    state::get(connection, "lineage").doing("remove the log")?;
-                let forgotten = positions::forget(connection, &lineage.unwrap_or_default());
-                forgotten.doing("remove the positions")?;
-            }
-            let dropped = install::drop_triggers(connection);
-            dropped
-                .and_then(|()| state::drop_all(connection))
-                .doing("remove the log")
+            let epochs = start::kept_epochs(log).doing(doing)?;
+            positions::forget(log, &ends, &epochs).doing("remove the positions")?;
+            install::drop_triggers(log).doing(doing)?;
+            state::drop_all(log).doing(doing)
         })?;
-        Ends::open(&self.connection)?.remove()?;
+        ends.remove(path)?;
         followers.remove()
     }
-}
-
-/// Builds the engine that continues the log. Earlier followers have published what `survived` at most. `None` while
-/// others follow it.
-fn start(
-    connection: &Connection,
-    engine: Builder,
-    followers: &Followers,
-    path: &Path,
-    survived: Option<i64>,
-) -> Result<(Publisher, Hub), Error> {
-    let doing = "read the state of the log";
-    state::seal(connection).doing(doing)?;
-    let last = Position::read(connection).doing(doing)?.last;
-    let engine = engine.start_revision(last.unsigned_abs());
-    let engine = engine.replay(LogReplay::new(path.to_owned()));
-    let kept: Option<String> = state::get(connection, "lineage").doing(doing)?;
-    let kept = kept.unwrap_or_default();
-    let parse = |lineage: &str| lineage.parse::<Lineage>().unwrap_or_default();
-    let epoch: Option<i64> = state::get(connection, "epoch").doing(doing)?;
-    let started = match (epoch, survived) {
-        // Others follow the log, and the last epoch of the lineage is theirs.
-        (Some(epoch), None) => {
-            let earlier = kept.rsplit_once(' ').map_or("", |(earlier, _)| earlier);
-            engine
-                .epoch(epoch.cast_unsigned())
-                .continues(parse(earlier))
-                .spawn()?
-        }
-        _ => {
-            let kept = cut(&kept, survived.unwrap_or(last).unsigned_abs());
-            let (publisher, hub) = engine.continues(parse(&kept)).spawn()?;
-            let lineage = state::set(connection, "lineage", hub.lineage().to_string());
-            let epoch = state::set(connection, "epoch", hub.epoch().cast_signed());
-            lineage.and(epoch).doing("begin an epoch")?;
-            (publisher, hub)
-        }
-    };
-    followers.join()?;
-    Ok(started)
-}
-
-/// The lineage of a log that has lost everything after this revision.
-fn cut(lineage: &str, survived: Revision) -> String {
-    let epochs = lineage.split(' ').filter_map(|kept| kept.parse().ok());
-    let epochs = epochs.map(|mut kept: Bookmark| {
-        kept.revision = kept.revision.min(survived);
-        kept.to_string()
-    });
-    epochs.collect::<Vec<_>>().join(" ")
 }
 
 impl std::fmt::Debug for Watched {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Watched")
-            .field("path", &self.path)
-            .field("tables", &self.tables)
-            .field("retention", &self.retention)
+            .field("path", &self.place.path())
+            .field("request", &self.request)
+            .field("repair_delay", &self.repair_delay)
             .field("poll_interval", &self.poll)
             .field("engine", &self.engine)
             .finish_non_exhaustive()

@@ -49,8 +49,14 @@ impl Database {
         connection
     }
 
-    fn watch(&self, tables: &[&str]) -> (Hub, Driver) {
+    /// Repairs come at once, so that no test waits for them.
+    fn open(&self) -> Watched {
         let watched = Watched::open(&self.path).unwrap();
+        watched.repair_delay(Duration::ZERO)
+    }
+
+    fn watch(&self, tables: &[&str]) -> (Hub, Driver) {
+        let watched = self.open();
         let watched = tables
             .iter()
             .try_fold(watched, |watched, table| watched.table(table));

@@ -177,8 +177,7 @@ fn removes_old_changes() {
         let sql = "SELECT count(*) FROM kvwatch_log";
         connection.query_row(sql, [], |row| row.get(0)).unwrap()
     };
-    eventually("old changes are removed", || count() <= 102);
-    assert!(count() >= 100);
+    assert!((100..=106).contains(&count()), "{}", count());
     // Now nothing comes from the history in memory.
     drop((driver, hub));
     let (hub, _driver) = database.watch(&[]);
@@ -186,7 +185,7 @@ fn removes_old_changes() {
         Err(WatchError::Compacted { oldest, .. }) => oldest,
         other => panic!("{other:?}"),
     };
-    assert!((899..=901).contains(&oldest), "{oldest}");
+    assert!((895..=901).contains(&oldest), "{oldest}");
     let options = WatchOptions::new().start_revision(oldest);
     let mut watcher = hub.watch_with(table("t"), options).unwrap();
     for id in oldest - 1..1_000 {

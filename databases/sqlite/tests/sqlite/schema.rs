@@ -1,6 +1,6 @@
 //! Migrations, bad input, and what the crate leaves behind.
 
-use kvwatch::{RecvError, Subscription, WatchError, WatchOptions};
+use kvwatch::{RecvError, Subscription, WatchOptions};
 use kvwatch_sqlite::{Error, SqlitePositions, table};
 
 use super::*;
@@ -114,11 +114,9 @@ fn notices_a_migration_that_nobody_has_followed() {
         .execute_batch("ALTER TABLE settings ADD COLUMN added")
         .unwrap();
     let (hub, _driver) = database.watch(&["settings"]);
-    let refused = hub.watch_with(Selector::all(), WatchOptions::new().after(before));
-    assert!(
-        matches!(refused, Err(WatchError::Compacted { .. })),
-        "{refused:?}"
-    );
+    let watcher = hub.watch_with(Selector::all(), WatchOptions::new().after(before));
+    let missed = watcher.unwrap().recv();
+    assert!(matches!(missed, Err(RecvError::Lagged(_))), "{missed:?}");
 }
 
 #[test]
@@ -266,7 +264,7 @@ fn refuses_what_cannot_be_watched() {
     assert!(Watched::open(database.path.with_extension("none")).is_err());
     drop(database.watch(&["k"]));
     assert!(refuse("kvwatch_log").to_string().contains("kvwatch-sqlite"));
-    let later = "UPDATE kvwatch_state SET value = 2 WHERE name = 'format'";
+    let later = "UPDATE kvwatch_state SET value = 3 WHERE name = 'format'";
     database.connect().execute(later, []).unwrap();
     let error = Watched::open(&database.path).unwrap().spawn().unwrap_err();
     assert!(error.to_string().contains("later release"), "{error}");
@@ -301,7 +299,7 @@ fn removes_everything_it_has_added() {
     let (hub, driver) = database.watch(&["settings"]);
     let positions = SqlitePositions::open(&database.path).unwrap();
     drop(Subscription::open(&hub, "a", table("settings"), WatchOptions::new(), positions).unwrap());
-    assert!(list().contains(&"kvwatch_positions".to_owned()));
+    SqlitePositions::store_in(&database.connect(), "b", hub.bookmark()).unwrap();
     let remove = || Watched::open(&database.path).unwrap().remove();
     assert!(matches!(remove(), Err(Error::InUse)));
     drop(driver);

@@ -1,0 +1,304 @@
+//! The rows that a `REPLACE` may delete: one lookup for each unique index.
+//!
+//! The lookups run in `BEFORE` triggers. There, `NEW` is not yet the row that SQLite will write: it lacks an automatic
+//! rowid, defaults that replace NULL, and reliable generated columns. The lookups compute these.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use crate::schema::{Column, ROWID_NAMES, Table, literal, query, quote};
+use crate::tokens::{Token, list, print, tokenize};
+
+/// Functions that accept every value.
+const TOTAL: [&str; 7] = [
+    "lower", "upper", "trim", "coalesce", "ifnull", "substr", "length",
+];
+
+/// The tables that the actions of foreign keys write to, when this table changes.
+const REACHED: &str = "
+WITH RECURSIVE action(parent, child) AS (
+    SELECT reference.\"table\", child.name FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS reference
+    WHERE child.type = 'table' AND (reference.on_delete NOT IN ('NO ACTION', 'RESTRICT')
+        OR reference.on_update NOT IN ('NO ACTION', 'RESTRICT'))
+), reached(name) AS (
+    SELECT child FROM action WHERE parent = ?1 COLLATE NOCASE
+    UNION SELECT child FROM action, reached WHERE parent = name COLLATE NOCASE
+) SELECT name FROM reached";
+
+/// The conditions under which row `o` is in the way of the new row, for one unique index.
+#[derive(Debug)]
+pub(crate) struct Lookup {
+    pub(crate) on_insert: Vec<String>,
+    pub(crate) on_update: String,
+    /// Only updates of these columns touch the index. Others must not need its functions and collations.
+    pub(crate) columns: BTreeSet<String>,
+}
+
+/// How a `REPLACE` may delete rows of a table.
+#[derive(Debug)]
+pub(crate) struct Conflicts {
+    pub(crate) lookups: Vec<Lookup>,
+    /// Triggers or foreign keys may change the table in the middle of a change of it.
+    pub(crate) nests: bool,
+    /// A `BEFORE` trigger of the user may put rows in the way after the lookups have run.
+    pub(crate) writes_before: bool,
+}
+
+impl Conflicts {
+    pub(crate) fn of(connection: &Connection, table: &Table) -> rusqlite::Result<Self> {
+        let sql = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?1";
+        let created: String = connection.query_row(sql, [&table.name], |row| row.get(0))?;
+        let tokens = tokenize(&created);
+        let new = NewRow::new(connection, table, &tokens)?;
+        let sql = "SELECT list.name, list.origin = 'pk', ifnull(stored.sql, '') FROM pragma_index_list(?1) AS list \
+                   LEFT JOIN sqlite_master AS stored ON stored.type = 'index' AND stored.name = list.name \
+                   WHERE list.\"unique\" ORDER BY list.name";
+        let indexes: Vec<(String, bool, String)> =
+            query(connection, sql, [&table.name], |row| row.try_into())?;
+        let mut lookups = Vec::new();
+        for (index, is_key, sql) in indexes {
+            // A row with the same key takes the place of the old one, unless equal keys may differ.
+            if !is_key || !table.has_exact_key() {
+                let terms =
+                    "SELECT name, coll FROM pragma_index_xinfo(?1) WHERE key ORDER BY seqno";
+                let terms = query(connection, terms, [index], |row| row.try_into())?;
+                lookups.push(new.lookup(&terms, &tokenize(&sql)));
+            }
+        }
+        if let Some(rowid) = table.rowid.filter(|_| !table.has_integer_key()) {
+            let on_update = format!("o.{rowid} = NEW.{rowid}");
+            lookups.push(Lookup {
+                on_insert: vec![on_update.clone()],
+                on_update,
+                columns: new.rowid_names(),
+            });
+        }
+        let own = writing_triggers(connection, &table.name)?;
+        let mut nests = !own.is_empty();
+        for reached in query(connection, REACHED, [&table.name], |row| row.get(0))? {
+            let reached: String = reached;
+            nests |= reached == table.name || !writing_triggers(connection, &reached)?.is_empty();
+        }
+        Ok(Self {
+            writes_before: !lookups.is_empty() && own.contains(&true),
+            lookups,
+            nests,
+        })
+    }
+}
+
+/// For each trigger of the user that writes, whether it runs before the change.
+fn writing_triggers(connection: &Connection, table: &str) -> rusqlite::Result<Vec<bool>> {
+    let sql = "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
+               AND name NOT LIKE 'kvwatch\\_%' ESCAPE '\\'";
+    let triggers: Vec<String> = query(connection, sql, [table], |row| row.get(0))?;
+    let writes = |word: &Token<'_>| {
+        let verbs = ["INSERT", "UPDATE", "DELETE", "REPLACE"];
+        verbs.iter().any(|verb| word.is(verb))
+    };
+    let is_before = |sql: &String| {
+        let tokens = tokenize(sql);
+        let event = tokens.iter().position(writes)?;
+        let has_write = tokens[event + 1..].iter().any(writes);
+        has_write.then(|| !tokens[event - 1].is("AFTER"))
+    };
+    Ok(triggers.iter().filter_map(is_before).collect())
+}
+
+/// The row that SQLite is about to write.
+struct NewRow<'a> {
+    table: &'a Table,
+    columns: Vec<Column>,
+    /// For each column, the expression that generates it.
+    generated: Vec<Option<&'a [Token<'a>]>>,
+    /// The rowid that an insert gets if it names none.
+    next_rowid: String,
+}
+
+impl<'a> NewRow<'a> {
+    fn new(
+        connection: &Connection,
+        table: &'a Table,
+        created: &'a [Token<'a>],
+    ) -> rusqlite::Result<Self> {
+        let mut columns = Column::all(connection, &table.name)?;
+        for column in &mut columns {
+            let default = column.default.take().filter(|_| column.is_not_null);
+            column.default = default.and_then(|sql| default_value(connection, &sql));
+        }
+        let key = quote(&table.columns[table.keys[0]].name);
+        let mut last = format!("ifnull((SELECT max({key}) FROM {}), 0)", quote(&table.name));
+        if created.iter().any(|word| word.is("AUTOINCREMENT")) {
+            let name = literal(&table.name);
+            let used = format!("(SELECT seq FROM sqlite_sequence WHERE name = {name})");
+            last = format!("max({last}, ifnull({used}, 0))");
+        }
+        Ok(Self {
+            table,
+            columns,
+            generated: list(created).0.into_iter().map(generator).collect(),
+            next_rowid: format!("{last} + 1"),
+        })
+    }
+
+    fn find(&self, name: &str) -> Option<usize> {
+        self.columns.iter().position(|it| it.is_called(name))
+    }
+
+    /// The columns that an expression may read.
+    fn mentioned(&self, tokens: &[Token<'_>]) -> BTreeSet<usize> {
+        let is_call = |at: usize| tokens.get(at + 1).is_some_and(|next| next.is("("));
+        let names = (0..tokens.len()).filter(|at| !is_call(*at));
+        let columns = names.filter_map(|at| self.find(&tokens[at].name()?));
+        columns.collect()
+    }
+
+    /// The names under which an update sets the rowid.
+    fn rowid_names(&self) -> BTreeSet<String> {
+        let free = ROWID_NAMES.into_iter().filter(|it| self.find(it).is_none());
+        free.map(quote).collect()
+    }
+
+    fn is_rowid(&self, column: usize) -> bool {
+        let key = &self.table.columns[self.table.keys[0]];
+        self.table.has_integer_key() && self.columns[column].is_called(&key.name)
+    }
+
+    fn lookup(&self, terms: &[(Option<String>, String)], created: &[Token<'_>]) -> Lookup {
+        let (written, rest) = list(created);
+        let partial = rest.get(1..).unwrap_or_default();
+        let condition = |values: &mut Values<'_>| {
+            // Only with its condition does SQLite use a partial index.
+            let mut equal = Vec::from_iter((!partial.is_empty()).then(|| print(partial)));
+            for column in self.mentioned(partial) {
+                values.column(column);
+            }
+            for (nth, (name, collation)) in terms.iter().enumerate() {
+                let (own, new) = match name.as_ref().and_then(|name| self.find(name)) {
+                    Some(column) => (quote(&self.columns[column].name), values.column(column)),
+                    None => {
+                        let term = without_direction(written.get(nth).copied().unwrap_or_default());
+                        let guard = if may_fail(term) { partial } else { &[] };
+                        (print(term), values.expression(term, guard))
+                    }
+                };
+                equal.push(format!("({own}) COLLATE {} = {new}", quote(collation)));
+            }
+            format!("({})", equal.join(") AND ("))
+        };
+        let mut values = Values::new(self, false);
+        let on_update = condition(&mut values);
+        let mut on_insert = vec![on_update.clone()];
+        if values.read.iter().any(|column| self.is_rowid(*column)) {
+            let automatic = condition(&mut Values::new(self, true));
+            on_insert.push(format!("NEW.{} = -1 AND {automatic}", self.key_name()));
+        }
+        let mut columns = self.rowid_names();
+        columns.extend(values.read.iter().map(|it| quote(&self.columns[*it].name)));
+        columns.extend(self.table.has_integer_key().then(|| self.key_name()));
+        Lookup {
+            on_insert,
+            on_update,
+            columns,
+        }
+    }
+
+    fn key_name(&self) -> String {
+        quote(&self.table.columns[self.table.keys[0]].name)
+    }
+}
+
+/// Writes values of the new row as SQL, and collects the columns that they read.
+struct Values<'a> {
+    row: &'a NewRow<'a>,
+    has_automatic_rowid: bool,
+    read: BTreeSet<usize>,
+    /// The generated columns that are being written. A keyword may look like the name of one.
+    open: Vec<usize>,
+}
+
+impl<'a> Values<'a> {
+    fn new(row: &'a NewRow<'a>, has_automatic_rowid: bool) -> Self {
+        Self {
+            row,
+            has_automatic_rowid,
+            read: BTreeSet::new(),
+            open: Vec::new(),
+        }
+    }
+
+    fn column(&mut self, nth: usize) -> String {
+        self.read.insert(nth);
+        let (row, column) = (self.row, &self.row.columns[nth]);
+        if let Some(Some(generator)) = row.generated.get(nth)
+            && !self.open.contains(&nth)
+        {
+            self.open.push(nth);
+            let value = self.expression(generator, &[]);
+            self.open.pop();
+            return value;
+        }
+        let new = format!("NEW.{}", quote(&column.name));
+        match &column.default {
+            _ if self.has_automatic_rowid && row.is_rowid(nth) => format!("({})", row.next_rowid),
+            Some(default) => format!("ifnull({new}, {default})"),
+            None => new,
+        }
+    }
+
+    /// The value of an expression. It is NULL, and not evaluated, for a row that fails the `guard`.
+    fn expression(&mut self, expression: &[Token<'_>], guard: &[Token<'_>]) -> String {
+        let row = self.row;
+        let mut columns = vec!["NULL".to_owned()];
+        for nth in &row.mentioned(expression) | &row.mentioned(guard) {
+            let name = quote(&row.columns[nth].name);
+            columns.push(format!("{} AS {name}", self.column(nth)));
+        }
+        let mut value = print(expression);
+        if !guard.is_empty() {
+            let names = row.rowid_names().into_iter();
+            let rowid = row.table.rowid.map(|rowid| format!("NEW.{rowid}"));
+            columns.extend(names.filter_map(|name| Some(format!("{} AS {name}", rowid.as_ref()?))));
+            value = format!("CASE WHEN {} THEN {value} END", print(guard));
+        }
+        // The sign removes an affinity, which could keep SQLite from using the index.
+        format!("+(SELECT {value} FROM (SELECT {}))", columns.join(", "))
+    }
+}
+
+/// The expression in the definition of a generated column.
+fn generator<'a>(definition: &'a [Token<'a>]) -> Option<&'a [Token<'a>]> {
+    let is_start = |pair: &[Token<'_>]| pair[0].is("AS") && pair[1].is("(");
+    let start = definition.windows(2).position(is_start)?;
+    list(&definition[start..]).0.first().copied()
+}
+
+/// A default as an expression. `None` if it needs a function of the application, which other writers lack.
+fn default_value(connection: &Connection, sql: &str) -> Option<String> {
+    let tokens = tokenize(sql);
+    let value = print(&tokens);
+    let is_valid = || connection.prepare(&format!("SELECT {value}")).is_ok();
+    match &tokens[..] {
+        // SQLite takes a name here for a text.
+        [word] if word.name().is_some_and(|it| it != word.text) || !is_valid() => {
+            word.name().map(|text| literal(&text))
+        }
+        _ => is_valid().then(|| format!("({value})")),
+    }
+}
+
+fn without_direction<'a, 't>(term: &'t [Token<'a>]) -> &'t [Token<'a>] {
+    match term {
+        [rest @ .., last] if last.is("ASC") || last.is("DESC") => rest,
+        _ => term,
+    }
+}
+
+/// Whether an expression may raise an error for a row that its partial index leaves out.
+fn may_fail(expression: &[Token<'_>]) -> bool {
+    expression.windows(2).any(|pair| {
+        let is_call = pair[1].is("(") && pair[0].name().is_some();
+        is_call && !TOTAL.iter().any(|name| pair[0].is(name)) || pair[0].is("-") && pair[1].is(">")
+    })
+}

@@ -1,0 +1,88 @@
+//! The migration from format 1, within the transaction of a start: a crash leaves one format or the other.
+//!
+//! The log stays in its place, with its numbers.
+
+use kvwatch_log::Retention;
+use rusqlite::{Connection, params};
+
+use crate::ends::Ends;
+use crate::error::{Doing as _, Error};
+use crate::install::{self, IS_OVERTAKEN};
+use crate::retention;
+use crate::schema::query;
+use crate::state::{self, COLUMNS, FORMAT, Position, log_columns, unless_dropped};
+use crate::triggers::size;
+
+/// Format 1 created the trigger `kvwatch_last` after its others. Any of them that is newer was created by somebody
+/// else, and a newer unique index is one that they do not know.
+const HAS_TRIGGERS: &str = "
+WITH last(at) AS (SELECT rowid FROM sqlite_master WHERE name = 'kvwatch_last')
+SELECT EXISTS (SELECT 1 FROM last)
+    AND NOT EXISTS (SELECT 1 FROM sqlite_master AS newer, last WHERE newer.rowid > at
+        AND (newer.type = 'trigger' AND newer.name GLOB 'kvwatch_*'
+            OR newer.sql LIKE 'CREATE UNIQUE%' AND newer.tbl_name COLLATE NOCASE IN (SELECT name FROM kvwatch_tables)))
+    AND NOT EXISTS (SELECT 1 FROM kvwatch_tables AS watched WHERE shape NOTNULL AND 3 <> (
+        SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND tbl_name = watched.name COLLATE NOCASE
+        AND name IN ('kvwatch_insert_' || tbl_name, 'kvwatch_update_' || tbl_name, 'kvwatch_delete_' || tbl_name)))";
+
+/// Converts the tables, and returns whether the old triggers have logged every change. The caller installs new ones.
+pub(crate) fn from_format_1(
+    connection: &Connection,
+    ends: &Ends,
+    retention: Retention,
+) -> Result<bool, Error> {
+    let convert = || {
+        let ask = |sql| connection.query_row(sql, [], |row| row.get::<_, bool>(0));
+        let has_triggers = ask(HAS_TRIGGERS)? && !ask(IS_OVERTAKEN)?;
+        install::drop_triggers(connection)?;
+        let columns = state::get::<u16>(connection, "columns")?.map_or(0, usize::from);
+        connection.execute_batch(
+            "ALTER TABLE kvwatch_tables ADD COLUMN chosen TEXT; ALTER TABLE kvwatch_log ADD COLUMN size",
+        )?;
+        for column in log_columns(COLUMNS).iter().skip(columns) {
+            connection.execute_batch(&format!("ALTER TABLE kvwatch_log ADD COLUMN {column}"))?;
+        }
+        state::end_at_floor(connection)?;
+        save_ends(connection, ends)?;
+        measure(connection, columns, retention)?;
+        state::set(connection, "format", FORMAT)?;
+        Ok(has_triggers)
+    };
+    let has_triggers = convert().doing("migrate the log")?;
+    Ok(has_triggers && install::has_logged_shapes(connection)?)
+}
+
+/// Marks the ends in the log that a killed follower has left beside it.
+fn save_ends(connection: &Connection, ends: &Ends) -> rusqlite::Result<()> {
+    let sql = "SELECT revision, mark FROM ends";
+    let left = query::<(i64, i64)>(ends.connection(), sql, [], |row| row.try_into());
+    for end in unless_dropped(left)?.unwrap_or_default() {
+        let sql = "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND mark = ?2";
+        connection.execute(sql, end)?;
+    }
+    Ok(())
+}
+
+/// Sets the marks anew. Those of format 1 had the bytes of their own segment, and ended where a follower had stopped.
+fn measure(connection: &Connection, columns: usize, retention: Retention) -> rusqlite::Result<()> {
+    let Position { floor, last } = Position::read(connection)?;
+    let sql = "SELECT revision, time FROM kvwatch_marks ORDER BY revision";
+    let times: Vec<(i64, i64)> = query(connection, sql, [], |row| row.try_into())?;
+    let now = i64::try_from(install::now().as_millis()).unwrap_or(i64::MAX);
+    connection.execute("DELETE FROM kvwatch_marks", [])?;
+    let mut mark = connection.prepare("INSERT INTO kvwatch_marks VALUES(?1, ?2, ?3)")?;
+    let size = size(&log_columns(columns));
+    let sql = format!("SELECT seq, {size} FROM kvwatch_log WHERE seq > ?1 ORDER BY seq");
+    let mut rows = connection.prepare(&sql)?;
+    let (segment, large) = retention::segment(retention);
+    let mut bytes = 0;
+    for row in rows.query_map([floor], |row| <(i64, i64)>::try_from(row))? {
+        let (seq, size) = row?;
+        bytes += size;
+        if seq.unsigned_abs() % segment == 0 || size.unsigned_abs() > large || seq == last {
+            let time = times.get(times.partition_point(|(revision, _)| *revision < seq));
+            mark.execute(params![seq, time.map_or(now, |(_, time)| *time), bytes])?;
+        }
+    }
+    Ok(())
+}

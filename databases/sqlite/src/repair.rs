@@ -1,0 +1,167 @@
+//! Repairing the triggers of a followed database, once a migration has come to rest.
+//!
+//! This is the only write of a running follower. It would make a transaction fail that has read before it and
+//! writes after it, as those of migrations do. The repair therefore waits until nobody commits or reads.
+
+use std::time::{Duration, Instant};
+
+use kvwatch::Hub;
+use rusqlite::Connection;
+
+use crate::catalog::Catalog;
+use crate::ends::Ends;
+use crate::error::{Doing as _, Error};
+use crate::file;
+use crate::install;
+use crate::settings::Settings;
+use crate::state::{self, Health};
+
+/// After so many delays without a change of the schema, commits no longer put a repair off.
+const DESPITE_COMMITS: u32 = 10;
+/// After so many, open transactions do not either.
+const DESPITE_READERS: u32 = 60;
+/// Writers fail while the log is missing, so that repair waits only for this part of the delay.
+const URGENT: u32 = 10;
+
+#[derive(Debug)]
+pub(crate) struct Repairer {
+    delay: Duration,
+    /// The version of the schema that was checked last, and when it was first seen.
+    schema: Option<i64>,
+    changed: Instant,
+    due: Option<Due>,
+    /// A checked catalog that is to be noted beside the database, with the number of the installed one.
+    checked: Option<(Catalog, i64)>,
+    /// What a rebuilt log continues with.
+    settings: Settings,
+    epoch: i64,
+    lineage: String,
+}
+
+/// What a repair has to replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Due {
+    /// The triggers, once a suspension has ended at this time since 1970.
+    Triggers(Duration),
+    Log,
+}
+
+impl Repairer {
+    pub(crate) fn new(delay: Duration, settings: Settings, hub: &Hub) -> Self {
+        Self {
+            delay,
+            schema: None,
+            changed: Instant::now(),
+            due: None,
+            checked: None,
+            settings,
+            epoch: hub.epoch().cast_signed(),
+            lineage: hub.lineage().to_string(),
+        }
+    }
+
+    /// Checks the schema if it has changed, within a read transaction. Returns whether the log can be read.
+    pub(crate) fn check(&mut self, log: &Connection, ends: &Ends) -> Result<bool, Error> {
+        let doing = "check the triggers";
+        let schema = Some(state::schema_version(log).doing(doing)?);
+        if self.schema == schema && self.due != Some(Due::Log) {
+            return Ok(true);
+        }
+        if Health::check(log).doing(doing)? != Health::Intact {
+            self.note_missing_log(log)?;
+            return Ok(false);
+        }
+        self.settings = Settings::load(log).doing(doing)?;
+        if install::is_sound(log, ends)? {
+            let installed = state::get(log, "installed").doing(doing)?;
+            self.checked = Some(Catalog::read(log).doing(doing)?).zip(installed);
+            self.due = None;
+        } else {
+            let suspended = install::suspended_for(log).doing(doing)?;
+            let end = suspended.map(|left| install::now().saturating_add(left));
+            self.due = Some(Due::Triggers(end.unwrap_or_default()));
+        }
+        (self.schema, self.changed) = (schema, Instant::now());
+        Ok(true)
+    }
+
+    pub(crate) fn note_missing_log(&mut self, log: &Connection) -> Result<(), Error> {
+        let schema = Some(state::schema_version(log).doing("check the triggers")?);
+        if self.schema != schema || self.due != Some(Due::Log) {
+            (self.schema, self.changed, self.due) = (schema, Instant::now(), Some(Due::Log));
+        }
+        Ok(())
+    }
+
+    /// Repairs what is due, if the time has come. `quiet` is the time since the last commit. Returns whether it has.
+    pub(crate) fn step(
+        &mut self,
+        log: &Connection,
+        ends: &Ends,
+        quiet: Duration,
+    ) -> Result<bool, Error> {
+        let doing = "repair the triggers";
+        if let Some((catalog, installed)) = self.checked.take() {
+            let store = || catalog.store_after(ends.connection(), installed);
+            ends.write(store).doing(doing)?;
+        }
+        let rest = self.changed.elapsed();
+        let has_waited = |delays| rest >= self.delay.saturating_mul(delays);
+        let spares_readers = match self.due {
+            Some(Due::Log) if rest >= self.delay / URGENT => false,
+            Some(Due::Triggers(end))
+                if end <= install::now()
+                    && (quiet >= self.delay || has_waited(DESPITE_COMMITS)) =>
+            {
+                !has_waited(DESPITE_READERS)
+            }
+            _ => return Ok(false),
+        };
+        if !spares_readers {
+            file::in_transaction(log, |log| self.repair(log, ends))?;
+        } else if begin_alone(log).doing(doing)? {
+            file::commit_after(log, |log| self.repair(log, ends))?;
+        } else {
+            return Ok(false);
+        }
+        (self.schema, self.due) = (None, None);
+        Ok(true)
+    }
+
+    fn repair(&self, log: &Connection, ends: &Ends) -> Result<(), Error> {
+        let doing = "create the log again";
+        match Health::check(log).doing(doing)? {
+            Health::Intact => install::repair(log, ends),
+            // The next poll finds that the file was replaced.
+            Health::OtherFormat(_) => Ok(()),
+            Health::Missing => {
+                let settings = install::rebuild(log, ends, self.settings.clone()).doing(doing)?;
+                state::set(log, "epoch", self.epoch).doing(doing)?;
+                state::set(log, "lineage", &self.lineage).doing(doing)?;
+                install::install(log, &settings)
+            }
+        }
+    }
+}
+
+/// Begins a write transaction, unless another connection is seen to have a transaction open.
+fn begin_alone(log: &Connection) -> rusqlite::Result<bool> {
+    let checkpoint = |mode: &str| {
+        let sql = format!("PRAGMA wal_checkpoint({mode})");
+        let (is_blocked, frames, copied): (bool, i64, i64) =
+            log.query_row(&sql, [], |row| row.try_into())?;
+        Ok::<_, rusqlite::Error>(!is_blocked && frames == copied)
+    };
+    // With a WAL, only a restart tells of readers. It holds the write lock, so the slow part comes before it.
+    let begin = || {
+        let is_alone = checkpoint("PASSIVE")? && checkpoint("RESTART")?;
+        if is_alone {
+            log.execute_batch("BEGIN EXCLUSIVE")?;
+        }
+        Ok(is_alone)
+    };
+    match file::retry(log, Duration::ZERO, begin) {
+        Err(error) if file::is_locked(&error) => Ok(false),
+        begun => begun,
+    }
+}

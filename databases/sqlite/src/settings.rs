@@ -1,0 +1,77 @@
+//! What is watched in a database, and how much of the log is kept. These settings belong to the file.
+
+use kvwatch_log::Retention;
+use rusqlite::Connection;
+
+use crate::retention;
+use crate::schema::query;
+use crate::state::unless_dropped;
+use crate::triggers::chosen_in;
+
+/// A watched table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Choice {
+    pub(crate) table: String,
+    /// The columns beside the primary key. `None` for all.
+    pub(crate) columns: Option<Vec<String>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub(crate) tables: Vec<Choice>,
+    pub(crate) retention: Retention,
+}
+
+impl Settings {
+    pub(crate) fn load(connection: &Connection) -> rusqlite::Result<Self> {
+        let sql = "SELECT name, chosen FROM kvwatch_tables ORDER BY name";
+        let tables = query(connection, sql, [], |row| {
+            let chosen: Option<String> = row.get(1)?;
+            Ok(Choice {
+                table: row.get(0)?,
+                columns: chosen.map(|json| serde_json::from_str(&json).unwrap_or_default()),
+            })
+        })?;
+        let retention = retention::load(connection)?.unwrap_or_default();
+        Ok(Self { tables, retention })
+    }
+
+    /// The settings of a log whose tables were dropped or emptied, as far as its triggers and other remains tell.
+    pub(crate) fn salvage(connection: &Connection, mut known: Self) -> rusqlite::Result<Self> {
+        let sql = "SELECT tbl_name, sql FROM sqlite_master \
+                   WHERE type = 'trigger' AND name = 'kvwatch_insert_' || tbl_name";
+        let mut found = query(connection, sql, [], |row| {
+            let columns = chosen_in(&row.get::<_, String>(1)?);
+            row.get(0).map(|table| Choice { table, columns })
+        })?;
+        // Format 1 has another list, so any error counts as none.
+        found.extend(Self::load(connection).unwrap_or_default().tables);
+        for choice in found {
+            if known.find(&choice.table).is_none() {
+                known.tables.push(choice);
+            }
+        }
+        let retention = unless_dropped(retention::load(connection))?.flatten();
+        known.retention = retention.unwrap_or(known.retention);
+        Ok(known)
+    }
+
+    pub(crate) fn find(&self, table: &str) -> Option<&Choice> {
+        let mut tables = self.tables.iter();
+        tables.find(|it| it.table.eq_ignore_ascii_case(table))
+    }
+
+    pub(crate) fn unwatch(&mut self, table: &str) {
+        let tables = &mut self.tables;
+        tables.retain(|it| !it.table.eq_ignore_ascii_case(table));
+    }
+
+    /// Watches a table. An earlier choice of columns stays unless this one names others.
+    pub(crate) fn watch(&mut self, choice: Choice) {
+        let is_new = |known: &Choice| choice.columns.is_some() && choice.columns != known.columns;
+        if self.find(&choice.table).is_none_or(is_new) {
+            self.unwatch(&choice.table);
+            self.tables.push(choice);
+        }
+    }
+}

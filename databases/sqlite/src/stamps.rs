@@ -1,0 +1,93 @@
+//! Deciding when to read a database that has a rollback journal.
+//!
+//! There, a reader's lock makes the commit of a writer wait, or fail if it has no busy timeout. The times of the files
+//! show commits without a lock, so the follower reads only after a change, and waits for a burst to end.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use crate::file::beside;
+
+/// A burst has ended after this time without a write. It also outlasts a tick of the clock that stamps files.
+const QUIET: Duration = Duration::from_millis(50);
+/// The longest time for which a burst delays events.
+const MAX_DELAY: Duration = Duration::from_secs(2);
+
+/// The time and the length of a file.
+type Stamp = Option<(SystemTime, u64)>;
+
+/// Whether to read the database now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Turn {
+    Wait,
+    /// Unless a writer holds the lock.
+    IfFree,
+    Now,
+}
+
+#[derive(Debug)]
+pub(crate) struct Stamps {
+    wal: PathBuf,
+    /// The database and its journal.
+    files: [PathBuf; 2],
+    seen: [Stamp; 2],
+    /// When the first and the last write were seen that no read has covered.
+    unread: Option<(Instant, Instant)>,
+}
+
+impl Stamps {
+    pub(crate) fn new(database: &Path) -> Self {
+        Self {
+            wal: beside(database, "-wal"),
+            files: [database.to_owned(), beside(database, "-journal")],
+            seen: [None, None],
+            unread: None,
+        }
+    }
+
+    /// Whether a write waits for its read.
+    pub(crate) fn has_unread(&self) -> bool {
+        self.unread.is_some()
+    }
+
+    pub(crate) fn turn(&mut self) -> Turn {
+        if self.wal.exists() {
+            (self.seen, self.unread) = ([None, None], None);
+            return Turn::Now;
+        }
+        let stamps = self.files.each_ref().map(|path| {
+            let file = fs::metadata(path).ok()?;
+            Some((file.modified().ok()?, file.len()))
+        });
+        if stamps != self.seen || self.unread.is_none() && !is_reliable(stamps[0]) {
+            self.seen = stamps;
+            self.note_write();
+        }
+        match self.unread {
+            Some((first, _)) if first.elapsed() > MAX_DELAY => Turn::Now,
+            Some((_, last)) if last.elapsed() > QUIET => Turn::IfFree,
+            _ => Turn::Wait,
+        }
+    }
+
+    pub(crate) fn note_write(&mut self) {
+        let now = Instant::now();
+        self.unread = Some((self.unread.map_or(now, |(first, _)| first), now));
+    }
+
+    /// Notes a read that has begun after the last [`turn`](Self::turn).
+    pub(crate) fn note_read(&mut self, turn: Turn) {
+        self.unread = None;
+        if turn != Turn::IfFree {
+            // The next write may fall into the same tick, and leave the same stamps.
+            self.seen = [None, None];
+        }
+    }
+}
+
+/// Whether the next write changes this stamp. Some file systems count whole seconds, and Windows stamps open files late.
+fn is_reliable(stamp: Stamp) -> bool {
+    let time = stamp.and_then(|(time, _)| time.duration_since(UNIX_EPOCH).ok());
+    cfg!(unix) && time.is_some_and(|time| time.subsec_nanos() != 0)
+}

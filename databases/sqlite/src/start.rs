@@ -1,0 +1,214 @@
+//! The start of a follower: one write transaction that prepares the database, and the engine that continues its log.
+
+use std::time::Duration;
+
+use kvwatch::{Bookmark, Builder, Hub, Lineage, Publisher};
+use kvwatch_log::Retention;
+use rusqlite::{Connection, OptionalExtension as _};
+
+use crate::catalog::Catalog;
+use crate::ends::Ends;
+use crate::error::{Doing as _, Error};
+use crate::file::{self, Followers, Place};
+use crate::follower::Follower;
+use crate::log::LogReader;
+use crate::repair::Repairer;
+use crate::replay::LogReplay;
+use crate::settings::{Choice, Settings};
+use crate::state::{self, FORMAT, Health, Position};
+use crate::{install, migrate, positions};
+
+/// What a program asks for. Everything else stays as the file has it.
+#[derive(Debug, Default)]
+pub(crate) struct Request {
+    pub(crate) watch: Vec<Choice>,
+    pub(crate) unwatch: Vec<String>,
+    pub(crate) retention: Option<Retention>,
+}
+
+/// How far the triggers that a start finds can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Triggers {
+    Current,
+    /// They must be replaced, but the log says all that watchers need to know.
+    Outdated,
+    /// They may have missed changes.
+    Doubtful,
+}
+
+pub(crate) fn start(
+    connection: Connection,
+    place: Place,
+    request: &Request,
+    engine: Builder,
+    repair_delay: Duration,
+) -> Result<(Follower, Followers, Hub), Error> {
+    let (doing, path) = ("read the state of the log", place.path());
+    let followers = Followers::open(path)?;
+    let ends = Ends::open(path).doing("open the ends of revisions")?;
+    let replay = LogReplay::new(path.to_owned());
+    let (publisher, hub, settings, mark) = file::in_transaction(&connection, |log| {
+        let is_alone = followers.is_alone()?;
+        let (known, triggers) = open_log(log, &ends, request, is_alone)?;
+        let has_epoch = state::get::<i64>(log, "epoch").doing(doing)?.is_some();
+        // Before anything else ends a revision: rows after the last one may have taken the numbers of lost ones.
+        let survived = match !is_alone && has_epoch && ends.fit(log).doing(doing)? {
+            true => None,
+            false => Some(recover(log, &ends).doing(doing)?),
+        };
+        let settings = apply(log, &known, request, triggers)?;
+        state::seal(log).doing(doing)?;
+        let last = Position::read(log).doing(doing)?.last;
+        let engine = engine.start_revision(last.unsigned_abs());
+        let (publisher, hub) = continue_log(log, engine.replay(replay.clone()), survived)?;
+        followers.join()?;
+        Ok((
+            publisher,
+            hub,
+            settings,
+            state::mark(log, last).doing(doing)?,
+        ))
+    })?;
+    // Replays need the ends of everything up to the start.
+    ends.begin(&connection, i64::MAX).doing(doing)?;
+    file::roll_back(&connection).doing(doing)?;
+    let repairer = Repairer::new(repair_delay, settings, &hub);
+    let (log, mark) = (LogReader::new(connection, ends), mark.unwrap_or_default());
+    let follower = Follower::new(log, replay, publisher, repairer, place, mark);
+    Ok((follower, followers, hub))
+}
+
+/// Creates, rebuilds or migrates the log if it needs that. Returns the settings that it had.
+fn open_log(
+    log: &Connection,
+    ends: &Ends,
+    request: &Request,
+    is_alone: bool,
+) -> Result<(Settings, Triggers), Error> {
+    let doing = "create the log";
+    let has_rows = || Ok(state::has_tables(log)? && state::is_filled(log)?);
+    let triggers = match Health::check(log).doing(doing)? {
+        Health::Intact if install::is_sound(log, ends)? => Triggers::Current,
+        Health::Intact => Triggers::Doubtful,
+        Health::OtherFormat(1) if !is_alone => return Err(Error::InUse),
+        Health::OtherFormat(1) if has_rows().doing(doing)? => {
+            match migrate::from_format_1(log, ends, request.retention.unwrap_or_default())? {
+                true => Triggers::Outdated,
+                false => Triggers::Doubtful,
+            }
+        }
+        Health::OtherFormat(found) if found != 1 => {
+            let known = FORMAT;
+            return Err(Error::Format { found, known });
+        }
+        _ => {
+            let create = || match state::tables(log)?.len() + install::existing(log)?.len() {
+                0 => state::create(log, 0).map(|()| Settings::default()),
+                _ => install::rebuild(log, ends, Settings::default()),
+            };
+            return Ok((create().doing(doing)?, Triggers::Outdated));
+        }
+    };
+    Ok((Settings::load(log).doing(doing)?, triggers))
+}
+
+/// Installs the triggers for the known settings with the changes that were asked for. Returns these settings.
+fn apply(
+    log: &Connection,
+    known: &Settings,
+    request: &Request,
+    triggers: Triggers,
+) -> Result<Settings, Error> {
+    let doing = "install the triggers";
+    let mut settings = known.clone();
+    request.unwatch.iter().for_each(|it| settings.unwatch(it));
+    request
+        .watch
+        .iter()
+        .for_each(|it| settings.watch(it.clone()));
+    settings.retention = request.retention.unwrap_or(known.retention);
+    if settings.tables.is_empty() {
+        return Err(Error::NothingWatched);
+    }
+    if triggers == Triggers::Current && settings == *known {
+        // A backup then has the checks of followers too.
+        let stored = Catalog::read(log).and_then(|catalog| catalog.store(log));
+        return stored.map(|()| settings).doing(doing);
+    }
+    install::install(log, &settings)?;
+    if install::suspended_for(log).doing(doing)?.is_some() {
+        // The end of the suspension brings a gap.
+        return Ok(settings);
+    }
+    let is_kept = |choice: &Choice| {
+        let kept = settings.find(&choice.table);
+        kept.is_some_and(|kept| kept.columns == choice.columns)
+    };
+    if triggers == Triggers::Doubtful || !known.tables.iter().all(is_kept) {
+        state::add_gap(log).doing(doing)?;
+    } else if install::was_followed(log).doing(doing)? {
+        let mut new = settings
+            .tables
+            .iter()
+            .filter(|it| known.find(&it.table).is_none());
+        new.try_for_each(|choice| install::announce_rows(log, choice))?;
+    }
+    Ok(settings)
+}
+
+/// The last revision of earlier followers that the log still has.
+fn recover(log: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
+    let known = ends.recover(log)?.max(Position::read(log)?.floor);
+    // A position in the database was committed after its revision, so it marks an end even in a bare backup.
+    let lineage = kept_epochs(log)?;
+    for Bookmark { epoch, revision } in positions::inside(log)?.into_values() {
+        if lineage
+            .iter()
+            .any(|kept| kept.epoch == epoch && kept.revision >= revision)
+        {
+            let sql =
+                "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND seq > ?2 AND ends IS NULL";
+            log.execute(sql, [revision.cast_signed(), known])?;
+        }
+    }
+    let sql = "SELECT seq FROM kvwatch_log WHERE ends AND seq > ?1 ORDER BY seq DESC LIMIT 1";
+    let marked = log.query_row(sql, [known], |row| row.get(0)).optional()?;
+    Ok(marked.unwrap_or(known))
+}
+
+/// The epochs of the log, each with the last revision that is left of it.
+pub(crate) fn kept_epochs(log: &Connection) -> rusqlite::Result<Vec<Bookmark>> {
+    let lineage = state::unless_dropped(state::get::<String>(log, "lineage"))?;
+    let lineage = lineage.flatten().unwrap_or_default();
+    Ok(lineage
+        .split(' ')
+        .filter_map(|kept| kept.parse().ok())
+        .collect())
+}
+
+/// Builds the engine. It begins an epoch after the revision that `survived`, or joins that of other followers.
+fn continue_log(
+    log: &Connection,
+    engine: Builder,
+    survived: Option<i64>,
+) -> Result<(Publisher, Hub), Error> {
+    let doing = "begin an epoch";
+    let mut epochs = kept_epochs(log).doing(doing)?;
+    let lineage = |epochs: &[Bookmark]| -> Lineage {
+        let epochs: Vec<String> = epochs.iter().map(Bookmark::to_string).collect();
+        epochs.join(" ").parse().unwrap_or_default()
+    };
+    let Some(survived) = survived else {
+        let epoch = state::get::<i64>(log, "epoch").doing(doing)?;
+        epochs.pop();
+        let engine = engine.epoch(epoch.unwrap_or_default().cast_unsigned());
+        return Ok(engine.continues(lineage(&epochs)).spawn()?);
+    };
+    for kept in &mut epochs {
+        kept.revision = kept.revision.min(survived.unsigned_abs());
+    }
+    let (publisher, hub) = engine.continues(lineage(&epochs)).spawn()?;
+    state::set(log, "lineage", hub.lineage().to_string()).doing(doing)?;
+    state::set(log, "epoch", hub.epoch().cast_signed()).doing(doing)?;
+    Ok((publisher, hub))
+}
