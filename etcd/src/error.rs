@@ -119,6 +119,8 @@ pub enum RequestError {
     FixedLogins,
     /// The CORRUPT alarm is raised: the store may be damaged.
     Corrupt,
+    /// A password change has neither a password nor a hash.
+    PasswordEmpty,
 }
 
 impl RequestError {
@@ -214,6 +216,9 @@ impl RequestError {
             Self::InvalidAuthManagement => "etcdserver: invalid auth management",
             Self::OldAuthRevision => "etcdserver: revision of auth store is old",
             Self::InvalidHash => "kvwatch: the hashed password is not the base64 of a bcrypt hash",
+            Self::PasswordEmpty => {
+                "kvwatch: the new password is empty: set password or hashedPassword"
+            }
             Self::FixedUser => {
                 "kvwatch: this user is set where the server is started, and can only be changed there"
             }

@@ -181,6 +181,10 @@ impl<S: Store> Auth for Etcd<S> {
         } = self.of_root(request)?;
         self.users.check_changeable(&name)?;
         self.users.roles(&name)?;
+        if password.is_empty() && hashed_password.is_empty() {
+            // JSON ignores a misspelled field, and no login accepts an empty password.
+            return Err(RequestError::PasswordEmpty.into());
+        }
         let hash = self.hash(password, &hashed_password).await?;
         self.change(auth::change_password(name, hash)).await?;
         let header = self.header();

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::authorize::write_permission;
 use super::etcd::{Etcd, unexpected_reply, with_permit};
 use super::space::LEASE_BYTES;
-use super::users::{Access, Caller};
+use super::users::{Access, StreamLogin, Token};
 use crate::keys::KeyRange;
 use crate::rules::{Operation, Query, Reply};
 use crate::store::Store;
@@ -71,10 +71,10 @@ impl<S: Store> Lease for Etcd<S> {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<KeepAlive<S>>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let login = self.users.log_in_stream(Token::of(request.metadata()))?;
         Ok(Response::new(KeepAlive {
             etcd: self.clone(),
-            caller,
+            login,
             requests: request.into_inner(),
             checking: Mutex::new(None),
             renewing: Mutex::new(None),
@@ -138,7 +138,8 @@ impl<S: Store> Lease for Etcd<S> {
 
 /// The responses of one stream of keep-alives. Each request is answered before the next is read,
 /// and the stream ends when the client closes its side, or asks for a lease that has a key which its
-/// user may not write.
+/// user may not write. Each request checks and extends the stream's token, and fails once the token has expired or
+/// its user's password has changed.
 ///
 /// A client that does not read its responses pauses only its own stream.
 ///
@@ -180,7 +181,7 @@ impl<S: Store> Lease for Etcd<S> {
 /// ```
 pub struct KeepAlive<S> {
     etcd: Etcd<S>,
-    caller: Caller,
+    login: StreamLogin,
     requests: Streaming<LeaseKeepAliveRequest>,
     /// The lease of the last request, while the store looks whether the caller may write its keys. The
     /// lock is never taken: it makes the stream `Sync`.
@@ -232,9 +233,8 @@ impl<S: Store> Stream for KeepAlive<S> {
                 return Poll::Ready(None);
             };
             let LeaseKeepAliveRequest { id } = request?;
-            let checking = self
-                .etcd
-                .authorize_leases(&self.caller, Access::Write, vec![id]);
+            let caller = self.etcd.users.stream_caller(&self.login)?;
+            let checking = self.etcd.authorize_leases(&caller, Access::Write, vec![id]);
             if let Some(permitted) = checking {
                 *self.checking.get_mut() = Some((id, Box::pin(permitted)));
             } else if let Some(response) = self.renew(id) {

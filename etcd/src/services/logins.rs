@@ -13,7 +13,7 @@ pub(super) const FAILED_LOGIN_DELAY: Duration = Duration::from_secs(1);
 
 /// The most failed logins of a user within one delay. Until the first of them is over, no password
 /// of this user is checked, right or wrong: otherwise a client could tell by the time of the answer.
-const MAX_FAILED_LOGINS: usize = 16;
+pub(super) const MAX_FAILED_LOGINS: usize = 16;
 
 /// When the delays of one user's failed logins end. They are counted to their end even if the client
 /// does not wait for the answer.
@@ -34,16 +34,26 @@ impl FailedLogins {
         Ok(checked)
     }
 
-    /// Whether a password may be checked now. For a check that takes long, which then calls
-    /// [`add`](Self::add): as many more may be wrong as are checked at a time.
-    pub(super) fn check(&self) -> Result<(), RequestError> {
-        self.recent().map(drop)
+    /// The same for a slow check. It counts as failed while it runs, so parallel checks stay within the limit.
+    pub(super) fn attempt_slowly(
+        &self,
+        check: impl FnOnce() -> bool,
+    ) -> Result<bool, RequestError> {
+        let end = Instant::now() + FAILED_LOGIN_DELAY;
+        self.recent()?.push_back(end);
+        let is_right = check();
+        if is_right {
+            let mut failed = self.0.lock();
+            if let Some(own) = failed.iter().position(|other| *other == end) {
+                failed.remove(own);
+            }
+        }
+        Ok(is_right)
     }
 
-    /// Counts a wrong password.
-    pub(super) fn add(&self) {
-        let end = Instant::now() + FAILED_LOGIN_DELAY;
-        self.0.lock().push_back(end);
+    /// Whether a password may be checked now.
+    pub(super) fn check(&self) -> Result<(), RequestError> {
+        self.recent().map(drop)
     }
 
     /// The failed logins whose delays are not over, unless they are too many.

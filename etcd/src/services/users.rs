@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   Users          logs users in, and knows them by their tokens
+//!     stream_login   the login of a keep-alive stream
 //!     caller         the user of a call, and what the user may do
 //!     sessions       tokens
 //!       directory    users and permissions, derived from the store's records
@@ -18,6 +19,7 @@ mod directory;
 mod passwords;
 mod sessions;
 mod signed;
+mod stream_login;
 mod token;
 mod user;
 
@@ -32,11 +34,13 @@ use tonic::Status;
 pub(crate) use self::caller::Caller;
 pub use self::certificate::ClientInfo;
 pub(super) use self::certificate::log_in;
-use self::directory::{Directories, Secret};
-use self::passwords::Passwords;
+use self::directory::{Account, Directories, Secret};
+use self::passwords::{Passwords, significant};
 use self::sessions::{Proof, Session, Sessions};
 pub use self::signed::{SignedTokens, TokenClaims};
+pub(crate) use self::stream_login::StreamLogin;
 pub(crate) use self::token::Token;
+use self::token::without_scheme;
 pub use self::user::{Access, User};
 use super::logins::{FAILED_LOGIN_DELAY, FailedLogins};
 use crate::error::{RequestError, StoreError};
@@ -90,20 +94,9 @@ impl Users {
         if !directory.needs_login {
             return Err(RequestError::AuthNotEnabled.into());
         }
-        let account = directory.account(&name);
-        let proof = match account.map(|account| (&account.secret, &account.failed)) {
-            Some((Secret::Hash(hash), failed)) => {
-                let right = self.passwords.verify(password, hash.clone(), failed);
-                right.await??.then(|| Proof::Password(hash.clone()))
-            }
-            Some((Secret::Fixed(user), failed)) => {
-                let is_right = || user.has_password(&password).then_some(Proof::Fixed);
-                failed.attempt(is_right)?
-            }
-            Some((Secret::None, failed)) => failed.attempt(|| None)?,
-            None => self.unknown.attempt(|| None)?,
-        };
-        let Some(proof) = proof else {
+        let Some(proof) = self.prove(directory.account(&name), password).await? else {
+            // It may have megabytes, which no limit counts during the delay.
+            drop(name);
             tokio::time::sleep_until(begin + FAILED_LOGIN_DELAY).await;
             return Err(RequestError::AuthFailed.into());
         };
@@ -116,6 +109,30 @@ impl Users {
         Ok(token)
     }
 
+    /// Checks the password of an account. `None` if it is wrong, or there is no such account.
+    async fn prove(
+        &self,
+        account: Option<&Account>,
+        password: String,
+    ) -> Result<Option<Proof>, Status> {
+        Ok(
+            match account.map(|account| (&account.secret, &account.logins)) {
+                Some((Secret::Hash(hash), logins)) => {
+                    let right = self
+                        .passwords
+                        .verify(significant(password), hash.clone(), logins);
+                    right.await??.then(|| Proof::Password(hash.clone()))
+                }
+                Some((Secret::Fixed(user), logins)) => {
+                    let is_right = || user.has_password(&password).then_some(Proof::Fixed);
+                    logins.failed.attempt(is_right)?
+                }
+                Some((Secret::None, logins)) => logins.failed.attempt(|| None)?,
+                None => self.unknown.attempt(|| None)?,
+            },
+        )
+    }
+
     /// The user of a token. Extends the token.
     pub(crate) fn caller(&self, token: &Token) -> Result<Caller, RequestError> {
         let directories = Arc::clone(&self.directories);
@@ -124,12 +141,23 @@ impl Users {
         } else {
             let token = token.value().ok_or(RequestError::UserEmpty)?;
             let token = token.to_str().map_err(|_| RequestError::InvalidToken)?;
-            Some(self.session(token)?)
+            Some(self.session(without_scheme(token))?)
         };
         Ok(Caller {
             directories,
             session,
+            ignores_revision: false,
         })
+    }
+
+    /// Checks the token of a keep-alive stream that opens.
+    pub(crate) fn log_in_stream(&self, token: Token) -> Result<StreamLogin, RequestError> {
+        Ok(StreamLogin::new(&self.caller(&token)?, token))
+    }
+
+    /// The user of the next request on such a stream. Extends the token.
+    pub(crate) fn stream_caller(&self, login: &StreamLogin) -> Result<Caller, RequestError> {
+        login.confirm(self.caller(&login.token)?)
     }
 
     fn session(&self, token: &str) -> Result<Arc<Session>, RequestError> {

@@ -16,6 +16,8 @@ pub(crate) struct Caller {
     pub(super) directories: Arc<Directories>,
     /// `None` if calls needed no user when this one began.
     pub(super) session: Option<Arc<Session>>,
+    /// Whether a signed token stays valid after users, roles or permissions have changed.
+    pub(super) ignores_revision: bool,
 }
 
 impl Caller {
@@ -24,6 +26,7 @@ impl Caller {
         self.require(|directory, session| {
             if let Proof::Signature(revision) = session.proof
                 && revision < directory.revision
+                && !self.ignores_revision
             {
                 return Err(RequestError::OldAuthRevision);
             }

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 
+use super::passwords::Logins;
 use super::user::{Access, User};
 use crate::error::RequestError;
 use crate::keys::KeyRange;
 use crate::rules::{Spans, auth};
-use crate::services::logins::FailedLogins;
 use crate::store::Store;
 use crate::system::{Records, SystemRecords};
 use crate::wire::authpb::permission::Type;
@@ -46,7 +46,7 @@ pub(super) struct Account {
     pub(super) roles: Vec<String>,
     readable: Spans,
     writable: Spans,
-    pub(super) failed: Arc<FailedLogins>,
+    pub(super) logins: Arc<Logins>,
 }
 
 /// What proves that a client is the user.
@@ -68,7 +68,7 @@ impl Account {
             roles: is_root.then(|| auth::ROOT.to_owned()).into_iter().collect(),
             readable: Spans::default(),
             writable: Spans::default(),
-            failed: Arc::default(),
+            logins: Arc::default(),
         }
     }
 
@@ -101,12 +101,20 @@ impl Account {
             roles: user.roles,
             readable,
             writable,
-            failed: Arc::default(),
+            logins: Arc::default(),
         }
     }
 
     pub(super) fn is_root(&self) -> bool {
         self.roles.iter().any(|role| role == auth::ROOT)
+    }
+
+    /// The hash of the password, if the store has one.
+    pub(super) fn hash(&self) -> Option<&Bytes> {
+        match &self.secret {
+            Secret::Hash(hash) => Some(hash),
+            Secret::Fixed(_) | Secret::None => None,
+        }
     }
 
     pub(super) fn is_fixed(&self) -> bool {
@@ -230,7 +238,7 @@ impl Directories {
         let before = Arc::clone(&self.current.read());
         for (name, account) in &mut next.accounts {
             if let Some(before) = before.account(name) {
-                account.failed = Arc::clone(&before.failed);
+                account.logins = Arc::clone(&before.logins);
             }
         }
         let open = if next.needs_login {

@@ -1,6 +1,6 @@
 //! Hashes of passwords. They take long on purpose, so they have threads of their own.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::thread;
 
 use bcrypt::{BcryptError, HashParts, Version};
@@ -9,9 +9,37 @@ use tokio::sync::Semaphore;
 use tokio::task;
 
 use crate::error::{RequestError, StoreError};
-use crate::services::logins::FailedLogins;
+use crate::services::logins::{FailedLogins, MAX_FAILED_LOGINS};
 
-/// Computes hashes, on half of the machine's cores at most.
+/// The bytes of a password that bcrypt reads.
+const SIGNIFICANT_BYTES: usize = 72;
+
+/// How many hashes are computed at a time: half of the machine's cores.
+static THREADS: LazyLock<usize> = LazyLock::new(|| {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    (cores / 2).max(1)
+});
+
+/// The logins of one user.
+pub(super) struct Logins {
+    pub(super) failed: FailedLogins,
+    /// A login needs a turn before it waits for a thread. However many logins of this user arrive, those of
+    /// other users wait for one round of them at most.
+    turns: Arc<Semaphore>,
+}
+
+impl Default for Logins {
+    fn default() -> Self {
+        // Running checks count as failed, and must not use up that limit.
+        let turns = (*THREADS).min(MAX_FAILED_LOGINS / 2);
+        Self {
+            failed: FailedLogins::default(),
+            turns: Arc::new(Semaphore::new(turns)),
+        }
+    }
+}
+
+/// Computes hashes.
 pub(super) struct Passwords {
     cost: u32,
     free_threads: Arc<Semaphore>,
@@ -19,10 +47,9 @@ pub(super) struct Passwords {
 
 impl Passwords {
     pub(super) fn new(cost: u32) -> Self {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
         Self {
             cost,
-            free_threads: Arc::new(Semaphore::new((cores / 2).max(1))),
+            free_threads: Arc::new(Semaphore::new(*THREADS)),
         }
     }
 
@@ -37,26 +64,20 @@ impl Passwords {
     /// Whether a password has this hash, unless too many were wrong just now.
     pub(super) async fn verify(
         &self,
-        password: String,
+        password: Vec<u8>,
         hash: Bytes,
-        failed: &Arc<FailedLogins>,
+        logins: &Arc<Logins>,
     ) -> Result<Result<bool, RequestError>, StoreError> {
-        if let Err(refused) = failed.check() {
+        if let Err(refused) = logins.failed.check() {
             return Ok(Err(refused));
         }
-        let failed = Arc::clone(failed);
-        // Counted here, because the client may go away.
+        let turn = Arc::clone(&logins.turns).acquire_owned().await;
+        let turn = turn.map_err(|_| StoreError::Closed)?;
+        let logins = Arc::clone(logins);
+        // Counted on the thread, because the client may go away.
         self.run(move || {
-            failed.check()?;
-            let hash = str::from_utf8(&hash).unwrap_or_default();
-            let is_right = bcrypt::verify(password, hash).unwrap_or_else(|error: BcryptError| {
-                tracing::error!(%error, "the hash of a password is damaged");
-                false
-            });
-            if !is_right {
-                failed.add();
-            }
-            Ok(is_right)
+            let _turn = turn;
+            logins.failed.attempt_slowly(|| matches(&password, &hash))
         })
         .await
     }
@@ -75,4 +96,25 @@ impl Passwords {
         });
         work.await.map_err(|_| StoreError::Closed)
     }
+}
+
+/// The part of a password that bcrypt reads. A login that waits for its turn keeps no more.
+pub(super) fn significant(password: String) -> Vec<u8> {
+    let mut password = password.into_bytes();
+    password.truncate(SIGNIFICANT_BYTES);
+    // A copy, because an allocator may not shrink a block in place.
+    password.as_slice().into()
+}
+
+/// An empty password never matches: a client that omits the field must not log in.
+fn matches(password: &[u8], hash: &[u8]) -> bool {
+    // bcrypt cannot tell NUL bytes from the end of a password.
+    if password.iter().all(|byte| *byte == 0) {
+        return false;
+    }
+    let hash = str::from_utf8(hash).unwrap_or_default();
+    bcrypt::verify(password, hash).unwrap_or_else(|error: BcryptError| {
+        tracing::error!(%error, "the hash of a password is damaged");
+        false
+    })
 }

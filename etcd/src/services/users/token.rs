@@ -24,3 +24,11 @@ impl Token {
         self.0.as_ref()
     }
 }
+
+/// A token without the `Bearer` that HTTP clients put before it.
+pub(super) fn without_scheme(token: &str) -> &str {
+    match token.split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim_start(),
+        _ => token,
+    }
+}
