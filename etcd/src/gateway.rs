@@ -66,39 +66,58 @@
 //! | --- | --- | --- |
 //! | names | as in the .proto files: `create_revision` | `createRevision` |
 //! | 64-bit integers | strings: `"5"` | numbers |
-//! | bytes | base64 | without padding, and with the letters for URLs |
+//! | bytes | base64 | without padding, with line ends, and with the letters for URLs |
 //! | enums | names: `"PUT"` | numbers |
 //! | zero, `false` and empty fields | left out | |
 //!
-//! Fields that no message has are ignored. The token of a user who has logged in is in the header
-//! `Authorization`. A call that fails answers with `{"error": .., "message": .., "code": ..}`: the message and
-//! the code of gRPC, and an HTTP status that fits.
+//! Unknown fields are ignored. An empty body and `null` are empty requests. A call that fails responds with
+//! `{"error": .., "message": .., "code": ..}`: the message and the code of gRPC, and a matching HTTP status.
+//!
+//! | header | meaning |
+//! | --- | --- |
+//! | `Authorization` | the token of a login, with or without `Bearer` |
+//! | `Grpc-Timeout` | a deadline such as `500m` or `2S`. It cancels the call with status 504, and ends a stream with an error line. In a tonic server it needs [`Etcd::layer`] |
+//! | `Grpc-Metadata-NAME` | the gRPC metadata `NAME` |
+//!
+//! Each response of a stream is one line and one HTTP chunk, as in etcd. Long lines that clients have not read yet
+//! may take a quarter of [`Limits::answer_bytes_in_total`](crate::Limits::answer_bytes_in_total) in addition.
+//! Beyond that, a long line arrives in several chunks.
 
 mod answers;
 mod error;
+mod line;
 mod methods;
 mod reader;
 mod requests;
+mod slots;
 #[cfg(test)]
 mod tests;
+mod timer;
 mod writer;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
 use axum::http::uri::{Authority, PathAndQuery, Scheme};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
+use axum::http::{
+    HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, Version, header,
+};
 use axum::routing::post;
 use tonic::codegen::Service;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower_layer::Layer;
 
+use self::answers::Open;
+use self::line::LineBudget;
 use self::methods::{METHODS, Method};
 use self::requests::Requests;
-use crate::services::{Bounded, BoundsLayer, Etcd, peer};
+use self::slots::Slots;
+use self::timer::Timer;
+use crate::services::{Bounded, BoundsLayer, Deadline, Etcd, peer};
 use crate::store::Store;
 
 /// The versions of the API that are served. They are the same.
@@ -147,6 +166,8 @@ where
     let gateway = Gateway {
         services: layer.layer(services),
         layer: layer.clone(),
+        slots: Arc::new(Slots::new(layer.limits().json_calls_per_address)),
+        lines: LineBudget::new(layer.limits().answer_bytes_in_total / 4),
     };
     let mut router = Router::new();
     for prefix in PREFIXES {
@@ -205,6 +226,8 @@ async fn only_post() -> Response<Body> {
 struct Gateway<S> {
     services: Bounded<S>,
     layer: BoundsLayer,
+    slots: Arc<Slots>,
+    lines: LineBudget,
 }
 
 impl<S> Gateway<S>
@@ -213,22 +236,47 @@ where
     S: Service<Request<tonic::body::Body>, Error = Infallible>,
     S::Future: Send + 'static,
 {
-    async fn call(mut self, method: &'static Method, request: Request<Body>) -> Response<Body> {
+    async fn call(self, method: &'static Method, request: Request<Body>) -> Response<Body> {
+        let answered = self.try_call(method, request).await;
+        answered.unwrap_or_else(|status| error::response(&status))
+    }
+
+    async fn try_call(
+        mut self,
+        method: &'static Method,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
+        let mut timer = Timer::new(match head.extensions.remove::<Deadline>() {
+            Some(deadline) => Some(deadline),
+            None => Deadline::of(&head.headers)?,
+        });
         let peer = peer(&mut head.extensions);
+        let slot = match peer.filter(|_| head.version < Version::HTTP_2) {
+            Some(peer) => Some(timer.run(self.slots.take(peer.ip())).await?),
+            None => None,
+        };
         let partial = self.layer.partial_request(peer);
-        let most = self.layer.decoded_bytes();
+        let most = self.layer.limits().decoded_bytes();
         let body = Requests::new(body, method, most, partial);
         let mut call = Request::new(tonic::body::Body::new(body));
         *call.method_mut() = axum::http::Method::POST;
-        *call.version_mut() = axum::http::Version::HTTP_2;
+        *call.version_mut() = Version::HTTP_2;
         *call.uri_mut() = uri(method, &head.uri, &head.headers);
         *call.headers_mut() = metadata(&head.headers);
         // The connection, with its addresses and certificates.
         *call.extensions_mut() = head.extensions;
-        let Ok(()) = poll_fn(|cx| self.services.poll_ready(cx)).await;
-        let Ok(answered) = self.services.call(call).await;
-        answers::answer(method, answered).await
+        let Ok(()) = timer
+            .run(poll_fn(|cx| self.services.poll_ready(cx)))
+            .await?;
+        let Ok(answered) = timer.run(self.services.call(call)).await?;
+        let open = Open {
+            method,
+            timer,
+            lines: self.lines,
+            _slot: slot,
+        };
+        answers::answer(open, answered).await
     }
 }
 

@@ -28,6 +28,8 @@
 //!         .add_service(etcd.maintenance())
 //!         .add_service(etcd.cluster())
 //!         .add_service(etcd.auth())
+//!         .add_service(etcd.lock())
+//!         .add_service(etcd.election())
 //!         .serve("127.0.0.1:2379".parse()?)
 //!         .await?;
 //!     Ok(())
@@ -55,11 +57,13 @@
 //! | `KV` | Range, Put, DeleteRange, Txn, Compact |
 //! | `Watch` | Watch |
 //! | `Lease` | LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive, LeaseLeases |
-//! | `Maintenance` | Status, Alarm (GET only) |
+//! | `Maintenance` | Status, Alarm. Snapshot, Hash, HashKV and Defragment if the [`Store`] implements them |
 //! | `Cluster` | MemberList |
-//! | `Auth` | Authenticate, where users are configured |
+//! | `Auth` | all: logins, users, roles and permissions |
+//! | `Lock` | Lock, Unlock |
+//! | `Election` | Campaign, Proclaim, Leader, Observe, Resign |
 //!
-//! Every other call returns UNIMPLEMENTED. Errors have etcd's codes and messages: [`RequestError`] lists them.
+//! Calls that need several members, such as MemberAdd and MoveLeader, are refused. Errors have etcd's codes and messages: [`RequestError`] lists them.
 //! [The guide](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd.md#differences-from-etcd) lists the differences from
 //! etcd.
 //!

@@ -88,8 +88,9 @@ pub struct Limits {
     /// The same for all connections. Default: 512 MiB.
     pub waiting_bytes_in_total: usize,
     /// Bytes of requests of one connection that arrived in part:
-    /// [`TooManyRequests`](crate::RequestError::TooManyRequests). The longest request of a watch stream
-    /// counts until the stream ends, if it has 16 KiB or more. Held by [`Etcd::layer`]. Default: 64 MiB.
+    /// [`TooManyRequests`](crate::RequestError::TooManyRequests). A request of 16 KiB or more also
+    /// counts once it is whole: the longest request of a stream until the stream ends, and any other but a
+    /// write or a login until its response begins. Held by [`Etcd::layer`]. Default: 64 MiB.
     ///
     /// [`Etcd::layer`]: crate::Etcd::layer
     pub partial_bytes_per_connection: usize,
@@ -109,6 +110,9 @@ pub struct Limits {
     /// disarmed, everything that makes the store larger is refused: [`NoSpace`](crate::RequestError::NoSpace).
     /// Default: no limit.
     pub store_bytes: u64,
+    /// Open HTTP/1.1 requests to the JSON gateway from one IP address. Further ones wait. For HTTP/2 the
+    /// server's limit on the streams of a connection applies instead. Default: no limit.
+    pub json_calls_per_address: usize,
 }
 
 impl Default for Limits {
@@ -130,6 +134,7 @@ impl Default for Limits {
             txn_answer_bytes: 64 * MIB,
             answer_bytes_in_total: 256 * MIB,
             store_bytes: u64::MAX,
+            json_calls_per_address: usize::MAX,
         }
     }
 }
@@ -147,6 +152,12 @@ impl Limits {
     /// fail with etcd's error instead of tonic's.
     pub(crate) fn decoded_bytes(&self) -> usize {
         self.message_bytes.saturating_add(512 * 1024)
+    }
+
+    /// The most conditions and operations that any valid transaction has.
+    pub(crate) fn decoded_operations(&self) -> usize {
+        let without_nesting = self.txn_operations.saturating_mul(3);
+        self.txn_operations_in_total.max(without_nesting)
     }
 
     /// The bytes that may wait for a new watch: its part of each of the three limits. Its keys may have as

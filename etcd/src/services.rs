@@ -7,6 +7,7 @@
 //!       member_urls  what clients are told of the server's addresses
 //!       etcd         Etcd: a store and what all services share
 //!       context        the history that is served, and its bounds
+//!         waiters      requests that wait for a lock or an election
 //!         quota        how many streams and watches are open
 //!           partial_requests  how much of requests has arrived
 //!         event_cache  events encoded once for equal watches
@@ -39,6 +40,7 @@ mod response_part;
 mod snapshots;
 mod space;
 mod users;
+mod waiters;
 mod watch;
 
 pub use self::any_authority::AnyAuthority;
@@ -46,6 +48,8 @@ pub use self::builder::EtcdBuilder;
 #[cfg(feature = "proxy")]
 pub(crate) use self::context::{Bounds, History};
 pub use self::etcd::Etcd;
+#[cfg(feature = "gateway")]
+pub(crate) use self::layer::Deadline;
 #[cfg(any(feature = "gateway", feature = "proxy"))]
 pub(crate) use self::layer::peer;
 pub use self::layer::{Bounded, BoundsLayer};

@@ -1,4 +1,4 @@
-//! The body of an answer: the messages of a gRPC call come in, and JSON goes out.
+//! The body of a response: the messages of a gRPC call come in, and JSON goes out.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -6,135 +6,185 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
-use axum::http::{Response, StatusCode, header};
+use axum::http::{Response, header};
 use bytes::{Buf, Bytes, BytesMut};
 use http_body::{Body as _, Frame};
 use tonic::Status;
 
 use super::error;
+use super::line::{Line, LineBudget};
 use super::methods::{Method, PREFIX};
+use super::slots::Slot;
+use super::timer::Timer;
 use super::writer::{Progress, Writer};
 
 /// About the bytes of text that are written at a time.
-const PIECE: usize = 32 * 1024;
+const PIECE: usize = 16 * 1024;
 
-/// Turns the answer of a call into JSON. The answer of a call without streams has its length, unless it is
-/// long.
+/// The bytes up to which a single response has a `Content-Length`.
+const SHORT: usize = 32 * 1024;
+
+/// What a request keeps until its response ends.
+pub(super) struct Open {
+    pub(super) method: &'static Method,
+    pub(super) timer: Timer,
+    pub(super) lines: LineBudget,
+    pub(super) _slot: Option<Slot>,
+}
+
+/// Turns the response of a call into JSON. Errors before its first bytes decide the HTTP status.
 pub(super) async fn answer(
-    method: &'static Method,
+    open: Open,
     answered: Response<tonic::body::Body>,
-) -> Response<Body> {
+) -> Result<Response<Body>, Status> {
     if let Some(status) = Status::from_header_map(answered.headers())
         && status.code() != tonic::Code::Ok
     {
-        return error::response(&status);
+        return Err(status);
     }
-    let mut answer = Answer::new(method, answered.into_body());
+    let mut answer = Answer::new(open, answered.into_body());
     let mut first = Vec::new();
     let body = loop {
-        match poll_fn(|cx| answer.poll_text(cx)).await {
-            Some(Ok(text)) => first.extend_from_slice(text.as_bytes()),
-            Some(Err(status)) => return error::response(&status),
-            None => break Body::from(first),
+        let Some(text) = poll_fn(|cx| answer.poll_first_chunks(cx)).await? else {
+            break Body::from(first);
+        };
+        if answer.open.method.gives_stream {
+            answer.before = Some(text);
+            break Body::new(answer);
         }
-        if method.gives_stream || first.len() >= PIECE {
+        first.extend_from_slice(&text);
+        if first.len() >= SHORT {
             answer.before = Some(first.into());
             break Body::new(answer);
         }
     };
     let mut response = Response::new(body);
-    *response.status_mut() = StatusCode::OK;
     let json = header::HeaderValue::from_static("application/json");
     response.headers_mut().insert(header::CONTENT_TYPE, json);
-    response
+    Ok(response)
 }
 
 struct Answer {
-    method: &'static Method,
+    open: Open,
     /// Text that goes out first.
     before: Option<Bytes>,
     body: tonic::body::Body,
-    /// What has arrived and is not written.
+    /// The rest of the last frame. Streams share large events, so it is copied a piece at a time.
+    arrived: Bytes,
+    /// The bytes that the writer takes next.
     input: BytesMut,
     writer: Option<Writer>,
+    line: Line,
+    /// Whether a part of the current line was sent already.
+    is_split: bool,
     has_ended: bool,
 }
 
 impl Answer {
-    fn new(method: &'static Method, body: tonic::body::Body) -> Self {
+    fn new(open: Open, body: tonic::body::Body) -> Self {
         Self {
-            method,
+            open,
             before: None,
             body,
+            arrived: Bytes::new(),
             input: BytesMut::new(),
             writer: None,
+            line: Line::default(),
+            is_split: false,
             has_ended: false,
         }
     }
 
-    /// The next piece of text. Nothing waits for more than what the services have sent.
-    fn poll_text(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<String, Status>>> {
-        let mut text = String::new();
-        loop {
-            if !self.write(&mut text)? {
-                return Poll::Ready(Some(Ok(text)));
+    /// The next chunk, while the deadline can still decide the HTTP status.
+    fn poll_first_chunks(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        let chunk = self.poll_chunk(cx);
+        if chunk.is_pending() {
+            self.open.timer.check(cx)?;
+        }
+        chunk
+    }
+
+    /// The next chunk: a line of a stream, or a piece of a single response.
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        while !self.has_ended {
+            // The deadline ends a stream between two lines, and never cuts a single response.
+            if self.writer.is_none() && self.open.method.gives_stream {
+                self.open.timer.check(cx)?;
             }
-            if self.has_ended {
-                return Poll::Ready((!text.is_empty()).then_some(Ok(text)));
+            let mut text = String::new();
+            let progress = self.write(&mut text)?;
+            self.line.push(text);
+            if progress == Progress::Done {
+                self.is_split = false;
+                return Poll::Ready(Ok(Some(self.line.take())));
             }
-            let next = match Pin::new(&mut self.body).poll_frame(cx) {
-                Poll::Pending if !text.is_empty() => return Poll::Ready(Some(Ok(text))),
-                next => ready!(next),
-            };
-            match next {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.input.extend_from_slice(&data),
-                    Err(frame) => {
-                        let trailers = frame.into_trailers().unwrap_or_default();
-                        let status = Status::from_header_map(&trailers);
-                        if let Some(status) = status.filter(|it| it.code() != tonic::Code::Ok) {
-                            self.has_ended = true;
-                            return Poll::Ready(Some(Err(status)));
-                        }
-                    }
-                },
-                Some(Err(status)) => {
-                    self.has_ended = true;
-                    return Poll::Ready(Some(Err(status)));
-                }
+            if !self.line.as_ref().is_empty() && !self.keeps_line() {
+                self.is_split = true;
+                return Poll::Ready(Ok(Some(self.line.take())));
+            }
+            if progress == Progress::Starved {
+                ready!(self.poll_input(cx))?;
+            }
+        }
+        Poll::Ready(Ok(None))
+    }
+
+    /// Whether an incomplete line waits for its rest.
+    fn keeps_line(&mut self) -> bool {
+        // A step of the writer can overshoot a piece by the base64 of another.
+        const STEP: usize = 5 * PIECE / 2;
+        self.open.method.gives_stream && !self.is_split && self.line.reserve(STEP, &self.open.lines)
+    }
+
+    /// Adds to the input, or notes the end of the response.
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        if self.arrived.is_empty() {
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose()? {
+                Some(frame) => self.arrived = data(frame)?,
                 None => self.has_ended = true,
             }
         }
+        let piece = self.arrived.split_to(self.arrived.len().min(PIECE));
+        self.input.extend_from_slice(&piece);
+        Poll::Ready(Ok(()))
     }
 
-    /// Writes what has arrived. Returns whether there is room for more.
-    fn write(&mut self, text: &mut String) -> Result<bool, Status> {
-        loop {
-            let Some(writer) = &mut self.writer else {
-                if self.input.len() < PREFIX {
-                    return Ok(true);
-                }
+    /// Writes the input, up to the end of a message or of a piece.
+    fn write(&mut self, text: &mut String) -> Result<Progress, Status> {
+        let method = self.open.method;
+        let writer = match &mut self.writer {
+            Some(writer) => writer,
+            None if self.input.len() < PREFIX => return Ok(Progress::Starved),
+            None => {
                 self.input.advance(1);
                 let length = self.input.get_u32() as usize;
-                if self.method.gives_stream {
+                if method.gives_stream {
                     text.push_str(r#"{"result":"#);
                 }
-                let message = self.method.output.clone();
-                self.writer = Some(Writer::new(message, length, text));
-                continue;
-            };
-            match writer.write(&mut self.input, text, PIECE)? {
-                Progress::Done => {
-                    self.writer = None;
-                    if self.method.gives_stream {
-                        text.push_str("}\n");
-                    }
-                }
-                Progress::Full => return Ok(false),
-                Progress::Starved => return Ok(true),
+                let writer = Writer::new(method.output.clone(), length, text);
+                self.writer.insert(writer)
+            }
+        };
+        let progress = writer.write(&mut self.input, text, PIECE)?;
+        if progress == Progress::Done {
+            self.writer = None;
+            if method.gives_stream {
+                text.push_str("}\n");
             }
         }
+        Ok(progress)
     }
+}
+
+/// The bytes of a frame, or the error in its trailers.
+fn data(frame: Frame<Bytes>) -> Result<Bytes, Status> {
+    frame.into_data().or_else(|frame| {
+        let trailers = frame.into_trailers().unwrap_or_default();
+        match Status::from_header_map(&trailers) {
+            Some(status) if status.code() != tonic::Code::Ok => Err(status),
+            _ => Ok(Bytes::new()),
+        }
+    })
 }
 
 impl http_body::Body for Answer {
@@ -148,12 +198,11 @@ impl http_body::Body for Answer {
         if let Some(text) = self.before.take() {
             return Poll::Ready(Some(Ok(Frame::data(text))));
         }
-        let text = match ready!(self.poll_text(cx)) {
-            Some(Ok(text)) => text,
-            // The status of the response has gone out: the error is the last line.
-            Some(Err(status)) => error::line(&status),
-            None => return Poll::Ready(None),
-        };
-        Poll::Ready(Some(Ok(Frame::data(text.into()))))
+        let text = ready!(self.poll_chunk(cx)).unwrap_or_else(|status| {
+            // The HTTP status was sent already, so the error becomes the last line.
+            self.has_ended = true;
+            Some(error::line(&status).into())
+        });
+        Poll::Ready(text.map(|text| Ok(Frame::data(text))))
     }
 }

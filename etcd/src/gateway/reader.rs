@@ -4,9 +4,9 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use base64::Engine as _;
 use base64::alphabet::{self, Alphabet};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use base64::{DecodeError, Engine as _};
 use bytes::BufMut;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
@@ -22,6 +22,17 @@ const fn engine(letters: &Alphabet) -> GeneralPurpose {
     GeneralPurpose::new(letters, config)
 }
 
+/// Skips line ends, as Go does: the `base64` command wraps its output.
+fn decode_base64(text: &str, out: &mut Vec<u8>) -> Result<(), DecodeError> {
+    let has = |letters: [char; 2]| letters.iter().any(|letter| text.contains(*letter));
+    let engine = if has(['-', '_']) { FOR_URLS } else { STANDARD };
+    if has(['\r', '\n']) {
+        engine.decode_vec(text.replace(['\r', '\n'], ""), out)
+    } else {
+        engine.decode_vec(text, out)
+    }
+}
+
 /// Appends the encoded message to `out`.
 pub(super) struct Message<'a> {
     pub(super) message: &'a MessageDescriptor,
@@ -32,7 +43,7 @@ impl<'de> DeserializeSeed<'de> for Message<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        json.deserialize_map(self)
+        json.deserialize_any(self)
     }
 }
 
@@ -41,6 +52,11 @@ impl<'de> Visitor<'de> for Message<'_> {
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "an object with the fields of {}", self.message.name())
+    }
+
+    /// `null` is an empty message.
+    fn visit_unit<E: Error>(self) -> Result<(), E> {
+        Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
@@ -194,13 +210,8 @@ impl<'de> Visitor<'de> for Field<'_> {
             }),
             Kind::Bytes => {
                 let name = self.field.name().to_owned();
-                let engine = if value.contains(['-', '_']) {
-                    FOR_URLS
-                } else {
-                    STANDARD
-                };
                 self.put_bytes(|out| {
-                    let decoded = engine.decode_vec(value, out);
+                    let decoded = decode_base64(value, out);
                     decoded.map_err(|error| E::custom(format!("{name} is not base64: {error}")))
                 })
             }

@@ -153,6 +153,8 @@ fn encode(method: &Method, text: &[u8]) -> Result<Bytes, Status> {
     Ok(encoded.into())
 }
 
+const NULL: &[u8] = b"null";
+
 /// Looks for the end of a JSON object in text that arrives in parts.
 #[derive(Debug, Default)]
 struct ObjectEnd {
@@ -165,7 +167,7 @@ struct ObjectEnd {
 
 impl ObjectEnd {
     /// The length of the text with the first object. `text` must begin with what it had before. Anything
-    /// but an object ends at once, so that its conversion fails.
+    /// but an object or `null` ends at once, so that its conversion fails.
     fn find(&mut self, text: &[u8]) -> Option<usize> {
         for (at, byte) in text.iter().enumerate().skip(self.looked_at) {
             if self.in_string {
@@ -180,6 +182,13 @@ impl ObjectEnd {
             match byte {
                 b'{' | b'[' if self.open > 0 || *byte == b'{' => self.open += 1,
                 b' ' | b'\t' | b'\r' | b'\n' => {}
+                _ if self.open == 0 && text[at..].starts_with(NULL) => {
+                    return Some(at + NULL.len());
+                }
+                _ if self.open == 0 && NULL.starts_with(&text[at..]) => {
+                    self.looked_at = at;
+                    return None;
+                }
                 _ if self.open == 0 => return Some(text.len()),
                 b'"' => self.in_string = true,
                 b'}' | b']' => {

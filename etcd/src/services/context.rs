@@ -8,6 +8,7 @@ use kvwatch::Hub;
 
 use super::event_cache::EventCache;
 use super::quota::Quota;
+use super::waiters::Waiters;
 use crate::header;
 use crate::identity::Identity;
 use crate::limits::Limits;
@@ -55,6 +56,7 @@ impl fmt::Debug for History {
 pub(crate) struct Bounds {
     pub(crate) limits: Arc<Limits>,
     pub(crate) quota: Arc<Quota>,
+    pub(crate) waiters: Waiters,
     pub(crate) progress_interval: Duration,
 }
 
@@ -63,6 +65,7 @@ impl Bounds {
         Self {
             limits: Arc::new(limits),
             quota: Arc::default(),
+            waiters: Waiters::default(),
             progress_interval,
         }
     }

@@ -90,7 +90,8 @@ impl<S: Store> Kv for Etcd<S> {
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let caller = self.caller(request.metadata())?;
-        let request = request.into_inner();
+        // The layer counts the request for as long as its extensions live.
+        let (_, extensions, request) = request.into_parts();
         self.check_size(&request)?;
         check_operations(&request, &self.bounds.limits)?;
         let permitted = authorize_txn(&caller, &request);
@@ -102,6 +103,8 @@ impl<S: Store> Kv for Etcd<S> {
         let reply = match planned {
             TxnKind::Query(query) => self.read(query).await?,
             TxnKind::Operation(operation) => {
+                // The store bounds the writes that wait.
+                drop(extensions);
                 let operation = operation.with_permission(write_permission(&caller));
                 self.check_alarms(growth).await?;
                 self.write(operation).await?

@@ -1,14 +1,20 @@
 //! The layer that bounds what requests and answers hold while they are on their way.
 
 mod answer;
+#[cfg(feature = "gateway")]
+mod deadline;
 mod gzip;
+mod kind;
 mod messages;
+mod operations;
+mod parts;
 mod request;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::codegen::http::{Extensions, Request, Response};
 use tonic::codegen::{BoxFuture, Service};
@@ -17,6 +23,9 @@ use tower_layer::Layer;
 
 use self::answer::AnswerBody;
 pub(crate) use self::answer::LargeAnswer;
+#[cfg(feature = "gateway")]
+pub(crate) use self::deadline::Deadline;
+use self::kind::Kind;
 use self::request::RequestBody;
 use super::context::Bounds;
 use super::etcd::Etcd;
@@ -29,7 +38,7 @@ use crate::rules::AnswerPermit;
 /// The header that names how the messages of a request are compressed.
 const ENCODING: &str = "grpc-encoding";
 
-/// Bounds the bytes of requests that arrived in part
+/// Bounds the bytes of requests that arrived in part or wait for their response
 /// ([`Limits::partial_bytes_per_connection`], [`Limits::partial_bytes_in_total`]), and of answers
 /// that clients have not received ([`Limits::answer_bytes_in_total`]). Made by [`Etcd::layer`].
 ///
@@ -49,6 +58,8 @@ const ENCODING: &str = "grpc-encoding";
 pub struct BoundsLayer {
     partial_requests: Arc<PartialRequests>,
     limits: Arc<Limits>,
+    /// Whether the services decode all requests. A proxy forwards most of them, and etcd's limits apply.
+    decodes: bool,
 }
 
 impl BoundsLayer {
@@ -56,6 +67,7 @@ impl BoundsLayer {
         Self {
             partial_requests: Arc::clone(&bounds.quota.partial_requests),
             limits: Arc::clone(&bounds.limits),
+            decodes: false,
         }
     }
 
@@ -65,10 +77,9 @@ impl BoundsLayer {
         PartialRequest::new(&self.partial_requests, &self.limits, peer)
     }
 
-    /// The length of the longest message that the services accept.
     #[cfg(feature = "gateway")]
-    pub(crate) fn decoded_bytes(&self) -> usize {
-        self.limits.decoded_bytes()
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.limits
     }
 }
 
@@ -106,7 +117,10 @@ impl<S> Etcd<S> {
     /// ```
     #[must_use]
     pub fn layer(&self) -> BoundsLayer {
-        BoundsLayer::new(&self.bounds)
+        BoundsLayer {
+            decodes: true,
+            ..BoundsLayer::new(&self.bounds)
+        }
     }
 }
 
@@ -145,11 +159,33 @@ where
         let BoundsLayer {
             partial_requests,
             limits,
+            decodes,
         } = &self.layer;
+        let kind = if *decodes {
+            Kind::of(request.uri().path())
+        } else {
+            Kind::Stream
+        };
+        // tonic starts its own timer when this function returns.
+        #[cfg(feature = "gateway")]
+        if kind == Kind::Stream
+            && let Ok(Some(deadline)) = Deadline::of(request.headers())
+        {
+            request.extensions_mut().insert(deadline);
+        }
         member_urls::keep_uri(&mut request);
         users::log_in(&mut request);
         let peer = peer(request.extensions_mut());
-        let partial = PartialRequest::new(partial_requests, limits, peer);
+        let partial = Arc::new(Mutex::new(PartialRequest::new(
+            partial_requests,
+            limits,
+            peer,
+        )));
+        if kind != Kind::Stream {
+            // A handler that keeps its request, such as an observer's, keeps the count with the extensions.
+            request.extensions_mut().insert(Arc::clone(&partial));
+        }
+        let counted = (kind == Kind::Single).then(|| Arc::clone(&partial));
         // Removed, since the services get what is decompressed. They refuse every other encoding.
         let gzip = request
             .headers()
@@ -158,11 +194,12 @@ where
         if gzip {
             request.headers_mut().remove(ENCODING);
         }
-        let most = limits.decoded_bytes();
-        let request = request.map(|body| Body::new(RequestBody::new(body, gzip, most, partial)));
+        let request =
+            request.map(|body| Body::new(RequestBody::new(body, kind, gzip, limits, partial)));
         let response = self.inner.call(request);
         Box::pin(async move {
             let mut response = response.await?;
+            drop(counted);
             let Some(permit) = response.extensions_mut().remove::<Arc<AnswerPermit>>() else {
                 return Ok(response);
             };

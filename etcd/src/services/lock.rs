@@ -22,6 +22,26 @@ impl<S: Store> Etcd<S> {
     pub fn lock(&self) -> LockServer<Self> {
         LockServer::new(self.clone()).max_decoding_message_size(self.bounds.limits.decoded_bytes())
     }
+
+    /// Cancels the requests that wait for a lock or an election, and returns once their keys are deleted. They
+    /// fail with UNAVAILABLE, and so do later ones. Holders and leaders keep their keys.
+    ///
+    /// Call it before you close the store. Otherwise the key of a waiter stays until its lease ends, and blocks
+    /// the lock after a restart.
+    ///
+    /// Cancel safety: if the future is dropped, the waiters are still cancelled.
+    ///
+    /// ```
+    /// use kvwatch_etcd::{Etcd, Store};
+    ///
+    /// async fn shut_down(etcd: &Etcd<impl Store>, close_store: impl FnOnce()) {
+    ///     etcd.cancel_waiters().await;
+    ///     close_store();
+    /// }
+    /// ```
+    pub async fn cancel_waiters(&self) {
+        self.bounds.waiters.cancel().await;
+    }
 }
 
 #[tonic::async_trait]

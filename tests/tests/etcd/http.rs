@@ -111,6 +111,10 @@ const CALLS: &[(&str, &str)] = &[
     ("/v3/kv/range", r#"{"key":"YQ"#),
     ("/v3/kv/range", "{}"),
     ("/v3/kv/range", ""),
+    ("/v3/kv/range", "null"),
+    ("/v3/lease/leases", " null\n"),
+    ("/v3/lease/leases", "nul"),
+    ("/v3/kv/range", r#"{"key":"Y\r\nQ==\n"}"#),
     ("/v3/kv/range", "[]"),
     ("/v3/kv/range", "key=a"),
     (
@@ -297,7 +301,14 @@ fn users_log_in_with_the_authorization_header() {
     let login = r#"{"name":"root","password":"secret"}"#;
     let token = &post_one(address, "/v3/auth/authenticate", login)["token"];
     let url = format!("http://{address}/v3/kv/range");
-    for (token, status) in [(token.as_str().unwrap(), 200), ("other", 401)] {
+    let token = token.as_str().unwrap();
+    let bearer = format!("Bearer {token}");
+    for (token, status) in [
+        (token, 200),
+        (&bearer, 200),
+        ("other", 401),
+        ("Bearer", 401),
+    ] {
         let header = format!("Authorization: {token}");
         assert_eq!(curl(&["-H", &header, "-d", range, &url]).0, status);
     }

@@ -1,13 +1,15 @@
 //! Decompresses a message, a piece at a time.
 
 use std::collections::VecDeque;
-use std::io::{self, BufRead, Read};
+use std::io::Read;
 
+use bytes::buf::Reader;
 use bytes::{Buf, Bytes};
 use flate2::bufread::GzDecoder;
 use tonic::Status;
 
 use super::messages::PREFIX;
+use super::parts::Parts;
 use crate::error::RequestError;
 
 /// Bytes that are decompressed before others have their turn. They take a fraction of a millisecond.
@@ -15,32 +17,18 @@ const PIECE: usize = 64 * 1024;
 
 /// A message under way.
 pub(super) struct Unpacking {
-    packed: GzDecoder<Parts>,
+    packed: GzDecoder<Reader<Parts>>,
     /// With the prefix of a message that is not compressed.
     message: Vec<u8>,
     /// The bytes that the message may have.
     most: usize,
 }
 
-/// The bytes of a message in several parts.
-struct Parts(VecDeque<Bytes>);
-
 impl Unpacking {
-    /// For a whole message, behind its prefix.
-    pub(super) fn new(mut message: VecDeque<Bytes>, most: usize) -> Self {
-        let mut prefix = PREFIX;
-        while let Some(part) = message.front_mut()
-            && prefix > 0
-        {
-            let skipped = prefix.min(part.len());
-            part.advance(skipped);
-            prefix -= skipped;
-            if part.is_empty() {
-                message.pop_front();
-            }
-        }
+    /// For a whole message, with its prefix.
+    pub(super) fn new(message: VecDeque<Bytes>, most: usize) -> Self {
         Self {
-            packed: GzDecoder::new(Parts(message)),
+            packed: GzDecoder::new(Parts::new(message).reader()),
             message: vec![0; PREFIX],
             most,
         }
@@ -71,28 +59,5 @@ impl Unpacking {
         let mut message = std::mem::take(&mut self.message);
         message[1..PREFIX].copy_from_slice(&(length as u32).to_be_bytes());
         Ok(Some(message.into()))
-    }
-}
-
-impl BufRead for Parts {
-    fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        Ok(self.0.front().map_or(&[], |part| part))
-    }
-
-    fn consume(&mut self, length: usize) {
-        if let Some(part) = self.0.front_mut() {
-            part.advance(length);
-            if part.is_empty() {
-                self.0.pop_front();
-            }
-        }
-    }
-}
-
-impl Read for Parts {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.fill_buf()?.read(buffer)?;
-        self.consume(read);
-        Ok(read)
     }
 }

@@ -2,49 +2,76 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::Frame;
+use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::gzip::Unpacking;
+use super::kind::Kind;
 use super::messages::{Messages, Taken};
+use super::operations;
+use super::parts::Parts;
 use crate::error::RequestError;
+use crate::limits::Limits;
 use crate::services::partial_requests::PartialRequest;
+use crate::wire::etcdserverpb::RequestOp;
 
 /// Bytes from which on a message is long. Most are shorter, arrive whole, and are not counted.
 const LONG_MESSAGE: usize = 16 * 1024;
 
+/// Bytes of a decoded operation, with the spare capacity of its vector.
+const OPERATION: usize = 2 * size_of::<RequestOp>();
+
+/// Operations that are not counted, so that a transaction of the usual size is not a long message.
+const FEW_OPERATIONS: usize = 128;
+
 pub(super) struct RequestBody {
     body: Body,
+    kind: Kind,
     /// The bytes of the body that were not looked at.
     arrived: Bytes,
     messages: Messages,
     /// Whether messages may be compressed, and the most bytes that one may have then.
     gzip: bool,
     most: usize,
+    most_operations: usize,
     unpacking: Option<Unpacking>,
+    /// The only message of a request, until the body ends. tonic would wait for that with the decoded message,
+    /// which can be many times larger.
+    single: Option<VecDeque<Bytes>>,
     /// To be read next.
     ready: VecDeque<Bytes>,
     ended: bool,
     /// The bytes of the longest message so far. The decoder's buffer keeps that length for as long as the
     /// body lives: that of a stream, for hours.
     longest: usize,
-    partial: PartialRequest,
+    partial: Arc<Mutex<PartialRequest>>,
 }
 
 impl RequestBody {
-    /// `most` is the length of the longest message that the services accept.
-    pub(super) fn new(body: Body, gzip: bool, most: usize, partial: PartialRequest) -> Self {
+    pub(super) fn new(
+        body: Body,
+        kind: Kind,
+        gzip: bool,
+        limits: &Limits,
+        partial: Arc<Mutex<PartialRequest>>,
+    ) -> Self {
+        let most = limits.decoded_bytes();
         Self {
             body,
+            kind,
             arrived: Bytes::new(),
             messages: Messages::new(most),
             gzip,
             most,
+            most_operations: limits.decoded_operations(),
             unpacking: None,
+            single: None,
             ready: VecDeque::new(),
             ended: false,
             longest: 0,
@@ -53,27 +80,46 @@ impl RequestBody {
     }
 
     /// Passes a whole message on, or begins to decompress it.
-    fn take_whole(&mut self, message: VecDeque<Bytes>) {
+    fn take_whole(&mut self, message: VecDeque<Bytes>) -> Result<(), RequestError> {
         if self.gzip && self.messages.is_compressed() {
             self.unpacking = Some(Unpacking::new(message, self.most));
-        } else {
-            self.pass(message);
+            return Ok(());
         }
+        self.pass(message)
     }
 
-    fn pass(&mut self, message: VecDeque<Bytes>) {
-        let length = message.iter().map(Bytes::len).sum();
+    fn pass(&mut self, message: VecDeque<Bytes>) -> Result<(), RequestError> {
+        let mut length: usize = message.iter().map(Bytes::len).sum();
+        if self.kind == Kind::Txn && length > 2 * FEW_OPERATIONS {
+            let operations = operations::count(Parts::new(message.clone()), self.most_operations);
+            if operations > self.most_operations {
+                return Err(RequestError::TooManyOperations);
+            }
+            length += operations.saturating_sub(FEW_OPERATIONS) * OPERATION;
+        }
         if length >= LONG_MESSAGE {
             self.longest = self.longest.max(length);
         }
-        self.ready = message;
+        if self.kind == Kind::Stream {
+            self.ready = message;
+        } else {
+            self.single = Some(message);
+        }
+        Ok(())
+    }
+
+    fn end(&mut self) {
+        self.ended = true;
+        // The reader refuses a message without its end.
+        let rest = || self.messages.take_rest(Bytes::new());
+        self.ready = self.single.take().unwrap_or_else(rest);
     }
 
     /// Counts what is in memory now.
     fn count(&mut self) -> Result<(), Status> {
         let unpacked = self.unpacking.as_ref().map_or(0, Unpacking::held);
         let held = self.messages.held().max(unpacked).max(self.longest);
-        Ok(self.partial.hold(held)?)
+        Ok(self.partial.lock().hold(held)?)
     }
 }
 
@@ -94,7 +140,7 @@ impl http_body::Body for RequestBody {
                 let unpacked = unpacking.step()?;
                 if let Some(message) = unpacked {
                     this.unpacking = None;
-                    this.pass([message].into());
+                    this.pass([message].into())?;
                 } else {
                     cx.waker().wake_by_ref();
                 }
@@ -105,8 +151,13 @@ impl http_body::Body for RequestBody {
                 continue;
             }
             if !this.arrived.is_empty() {
+                if this.single.is_some() {
+                    return Poll::Ready(Some(Err(Status::internal(
+                        "More than one request message.",
+                    ))));
+                }
                 match this.messages.take(&mut this.arrived) {
-                    Taken::Whole(message) => this.take_whole(message),
+                    Taken::Whole(message) => this.take_whole(message)?,
                     Taken::TooLong(_) if this.gzip && this.messages.is_compressed() => {
                         return Poll::Ready(Some(Err(RequestError::RequestTooLarge.into())));
                     }
@@ -122,20 +173,17 @@ impl http_body::Body for RequestBody {
             match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => this.arrived = data,
+                    Err(_) if this.single.is_some() => this.end(),
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => {
-                    this.ended = true;
-                    // The reader refuses a message without its end.
-                    this.ready = this.messages.take_rest(Bytes::new());
-                }
+                None => this.end(),
             }
         }
     }
 
     fn is_end_stream(&self) -> bool {
         let is_read = self.ready.is_empty() && self.arrived.is_empty() && self.unpacking.is_none();
-        is_read && self.messages.held() == 0 && self.body.is_end_stream()
+        is_read && self.single.is_none() && self.messages.held() == 0 && self.body.is_end_stream()
     }
 }

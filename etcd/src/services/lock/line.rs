@@ -21,6 +21,7 @@ use crate::error::RequestError;
 use crate::keys::KeyRange;
 use crate::rules::{AnswerPermit, Operation, TxnKind};
 use crate::services::etcd::Etcd;
+use crate::services::waiters::Waiter;
 use crate::store::Store;
 use crate::wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::wire::etcdserverpb::kv_server::Kv;
@@ -196,6 +197,7 @@ pub(crate) struct Place<S: Store> {
     /// Whether nobody was in the line before.
     is_first: bool,
     is_kept: bool,
+    waiter: Waiter,
 }
 
 impl<S: Store> Place<S> {
@@ -218,6 +220,7 @@ impl<S: Store> Place<S> {
     }
 
     async fn put(client: Client<S>, name: Bytes, lease: i64, value: Bytes) -> Result<Self, Status> {
+        let waiter = client.etcd.bounds.waiters.add()?;
         let lease = client.lease(lease).await?;
         let key = Bytes::from([&name[..], b"/", hexadecimal(lease).as_bytes()].concat());
         let put = PutRequest {
@@ -249,6 +252,7 @@ impl<S: Store> Place<S> {
             found,
             is_first: first.is_some_and(|first| first.create_revision == created),
             is_kept: false,
+            waiter,
         })
     }
 
@@ -257,6 +261,16 @@ impl<S: Store> Place<S> {
         if self.is_first {
             return Ok(Waited::First);
         }
+        let mut cancelled = pin!(self.waiter.clone().cancelled());
+        let mut waiting = pin!(self.wait_for_older());
+        poll_fn(|cx| match cancelled.as_mut().poll(cx) {
+            Poll::Ready(()) => Poll::Ready(Err(RequestError::Stopped.into())),
+            Poll::Pending => waiting.as_mut().poll(cx),
+        })
+        .await
+    }
+
+    async fn wait_for_older(&self) -> Result<Waited, Status> {
         loop {
             let mut older = by_creation(&self.name, SortOrder::Descend);
             older.max_create_revision = self.created - 1;
@@ -307,7 +321,11 @@ impl<S: Store> Drop for Place<S> {
             && let Ok(runtime) = Handle::try_current()
         {
             let leaving = leave(self.client.etcd.clone(), self.key.clone(), self.created);
-            runtime.spawn(leaving);
+            let waiter = self.waiter.clone();
+            runtime.spawn(async move {
+                leaving.await;
+                drop(waiter);
+            });
         }
     }
 }

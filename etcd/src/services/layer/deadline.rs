@@ -1,0 +1,60 @@
+//! The deadline of an HTTP request that has a `Grpc-Timeout` header.
+//!
+//! tonic's server enforces that header for every request, outside of all layers, and responds with HTTP status
+//! 200 as gRPC does. A JSON client would take that for success, so the gateway has to respond first.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::codegen::http::HeaderMap;
+
+/// How far the deadline precedes tonic's, so that the two timers do not race.
+const LEAD: Duration = Duration::from_millis(5);
+
+/// When a request expires.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadline(pub(crate) Instant);
+
+impl Deadline {
+    /// The deadline of a request that arrives now, if it has one.
+    pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Status> {
+        let Some(header) = headers.get("grpc-timeout") else {
+            return Ok(None);
+        };
+        let timeout = header.to_str().ok().and_then(parse).ok_or_else(|| {
+            Status::invalid_argument(format!(
+                "invalid grpc-timeout: {header:?}: write a number and one of the units H, M, S, m, u, n"
+            ))
+        })?;
+        let timeout = timeout - LEAD.min(timeout / 2);
+        Ok(Instant::now().checked_add(timeout).map(Self))
+    }
+}
+
+fn parse(text: &str) -> Option<Duration> {
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let number: u64 = number.parse().ok()?;
+    Some(match unit {
+        "H" => Duration::from_secs(number.saturating_mul(3600)),
+        "M" => Duration::from_secs(number.saturating_mul(60)),
+        "S" => Duration::from_secs(number),
+        "m" => Duration::from_millis(number),
+        "u" => Duration::from_micros(number),
+        "n" => Duration::from_nanos(number),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_every_unit() {
+        let minutes = ["2M", "120S", "120000m", "120000000u", "120000000000n"];
+        assert_eq!(minutes.map(parse), [Some(Duration::from_secs(120)); 5]);
+        assert_eq!(parse("1H"), Some(Duration::from_secs(3600)));
+        assert_eq!(["", "S", "1", "1s", "-1S", "1.5S"].map(parse), [None; 6]);
+    }
+}
