@@ -5,6 +5,7 @@ mod gaps;
 mod permit;
 mod tasks;
 mod transactions;
+mod turn;
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::hub::Hub;
 use crate::sync;
 pub use by::PublisherBy;
 pub use permit::{Permit, ReserveError};
+use turn::Turn;
 
 /// The store's end of an engine: changes published here reach every watcher that wants them.
 ///
@@ -75,6 +77,7 @@ pub struct Publisher {
     sender: Sender,
     /// The thread that `Builder::spawn` started.
     thread: Option<JoinHandle<()>>,
+    turn: Turn,
 }
 
 /// The outcome of a lossy publish.
@@ -109,6 +112,7 @@ impl Publisher {
         Self {
             sender: Sender::new(engine),
             thread: None,
+            turn: Turn::default(),
         }
     }
 

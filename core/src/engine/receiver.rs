@@ -152,8 +152,9 @@ impl Receiver {
     #[cold]
     fn leave_out(&mut self, writer: &Writer) -> Filled {
         let mut runs = mem::take(&mut self.ready);
+        let epoch = self.handle.engine.config.epoch;
         while let Some(run) = runs.pop_front() {
-            for others in writer.others(run.first(), run.last()) {
+            for others in writer.others(epoch, run.first(), run.last()) {
                 let end = run.count_before(others.end() + 1);
                 let run = run.clone().slice(run.count_before(*others.start())..end);
                 run.into_iter().for_each(|run| self.ready.push_back(run));

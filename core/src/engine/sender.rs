@@ -19,6 +19,7 @@ use crate::engine::dispatch::StepOutcome;
 use crate::engine::ingress::Room;
 use crate::engine::pace::Pace;
 use crate::error::{PublishError, PublishErrorKind};
+use crate::options::Writer;
 use crate::replay::Replay;
 use crate::sync::{
     self,
@@ -63,6 +64,8 @@ pub(crate) struct Sender {
     deferred: Deferred,
     /// An empty chunk with the memory of the last one.
     spare: Chunk,
+    /// The writers in whose name transactions are published now.
+    pub(crate) writers: Vec<Writer>,
 }
 
 impl Sender {
@@ -77,6 +80,7 @@ impl Sender {
             pace: Pace::new(sync::now()),
             deferred: Deferred::default(),
             spare: Chunk::default(),
+            writers: Vec::new(),
         }
     }
 
@@ -111,6 +115,9 @@ impl Sender {
                 return Err(PublishError::new(kind, change));
             }
         };
+        if !self.writers.is_empty() {
+            self.attribute([revision]);
+        }
         let wanted = self.claim(revision) || self.is_wanted(&change.key);
         let mut closed = 0;
         if self.is_sent(wanted) {
@@ -132,7 +139,10 @@ impl Sender {
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Chunk>> {
         if chunk.len() == 0 {
-            return Ok(self.last);
+            return match self.stopped() {
+                Some(reason) => Err(PublishError::new(PublishErrorKind::Closed(reason), chunk)),
+                None => Ok(self.last),
+            };
         }
         let last = match self.reserve_for(&chunk, wait) {
             Ok(last) => last,
@@ -140,6 +150,9 @@ impl Sender {
         };
         if !self.unpublished.is_empty() {
             self.report_passed_over(&chunk);
+        }
+        if !self.writers.is_empty() {
+            self.attribute(chunk.revisions());
         }
         let (events, transactions) = (chunk.records.len(), chunk.len());
         let wanted = self.claim(last) || chunk.keys().any(|key| self.is_wanted(key));
@@ -154,6 +167,17 @@ impl Sender {
         self.have_dispatched(wanted, events, closed > 0);
         self.spare = chunk.emptied();
         Ok(last)
+    }
+
+    /// Records these revisions as those of the current writers. This must precede the send, because a
+    /// watcher may receive an event before its publish returns.
+    #[cold]
+    fn attribute(&self, revisions: impl IntoIterator<Item = Revision>) {
+        for revision in revisions {
+            for writer in &self.writers {
+                writer.add(self.engine.config.epoch, revision);
+            }
+        }
     }
 
     fn next(&self) -> Result<Revision, PublishErrorKind> {
@@ -288,6 +312,10 @@ impl Sender {
 
     /// Checks for room, registers a waiter, and checks again.
     fn check_room(&mut self, waiter: impl FnOnce() -> Waiter) -> Result<bool, EndReason> {
+        // Publishing trusts `room`, so a closed sender must never get any.
+        if let Some(reason) = self.stopped() {
+            return Err(reason);
+        }
         let ingress = &self.engine.ingress;
         if self.room.is_empty() {
             self.room = ingress.room();

@@ -1,8 +1,9 @@
 //! Which revisions a writer has published.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::change::Revision;
 
@@ -12,8 +13,8 @@ const MAX_RANGES: usize = 65_536;
 /// Somebody who writes to the store and watches it too, and wants no events of its own writes.
 ///
 /// Create one for each such client, publish its writes through [`Publisher::by`](crate::Publisher::by), and
-/// give it to [`WatchOptions::not_by`](crate::WatchOptions::not_by). It belongs to one engine, and is cheap to
-/// clone: the clones are one writer.
+/// give it to [`WatchOptions::not_by`](crate::WatchOptions::not_by). It is cheap to clone: the clones are one
+/// writer. It follows one engine at a time: publishing to another one makes it forget its earlier writes.
 ///
 /// It remembers which revisions it has published, in ranges without a write of anybody else, and forgets the
 /// oldest of more than 65,536 ranges. A watcher that is so far behind gets these writes.
@@ -33,8 +34,14 @@ const MAX_RANGES: usize = 65_536;
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Writer {
-    /// In order. The last one has no end while the writer publishes.
-    published: Arc<Mutex<VecDeque<RangeInclusive<Revision>>>>,
+    published: Arc<Mutex<Published>>,
+}
+
+#[derive(Debug, Default)]
+struct Published {
+    epoch: u64,
+    /// Revisions of that epoch, in order.
+    ranges: VecDeque<RangeInclusive<Revision>>,
 }
 
 impl Writer {
@@ -43,48 +50,46 @@ impl Writer {
         Self::default()
     }
 
-    /// Counts every revision from `next` on as this writer's, until it [ends](Self::end).
-    pub(crate) fn begin(&self, next: Revision) {
-        let mut published = self
-            .published
+    fn published(&self) -> MutexGuard<'_, Published> {
+        self.published
             .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        match published.back_mut() {
-            Some(last) if *last.end() >= next - 1 => *last = *last.start()..=Revision::MAX,
-            _ => published.push_back(next..=Revision::MAX),
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a revision as this writer's.
+    pub(crate) fn add(&self, epoch: u64, revision: Revision) {
+        let published = &mut *self.published();
+        let ranges = &mut published.ranges;
+        let went_back = ranges.back().is_some_and(|last| *last.end() > revision);
+        if mem::replace(&mut published.epoch, epoch) != epoch || went_back {
+            ranges.clear();
         }
-        if published.len() > MAX_RANGES {
-            published.pop_front();
+        match ranges.back_mut() {
+            Some(last) if *last.end() + 1 >= revision => *last = *last.start()..=revision,
+            _ => ranges.push_back(revision..=revision),
+        }
+        if ranges.len() > MAX_RANGES {
+            ranges.pop_front();
         }
     }
 
-    /// Ends what has begun. `last` is the last revision that was published.
-    pub(crate) fn end(&self, last: Revision) {
-        let mut published = self
-            .published
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if let Some(open) = published.pop_back_if(|last| *last.end() == Revision::MAX)
-            && *open.start() <= last
-        {
-            published.push_back(*open.start()..=last);
+    /// The revisions of other writers from `first` to `last`, in order.
+    pub(crate) fn others(
+        &self,
+        epoch: u64,
+        first: Revision,
+        last: Revision,
+    ) -> Vec<RangeInclusive<Revision>> {
+        let published = self.published();
+        if published.epoch != epoch {
+            return vec![first..=last];
         }
-    }
-
-    /// The revisions of others from `first` to `last`, in order.
-    pub(crate) fn others(&self, first: Revision, last: Revision) -> Vec<RangeInclusive<Revision>> {
-        let published = self
-            .published
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
         let (mut others, mut next) = (Vec::new(), first);
-        let start = published.partition_point(|own| *own.end() < first);
-        for own in published
-            .range(start..)
-            .take_while(|own| *own.start() <= last)
-        {
+        let start = published.ranges.partition_point(|own| *own.end() < first);
+        let own = published.ranges.range(start..);
+        for own in own.take_while(|own| *own.start() <= last) {
             others.push(next..=own.start() - 1);
-            next = own.end().saturating_add(1);
+            next = own.end() + 1;
         }
         others.push(next..=last);
         others.retain(|range| !range.is_empty());

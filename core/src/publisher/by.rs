@@ -11,7 +11,6 @@ use crate::options::Writer;
 #[derive(Debug)]
 pub struct PublisherBy<'a> {
     publisher: &'a mut Publisher,
-    writer: &'a Writer,
 }
 
 impl Publisher {
@@ -32,8 +31,8 @@ impl Publisher {
     /// # }).unwrap();
     /// ```
     pub fn by<'a>(&'a mut self, writer: &'a Writer) -> PublisherBy<'a> {
-        let publisher = self;
-        PublisherBy { publisher, writer }
+        self.sender.writers.push(writer.clone());
+        PublisherBy { publisher: self }
     }
 }
 
@@ -45,16 +44,14 @@ impl Deref for PublisherBy<'_> {
     }
 }
 
-/// Before anything is published: a watcher may receive it before the publish returns.
 impl DerefMut for PublisherBy<'_> {
     fn deref_mut(&mut self) -> &mut Publisher {
-        self.writer.begin(self.publisher.revision() + 1);
         self.publisher
     }
 }
 
 impl Drop for PublisherBy<'_> {
     fn drop(&mut self) {
-        self.writer.end(self.publisher.revision());
+        self.publisher.sender.writers.pop();
     }
 }

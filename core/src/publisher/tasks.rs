@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::task::Poll;
 use std::thread;
 
 use super::Publisher;
@@ -14,6 +15,9 @@ use crate::error::{Entries, PublishError, WaitError};
 /// # In tasks
 ///
 /// These methods suspend the task where their namesakes block the thread. They need no runtime.
+///
+/// A task that always finds room yields after every 128 events: the next future is pending once, and wakes
+/// its task at once. [`poll_reserve`](Self::poll_reserve) never yields.
 ///
 /// A publish takes effect in the last poll of its future. If the future is dropped before that, nothing is
 /// published, and the changes are dropped. To keep them, [reserve](Self::reserve_async) room first. If the
@@ -43,9 +47,18 @@ impl Publisher {
         Ok(Permit::new(self))
     }
 
-    /// Waits for room. If there will be none, a publish says why, and returns its changes.
+    /// Yields if that is due, and waits for room. If there will be none, a publish says why, and returns its
+    /// changes.
     async fn room(&mut self) -> Result<(), EndReason> {
-        poll_fn(|cx| self.poll_reserve(cx)).await
+        poll_fn(|cx| {
+            let events = self.sender.engine().counters.published_events.get();
+            if self.turn.is_over(events) {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            self.poll_reserve(cx)
+        })
+        .await
     }
 
     /// [`publish`](Self::publish) for tasks.

@@ -284,6 +284,34 @@ fn into_stream_is_the_one_of_watchers() {
 }
 
 #[test]
+fn publishing_task_lets_its_receiver_keep_up() {
+    for per_transaction in [1, 50] {
+        let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().history_events(1));
+        let mut watcher = hub.watch("k").unwrap();
+        let publishing = async move {
+            for _ in 0..100_000 / per_transaction {
+                let changes = (0..per_transaction).map(|_| put("k"));
+                publisher.publish_transaction_async(changes).await.unwrap();
+            }
+        };
+        let receiving = async {
+            let mut received = 0;
+            while let Some(event) = watcher.next().await {
+                event.unwrap();
+                received += 1;
+            }
+            received
+        };
+        let both = futures::future::join(publishing, receiving);
+        assert_eq!(futures::executor::block_on(both).1, 100_000);
+    }
+}
+
+fn kind<T, I>(published: Result<T, kvwatch::PublishError<I>>) -> Option<PublishErrorKind> {
+    published.err().map(|refused| refused.kind())
+}
+
+#[test]
 fn closed_publisher_refuses_everything() {
     let closed = PublishErrorKind::Closed(EndReason::ShutDown);
     for dispatched in [true, false] {
@@ -300,6 +328,20 @@ fn closed_publisher_refuses_everything() {
         assert_eq!(publisher.lost(9).unwrap_err().kind(), closed);
         let reserving = publisher.reserve_async().now_or_never().unwrap();
         assert_eq!(reserving.unwrap_err().reason(), EndReason::ShutDown);
+        // A wait for room must not reopen the publisher, for any later call.
+        let (one, none) = (|| [put("k")], || [(9, [put("k")]); 0]);
+        let refusals = futures::executor::block_on(async {
+            [
+                kind(publisher.publish_async(put("k")).await),
+                kind(publisher.publish_transaction_async(one()).await),
+                kind(publisher.publish_transactions_async([(9, one())]).await),
+                kind(publisher.resync_async(9, one()).await),
+                kind(publisher.publish_transactions(none())),
+                kind(publisher.publish_lossy(put("k"))),
+                kind(publisher.publish(put("k"))),
+            ]
+        });
+        assert_eq!(refusals, [Some(closed); 7]);
 
         let thread = std::thread::spawn(|| dispatcher.run());
         assert_eq!(publisher.close(HANG), Ok(()));

@@ -5,7 +5,8 @@ use std::task::{Context, Wake, Waker};
 use std::thread;
 
 use kvwatch::{
-    Builder, Event, PublishErrorKind, Revision, TryRecvError, WatchOptions, Watcher, Writer,
+    Builder, Event, PublishErrorKind, Replay, ReplayError, ReplayRequest, Replayed, Revision,
+    TryRecvError, WatchOptions, Watcher, Writer,
 };
 use kvwatch_tests::{HANG, Rng, in_time, inline_engine, put, ready_revisions, revisions};
 
@@ -147,4 +148,56 @@ fn difference_of_a_resync_is_received_by_its_writer() {
     publisher.by(&me).resync(9, [put("k")]).unwrap();
     assert!(matches!(watcher.try_recv(), Err(TryRecvError::Lagged(lag)) if lag.heals));
     assert_eq!(ready_revisions(&mut watcher), [9]);
+}
+
+#[test]
+fn resync_to_the_next_revision_is_received() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let me = Writer::new();
+    let mut watcher = hub.watch_with("k", not_by(&me)).unwrap();
+    let mut mine = publisher.by(&me);
+    mine.resync(1, [put("k")]).unwrap();
+    mine.publish(put("k")).unwrap();
+    assert_eq!(ready_revisions(&mut watcher), [1]);
+}
+
+/// A store's log with a change in every revision.
+struct EveryRevision;
+
+impl Replay for EveryRevision {
+    fn oldest(&self) -> Revision {
+        1
+    }
+
+    fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+        Ok(Replayed {
+            transactions: vec![(request.from, vec![put("k")])],
+            upto: request.from,
+        })
+    }
+}
+
+#[test]
+fn revisions_that_a_writer_passes_over_are_received() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().replay(EveryRevision));
+    let me = Writer::new();
+    let mut watcher = hub.watch_with("k", not_by(&me)).unwrap();
+    drop(publisher.publish_transactions_async([(1, [put("k")])]));
+    let mut mine = publisher.by(&me);
+    mine.publish_transactions([(2, [put("k")])]).unwrap();
+    mine.lost(4).unwrap();
+    mine.publish(put("k")).unwrap();
+    assert_eq!(ready_revisions(&mut watcher), [1, 3, 4]);
+}
+
+#[test]
+fn writer_hides_nothing_of_another_engine() {
+    let me = Writer::new();
+    let (mut earlier, _hub, _dispatcher) = inline_engine(Builder::new().epoch(1));
+    earlier.by(&me).publish(put("k")).unwrap();
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().epoch(2));
+    let mut watcher = hub.watch_with("k", not_by(&me)).unwrap();
+    publisher.publish(put("k")).unwrap();
+    publisher.by(&me).publish(put("k")).unwrap();
+    assert_eq!(ready_revisions(&mut watcher), [1]);
 }

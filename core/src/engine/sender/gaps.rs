@@ -1,6 +1,7 @@
 //! What the publisher cannot publish: revisions that were dropped, lost or refused, and jumps of the
 //! store's state.
 
+use std::mem;
 use std::ops::Range;
 
 use super::{Sender, WaitPolicy};
@@ -26,6 +27,10 @@ impl Sender {
         counters.published_events.add_unshared(events);
         counters.published_transactions.add_unshared(transactions);
         counters.dropped_events.add_unshared(events);
+        // Skipped revisions between the dropped ones may be another writer's.
+        if !self.writers.is_empty() && revisions.last - revisions.first < transactions as u64 {
+            self.attribute(revisions.first..=revisions.last);
+        }
         self.pass_over(revisions, events > 0);
         Ok(revisions.last)
     }
@@ -82,8 +87,11 @@ impl Sender {
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Chunk>> {
         if chunk.revisions().next() == Some(self.last + 1) {
-            // Nothing is passed over: an ordinary transaction.
-            return self.publish_entries(chunk, wait);
+            // Nothing is passed over: an ordinary transaction, but with the changes of every writer.
+            let writers = mem::take(&mut self.writers);
+            let published = self.publish_entries(chunk, wait);
+            self.writers = writers;
+            return published;
         }
         let revision = match self.reserve_for(&chunk, wait) {
             Ok(revision) => revision,
