@@ -3,15 +3,27 @@
 //! ```text
 //!   value │ create_revision │ mod_revision │ version │ lease      the last four are 8 bytes each
 //! ```
+//!
+//! # Stores of plain values
+//!
+//! [`event`] takes a value for a record only if its last 32 bytes are plausible as these numbers. Text never is,
+//! with or without zeros as padding. Binary values can be, such as four small integers. A store of such values
+//! overrides `Store::event` with [`plain_event`].
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kvwatch::{EventRef, PrevValue};
+use kvwatch::{EventRef, PrevValue, Revision};
 use prost::encoding::{self, WireType, encoded_len_varint, int64, key_len};
 
 use crate::wire::mvccpb::{Event, KeyValue, event::EventType};
 
 /// The bytes of a record after its value.
 const TRAILER: usize = 4 * 8;
+
+/// Stands for `create_revision` in a record without revisions, which would look like zeros of padding.
+const NO_REVISIONS: i64 = i64::from_le_bytes(*b"kvwatch\xff");
+
+/// Above every version, and every revision that is counted from 1. Eight bytes of text are above this.
+const MAX_COUNT: i64 = 1 << 48;
 
 /// Encodes a [`KeyValue`], apart from its key, as the value of a [`Change`](kvwatch::Change).
 ///
@@ -37,7 +49,11 @@ const TRAILER: usize = 4 * 8;
 pub fn encode(kv: &KeyValue) -> Bytes {
     let mut record = BytesMut::with_capacity(kv.value.len() + TRAILER);
     record.put_slice(&kv.value);
-    for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
+    let created = match (kv.create_revision, kv.mod_revision) {
+        (0, 0) => NO_REVISIONS,
+        (created, _) => created,
+    };
+    for number in [created, kv.mod_revision, kv.version, kv.lease] {
         record.put_i64_le(number);
     }
     record.freeze()
@@ -66,25 +82,41 @@ pub fn encode(kv: &KeyValue) -> Bytes {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[must_use]
-pub fn decode(key: Bytes, mut record: Bytes) -> Option<KeyValue> {
-    let length = record.len().checked_sub(TRAILER)?;
-    let trailer = record.split_off(length);
-    let number = |nth: usize| {
-        let bytes = trailer[nth * 8..][..8].try_into();
-        i64::from_le_bytes(bytes.expect("eight bytes"))
+pub fn decode(key: Bytes, record: Bytes) -> Option<KeyValue> {
+    let (value, numbers) = split(&record)?;
+    let fields = Fields {
+        key: &[],
+        value,
+        numbers: without_mark(numbers),
     };
-    Some(KeyValue {
-        key,
-        value: record,
-        create_revision: number(0),
-        mod_revision: number(1),
-        version: number(2),
-        lease: number(3),
-    })
+    Some(fields.to_key_value(key, &record))
 }
 
-/// Converts the event of a record to etcd's event, for `Store::event`. A value that is not a record
-/// is passed on unchanged.
+/// Splits a record into its value and its numbers, as they are stored.
+fn split(record: &[u8]) -> Option<(&[u8], [i64; 4])> {
+    let (value, trailer) = record.split_last_chunk::<TRAILER>()?;
+    let number = |nth: usize| i64::from_le_bytes(trailer.as_chunks().0[nth]);
+    Some((value, std::array::from_fn(number)))
+}
+
+fn without_mark(mut numbers: [i64; 4]) -> [i64; 4] {
+    if numbers[..2] == [NO_REVISIONS, 0] {
+        numbers[0] = 0;
+    }
+    numbers
+}
+
+/// Whether a record in an event of this revision can have these numbers. Its own revision may differ: in a
+/// previous value, in the difference of a resync, or if the store counts otherwise than the hub.
+fn is_plausible([created, modified, version, _]: [i64; 4], revision: i64) -> bool {
+    (created, modified) == (NO_REVISIONS, 0)
+        || (1..=revision.max(MAX_COUNT)).contains(&modified)
+            && (0..=modified).contains(&created)
+            && (0..=MAX_COUNT).contains(&version)
+}
+
+/// Converts the event of a record to etcd's event, for `Store::event`. A value that is
+/// [not a record](self#stores-of-plain-values) is passed on as [`plain_event`] does it.
 ///
 /// ```
 /// use kvwatch::{Builder, Change};
@@ -102,27 +134,48 @@ pub fn decode(key: Bytes, mut record: Bytes) -> Option<KeyValue> {
 /// ```
 #[must_use]
 pub fn event(event: EventRef<'_>) -> Event {
-    let key = event.key_bytes();
-    let read = |record: Bytes| {
-        decode(key.clone(), record.clone()).unwrap_or_else(|| KeyValue {
-            key: key.clone(),
-            value: record,
-            ..KeyValue::default()
-        })
+    convert(event, has_records(event))
+}
+
+/// Converts the event of a store that publishes plain values to etcd's event, for `Store::event`. The value is
+/// unchanged, and `mod_revision` is the event's revision. The other numbers are unknown, and 0.
+///
+/// ```
+/// # use kvwatch::{Builder, Change};
+/// # use kvwatch_etcd::record;
+/// # let (mut publisher, hub) = Builder::new().spawn()?;
+/// let mut watcher = hub.watch("counters")?;
+/// let counters = [1_u64; 4].map(u64::to_le_bytes).concat();
+/// publisher.publish(Change::put("counters", counters.clone()))?;
+///
+/// let kv = record::plain_event(watcher.recv()?.as_ref()).kv.unwrap();
+/// assert_eq!((kv.value.to_vec(), kv.mod_revision), (counters, 1));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[must_use]
+pub fn plain_event(event: EventRef<'_>) -> Event {
+    convert(event, false)
+}
+
+/// Whether the value of an event is a record, or for a delete its previous value.
+fn has_records(event: EventRef<'_>) -> bool {
+    let value: &[u8] = match (event.value(), event.prev_value()) {
+        (Some(value), _) | (None, PrevValue::Value(value)) => value,
+        (None, _) => return false,
+    };
+    split(value).is_some_and(|(_, numbers)| is_plausible(numbers, event.revision().cast_signed()))
+}
+
+fn convert(event: EventRef<'_>, has_records: bool) -> Event {
+    let read = |value: Bytes, revision| {
+        Fields::of(&[], &value, has_records, revision).to_key_value(event.key_bytes(), &value)
     };
     let (kind, kv) = match event.value_bytes() {
-        Some(record) => (EventType::Put, read(record)),
-        None => {
-            let deleted = KeyValue {
-                key: key.clone(),
-                mod_revision: event.revision().cast_signed(),
-                ..KeyValue::default()
-            };
-            (EventType::Delete, deleted)
-        }
+        Some(value) => (EventType::Put, read(value, event.revision())),
+        None => (EventType::Delete, read(Bytes::new(), event.revision())),
     };
     let prev_kv = match event.prev_value_bytes() {
-        PrevValue::Value(record) => Some(read(record)),
+        PrevValue::Value(value) => Some(read(value, 0)),
         PrevValue::Absent | PrevValue::Unavailable => None,
     };
     Event {
@@ -135,21 +188,17 @@ pub fn event(event: EventRef<'_>) -> Event {
 /// Appends the result of [`event`] to `bytes`, encoded as protobuf, for `Store::encode_event`.
 /// Allocates only to grow `bytes`.
 pub fn encode_event(event: EventRef<'_>, bytes: &mut Vec<u8>) {
-    let key: &[u8] = event.key();
-    let kv = match event.value() {
-        Some(record) => Fields::of(key, record),
+    let (key, has_records) = (event.key(), has_records(event));
+    let value: &[u8] = match event.value() {
+        Some(value) => value,
         None => {
             int64::encode(1, &i64::from(i32::from(EventType::Delete)), bytes);
-            Fields {
-                key,
-                value: &[],
-                numbers: [0, event.revision().cast_signed(), 0, 0],
-            }
+            &[]
         }
     };
-    kv.encode(2, bytes);
-    if let PrevValue::Value(record) = event.prev_value() {
-        Fields::of(key, record).encode(3, bytes);
+    Fields::of(key, value, has_records, event.revision()).encode(2, bytes);
+    if let PrevValue::Value(value) = event.prev_value() {
+        Fields::of(key, value, has_records, 0).encode(3, bytes);
     }
 }
 
@@ -162,22 +211,29 @@ struct Fields<'e> {
 }
 
 impl<'e> Fields<'e> {
-    fn of(key: &'e [u8], record: &'e [u8]) -> Self {
-        let Some((value, trailer)) = record.split_last_chunk::<TRAILER>() else {
-            return Self {
-                key,
-                value: record,
-                numbers: [0; 4],
-            };
+    /// Reads a record, or else a plain value that was written at `revision`.
+    fn of(key: &'e [u8], value: &'e [u8], is_record: bool, revision: Revision) -> Self {
+        let (value, numbers) = match split(value) {
+            Some((value, numbers)) if is_record => (value, without_mark(numbers)),
+            _ => (value, [0, revision.cast_signed(), 0, 0]),
         };
-        let mut numbers = [0; 4];
-        for (number, bytes) in numbers.iter_mut().zip(trailer.as_chunks().0) {
-            *number = i64::from_le_bytes(*bytes);
-        }
         Self {
             key,
             value,
             numbers,
+        }
+    }
+
+    /// Shares the bytes of `record`, from which these fields were read.
+    fn to_key_value(&self, key: Bytes, record: &Bytes) -> KeyValue {
+        let [create_revision, mod_revision, version, lease] = self.numbers;
+        KeyValue {
+            key,
+            value: record.slice(..self.value.len()),
+            create_revision,
+            mod_revision,
+            version,
+            lease,
         }
     }
 
@@ -249,6 +305,41 @@ mod tests {
             lease,
             ..KeyValue::default()
         })
+    }
+
+    /// Converts a put of this value at revision 9, over the same previous value.
+    fn converted(value: Bytes) -> Event {
+        let (mut publisher, hub) = Builder::new().start_revision(8).spawn().unwrap();
+        let options = WatchOptions::new().prev_value(true);
+        let mut watcher = hub.watch_with("k", options).unwrap();
+        let change = Change::put("k", value.clone()).with_prev_value(PrevValue::Value(value));
+        publisher.publish(change).unwrap();
+        event(watcher.recv().unwrap().as_ref())
+    }
+
+    #[test]
+    fn plain_values_keep_their_bytes_and_revision() {
+        let text = "postgres://db.internal:5432/orders?ssl=true&application_name=kvwatch";
+        for length in 0..=text.len() {
+            for padding in 0..40 {
+                let value = [&text.as_bytes()[..length], &vec![0; padding]].concat();
+                let event = converted(value.clone().into());
+                let (kv, prev) = (event.kv.unwrap(), event.prev_kv.unwrap());
+                assert_eq!((kv.value.to_vec(), kv.mod_revision), (value.clone(), 9));
+                assert_eq!(prev.value, value);
+            }
+        }
+    }
+
+    #[test]
+    fn records_keep_their_numbers() {
+        let cases = [[2, 9, 3, 7], [2, 5, 3, -1], [10, 10, 1, 0], [0, 9, 0, 0]];
+        for numbers in cases.into_iter().chain([[0; 4], [0, 0, 4, 7]]) {
+            let kv = converted(record(b"v", numbers)).kv.unwrap();
+            let found = [kv.create_revision, kv.mod_revision, kv.version, kv.lease];
+            assert_eq!((&kv.value[..], found), (&b"v"[..], numbers));
+            assert_eq!(decode("k".into(), record(b"v", numbers)), Some(kv));
+        }
     }
 
     #[test]

@@ -134,7 +134,8 @@ pub trait Store: Send + Sync + 'static {
     /// previous value.
     ///
     /// May be called for each event and each watch that receives the event, so it should not read the store.
-    /// Default: [`record::event`], for stores that publish records.
+    /// Default: [`record::event`], which reads records and passes text on. A store of plain binary values calls
+    /// [`record::plain_event`] here.
     ///
     /// ```
     /// use bytes::Bytes;
