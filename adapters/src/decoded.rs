@@ -31,8 +31,9 @@
 use std::fmt;
 use std::task::{Context, Poll, ready};
 
-use crate::receives::{EVENTS_PER_POLL, ReceiveState, impl_receives, reads_a_step};
-use crate::{Event, PrevValue, RecvError, Watcher};
+use crate::poll_budget::{EVENTS_PER_POLL, reads_a_step};
+use crate::receives::ReceiveState;
+use crate::{Bookmark, Event, PrevValue, RecvError, Watcher};
 
 /// An event with its decoded value.
 ///
@@ -91,8 +92,12 @@ impl<T, F: FnMut(&[u8], &[u8]) -> Option<T>> DecodedWatcher<F> {
         Self {
             watcher,
             decode,
-            receives: ReceiveState::new(),
+            receives: ReceiveState::default(),
         }
+    }
+
+    fn position(&self) -> Bookmark {
+        self.watcher.bookmark()
     }
 
     /// Polls for the next event whose value passes now, or has passed before.
@@ -131,7 +136,7 @@ impl<F> DecodedWatcher<F> {
     }
 }
 
-impl_receives!(
+crate::impl_receives!(
     DecodedWatcher<F>,
     DecodedEvent<T>,
     T,

@@ -50,8 +50,9 @@ mod newest;
 use std::fmt;
 use std::task::{Context, Poll};
 
-use crate::receives::{EVENTS_PER_POLL, ReceiveState, impl_receives};
-use crate::{Lagged, RecvError, Revision, TryRecvError, Watcher};
+use crate::poll_budget::EVENTS_PER_POLL;
+use crate::receives::ReceiveState;
+use crate::{Bookmark, Lagged, RecvError, Revision, TryRecvError, Watcher};
 pub use event::LatestEvent;
 pub use keys::ChangedKeys;
 use newest::NewestByKey;
@@ -65,8 +66,7 @@ const EVENTS_PER_STEP: usize = 256;
 /// [`WatcherExt::latest`](crate::stream::WatcherExt::latest). The [module](self) describes the order of
 /// events.
 ///
-/// Blocking, async and polling receives, the iterator and the stream can be mixed freely. To let other
-/// tasks run beside a busy one, wrap the receives in `tokio::task::coop::cooperative`.
+/// Blocking, async and polling receives, the iterator and the stream can be mixed freely.
 ///
 /// - **Lagging:** a slow consumer delays nobody. It catches up from the history, and each receive
 ///   delivers the newest event of a key. If the history no longer has the next event, it gets a lag, as
@@ -114,7 +114,7 @@ impl Latest {
             pending_error: None,
             healing: None,
             moved: 0,
-            receives: ReceiveState::new(),
+            receives: ReceiveState::default(),
         }
     }
 
@@ -177,6 +177,11 @@ impl Latest {
     /// counts the events in the buffer as received.
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
+    }
+
+    fn position(&self) -> Bookmark {
+        let (epoch, revision) = (self.watcher.bookmark().epoch, self.progress());
+        Bookmark { epoch, revision }
     }
 
     /// Moves the available events into the buffer, up to a lag or the end, and returns the first.
@@ -243,7 +248,7 @@ impl Latest {
     }
 }
 
-impl_receives!(Latest, LatestEvent);
+crate::impl_receives!(Latest, LatestEvent);
 
 impl From<Watcher> for Latest {
     fn from(watcher: Watcher) -> Self {

@@ -57,7 +57,7 @@
 //! | `tokio` | wrappers that take part in tokio's budget and use its clock |
 //! | `flume` | a watch that a pool of workers shares |
 //! | `metrics` | figures for Prometheus and others |
-//! | `redb` | the positions of subscriptions in a redb database |
+//! | `redb` | the positions of subscriptions in a database of redb 4. For redb 5, use `kvwatch-redb` |
 //! | `serde` | changes, events and bookmarks as JSON and other formats |
 //! | `tower` | HTTP clients that read their own writes |
 //! | `async-std` | timeouts on the clock of async-std, which is discontinued |
@@ -77,8 +77,10 @@ pub mod latest;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 pub mod mirror;
+mod poll_budget;
 pub mod progress;
-mod receives;
+#[doc(hidden)]
+pub mod receives;
 pub mod stream;
 pub mod subscription;
 mod thread_waker;

@@ -1,10 +1,12 @@
 //! A watcher that reports its progress while nothing matches.
 
-use std::future::Future;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use crate::receives::{ReceiveState, impl_receives};
+use crate::receives::ReceiveState;
+use crate::thread_waker::{block_until, deadline_after};
 use crate::{Bookmark, Event, Reached, RecvError, Revision, Watcher};
 
 /// An item of a [`ProgressWatcher`].
@@ -27,14 +29,15 @@ use crate::{Bookmark, Event, Reached, RecvError, Revision, Watcher};
 pub enum EventOrProgress {
     /// A matching event.
     Event(Event),
-    /// The watcher has delivered everything up to this position. Other keys have changed since the last
-    /// item.
+    /// The watcher has delivered everything up to this position.
     Progress(Bookmark),
 }
 
 /// Delivers events, and its progress while nothing matches: from
 /// [`WatcherExt::with_progress`](crate::WatcherExt::with_progress). A quiet consumer can store this
 /// [`Bookmark`], so that the history still has the events after it, or tell readers how fresh they are.
+///
+/// Progress comes after a number of revisions, or [after a time](Self::recv_or_progress).
 ///
 /// Lagging, dropping and closing are those of [`Watcher`].
 ///
@@ -73,8 +76,77 @@ impl ProgressWatcher {
             watcher,
             interval: interval.max(1),
             waiting: None,
-            receives: ReceiveState::new(),
+            receives: ReceiveState::default(),
         }
+    }
+
+    /// Waits for the next item, blocking the thread. If none comes within `quiet`, returns the progress instead,
+    /// even if it has not moved. In a loop this is a heartbeat.
+    ///
+    /// For progress by time alone, pass `u64::MAX` to [`with_progress`](crate::WatcherExt::with_progress). The
+    /// newest commits to other keys may show only in the next heartbeat.
+    ///
+    /// ```
+    /// # use kvwatch::{Builder, WatcherExt, progress::EventOrProgress};
+    /// # use std::time::Duration;
+    /// # let (_publisher, hub) = Builder::new().spawn()?;
+    /// let mut watcher = hub.watch("quiet")?.with_progress(u64::MAX);
+    /// let heartbeat = watcher.recv_or_progress(Duration::from_millis(10))?;
+    /// assert_eq!(heartbeat, EventOrProgress::Progress(hub.bookmark()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`recv`](Self::recv).
+    pub fn recv_or_progress(&mut self, quiet: Duration) -> Result<EventOrProgress, RecvError> {
+        let received = block_until(deadline_after(quiet), |cx| self.poll_recv(cx));
+        received.unwrap_or_else(|| Ok(self.tell(self.position())))
+    }
+
+    /// [`recv_or_progress`](Self::recv_or_progress) for tasks: returns the progress once `timer` completes.
+    /// kvwatch has no timer of its own, so pass a sleep or a tick of your runtime.
+    ///
+    /// Cancel safe: a dropped future has received nothing.
+    ///
+    /// ```
+    /// # use kvwatch::{Builder, WatcherExt, progress::EventOrProgress};
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_publisher, hub) = Builder::new().spawn()?;
+    /// let mut watcher = hub.watch("quiet")?.with_progress(u64::MAX);
+    /// let mut interval = tokio::time::interval(Duration::from_secs(15));
+    /// let heartbeat = watcher.recv_or_progress_async(interval.tick()).await?;
+    /// assert_eq!(heartbeat, EventOrProgress::Progress(hub.bookmark()));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`recv`](Self::recv).
+    pub async fn recv_or_progress_async(
+        &mut self,
+        timer: impl IntoFuture,
+    ) -> Result<EventOrProgress, RecvError> {
+        let mut timer = pin!(timer.into_future());
+        poll_fn(|cx| {
+            ready!(self.receives.poll_turn(cx));
+            if let Poll::Ready(received) = self.poll_recv(cx) {
+                return Poll::Ready(received);
+            }
+            ready!(timer.as_mut().poll(cx));
+            Poll::Ready(Ok(self.tell(self.position())))
+        })
+        .await
+    }
+
+    fn tell(&mut self, progress: Bookmark) -> EventOrProgress {
+        self.told = progress.revision;
+        EventOrProgress::Progress(progress)
+    }
+
+    fn position(&self) -> Bookmark {
+        self.watcher.bookmark()
     }
 
     /// Polls for the next event, or for progress.
@@ -88,8 +160,7 @@ impl ProgressWatcher {
             let bookmark = self.watcher.bookmark();
             let next = self.told.saturating_add(self.interval);
             if bookmark.revision >= next {
-                self.told = bookmark.revision;
-                return Poll::Ready(Ok(EventOrProgress::Progress(bookmark)));
+                return Poll::Ready(Ok(self.tell(bookmark)));
             }
             if self.watcher.is_behind() {
                 // One step of the history is enough for one poll.
@@ -122,4 +193,4 @@ impl ProgressWatcher {
     }
 }
 
-impl_receives!(ProgressWatcher, EventOrProgress);
+crate::impl_receives!(ProgressWatcher, EventOrProgress);

@@ -1,47 +1,171 @@
-//! The ways to receive that the watchers of this crate share.
+//! The ways to receive that every receiver shares.
+//!
+//! This is public for the source crates of kvwatch only. It is not part of the API, and may change in any
+//! release.
 
-use std::task::Waker;
+mod after_state;
 
-use crate::Watcher;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 
-/// The most events that one poll takes without delivering one. Then it lets other tasks run.
-pub(crate) const EVENTS_PER_POLL: usize = 1_024;
+pub use futures_core::stream::{FusedStream, Stream};
 
-/// Whether the next poll of this watcher reads a step of the history or of the store's own log. A step
-/// may take long and bring a single event, so one is enough for one poll.
-pub(crate) fn reads_a_step(watcher: &Watcher) -> bool {
-    watcher.is_empty() && watcher.is_behind()
-}
+pub use crate::thread_waker::{block_until, poll_now};
+pub use after_state::{AfterState, Next};
+
+/// The number of items after which a task yields, as it does with a [`Watcher`](crate::Watcher).
+const ITEMS_PER_TURN: u16 = 256;
 
 /// An iterator that waits for each item of a watcher, blocking the thread: from the `iter` methods
 /// of this crate. Its items and its end are those of the watcher as a stream.
 #[derive(Debug)]
 #[must_use = "iterators do nothing until they are used"]
-pub struct Items<'a, W>(pub(crate) &'a mut W);
+pub struct Items<'a, W>(&'a mut W);
 
-/// What a watcher keeps between two receives.
-#[derive(Debug)]
-pub(crate) struct ReceiveState {
-    /// The stream has yielded its last item.
-    pub(crate) terminated: bool,
-    /// The waker of the last poll, if that had no item. Otherwise one that does nothing.
-    pub(crate) waiting: Waker,
+impl<W: Stream + Unpin> Iterator for Items<'_, W> {
+    type Item = W::Item;
+
+    fn next(&mut self) -> Option<W::Item> {
+        block_until(None, |cx| Pin::new(&mut *self.0).poll_next(cx)).flatten()
+    }
 }
 
-impl ReceiveState {
-    pub(crate) fn new() -> Self {
+/// Iterates over a receiver.
+pub fn items<W>(receiver: &mut W) -> Items<'_, W> {
+    Items(receiver)
+}
+
+/// The state of a receiver between two receives.
+#[derive(Debug)]
+pub struct ReceiveState {
+    /// The stream has yielded its last item.
+    pub terminated: bool,
+    /// The waker of the last poll, if that had no item. Otherwise one that does nothing.
+    pub waiting: Waker,
+    /// The number of items that a task has received since it last waited or yielded.
+    in_a_row: u16,
+}
+
+impl Default for ReceiveState {
+    fn default() -> Self {
         Self {
             terminated: false,
             waiting: Waker::noop().clone(),
+            in_a_row: 0,
         }
     }
 }
 
-/// Gives a type its receives, its iterator and its stream. It needs a method `poll_item`, from
-/// which all of them are made, and a field `receives` with a [`ReceiveState`].
+impl ReceiveState {
+    /// Records the outcome of a poll.
+    pub fn polled(&mut self, cx: &Context<'_>, is_ready: bool) {
+        if is_ready {
+            self.waiting.clone_from(Waker::noop());
+        } else {
+            self.waiting.clone_from(cx.waker());
+            self.in_a_row = 0;
+        }
+    }
+
+    /// Counts a receive of a task. Pending, with the task woken, if it must yield first.
+    pub fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if self.in_a_row < ITEMS_PER_TURN {
+            self.in_a_row += 1;
+            return Poll::Ready(());
+        }
+        self.in_a_row = 0;
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+/// Gives a type its receives, its bookmark, its iterator and its stream.
+///
+/// The type needs the methods `poll_item` and `position`, and a field `receives` with a [`ReceiveState`]. Its
+/// errors are those of `recv`, `try_recv` and `recv_timeout`, and need the variants `Closed`, `Empty` and
+/// `Timeout` in this order.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! impl_receives {
     ($type:ty, $item:ty $(, $($generic:tt)+)?) => {
-        impl $(<$($generic)+>)? $type {
+        $crate::impl_receives!(
+            $type, $item;
+            $crate::RecvError, $crate::TryRecvError, $crate::RecvTimeoutError;
+            $($($generic)+)?
+        );
+    };
+    ($type:ty, $item:ty; $error:ty, $try_error:ty, $timeout_error:ty; $($generic:tt)*) => {
+        impl<$($generic)*> $type {
+            /// Waits for the next item, blocking the thread.
+            ///
+            /// # Errors
+            /// `Closed` once the watcher has ended, on every further call too. After any other error,
+            /// such as a lag in the place of missed events, the next call continues.
+            pub fn recv(&mut self) -> Result<$item, $error> {
+                $crate::receives::block_until(None, |cx| self.poll_recv(cx))
+                    .expect("a wait without a deadline completes")
+            }
+
+            /// Receives the next item without waiting. A task that waits in
+            /// [`poll_recv`](Self::poll_recv) is woken for the next one all the same.
+            ///
+            /// # Errors
+            /// `Empty` if there is none yet; otherwise as [`recv`](Self::recv).
+            pub fn try_recv(&mut self) -> Result<$item, $try_error> {
+                let waiting = self.receives.waiting.clone();
+                match $crate::receives::poll_now(&waiting, |cx| self.poll_item(cx)) {
+                    Some(received) => Ok(received?),
+                    None => Err(<$try_error>::Empty),
+                }
+            }
+
+            /// Waits for the next item for at most `timeout`, blocking the thread.
+            ///
+            /// # Errors
+            /// `Timeout` if none came in time; otherwise as [`recv`](Self::recv).
+            pub fn recv_timeout(
+                &mut self,
+                timeout: std::time::Duration,
+            ) -> Result<$item, $timeout_error> {
+                self.recv_until(std::time::Instant::now().checked_add(timeout))
+            }
+
+            /// Waits for the next item until `deadline` at the latest, blocking the thread.
+            ///
+            /// # Errors
+            /// As [`recv_timeout`](Self::recv_timeout).
+            pub fn recv_deadline(
+                &mut self,
+                deadline: std::time::Instant,
+            ) -> Result<$item, $timeout_error> {
+                self.recv_until(Some(deadline))
+            }
+
+            fn recv_until(
+                &mut self,
+                deadline: Option<std::time::Instant>,
+            ) -> Result<$item, $timeout_error> {
+                match $crate::receives::block_until(deadline, |cx| self.poll_recv(cx)) {
+                    Some(received) => Ok(received?),
+                    None => Err(<$timeout_error>::Timeout),
+                }
+            }
+
+            /// Waits for the next item, on any executor. A task that always finds items yields after
+            /// every 256 of them.
+            ///
+            /// Cancel safe: a dropped future has received nothing.
+            ///
+            /// # Errors
+            /// As [`recv`](Self::recv).
+            pub async fn recv_async(&mut self) -> Result<$item, $error> {
+                std::future::poll_fn(|cx| {
+                    std::task::ready!(self.receives.poll_turn(cx));
+                    self.poll_recv(cx)
+                })
+                .await
+            }
+
             /// Polls for the next item. If there is none yet, the waker of the latest call is woken
             /// once there is; a thread that waits in between replaces it. A poll that stops early,
             /// to let other tasks run, wakes it at once.
@@ -53,140 +177,61 @@ macro_rules! impl_receives {
             pub fn poll_recv(
                 &mut self,
                 cx: &mut std::task::Context<'_>,
-            ) -> std::task::Poll<Result<$item, $crate::RecvError>> {
+            ) -> std::task::Poll<Result<$item, $error>> {
                 let polled = self.poll_item(cx);
-                let waiting = match polled {
-                    std::task::Poll::Pending => cx.waker(),
-                    std::task::Poll::Ready(_) => std::task::Waker::noop(),
-                };
-                self.receives.waiting.clone_from(waiting);
+                self.receives.polled(cx, polled.is_ready());
                 polled
-            }
-
-            /// Waits for the next item, blocking the thread.
-            ///
-            /// # Errors
-            /// [`Lagged`](crate::RecvError::Lagged) if events were missed, in their place;
-            /// [`Closed`](crate::RecvError::Closed) once the watcher has ended, on every further
-            /// call too.
-            pub fn recv(&mut self) -> Result<$item, $crate::RecvError> {
-                $crate::thread_waker::block_until(None, |cx| self.poll_recv(cx))
-                    .expect("a wait without a deadline completes")
-            }
-
-            /// Receives the next item without waiting. A task that waits in
-            /// [`poll_recv`](Self::poll_recv) is woken for the next one all the same.
-            ///
-            /// # Errors
-            /// [`Empty`](crate::TryRecvError::Empty) if there is none yet; otherwise as
-            /// [`recv`](Self::recv).
-            pub fn try_recv(&mut self) -> Result<$item, $crate::TryRecvError> {
-                let waiting = self.receives.waiting.clone();
-                match $crate::thread_waker::poll_now(&waiting, |cx| self.poll_item(cx)) {
-                    Some(received) => received.map_err(Into::into),
-                    None => Err($crate::TryRecvError::Empty),
-                }
-            }
-
-            /// Waits for the next item for at most `timeout`, blocking the thread.
-            ///
-            /// # Errors
-            /// [`Timeout`](crate::RecvTimeoutError::Timeout) if none came in time; otherwise as
-            /// [`recv`](Self::recv).
-            pub fn recv_timeout(
-                &mut self,
-                timeout: std::time::Duration,
-            ) -> Result<$item, $crate::RecvTimeoutError> {
-                self.recv_until($crate::thread_waker::deadline_after(timeout))
-            }
-
-            /// Waits for the next item until `deadline` at the latest, blocking the thread.
-            ///
-            /// # Errors
-            /// As [`recv_timeout`](Self::recv_timeout).
-            pub fn recv_deadline(
-                &mut self,
-                deadline: std::time::Instant,
-            ) -> Result<$item, $crate::RecvTimeoutError> {
-                self.recv_until(Some(deadline))
-            }
-
-            fn recv_until(
-                &mut self,
-                deadline: Option<std::time::Instant>,
-            ) -> Result<$item, $crate::RecvTimeoutError> {
-                match $crate::thread_waker::block_until(deadline, |cx| self.poll_recv(cx)) {
-                    Some(received) => received.map_err(Into::into),
-                    None => Err($crate::RecvTimeoutError::Timeout),
-                }
-            }
-
-            /// Waits for the next item, on any executor.
-            ///
-            /// Cancel safe: a dropped future has received nothing.
-            ///
-            /// # Errors
-            /// As [`recv`](Self::recv).
-            pub async fn recv_async(&mut self) -> Result<$item, $crate::RecvError> {
-                std::future::poll_fn(|cx| self.poll_recv(cx)).await
             }
 
             /// An iterator that waits for each item, blocking the thread. Its items and its end are
             /// those of the stream.
             pub fn iter(&mut self) -> $crate::Items<'_, Self> {
-                $crate::Items(self)
+                $crate::receives::items(self)
             }
 
-            /// Turns the result of a receive into an item of the stream or iterator.
-            fn stream_item(
-                &mut self,
-                received: Result<$item, $crate::RecvError>,
-            ) -> Option<Result<$item, $crate::RecvError>> {
-                if let Err($crate::RecvError::Closed(reason)) = received {
-                    self.receives.terminated = true;
-                    if reason.is_normal() {
-                        return None;
-                    }
-                }
-                Some(received)
+            /// The position from which a later watch resumes. Every change up to it was received, or
+            /// reported as missed. In the middle of a transaction it stays before the transaction,
+            /// whose first part then comes again.
+            ///
+            /// If the receiver starts with a state and has not delivered that yet, every hub refuses
+            /// this bookmark.
+            #[must_use]
+            pub fn bookmark(&self) -> $crate::Bookmark {
+                self.position()
             }
         }
 
-        impl<$($($generic)+)?> Iterator for $crate::Items<'_, $type> {
-            type Item = Result<$item, $crate::RecvError>;
-
-            fn next(&mut self) -> Option<Self::Item> {
-                if self.0.receives.terminated {
-                    return None;
-                }
-                let received = self.0.recv();
-                self.0.stream_item(received)
-            }
-        }
-
-        /// A lag is an `Err` item in its place. An abnormal end is one `Err` item. After that item,
-        /// and after a shutdown or a close, the stream yields `None` for ever.
-        impl $(<$($generic)+>)? futures_core::stream::Stream for $type {
-            type Item = Result<$item, $crate::RecvError>;
+        /// Yields the results of `recv_async`. An abnormal end is one `Err` item. After that item, and
+        /// after a shutdown or a close, the stream yields `None` for ever.
+        impl<$($generic)*> $crate::receives::Stream for $type {
+            type Item = Result<$item, $error>;
 
             fn poll_next(
                 self: std::pin::Pin<&mut Self>,
                 cx: &mut std::task::Context<'_>,
             ) -> std::task::Poll<Option<Self::Item>> {
+                type Error = $error;
                 let this = self.get_mut();
                 if this.receives.terminated {
                     return std::task::Poll::Ready(None);
                 }
-                this.poll_recv(cx).map(|received| this.stream_item(received))
+                std::task::ready!(this.receives.poll_turn(cx));
+                this.poll_recv(cx).map(|received| {
+                    if let Err(Error::Closed(reason)) = &received {
+                        this.receives.terminated = true;
+                        if reason.is_normal() {
+                            return None;
+                        }
+                    }
+                    Some(received)
+                })
             }
         }
 
-        impl $(<$($generic)+>)? futures_core::stream::FusedStream for $type {
+        impl<$($generic)*> $crate::receives::FusedStream for $type {
             fn is_terminated(&self) -> bool {
                 self.receives.terminated
             }
         }
     };
 }
-
-pub(crate) use impl_receives;

@@ -48,7 +48,7 @@ use std::error::Error;
 use std::fmt;
 use std::task::{Context, Poll};
 
-use crate::receives::{ReceiveState, impl_receives};
+use crate::receives::ReceiveState;
 use crate::{Bookmark, Event, Hub, RecvError, Selector, WatchError, WatchOptions, Watcher};
 pub use file::FilePositions;
 #[cfg(feature = "redb")]
@@ -214,7 +214,7 @@ impl<P: Positions> Subscription<P> {
             watcher,
             positions,
             acknowledged,
-            receives: ReceiveState::new(),
+            receives: ReceiveState::default(),
         })
     }
 
@@ -277,6 +277,10 @@ impl<P> Subscription<P> {
         &mut self.watcher
     }
 
+    fn position(&self) -> Bookmark {
+        self.watcher.bookmark()
+    }
+
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, RecvError>> {
         self.watcher.poll_recv(cx)
     }
@@ -285,7 +289,7 @@ impl<P> Subscription<P> {
 /// Nothing in it is pinned.
 impl<P> Unpin for Subscription<P> {}
 
-impl_receives!(Subscription<P>, Event, P);
+crate::impl_receives!(Subscription<P>, Event, P);
 
 impl<P> fmt::Debug for Subscription<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

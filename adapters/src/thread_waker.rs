@@ -86,7 +86,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// Polls until the result is ready or the deadline has passed. Polls once more after the
 /// deadline, so a result that is ready by then is returned. `None` is a timeout.
-pub(crate) fn block_until<T>(
+pub fn block_until<T>(
     deadline: Option<Instant>,
     mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
 ) -> Option<T> {
@@ -105,10 +105,7 @@ pub(crate) fn block_until<T>(
 
 /// Polls without waiting. A poll that wakes itself has more work to do and is repeated. `task` is
 /// the one that waits for the same result: it is woken once there is one.
-pub(crate) fn poll_now<T>(
-    task: &Waker,
-    mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
-) -> Option<T> {
+pub fn poll_now<T>(task: &Waker, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Option<T> {
     let step = Arc::new(StepWaker {
         task: task.clone(),
         woken: AtomicBool::new(false),

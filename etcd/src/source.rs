@@ -62,6 +62,7 @@ mod prints;
 mod reads;
 mod recent;
 mod session;
+mod state_watcher;
 
 #[cfg(feature = "proxy")]
 pub(crate) use answers::{Abilities, from_etcd, is_compacted};
@@ -73,8 +74,9 @@ pub use error::{ConnectError, Divergence, OnDivergence, SourceEnd, SyncError, Va
 pub use handle::{SourceHandle, SourceState, SourceStatus};
 #[cfg(feature = "proxy")]
 pub(crate) use members::endpoint_url;
-pub use mirror::{SourceMirror, SourceMirrorDriver, SourceStateWatcher};
+pub use mirror::{SourceMirror, SourceMirrorDriver};
 #[cfg(feature = "proxy")]
 pub(crate) use open_watch::OpenWatch;
 pub use options::EtcdSource;
 pub use reads::SourceReader;
+pub use state_watcher::SourceStateWatcher;

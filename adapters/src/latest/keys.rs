@@ -3,8 +3,8 @@
 use std::task::{Context, Poll};
 
 use super::Latest;
-use crate::receives::{ReceiveState, impl_receives};
-use crate::{Bytes, RecvError, Watcher};
+use crate::receives::ReceiveState;
+use crate::{Bookmark, Bytes, RecvError, Watcher};
 
 /// Delivers the keys that have changed, without their values: from [`Latest::keys`].
 ///
@@ -36,12 +36,16 @@ impl Latest {
         self.buffer.only_keys = true;
         ChangedKeys {
             latest: self,
-            receives: ReceiveState::new(),
+            receives: ReceiveState::default(),
         }
     }
 }
 
 impl ChangedKeys {
+    fn position(&self) -> Bookmark {
+        self.latest.position()
+    }
+
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, RecvError>> {
         let polled = self.latest.poll_item(cx);
         polled.map_ok(|event| event.key().clone())
@@ -53,4 +57,4 @@ impl ChangedKeys {
     }
 }
 
-impl_receives!(ChangedKeys, Bytes);
+crate::impl_receives!(ChangedKeys, Bytes);

@@ -20,7 +20,7 @@ use super::updater::{Phase, Updater};
 use crate::thread_waker::{block_on, block_until, deadline_after, poll_now};
 use crate::{Backoff, EndReason, Hub, Revision, Selector, WatchError};
 
-/// After this many steps [`MirrorDriver::run_async`] lets other tasks run.
+/// The number of steps after which a task yields.
 const STEPS_PER_POLL: usize = 16;
 
 /// Keeps a [`Mirror`] up to date while it runs: on a thread with [`run`](Self::run), in a task of any
@@ -79,6 +79,8 @@ const STEPS_PER_POLL: usize = 16;
 #[must_use = "a mirror is only kept up to date while its driver runs"]
 pub struct MirrorDriver<R, T = Raw> {
     updater: Updater<R, T>,
+    /// The number of steps since the driver last yielded.
+    steps: usize,
 }
 
 impl Mirror {
@@ -185,7 +187,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         decode: Box<dyn Decode<T>>,
     ) -> Result<(Mirror<T>, Self), WatchError> {
         let updater = Updater::new(hub, selector, options, reader, decode)?;
-        let driver = Self { updater };
+        let driver = Self { updater, steps: 0 };
         Ok((driver.mirror(), driver))
     }
 
@@ -238,12 +240,9 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// As [`run`](Self::run).
     pub async fn run_async(&mut self) -> Result<EndReason, MirrorError<R::Error>> {
         loop {
-            for _ in 0..STEPS_PER_POLL {
-                if let Step::Ended(reason) = self.step_async().await? {
-                    return Ok(reason);
-                }
+            if let Step::Ended(reason) = self.step_async().await? {
+                return Ok(reason);
             }
-            yield_now().await;
         }
     }
 
@@ -391,6 +390,11 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// # Errors
     /// As [`run`](Self::run).
     pub async fn step_async(&mut self) -> Result<Step, MirrorError<R::Error>> {
+        if self.steps == STEPS_PER_POLL {
+            self.steps = 0;
+            yield_now().await;
+        }
+        self.steps += 1;
         self.updater.step().await
     }
 }

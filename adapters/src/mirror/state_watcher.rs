@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 use super::error::{MirrorEnd, MirrorWaitError, WatchStateError};
 use super::handle::{Applied, Mirror};
 use super::view::View;
-use crate::receives::{EVENTS_PER_POLL, ReceiveState, impl_receives, reads_a_step};
-use crate::{EndReason, Event, Lagged, RecvError, Revision, Selector, Watcher};
+use crate::receives::{AfterState, Next, ReceiveState};
+use crate::{Bookmark, EndReason, Event, RecvError, Selector};
 
 /// An item of a [`StateWatcher`].
 ///
@@ -81,10 +81,8 @@ pub enum StateEvent {
 #[must_use = "a watcher that is dropped is unregistered"]
 pub struct StateWatcher {
     mirror: Mirror,
-    watcher: Watcher,
-    /// The revision of the last state.
-    state: Revision,
-    /// A state that must be delivered before any further event.
+    changes: AfterState,
+    /// The wait for a state that must be delivered before any further event.
     loading: Option<Applied>,
     receives: ReceiveState,
 }
@@ -108,14 +106,11 @@ impl Mirror {
                 mirrored: mirrored.clone(),
             });
         }
-        let watcher = self.shared.hub.watch(selector)?;
-        let state = watcher.start_revision() - 1;
         Ok(StateWatcher {
-            loading: Some(self.wait_for_async(state)),
+            changes: AfterState::new(self.shared.hub.watch(selector)?),
+            loading: None,
             mirror: self.clone(),
-            watcher,
-            state,
-            receives: ReceiveState::new(),
+            receives: ReceiveState::default(),
         })
     }
 }
@@ -123,31 +118,24 @@ impl Mirror {
 impl StateWatcher {
     /// Polls for the next state or change. Its error is never a lag.
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<StateEvent, RecvError>> {
-        for _ in 0..EVENTS_PER_POLL {
-            if let Some(loading) = &mut self.loading {
-                let loaded = ready!(Pin::new(loading).poll(cx));
-                return Poll::Ready(self.load(loaded).map(StateEvent::State));
-            }
-            match ready!(self.watcher.poll_recv(cx)) {
-                // The state has it.
-                Ok(event) if event.revision() <= self.state => {}
-                Ok(event) => return Poll::Ready(Ok(StateEvent::Change(event))),
-                Err(RecvError::Lagged(lagged)) => self.handle_lag(lagged),
-                Err(ended) => return Poll::Ready(Err(ended)),
-            }
-            if reads_a_step(&self.watcher) {
-                break;
-            }
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        let revision = match ready!(self.changes.poll(cx)).map_err(RecvError::Closed)? {
+            Next::Change(event) => return Poll::Ready(Ok(StateEvent::Change(event))),
+            Next::State(revision) => revision,
+        };
+        let wait = || self.mirror.wait_for_async(revision);
+        let loaded = ready!(Pin::new(self.loading.get_or_insert_with(wait)).poll(cx));
+        Poll::Ready(self.load(loaded).map(StateEvent::State))
+    }
+
+    fn position(&self) -> Bookmark {
+        self.changes.bookmark()
     }
 
     fn load(&mut self, loaded: Result<View, MirrorWaitError>) -> Result<View, RecvError> {
         match loaded {
             Ok(view) => {
                 self.loading = None;
-                self.state = view.revision();
+                self.changes.delivered(view.revision());
                 Ok(if *self.selector() == self.mirror.shared.selector {
                     view
                 } else {
@@ -162,29 +150,19 @@ impl StateWatcher {
         }
     }
 
-    fn handle_lag(&mut self, lagged: Lagged) {
-        // The lowest revision of a state that needs no event of the lag.
-        let known = lagged.last + u64::from(lagged.heals);
-        let is_healed = lagged.heals && self.state < lagged.first;
-        if known > self.state && !is_healed {
-            self.loading = Some(self.mirror.wait_for_async(known));
-        }
-    }
-
     /// The keys whose state and changes this delivers.
     #[must_use]
     pub fn selector(&self) -> &Selector {
-        self.watcher.selector()
+        self.changes.get_ref().selector()
     }
 }
 
-impl_receives!(StateWatcher, StateEvent);
+crate::impl_receives!(StateWatcher, StateEvent);
 
 impl fmt::Debug for StateWatcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StateWatcher")
-            .field("watcher", &self.watcher)
-            .field("state", &self.state)
+            .field("changes", &self.changes)
             .field("loading", &self.loading)
             .finish_non_exhaustive()
     }

@@ -35,7 +35,7 @@ use super::shared::Shared;
 use super::snapshot::{Snapshot, SnapshotReader, SnapshotRequest};
 use super::step::Step;
 use super::view::View;
-use crate::receives::reads_a_step;
+use crate::poll_budget::reads_a_step;
 use crate::{
     EndReason, Hub, Lagged, MAX_REVISION, Reached, RecvError, Revision, Selector, WatchError,
     Watcher,

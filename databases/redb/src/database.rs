@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use kvwatch::mirror::{Mirror, MirrorDriver};
+use kvwatch::receives::AfterState;
 use kvwatch::{Bookmark, Hub, Revision, WaitError, WatchError, WatchOptions};
 use kvwatch_log::{ChangeLog, LogDatabase, LogPositions, Options, Retention, Rows};
 use redb::{
@@ -278,7 +279,7 @@ impl WatchedDatabase {
     ) -> Result<TableWatcher<K, V>, WatchTableError> {
         let (reader, _) = self.reader(table)?;
         let watcher = self.hub.watch(selector(table))?;
-        Ok(TableWatcher::new(watcher, reader, None))
+        Ok(TableWatcher::new(AfterState::new(watcher), reader))
     }
 
     /// Goes on after a [bookmark](TableWatcher::bookmark) of an earlier watch of this table, also one of an
@@ -320,10 +321,10 @@ impl WatchedDatabase {
             && let Ok(watcher) = self.hub.watch_with(selector(table), after)
             && !may_lack_values()
         {
-            return Ok(TableWatcher::new(watcher, reader, Some(bookmark.revision)));
+            return Ok(TableWatcher::new(AfterState::resuming(watcher), reader));
         }
         let watcher = self.hub.watch(selector(table))?;
-        Ok(TableWatcher::new(watcher, reader, None))
+        Ok(TableWatcher::new(AfterState::new(watcher), reader))
     }
 
     /// Watches a table from now on, and creates it if it does not exist. Declare your tables right after

@@ -2,12 +2,11 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_core::Stream;
-use kvwatch::{Bookmark, EndReason, Event, RecvError, Revision, Watcher};
+use kvwatch::receives::{AfterState, Next, ReceiveState};
+use kvwatch::{Bookmark, EndReason, Event};
 use redb::Value;
 
 use crate::content::TableReader;
@@ -107,13 +106,13 @@ impl<T: Value> fmt::Debug for Stored<T> {
 ///
 /// No change is missing between the content and the changes, and none is in both.
 ///
-/// - *If I am slow:* nobody else is delayed. I catch up from the change log. If that has removed what I need,
-///   the content comes anew.
-/// - *If I am dropped:* nothing else changes.
-/// - *If the database is dropped:* everything committed is delivered, then the end.
+/// - **Lagging:** a slow consumer delays nobody, and catches up from the change log. If that no longer has the
+///   next change, the content comes again.
+/// - **Dropping** it unregisters its watcher.
+/// - **Closing:** after the database is dropped, everything committed is delivered, and then the end.
 ///
-/// Use its [`iter`](Self::iter) on a thread, or the stream that it is in a task. Reading the content blocks, for as long as the
-/// database needs for it.
+/// Every way to receive blocks while it reads the content, also in a task and beyond a timeout.
+/// [`watch_table_after`](crate::WatchedDatabase::watch_table_after) resumes from its [`bookmark`](Self::bookmark).
 ///
 /// ```
 /// # use kvwatch_redb::{Options, WatchedDatabase};
@@ -147,84 +146,38 @@ impl<T: Value> fmt::Debug for Stored<T> {
 /// ```
 #[must_use = "dropping it ends the watch"]
 pub struct TableWatcher<K, V> {
-    watcher: Watcher,
+    changes: AfterState,
     reader: TableReader<K, V>,
-    /// The revision of the last content. `None` if the content must be read.
-    content: Option<Revision>,
-    has_ended: bool,
+    receives: ReceiveState,
 }
 
 impl<K: WatchKey, V: Value + 'static> TableWatcher<K, V> {
-    /// The caller has the state at the revision `known`, if that is given. Otherwise the content comes first.
-    pub(crate) fn new(
-        watcher: Watcher,
-        reader: TableReader<K, V>,
-        known: Option<Revision>,
-    ) -> Self {
+    pub(crate) fn new(changes: AfterState, reader: TableReader<K, V>) -> Self {
         Self {
-            watcher,
+            changes,
             reader,
-            content: known,
-            has_ended: false,
+            receives: ReceiveState::default(),
         }
     }
 
-    /// Waits for the next event, blocking the thread.
-    ///
-    /// # Errors
-    /// [`Closed`](TableWatchError::Closed) once the database is dropped;
-    /// [`Database`](TableWatchError::Database) if the content cannot be read. The next call tries again.
-    pub fn recv(&mut self) -> Result<TableEvent<K, V>, TableWatchError> {
-        loop {
-            if self.content.is_none() {
-                return self.read_content();
-            }
-            let received = self.watcher.recv();
-            if let Some(event) = self.accept(received)? {
-                return Ok(event);
-            }
-        }
-    }
-
-    /// Polls for the next event. Cancel safe: an event is removed only by the call that returns it.
-    ///
-    /// # Errors
-    /// As [`recv`](Self::recv).
-    pub fn poll_recv(
+    fn poll_item(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<TableEvent<K, V>, TableWatchError>> {
-        loop {
-            if self.content.is_none() {
-                return Poll::Ready(self.read_content());
-            }
-            let received = ready!(self.watcher.poll_recv(cx));
-            if let Some(event) = self.accept(received)? {
-                return Poll::Ready(Ok(event));
-            }
+        match ready!(self.changes.poll(cx)).map_err(TableWatchError::Closed)? {
+            Next::State(_) => Poll::Ready(self.read_content()),
+            Next::Change(event) => match self.decode(&event) {
+                Some(event) => Poll::Ready(Ok(event)),
+                None => {
+                    cx.waker().wake_by_ref();
+                    Poll::Pending
+                }
+            },
         }
     }
 
-    /// Where a later watch can [go on](crate::WatchedDatabase::watch_table_after). Everything before it was
-    /// received. In the middle of a transaction, it is before the transaction, whose first part then comes again.
-    ///
-    /// Before the first content is received, it is of no use: keep none then.
-    #[must_use]
-    pub fn bookmark(&self) -> Bookmark {
-        let Bookmark { epoch, revision } = self.watcher.bookmark();
-        let revision = revision.max(self.content.unwrap_or(0));
-        Bookmark { epoch, revision }
-    }
-
-    /// An iterator that waits for each event, blocking the thread. It ends once the database is dropped.
-    pub fn iter(&mut self) -> impl Iterator<Item = Result<TableEvent<K, V>, TableWatchError>> {
-        std::iter::from_fn(|| {
-            if self.has_ended {
-                return None;
-            }
-            let received = self.recv();
-            self.item(received)
-        })
+    fn position(&self) -> Bookmark {
+        self.changes.bookmark()
     }
 
     fn read_content(&mut self) -> Result<TableEvent<K, V>, TableWatchError> {
@@ -232,69 +185,32 @@ impl<K: WatchKey, V: Value + 'static> TableWatcher<K, V> {
         let read = self.reader.read_rows(|key, value| {
             rows.push((Stored::of(&key), Stored::of(&value)));
         });
-        self.content = Some(read.map_err(TableWatchError::Database)?);
+        let read = read.inspect_err(|_| self.changes.failed());
+        self.changes
+            .delivered(read.map_err(TableWatchError::Database)?);
         Ok(TableEvent::Content(rows))
     }
 
-    /// Returns the event to deliver, unless the content has it.
-    fn accept(
-        &mut self,
-        received: Result<Event, RecvError>,
-    ) -> Result<Option<TableEvent<K, V>>, TableWatchError> {
-        let event = match received {
-            Ok(event) if Some(event.revision()) <= self.content => return Ok(None),
-            Ok(event) => event,
-            Err(RecvError::Lagged(lagged)) => {
-                if Some(lagged.last) > self.content {
-                    self.content = None;
-                }
-                return Ok(None);
-            }
-            Err(RecvError::Closed(reason)) => return Err(TableWatchError::Closed(reason)),
-        };
-        // A watched table has the same types for ever, and nobody else records its keys.
-        let key = stored_key::<K>(event.key(), self.reader.prefix());
-        Ok(key.map(|key| {
-            let key = Stored::new(key.into());
-            match event.value_bytes() {
-                Some(value) => TableEvent::Put(key, Stored::new(value)),
-                None => TableEvent::Removed(key),
-            }
-        }))
-    }
-
-    /// The item of the iterator and the stream, which end after the last event.
-    fn item(
-        &mut self,
-        received: Result<TableEvent<K, V>, TableWatchError>,
-    ) -> Option<Result<TableEvent<K, V>, TableWatchError>> {
-        if let Err(TableWatchError::Closed(reason)) = received {
-            self.has_ended = true;
-            if reason.is_normal() {
-                return None;
-            }
-        }
-        Some(received)
+    /// Returns `None` for a key that is not one of this table.
+    fn decode(&self, event: &Event) -> Option<TableEvent<K, V>> {
+        let key = Stored::new(stored_key::<K>(event.key(), self.reader.prefix())?.into());
+        Some(match event.value_bytes() {
+            Some(value) => TableEvent::Put(key, Stored::new(value)),
+            None => TableEvent::Removed(key),
+        })
     }
 }
 
-impl<K: WatchKey, V: Value + 'static> Stream for TableWatcher<K, V> {
-    type Item = Result<TableEvent<K, V>, TableWatchError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.has_ended {
-            return Poll::Ready(None);
-        }
-        let received = ready!(self.poll_recv(cx));
-        Poll::Ready(self.item(received))
-    }
-}
+kvwatch::impl_receives!(
+    TableWatcher<K, V>, TableEvent<K, V>;
+    TableWatchError, TableWatchError, TableWatchError;
+    K: WatchKey, V: Value + 'static
+);
 
 impl<K, V> fmt::Debug for TableWatcher<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TableWatcher")
-            .field("watcher", &self.watcher)
-            .field("content", &self.content)
+            .field("changes", &self.changes)
             .finish_non_exhaustive()
     }
 }
@@ -303,10 +219,14 @@ impl<K, V> fmt::Debug for TableWatcher<K, V> {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TableWatchError {
-    /// The content of the table could not be read.
+    /// The content of the table could not be read. The next call tries again, unless the watch has ended.
     Database(StoreError),
     /// The watch has ended.
     Closed(EndReason),
+    /// `try_recv` found no event.
+    Empty,
+    /// No event came in time.
+    Timeout,
 }
 
 impl fmt::Display for TableWatchError {
@@ -314,6 +234,8 @@ impl fmt::Display for TableWatchError {
         match self {
             Self::Database(_) => f.write_str("the content of the table could not be read"),
             Self::Closed(reason) => write!(f, "the watch has ended: {reason}"),
+            Self::Empty => f.write_str("there is no event yet"),
+            Self::Timeout => f.write_str("no event came in time"),
         }
     }
 }
@@ -322,7 +244,7 @@ impl std::error::Error for TableWatchError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Self::Database(error) => Some(error),
-            Self::Closed(_) => None,
+            Self::Closed(_) | Self::Empty | Self::Timeout => None,
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::file::{self, Followers, in_transaction};
 use crate::follower::{Follower, Next};
 use crate::hints::Hints;
 use crate::reader::TableReader;
-use crate::rows::Rows;
+use crate::rows::{Rows, TableWatcher};
 use crate::{install, state};
 
 const POLL: Duration = Duration::from_millis(1);
@@ -220,7 +220,29 @@ impl Driver {
         TableReader::new(self.path.clone())
     }
 
-    /// The rows of a table, and then each change of them: see [`Rows`].
+    /// Watches a table: its rows, and then each change, as values of `T`. See [`TableWatcher`].
+    ///
+    /// # Errors
+    /// [`NoSuchTable`](Error::NoSuchTable) if the table is not watched; [`Watch`](Error::Watch) if the watch is
+    /// refused.
+    pub fn watch_table<T: DeserializeOwned>(&self, table: &str) -> Result<TableWatcher<T>, Error> {
+        TableWatcher::new(&self.hub, self.reader(), table, None)
+    }
+
+    /// Resumes after a [bookmark](TableWatcher::bookmark) of an earlier watch of this table, also one of an earlier
+    /// run. If the log does not have every change since, this starts with all rows.
+    ///
+    /// # Errors
+    /// As [`watch_table`](Self::watch_table).
+    pub fn watch_table_after<T: DeserializeOwned>(
+        &self,
+        table: &str,
+        bookmark: kvwatch::Bookmark,
+    ) -> Result<TableWatcher<T>, Error> {
+        TableWatcher::new(&self.hub, self.reader(), table, Some(bookmark))
+    }
+
+    /// [`watch_table`](Self::watch_table) as an iterator.
     ///
     /// # Errors
     /// [`NoSuchTable`](Error::NoSuchTable) if the table is not watched.

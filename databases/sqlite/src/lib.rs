@@ -92,7 +92,7 @@ pub use positions::SqlitePositions;
 pub use read_only::{ReadOnly, ReadOnlyDriver};
 pub use reader::TableReader;
 pub use row::Row;
-pub use rows::{RowEvent, Rows, RowsError};
+pub use rows::{RowEvent, Rows, RowsError, TableWatcher};
 pub use rusqlite;
 pub use transaction::Transaction;
 pub use watched::Watched;

@@ -3,19 +3,18 @@
 use std::error::Error as StdError;
 use std::fmt;
 use std::marker::PhantomData;
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_core::Stream;
-use kvwatch::{Bookmark, EndReason, EventRef, Hub, RecvError, Selector, WatchOptions, Watcher};
+use kvwatch::receives::{AfterState, Next, ReceiveState};
+use kvwatch::{Bookmark, EndReason, EventRef, Hub, WatchOptions};
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ReadError};
 use crate::key::{RowKey, table};
 use crate::reader::TableReader;
 
-/// What [`Rows`] delivers.
+/// An item of a [`TableWatcher`].
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum RowEvent<T> {
@@ -27,13 +26,13 @@ pub enum RowEvent<T> {
     Delete(RowKey),
 }
 
-/// The rows of a table, and then each change of them: from [`Driver::rows`](crate::Driver::rows).
+/// The rows of a table, and then each change of them: from [`Driver::watch_table`](crate::Driver::watch_table).
 ///
 /// `T` is [`Row`](crate::Row), or a struct of yours whose fields are columns. No change is missing between the
 /// rows and the changes, and none is in both. If changes were missed since, all rows come anew.
 ///
-/// It is an iterator for threads and a stream for tasks. Reading the table blocks either for as long as SQLite
-/// takes.
+/// Every way to receive blocks while it reads the table, also in a task and beyond a timeout.
+/// [`watch_table_after`](crate::Driver::watch_table_after) resumes from its [`bookmark`](Self::bookmark).
 ///
 /// ```
 /// use kvwatch_sqlite::{RowEvent, Watched};
@@ -50,112 +49,104 @@ pub enum RowEvent<T> {
 /// # writer.execute_batch("CREATE TABLE settings(name TEXT PRIMARY KEY, value);
 /// #     INSERT INTO settings VALUES('port', 80)")?;
 /// let (_hub, driver) = Watched::open(&path)?.table("settings")?.spawn()?;
-/// let mut settings = driver.rows::<Setting>("settings")?;
-/// let Some(Ok(RowEvent::State(rows))) = settings.next() else { panic!() };
+/// let mut settings = driver.watch_table::<Setting>("settings")?;
+/// let RowEvent::State(rows) = settings.recv()? else { panic!() };
 /// assert_eq!(rows[0].1, Setting { name: "port".to_owned(), value: Some(80) });
 ///
 /// writer.execute("UPDATE settings SET value = 8080", [])?;
-/// let Some(Ok(RowEvent::Put(_, port))) = settings.next() else { panic!() };
+/// let RowEvent::Put(_, port) = settings.recv()? else { panic!() };
 /// assert_eq!(port.value, Some(8080));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[must_use = "it delivers nothing unless it is received from"]
-pub struct Rows<T> {
-    hub: Hub,
+pub struct TableWatcher<T> {
+    changes: AfterState,
     reader: TableReader,
-    selector: Selector,
-    /// `None` if the table must be read.
-    watcher: Option<Watcher>,
-    is_terminated: bool,
+    receives: ReceiveState,
     rows: PhantomData<fn() -> T>,
+}
+
+impl<T: DeserializeOwned> TableWatcher<T> {
+    /// Starts after the bookmark if the hub accepts it, and otherwise with all rows.
+    pub(crate) fn new(
+        hub: &Hub,
+        reader: TableReader,
+        name: &str,
+        after: Option<Bookmark>,
+    ) -> Result<Self, Error> {
+        let selector = table(&reader.find(name)?);
+        let resume = |after| hub.watch_with(&selector, WatchOptions::new().after(after));
+        let changes = match after.map(resume) {
+            Some(Ok(watcher)) => AfterState::resuming(watcher),
+            _ => AfterState::new(hub.watch(selector)?),
+        };
+        Ok(Self {
+            changes,
+            reader,
+            receives: ReceiveState::default(),
+            rows: PhantomData,
+        })
+    }
+
+    fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<RowEvent<T>, RowsError>> {
+        let next = ready!(self.changes.poll(cx)).map_err(RowsError::Closed)?;
+        Poll::Ready(match next {
+            Next::State(_) => self.read(),
+            Next::Change(event) => decode(event.as_ref()),
+        })
+    }
+
+    fn position(&self) -> Bookmark {
+        self.changes.bookmark()
+    }
+
+    fn read(&mut self) -> Result<RowEvent<T>, RowsError> {
+        let content = self.reader.read_rows(self.changes.get_ref().selector());
+        let content = content.inspect_err(|_| self.changes.failed())?;
+        let revision = content.revision.unsigned_abs();
+        let row = |(key, value): (Bytes, Bytes)| Ok((parse_key(&key)?, parse(&key, &value)?));
+        let rows: Result<_, RowsError> = content.rows.into_iter().map(row).collect();
+        match rows {
+            Ok(_) => self.changes.delivered(revision),
+            // Reading again would fail again, but later changes may be decoded.
+            Err(_) => self.changes.skipped(revision),
+        }
+        rows.map(RowEvent::State)
+    }
+}
+
+kvwatch::impl_receives!(
+    TableWatcher<T>, RowEvent<T>; RowsError, RowsError, RowsError; T: DeserializeOwned
+);
+
+/// A [`TableWatcher`] that is also an iterator: from [`Driver::rows`](crate::Driver::rows).
+///
+/// `Iterator` and `StreamExt` both have a method `next`. In a task, call [`recv_async`](Self::recv_async), or use
+/// a `TableWatcher`.
+#[must_use = "it delivers nothing unless it is received from"]
+pub struct Rows<T> {
+    watcher: TableWatcher<T>,
+    receives: ReceiveState,
 }
 
 impl<T: DeserializeOwned> Rows<T> {
     pub(crate) fn new(hub: Hub, reader: TableReader, name: &str) -> Result<Self, Error> {
         Ok(Self {
-            hub,
-            selector: table(&reader.find(name)?),
-            reader,
-            watcher: None,
-            is_terminated: false,
-            rows: PhantomData,
+            watcher: TableWatcher::new(&hub, reader, name, None)?,
+            receives: ReceiveState::default(),
         })
     }
 
-    /// Waits for the next event, blocking the thread.
-    ///
-    /// # Errors
-    /// [`Closed`](RowsError::Closed) once the driver was dropped. After any other error, the next call goes on.
-    pub fn recv(&mut self) -> Result<RowEvent<T>, RowsError> {
-        loop {
-            let Some(watcher) = &mut self.watcher else {
-                return self.read();
-            };
-            match watcher.recv() {
-                Ok(event) => return decode(event.as_ref()),
-                Err(RecvError::Lagged(_)) => self.watcher = None,
-                Err(RecvError::Closed(reason)) => return Err(RowsError::Closed(reason)),
-            }
-        }
+    fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<RowEvent<T>, RowsError>> {
+        self.watcher.poll_item(cx)
     }
 
-    /// Polls for the next event.
-    ///
-    /// Cancel safe: an event is removed only by the call that returns it.
-    ///
-    /// # Errors
-    /// As [`recv`](Self::recv).
-    pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<RowEvent<T>, RowsError>> {
-        loop {
-            let Some(watcher) = &mut self.watcher else {
-                return Poll::Ready(self.read());
-            };
-            match ready!(watcher.poll_recv(cx)) {
-                Ok(event) => return Poll::Ready(decode(event.as_ref())),
-                Err(RecvError::Lagged(_)) => self.watcher = None,
-                Err(RecvError::Closed(reason)) => {
-                    return Poll::Ready(Err(RowsError::Closed(reason)));
-                }
-            }
-        }
-    }
-
-    /// Reads the table, and watches what comes after that.
-    fn read(&mut self) -> Result<RowEvent<T>, RowsError> {
-        let content = self.reader.read_rows(&self.selector)?;
-        let position = Bookmark {
-            epoch: self.hub.epoch(),
-            revision: content.revision.unsigned_abs(),
-        };
-        let options = WatchOptions::new().after(position);
-        let watcher = self
-            .hub
-            .watch_with(self.selector.clone(), options)
-            .map_err(Error::Watch)?;
-        let row = |(key, value): (Bytes, Bytes)| Ok((parse_key(&key)?, parse(&key, &value)?));
-        let rows = content
-            .rows
-            .into_iter()
-            .map(row)
-            .collect::<Result<_, RowsError>>();
-        // Also if a row cannot be decoded: then its changes may be.
-        self.watcher = Some(watcher);
-        rows.map(RowEvent::State)
-    }
-
-    fn item(
-        &mut self,
-        received: Result<RowEvent<T>, RowsError>,
-    ) -> Option<Result<RowEvent<T>, RowsError>> {
-        if let Err(RowsError::Closed(reason)) = &received {
-            self.is_terminated = true;
-            if reason.is_normal() {
-                return None;
-            }
-        }
-        Some(received)
+    fn position(&self) -> Bookmark {
+        self.watcher.position()
     }
 }
+
+kvwatch::impl_receives!(Rows<T>, RowEvent<T>; RowsError, RowsError, RowsError; T: DeserializeOwned);
 
 fn decode<T: DeserializeOwned>(event: EventRef<'_>) -> Result<RowEvent<T>, RowsError> {
     let key = parse_key(event.key())?;
@@ -183,40 +174,29 @@ impl<T: DeserializeOwned> Iterator for Rows<T> {
     type Item = Result<RowEvent<T>, RowsError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.is_terminated {
-            return None;
-        }
-        let received = self.recv();
-        self.item(received)
+        self.iter().next()
     }
 }
 
-impl<T: DeserializeOwned> Stream for Rows<T> {
-    type Item = Result<RowEvent<T>, RowsError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.is_terminated {
-            return Poll::Ready(None);
-        }
-        let received = ready!(self.poll_recv(cx));
-        Poll::Ready(self.item(received))
+impl<T> fmt::Debug for TableWatcher<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TableWatcher")
+            .field("changes", &self.changes)
+            .finish_non_exhaustive()
     }
 }
 
 impl<T> fmt::Debug for Rows<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Rows")
-            .field("selector", &self.selector)
-            .field("watcher", &self.watcher)
-            .finish_non_exhaustive()
+        f.debug_tuple("Rows").field(&self.watcher).finish()
     }
 }
 
-/// Why [`Rows`] has no event to deliver.
+/// Why a [`TableWatcher`] has no event to deliver.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum RowsError {
-    /// The table could not be read.
+    /// The table could not be read. The next call tries again, unless the driver has stopped.
     Read(Error),
     /// A row has other columns or types than asked for. The others go on.
     Decode {
@@ -227,6 +207,10 @@ pub enum RowsError {
     },
     /// The driver has stopped.
     Closed(EndReason),
+    /// `try_recv` found no event.
+    Empty,
+    /// No event came in time.
+    Timeout,
 }
 
 impl fmt::Display for RowsError {
@@ -235,6 +219,8 @@ impl fmt::Display for RowsError {
             Self::Read(error) => error.fmt(f),
             Self::Decode { key, source } => write!(f, "row `{key}` cannot be decoded: {source}"),
             Self::Closed(reason) => reason.fmt(f),
+            Self::Empty => f.write_str("there is no event yet"),
+            Self::Timeout => f.write_str("no event came in time"),
         }
     }
 }
@@ -244,7 +230,7 @@ impl StdError for RowsError {
         match self {
             Self::Read(error) => error.source(),
             Self::Decode { source, .. } => Some(&**source),
-            Self::Closed(_) => None,
+            Self::Closed(_) | Self::Empty | Self::Timeout => None,
         }
     }
 }

@@ -6,16 +6,16 @@ use std::future::pending;
 use std::time::{Duration, Instant};
 
 use kvwatch::mirror::{
-    MirrorDriver, MirrorEnd, MirrorError, MirrorWaitError, StateEvent, StateWatcher, Step, View,
-    WatchStateError,
+    MirrorDriver, MirrorEnd, MirrorError, MirrorWaitError, Step, View, WatchStateError,
 };
-use kvwatch::{EndReason, Hub, Mirror, RecvError, Revision, Selector, WaitError, WatchError};
+use kvwatch::{EndReason, Hub, Mirror, Revision, Selector, WaitError, WatchError};
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::error::{SyncError, ValueTooLarge};
 use super::handle::{SourceHandle, SourceState};
 use super::reads::SourceReader;
+use super::state_watcher::SourceStateWatcher;
 
 /// The longest time between a read of etcd that has failed and the next.
 const RETRY: Duration = Duration::from_millis(500);
@@ -175,61 +175,7 @@ impl SourceMirror {
         &self,
         selector: impl Into<Selector>,
     ) -> Result<SourceStateWatcher, WatchStateError> {
-        let (mirror, selector) = (self.mirror(), selector.into());
-        let events = match mirror.watch_state(selector.clone()) {
-            // There will be another.
-            Err(WatchStateError::Watch(WatchError::Closed(EndReason::SourceReset))) => None,
-            events => Some(events?),
-        };
-        Ok(SourceStateWatcher {
-            selector,
-            epoch: mirror.hub().epoch(),
-            events,
-            mirrors: self.mirror.clone(),
-        })
-    }
-}
-
-/// Delivers the state of some keys of etcd, then each change of them, in order: from
-/// [`SourceMirror::watch_state`].
-///
-/// A slow consumer and dropping it have the same effects as for [`StateWatcher`].
-#[must_use = "a watcher that is dropped is unregistered"]
-#[derive(Debug)]
-pub struct SourceStateWatcher {
-    selector: Selector,
-    /// Those of the hub with this epoch, until it has ended.
-    events: Option<StateWatcher>,
-    epoch: u64,
-    mirrors: watch::Receiver<Mirror>,
-}
-
-impl SourceStateWatcher {
-    /// Waits for the next state or change.
-    ///
-    /// Cancel safe: a dropped future has received nothing.
-    ///
-    /// # Errors
-    /// [`Closed`](RecvError::Closed) once the source has ended, or the mirror's driver was dropped. Never
-    /// [`Lagged`](RecvError::Lagged): the state comes anew instead.
-    pub async fn recv_async(&mut self) -> Result<StateEvent, RecvError> {
-        let reset = RecvError::Closed(EndReason::SourceReset);
-        loop {
-            if let Some(events) = &mut self.events {
-                match events.recv_async().await {
-                    Err(ended) if ended == reset => self.events = None,
-                    received => return received,
-                }
-            }
-            let is_next = |mirror: &Mirror| mirror.hub().epoch() != self.epoch;
-            let mirror = match self.mirrors.wait_for(is_next).await {
-                Ok(mirror) => mirror.clone(),
-                Err(_) => return Err(reset),
-            };
-            self.epoch = mirror.hub().epoch();
-            // If this hub has ended too, there will be another.
-            self.events = mirror.watch_state(self.selector.clone()).ok();
-        }
+        SourceStateWatcher::new(self.mirror.clone(), selector.into())
     }
 }
 

@@ -28,6 +28,7 @@ mod numbers;
 mod orderings;
 mod progress;
 mod promises;
+mod receivers;
 mod replay;
 mod runtimes;
 mod state_watcher;

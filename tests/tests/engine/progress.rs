@@ -65,3 +65,29 @@ fn isolated_poll_reads_one_step_of_the_history() {
     assert_eq!(place(received.unwrap()), -(STEPS as i64));
     assert!(polls as u64 > STEPS / 8, "{polls} polls");
 }
+
+#[test]
+fn quiet_watcher_reports_progress_by_time() {
+    use std::future::{pending, ready};
+    use std::time::Duration;
+
+    use futures::executor::block_on;
+
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
+    let mut watcher = hub.watch("k").unwrap().with_progress(u64::MAX);
+    publisher.publish(put("k")).unwrap();
+    publisher.publish(put("other")).unwrap();
+    publisher.flush(kvwatch_tests::HANG).unwrap();
+    // An event comes first, although the time is over.
+    let event = block_on(watcher.recv_or_progress_async(ready(())));
+    assert!(matches!(event, Ok(EventOrProgress::Event(_))), "{event:?}");
+    let progress = Ok(EventOrProgress::Progress(hub.bookmark()));
+    assert_eq!(watcher.recv_or_progress(Duration::ZERO), progress);
+    assert_eq!(
+        block_on(watcher.recv_or_progress_async(ready(()))),
+        progress
+    );
+    drop(publisher);
+    assert!(block_on(watcher.recv_or_progress_async(pending::<()>())).is_err());
+    assert!(watcher.recv_or_progress(Duration::MAX).is_err());
+}
