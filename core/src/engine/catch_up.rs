@@ -167,7 +167,11 @@ fn replay(
         engine.counters.replay_reads.add(1);
         match read {
             Ok(step) => {
-                shared_steps.insert(&request, &step);
+                // Another watcher may have read the same step meanwhile.
+                let step = shared_steps.find(&request).unwrap_or_else(|| {
+                    shared_steps.insert(&request, &step);
+                    step
+                });
                 return deliver(&step);
             }
             Err(ReplayError::Compacted { oldest }) => {

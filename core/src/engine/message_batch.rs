@@ -45,7 +45,12 @@ impl MessageBatch {
 
     /// Adds whole transactions, the last of which may have no changes.
     pub(crate) fn append(&mut self, records: &mut Records, last: Revision) {
-        self.records.append(records);
+        if self.records.is_empty() && records.total_bytes() > STEP_BYTES {
+            // A copy would double the memory of a large transaction.
+            mem::swap(&mut self.records, records);
+        } else {
+            self.records.append(records);
+        }
         self.last = last;
     }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use crate::change::Revision;
 use crate::log::history::STEP_BYTES;
+use crate::log::records::Records;
 use crate::log::segment::Segment;
 use crate::replay::ReplayRequest;
 use crate::selector::Selector;
@@ -26,10 +27,11 @@ pub(crate) struct ReplayStep {
     pub(crate) upto: Revision,
 }
 
-impl ReplayStep {
-    fn bytes(&self) -> usize {
-        self.segment.as_ref().map_or(0, Segment::bytes)
-    }
+#[derive(Debug)]
+enum Kept {
+    Step(Option<Segment>),
+    /// A large transaction, which is shared only while some watcher holds it.
+    Large(Weak<Records>),
 }
 
 #[derive(Debug)]
@@ -37,7 +39,28 @@ struct SharedStep {
     selector: Selector,
     has_prev_values: bool,
     from: Revision,
-    step: ReplayStep,
+    upto: Revision,
+    kept: Kept,
+}
+
+impl SharedStep {
+    fn bytes(&self) -> usize {
+        match &self.kept {
+            Kept::Step(Some(segment)) => segment.bytes(),
+            _ => 0,
+        }
+    }
+
+    fn step(&self) -> Option<ReplayStep> {
+        let segment = match &self.kept {
+            Kept::Step(segment) => segment.clone(),
+            Kept::Large(records) => Some(Segment {
+                records: records.upgrade()?,
+            }),
+        };
+        let upto = self.upto;
+        Some(ReplayStep { segment, upto })
+    }
 }
 
 /// The steps read last, oldest first. Held by each watcher that reads the store.
@@ -61,35 +84,40 @@ impl SharedSteps {
     pub(crate) fn find(&self, request: &ReplayRequest<'_>) -> Option<ReplayStep> {
         let steps = self.steps.lock();
         let answers = |shared: &&SharedStep| {
-            (shared.from..=shared.step.upto).contains(&request.from)
-                && shared.step.upto <= request.to
+            (shared.from..=shared.upto).contains(&request.from)
+                && shared.upto <= request.to
                 && shared.has_prev_values >= request.prev_values
                 && shared.selector == *request.selector
         };
-        steps.iter().rev().find(answers).map(|it| it.step.clone())
+        let mut answering = steps.iter().rev().filter(answers);
+        answering.find_map(SharedStep::step)
     }
 
-    /// Keeps the answer to this request for others, unless it is larger than a step should be.
+    /// Keeps the answer to this request for others.
     pub(crate) fn insert(&self, request: &ReplayRequest<'_>, step: &ReplayStep) {
-        if step.bytes() > 2 * STEP_BYTES {
-            return;
-        }
+        let kept = match &step.segment {
+            Some(segment) if segment.bytes() > 2 * STEP_BYTES => {
+                Kept::Large(Arc::downgrade(&segment.records))
+            }
+            segment => Kept::Step(segment.clone()),
+        };
         let shared = SharedStep {
             selector: request.selector.clone(),
             has_prev_values: request.prev_values,
             from: request.from,
-            step: step.clone(),
+            upto: step.upto,
+            kept,
         };
         // Dropped without the lock, because the store's bytes may run user code.
         let mut removed = Vec::new();
         let mut steps = self.steps.lock();
         steps.push_back(shared);
-        let mut bytes: usize = steps.iter().map(|shared| shared.step.bytes()).sum();
+        let mut bytes: usize = steps.iter().map(SharedStep::bytes).sum();
         while steps.len() > STEPS || bytes > BYTES {
             let Some(oldest) = steps.pop_front() else {
                 break;
             };
-            bytes -= oldest.step.bytes();
+            bytes -= oldest.bytes();
             removed.push(oldest);
         }
         drop(steps);
@@ -101,7 +129,6 @@ impl SharedSteps {
 mod tests {
     use super::*;
     use crate::Change;
-    use crate::log::records::Records;
 
     fn step(upto: Revision, bytes: usize) -> ReplayStep {
         let mut records = Records::default();
@@ -137,6 +164,18 @@ mod tests {
     }
 
     #[test]
+    fn shares_a_large_step_while_it_is_held() {
+        let steps = SharedSteps::default();
+        let keys = Selector::all();
+        let request = ReplayRequest::new(&keys, 1, 1);
+        let large = step(1, 2 * STEP_BYTES);
+        steps.insert(&request, &large);
+        assert!(steps.find(&request).is_some());
+        drop(large);
+        assert!(steps.find(&request).is_none());
+    }
+
+    #[test]
     fn bounded_steps_are_few_and_small() {
         let steps = SharedSteps::default();
         let keys = Selector::all();
@@ -154,7 +193,7 @@ mod tests {
             assert!(insert(from, STEP_BYTES));
         }
         let steps = steps.steps.lock();
-        assert!(steps.iter().map(|it| it.step.bytes()).sum::<usize>() <= BYTES);
+        assert!(steps.iter().map(SharedStep::bytes).sum::<usize>() <= BYTES);
         assert!(steps.len() >= 31);
     }
 }
