@@ -1,0 +1,222 @@
+//! The etcd source, behind a link that fails, on a real etcd.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures::stream;
+use kvwatch::{Bookmark, Change, Hub, Mirror, Revision, Selector};
+use kvwatch_etcd::source::{Cursor, SourceCache, SourceEnd, SourceHandle};
+use kvwatch_etcd::wire::etcdserverpb::request_op::Request;
+use kvwatch_etcd::wire::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use kvwatch_tests::etcd::{Client, Cluster, Link, patient_source, put_in_txn, until_answered};
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+use crate::options::{Options, pick};
+use crate::replica::{self, Receiver, Update};
+use crate::runner::note;
+use crate::source::{Feature, PREFIX, Source, State};
+
+pub(crate) struct Etcd {
+    followers: [Option<(SourceHandle, JoinHandle<SourceEnd>)>; 2],
+    /// The epoch and the cursor that each process has stored.
+    cursors: [Option<(u64, Cursor)>; 2],
+    client: Client,
+    link: Link,
+    is_cut: bool,
+    runtime: Runtime,
+    cluster: Cluster,
+    backup: PathBuf,
+    rng: Rng,
+}
+
+fn address(cluster: &Cluster) -> String {
+    cluster.endpoints()[0].replace("http://", "")
+}
+
+/// Connects, and waits until etcd serves.
+async fn connect(cluster: &Cluster) -> Client {
+    let client = Client::connect(&address(cluster)).await;
+    until_answered(async || client.revision().await).await;
+    client
+}
+
+fn operation(change: &Change) -> RequestOp {
+    let key = change.key().clone();
+    let Some(value) = change.value() else {
+        let delete = DeleteRangeRequest {
+            key,
+            ..DeleteRangeRequest::default()
+        };
+        let request = Some(Request::RequestDeleteRange(delete));
+        return RequestOp { request };
+    };
+    put_in_txn(key, value.clone())
+}
+
+impl Etcd {
+    fn handle(&self, process: usize) -> &SourceHandle {
+        &self.followers[process].as_ref().expect("it runs").0
+    }
+
+    fn txn(&self, success: Vec<RequestOp>) -> Result<(), tonic::Status> {
+        let txn = TxnRequest {
+            success,
+            ..TxnRequest::default()
+        };
+        self.runtime.block_on(self.client.kv().txn(txn)).map(drop)
+    }
+
+    /// Waits for the end of a follower, and stores its cursor.
+    fn join(&mut self, process: usize) {
+        if let Some((handle, driver)) = self.followers[process].take() {
+            // An aborted task returns an error.
+            drop(self.runtime.block_on(driver));
+            self.cursors[process] = handle.cursor().map(|cursor| (handle.hub().epoch(), cursor));
+        }
+    }
+}
+
+impl Source for Etcd {
+    const FEATURES: &[Feature] = &[
+        Feature::Kill,
+        Feature::Backups,
+        Feature::LiveRestore,
+        Feature::Trim,
+        Feature::SecondFollower,
+        Feature::OtherWriters,
+    ];
+
+    fn create(rng: Rng) -> Self {
+        let arguments = [
+            "--max-txn-ops=1000",
+            "--heartbeat-interval=10",
+            "--election-timeout=100",
+        ];
+        let cluster = Cluster::start_with(&[&arguments]);
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
+        Self {
+            followers: [None, None],
+            cursors: [None, None],
+            client: runtime.block_on(connect(&cluster)),
+            link: runtime.block_on(Link::to(&address(&cluster))),
+            is_cut: false,
+            runtime,
+            cluster,
+            backup: PathBuf::new(),
+            rng,
+        }
+    }
+
+    fn start(&mut self, process: usize, options: &Options, bookmarks: &[Bookmark]) -> Hub {
+        self.settle();
+        let caches = [SourceCache::Nothing, SourceCache::Keys, SourceCache::Values];
+        let (cache, engine) = (pick(&mut self.rng, caches), options.clone());
+        note(format_args!("  cache {cache:?}"));
+        let mut source = patient_source([self.link.url()])
+            .prefix(PREFIX)
+            .cache(cache)
+            .prev_value(options.prev_values)
+            .builder(move || engine.engine())
+            .backoff(Duration::from_millis(5), Duration::from_millis(50))
+            .silence(Duration::from_secs(1));
+        if let Some((epoch, cursor)) = self.cursors[process] {
+            let own = bookmarks.iter().filter(|bookmark| bookmark.epoch == epoch);
+            source = source.resume(cursor, own.copied());
+        }
+        let (hub, handle, driver) = self.runtime.block_on(source.connect()).unwrap();
+        self.followers[process] = Some((handle, self.runtime.spawn(driver.run())));
+        hub
+    }
+
+    fn stop(&mut self, process: usize) {
+        self.handle(process).close();
+        self.join(process);
+    }
+
+    fn commit(&mut self, changes: &[Change], _: bool) {
+        self.txn(changes.iter().map(operation).collect()).unwrap();
+    }
+
+    /// etcd refuses a transaction, and the followers lose their connections until the next rest.
+    fn fail(&mut self) {
+        self.txn(vec![put_in_txn("t/k0", "twice"); 2]).unwrap_err();
+        self.runtime.block_on(self.link.refuse());
+        self.is_cut = true;
+    }
+
+    fn revision(&mut self) -> Revision {
+        let revision = self.runtime.block_on(self.client.revision());
+        revision.unwrap().cast_unsigned()
+    }
+
+    fn read_all(&mut self) -> State {
+        let all = RangeRequest {
+            key: vec![0].into(),
+            range_end: vec![0].into(),
+            ..RangeRequest::default()
+        };
+        let read = self.runtime.block_on(self.client.kv().range(all)).unwrap();
+        let rows = read.into_inner().kvs.into_iter();
+        rows.map(|row| (row.key, row.value)).collect()
+    }
+
+    fn mirror(&mut self, process: usize) -> Box<dyn Receiver> {
+        let handle = self.handle(process);
+        let mirror = Mirror::watch(&handle.hub(), Selector::all(), handle.snapshot());
+        replica::from_mirror(mirror.unwrap().1)
+    }
+
+    fn typed(&mut self, process: usize, _: Option<Bookmark>) -> Option<Box<dyn Receiver>> {
+        let (mirror, driver) = self.handle(process).mirror(Selector::all()).unwrap();
+        self.runtime.spawn(driver.run());
+        let events = mirror.watch_state(Selector::all()).unwrap();
+        Some(replica::from_stream(stream::unfold(
+            events,
+            async |mut events| Some((Update::from(events.recv_async().await.ok()?), events)),
+        )))
+    }
+
+    fn settle(&mut self) {
+        if std::mem::take(&mut self.is_cut) {
+            self.runtime.block_on(self.link.cut());
+        }
+    }
+
+    fn kill(&mut self) {
+        self.followers.iter().flatten().for_each(|it| it.1.abort());
+        (0..self.followers.len()).for_each(|process| self.join(process));
+        self.cluster.kill(0);
+        self.cluster.restart(0);
+        self.client = self.runtime.block_on(connect(&self.cluster));
+    }
+
+    fn back_up(&mut self) {
+        self.backup = self.cluster.save();
+    }
+
+    fn restore(&mut self) {
+        self.cluster.restore(&self.backup);
+        self.client = self.runtime.block_on(connect(&self.cluster));
+    }
+
+    fn trim(&mut self) {
+        let revision = self.revision().saturating_sub(self.rng.u64(..3));
+        note(format_args!("  up to {revision}"));
+        let compaction = CompactionRequest {
+            revision: revision.cast_signed(),
+            physical: true,
+        };
+        // It is refused if etcd was compacted further before.
+        drop(self.runtime.block_on(self.client.kv().compact(compaction)));
+    }
+
+    /// A later process may have other options, and etcd may have compacted the value.
+    fn keeps_prev_value(_: &Options, _: &Change) -> bool {
+        false
+    }
+}

@@ -1,0 +1,106 @@
+//! The loop over seeds, and the report of a history that fails.
+
+use std::fmt::Write as _;
+use std::panic;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{LazyLock, Once};
+use std::thread;
+use std::time::Duration;
+
+use kvwatch_tests::HANG;
+use parking_lot::Mutex;
+
+use crate::history::History;
+use crate::source::Source;
+use crate::threads::process_time;
+
+/// The name of the thread that runs a history.
+const THREAD: &str = "history";
+/// A test ends after this many failed histories.
+const MAX_FAILURES: usize = 10;
+
+/// The limit of one wait. It is shorter than the limit of a test, so that the report names the seed.
+pub(crate) static PATIENCE: LazyLock<Duration> =
+    LazyLock::new(|| Duration::from_secs(variable("PATIENCE").unwrap_or(60)));
+
+/// Sources take turns, so every new thread and every panic belongs to the history that runs.
+static TURN: Mutex<()> = Mutex::new(());
+static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static JOURNAL: Mutex<String> = Mutex::new(String::new());
+
+/// Adds a line to the history that a failure prints.
+pub(crate) fn note(line: std::fmt::Arguments<'_>) {
+    writeln!(JOURNAL.lock(), "  {line}").unwrap();
+}
+
+fn variable(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    let number = text.trim().parse();
+    Some(number.unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
+}
+
+/// Runs this many histories, unless the environment says otherwise.
+pub(crate) fn run<S: Source>(usual: u64) {
+    let first = variable("SEED");
+    let count = variable("HISTORIES").unwrap_or(if first.is_some() { 1 } else { usual });
+    let first = first.unwrap_or(1);
+    let _turn = TURN.lock();
+    record_panics();
+    let start = process_time();
+    let (mut failures, mut report, mut done) = (Vec::new(), None, 0);
+    for seed in (first..).take(count as usize) {
+        done += 1;
+        if let Some(failure) = run_history::<S>(seed) {
+            report.get_or_insert_with(|| format!("history of seed {seed}:\n{}", JOURNAL.lock()));
+            failures.push(format!("SEED={seed}: {failure}"));
+        }
+        if failures.len() == MAX_FAILURES {
+            break;
+        }
+    }
+    let each = (process_time() - start) / done.max(1);
+    let failed = failures.len();
+    println!("{done} histories, {failed} failed, {each:.0?} of CPU time each");
+    if let Some(report) = report {
+        panic!("{report}\n{}", failures.join("\n"));
+    }
+}
+
+/// Returns the first panic of any thread.
+fn run_history<S: Source>(seed: u64) -> Option<String> {
+    PANICS.lock().clear();
+    JOURNAL.lock().clear();
+    let (running, ended) = mpsc::channel::<()>();
+    let history = thread::Builder::new().name(THREAD.to_owned());
+    let history = history.spawn(move || {
+        let _running = running;
+        History::<S>::run(seed);
+    });
+    if ended.recv_timeout(HANG) == Err(RecvTimeoutError::Timeout) {
+        panic!(
+            "SEED={seed} hangs: {:?}\n{}",
+            PANICS.lock().clone(),
+            JOURNAL.lock().clone()
+        );
+    }
+    // The hook has recorded its panic.
+    drop(history.unwrap().join());
+    PANICS.lock().first().cloned()
+}
+
+fn record_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            let thread = thread::current();
+            let name = thread.name().unwrap_or("a thread");
+            PANICS
+                .lock()
+                .push(format!("{name} {info}").replace('\n', " "));
+            if name != THREAD {
+                print(info);
+            }
+        }));
+    });
+}
