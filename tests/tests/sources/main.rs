@@ -19,6 +19,7 @@
 #[cfg(feature = "etcd")]
 mod etcd;
 mod files;
+mod fjall;
 mod history;
 mod ledger;
 mod options;
@@ -54,6 +55,11 @@ fn redb_alone() {
 #[test]
 fn redb_shared() {
     run::<redb::Redb<true>>(60);
+}
+
+#[test]
+fn log_on_fjall() {
+    run::<fjall::Fjall>(30);
 }
 
 #[test]

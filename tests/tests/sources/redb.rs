@@ -31,6 +31,8 @@ pub(crate) struct Redb<const IS_SHARED: bool> {
     /// The backup of a shared file. That of another file is a copy.
     savepoint: u64,
     is_restored: bool,
+    /// Whether the second process has lost its history to a restore, and so commits no more.
+    is_second_reset: bool,
     rng: Rng,
 }
 
@@ -59,7 +61,7 @@ impl<const IS_SHARED: bool> Redb<IS_SHARED> {
 
     /// Any process that can write.
     fn any_writer(&mut self) -> &WatchedDatabase {
-        let is_second = self.rng.bool() && self.has_two_writers();
+        let is_second = self.rng.bool() && self.has_two_writers() && !self.is_second_reset;
         let second = self.processes[SECOND].as_ref().filter(|_| is_second);
         second.unwrap_or_else(|| self.process(MAIN))
     }
@@ -96,6 +98,7 @@ impl<const IS_SHARED: bool> Source for Redb<IS_SHARED> {
             mode,
             savepoint: 0,
             is_restored: false,
+            is_second_reset: false,
             rng,
         };
         // The table is older than its watching.
@@ -107,6 +110,7 @@ impl<const IS_SHARED: bool> Source for Redb<IS_SHARED> {
     }
 
     fn start(&mut self, process: usize, options: &Options, _: &[Bookmark]) -> Hub {
+        self.is_second_reset &= process == MAIN;
         let mut options = options.log();
         if IS_SHARED {
             options = options
@@ -236,7 +240,7 @@ impl<const IS_SHARED: bool> Source for Redb<IS_SHARED> {
         let savepoint = write.get_persistent_savepoint(self.savepoint).unwrap();
         write.restore_savepoint(&savepoint).unwrap();
         write.commit().unwrap();
-        self.is_restored = true;
+        (self.is_restored, self.is_second_reset) = (true, true);
     }
 
     fn trim(&mut self) {

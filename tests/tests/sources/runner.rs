@@ -51,8 +51,9 @@ pub(crate) fn run<S: Source>(usual: u64) {
     for seed in (first..).take(count as usize) {
         done += 1;
         if let Some(failure) = run_history::<S>(seed) {
-            report.get_or_insert_with(|| format!("history of seed {seed}:\n{}", JOURNAL.lock()));
-            failures.push(format!("SEED={seed}: {failure}"));
+            report.get_or_insert_with(|| format!("SEED={seed}:\n{}  {failure}", JOURNAL.lock()));
+            println!("SEED={seed}: {failure}");
+            failures.push(seed);
         }
         if failures.len() == MAX_FAILURES {
             break;
@@ -62,7 +63,7 @@ pub(crate) fn run<S: Source>(usual: u64) {
     let failed = failures.len();
     println!("{done} histories, {failed} failed, {each:.0?} of CPU time each");
     if let Some(report) = report {
-        panic!("{report}\n{}", failures.join("\n"));
+        panic!("{report}\nthese seeds fail: {failures:?}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,9 +20,12 @@ use crate::files;
 use crate::options::{Options, pick};
 use crate::replica::{self, Receiver, Update};
 use crate::runner::note;
-use crate::source::{Feature, MAIN, Source, State, entry, row_key, row_value};
+use crate::source::{Feature, MAIN, SECOND, Source, State, entry, row_key, row_value};
 
 const POLL: Duration = Duration::from_millis(5);
+/// Restores a backup into a database that is in use, as the shell's `.restore` does.
+const RESTORE: &str =
+    "import sqlite3, sys; sqlite3.connect(sys.argv[1]).backup(sqlite3.connect(sys.argv[2]))";
 
 pub(crate) struct Sqlite {
     drivers: [Option<Driver>; 2],
@@ -30,6 +34,8 @@ pub(crate) struct Sqlite {
     journal: &'static str,
     /// Known only if the last commit went through a driver.
     revision: Option<Revision>,
+    /// Whether the second process has lost its history to a restore, and so commits no more.
+    is_second_reset: bool,
     rng: Rng,
 }
 
@@ -93,6 +99,7 @@ impl Source for Sqlite {
     const FEATURES: &[Feature] = &[
         Feature::Kill,
         Feature::Backups,
+        Feature::LiveRestore,
         Feature::SecondFollower,
         Feature::OtherWriters,
         Feature::Retention,
@@ -109,6 +116,7 @@ impl Source for Sqlite {
             directory: files::directory(),
             journal,
             revision: None,
+            is_second_reset: false,
             rng,
         };
         sqlite.connect();
@@ -118,6 +126,7 @@ impl Source for Sqlite {
     }
 
     fn start(&mut self, process: usize, options: &Options, _: &[Bookmark]) -> Hub {
+        self.is_second_reset &= process == MAIN;
         let watched = Watched::open(self.path()).unwrap().table("t").unwrap();
         let watched = watched
             .retention(options.retention)
@@ -138,7 +147,9 @@ impl Source for Sqlite {
         // Two of the four choices stand for another program.
         let through = self.rng.usize(..4);
         let connection = self.connection.as_mut().expect("it is open");
-        if let Some(Some(driver)) = self.drivers.get(through) {
+        if let Some(Some(driver)) = self.drivers.get(through)
+            && !(through == SECOND && self.is_second_reset)
+        {
             note(format_args!("  through driver {through}"));
             let transaction = driver.begin(connection).unwrap();
             execute(&transaction, changes);
@@ -217,11 +228,20 @@ impl Source for Sqlite {
     }
 
     fn restore(&mut self) {
+        let (backup, path) = (self.path().with_extension("backup"), self.path());
+        (self.revision, self.is_second_reset) = (None, true);
+        if self.drivers[SECOND].is_some() {
+            let python = Command::new("python3")
+                .args(["-c", RESTORE])
+                .args([backup, path])
+                .status();
+            return assert!(python.expect("this test needs python3").success());
+        }
         self.connection = None;
         for ending in ["db-wal", "db-shm"] {
             _ = fs::remove_file(self.path().with_extension(ending));
         }
-        fs::copy(self.path().with_extension("backup"), self.path()).unwrap();
+        fs::copy(backup, path).unwrap();
         self.connect();
     }
 

@@ -1,0 +1,130 @@
+//! The change log on fjall: the example of `docs/databases.md`.
+
+#[path = "../../../databases/log/tests/fjall/watched.rs"]
+mod watched;
+
+use fastrand::Rng;
+use fjall::PersistMode;
+use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
+use kvwatch::{Bookmark, Change, Hub, PrevValue, Revision, Selector};
+use kvwatch_log::CommitError;
+use tempfile::TempDir;
+
+use crate::files;
+use crate::options::Options;
+use crate::replica::{self, Receiver};
+use crate::source::{Feature, Source, State};
+use watched::WatchedFjall;
+
+pub(crate) struct Fjall {
+    running: Option<(WatchedFjall, Hub)>,
+    directory: TempDir,
+    backup: Option<TempDir>,
+    rng: Rng,
+}
+
+impl Fjall {
+    fn database(&self) -> &WatchedFjall {
+        &self.running.as_ref().expect("it runs").0
+    }
+}
+
+impl Source for Fjall {
+    const FEATURES: &[Feature] = &[
+        Feature::Kill,
+        Feature::Backups,
+        Feature::Trim,
+        Feature::DeferredCommits,
+        Feature::KeysOnly,
+        Feature::Retention,
+        Feature::Lineage,
+        Feature::Sequences,
+    ];
+
+    fn create(rng: Rng) -> Self {
+        Self {
+            running: None,
+            directory: files::directory(),
+            backup: None,
+            rng,
+        }
+    }
+
+    fn start(&mut self, _: usize, options: &Options, _: &[Bookmark]) -> Hub {
+        let opened = WatchedFjall::open(self.directory.path(), options.log());
+        self.running.insert(opened.unwrap()).1.clone()
+    }
+
+    fn stop(&mut self, _: usize) {
+        let (database, _) = self.running.take().expect("it runs");
+        if self.rng.bool() {
+            drop(database.0.into_database());
+        }
+    }
+
+    fn commit(&mut self, changes: &[Change], is_durable: bool) {
+        let mode = if is_durable {
+            PersistMode::SyncAll
+        } else {
+            PersistMode::Buffer
+        };
+        self.database().commit(changes, mode).unwrap();
+    }
+
+    fn fail(&mut self) {
+        let log = &self.database().0;
+        let mut record = log.begin();
+        record.push(b"t/k0", None, PrevValue::Unavailable).unwrap();
+        let failure = CommitError::Database(fjall::Error::Poisoned);
+        log.commit(record, |_| Err(failure)).unwrap_err();
+    }
+
+    fn revision(&mut self) -> Revision {
+        self.database().0.database().read_all().unwrap().0
+    }
+
+    fn read_all(&mut self) -> State {
+        let rows = self.database().0.database().read_all().unwrap().1;
+        let copy = |(key, value): &fjall::KvPair| (key.to_vec().into(), value.to_vec().into());
+        rows.iter().map(copy).collect()
+    }
+
+    fn mirror(&mut self, _: usize) -> Box<dyn Receiver> {
+        let (database, hub) = self.running.as_ref().expect("it runs");
+        let handle = database.0.handle();
+        let read = move |_: SnapshotRequest| {
+            let (revision, rows) = handle.get().ok_or("it is closed")?.read_all()?;
+            let mut snapshot = Snapshot::at(revision);
+            snapshot.extend(
+                rows.iter()
+                    .map(|(key, value)| (key.to_vec(), value.to_vec())),
+            );
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(snapshot)
+        };
+        replica::from_mirror(Mirror::watch(hub, Selector::all(), read).unwrap().1)
+    }
+
+    fn settle(&mut self) {
+        if let Some((database, _)) = &self.running {
+            database.commit(&[], PersistMode::SyncAll).unwrap();
+        }
+    }
+
+    fn kill(&mut self) {
+        let image = files::crash_image(self.directory.path());
+        self.running = None;
+        self.directory = image;
+    }
+
+    fn back_up(&mut self) {
+        self.backup = Some(files::crash_image(self.directory.path()));
+    }
+
+    fn restore(&mut self) {
+        self.directory = files::crash_image(self.backup.as_ref().expect("there is one").path());
+    }
+
+    fn trim(&mut self) {
+        self.database().0.remove_old().unwrap();
+    }
+}
