@@ -7,7 +7,7 @@ use kvwatch_etcd::source::{Cursor, EtcdSource};
 use kvwatch_server::{Args, serve};
 use tokio::sync::oneshot;
 
-use crate::data;
+use crate::FIRST;
 
 const EPOCH: u64 = 0x5eed;
 
@@ -29,7 +29,7 @@ fn cursor() -> [u8; Cursor::LEN] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn goes_on() {
-    let data = data();
+    let data = FIRST.data();
     let folder = data.path().join("store-stopped");
     let line = ["kvwatch-server", "--listen", "127.0.0.1:0", "--data"];
     let line = line.into_iter().chain(folder.to_str());

@@ -2,13 +2,14 @@
 
 use std::fmt::Debug;
 
-use kvwatch::{Bookmark, Change, PrevValue};
+use kvwatch::{Bookmark, Builder, Change, Lineage, PrevValue, WatchOptions};
 use kvwatch_etcd::record;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::sample;
+use crate::describe::refusal;
+use crate::{FIRST, SECOND};
 
 const BOOKMARK: Bookmark = Bookmark {
     epoch: 0x5eed,
@@ -17,17 +18,17 @@ const BOOKMARK: Bookmark = Bookmark {
 
 /// `name` without its ending is the value as JSON, and as MessagePack.
 fn check<T: DeserializeOwned + Serialize + PartialEq + Debug>(name: &str, value: &T) {
-    let json = sample(&format!("{name}.json"));
+    let json = FIRST.sample(&format!("{name}.json"));
     assert_eq!(&serde_json::from_slice::<T>(&json).unwrap(), value);
     assert_eq!(serde_json::to_vec(value).unwrap(), json);
-    let binary = sample(&format!("{name}.msgpack"));
+    let binary = FIRST.sample(&format!("{name}.msgpack"));
     assert_eq!(&rmp_serde::from_slice::<T>(&binary).unwrap(), value);
     assert_eq!(rmp_serde::to_vec(value).unwrap(), binary);
 }
 
 #[test]
 fn bookmarks() {
-    let text = String::from_utf8(sample("bookmark.txt")).unwrap();
+    let text = String::from_utf8(FIRST.sample("bookmark.txt")).unwrap();
     assert_eq!(text.parse(), Ok(BOOKMARK));
     assert_eq!(BOOKMARK.to_string(), text);
     check("bookmark", &BOOKMARK);
@@ -54,7 +55,31 @@ fn record_of_etcd() {
         version: 3,
         lease: 7,
     };
-    let record = sample("record");
+    let record = FIRST.sample("record");
     assert_eq!(record::encode(&kv), record);
     assert_eq!(record::decode("a".into(), record.into()), Some(kv));
+}
+
+#[test]
+fn lineage() {
+    let text = |name| String::from_utf8(SECOND.sample(name)).unwrap();
+    let stored = text("databases/lineage.txt");
+    let lineage: Lineage = stored.parse().unwrap();
+    assert_eq!(lineage.to_string(), stored);
+
+    let builder = Builder::new().start_revision(70).continues(lineage);
+    let (_publisher, hub) = builder.spawn().unwrap();
+    let expected = text("databases/lineage.expected.txt");
+    let mut lines = expected.lines();
+    assert_eq!(lines.next(), Some("a store that starts at revision 70:"));
+    for line in lines {
+        let (bookmark, verdict) = line.split_once(' ').unwrap();
+        let after = WatchOptions::new().after(bookmark.parse().unwrap());
+        let refused = hub.watch_with("a", after).err().map(refusal);
+        assert_eq!(
+            refused.as_deref().unwrap_or("accepted"),
+            verdict,
+            "{bookmark}"
+        );
+    }
 }

@@ -1,7 +1,10 @@
-//! What 99e664c released, with the crates of today: programs that were written for it, and data that it
-//! has stored or sent.
+//! Earlier releases with the crates of today: programs that were written for them, and data that they
+//! stored or sent.
 
+mod backups;
 mod cursor;
+mod databases;
+mod describe;
 mod formats;
 mod positions;
 mod programs;
@@ -14,23 +17,61 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-/// A file or a folder of the release.
-fn released(name: &str) -> PathBuf {
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR"));
-    releases.join("99e664c").join(name)
+const FIRST: Release = Release {
+    directory: "99e664c",
+    binary: env!("CARGO_BIN_EXE_released-99e664c"),
+};
+
+const SECOND: Release = Release {
+    directory: "1d494a8",
+    binary: env!("CARGO_BIN_EXE_released-1d494a8"),
+};
+
+/// The frozen programs and data of a release.
+struct Release {
+    directory: &'static str,
+    binary: &'static str,
 }
 
-/// The data that the release has written, in a folder of its own.
-fn data() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let mut tar = Command::new("tar");
-    let tar = tar.arg("-xzf").arg(released("data.tar.gz"));
-    let unpacked = tar.arg("-C").arg(folder.path()).status().unwrap();
-    assert!(unpacked.success());
-    folder
-}
+impl Release {
+    fn path(&self, name: &str) -> PathBuf {
+        let releases = Path::new(env!("CARGO_MANIFEST_DIR"));
+        releases.join(self.directory).join(name)
+    }
 
-/// One of its files.
-fn sample(name: &str) -> Vec<u8> {
-    fs::read(data().path().join(name)).unwrap()
+    /// Unpacks the data that the release wrote into a new directory.
+    fn data(&self) -> TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(self.path("data.tar.gz"));
+        tar.args(["--strip-components=1", "-C"])
+            .arg(directory.path());
+        assert!(tar.status().unwrap().success());
+        directory
+    }
+
+    /// Reads one file of the data.
+    fn sample(&self, name: &str) -> Vec<u8> {
+        fs::read(self.data().path().join(name)).unwrap()
+    }
+
+    /// What a program printed at the release.
+    fn output(&self, name: &str) -> String {
+        fs::read_to_string(self.path("output").join(name)).unwrap()
+    }
+
+    fn program(&self, name: &str) -> Command {
+        let mut command = Command::new(self.binary);
+        command.env("PROGRAM", name);
+        command
+    }
+
+    /// Runs a program that must succeed, and returns what it prints.
+    fn run(&self, name: &str, arguments: &[&str]) -> String {
+        let done = self.program(name).args(arguments).output().unwrap();
+        let out = String::from_utf8(done.stdout).unwrap();
+        let error = String::from_utf8_lossy(&done.stderr);
+        assert!(done.status.success(), "{name}: {out}{error}");
+        out
+    }
 }

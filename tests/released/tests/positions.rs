@@ -8,7 +8,7 @@ use kvwatch::Bookmark;
 use kvwatch::subscription::{FilePositions, Positions, RedbPositions};
 use redb::Database;
 
-use crate::data;
+use crate::FIRST;
 
 const OLD: Bookmark = Bookmark {
     epoch: 0x5eed,
@@ -32,7 +32,7 @@ fn check<P: Positions>(name: &str, open: impl Fn() -> P) {
 
 #[test]
 fn files() {
-    let data = data();
+    let data = FIRST.data();
     let folder = data.path().join("positions");
     let open = || FilePositions::open(&folder).unwrap();
     check("Mailer/é", open);
@@ -60,7 +60,7 @@ fn files() {
 
 #[test]
 fn database() {
-    let data = data();
+    let data = FIRST.data();
     let file = data.path().join("positions.redb");
     check("mailer", || {
         RedbPositions::new(Arc::new(Database::create(&file).unwrap()))

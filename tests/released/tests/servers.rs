@@ -11,7 +11,7 @@ use kvwatch_etcd::wire::etcdserverpb::{PutRequest, RangeRequest};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::programs::program;
+use crate::FIRST;
 
 /// A program that is killed when this is dropped, and the lines that it prints.
 struct Running {
@@ -24,7 +24,7 @@ struct Running {
 impl Running {
     fn start(name: &str, arguments: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let mut command = program(name);
+        let mut command = FIRST.program(name);
         let command = command.args(arguments).current_dir(folder.path());
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();

@@ -1,7 +1,6 @@
 //! The folders of two servers with the same content. One was stopped in order, the other was killed.
 
 use std::fmt::Write as _;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use kvwatch_etcd::{Etcd, record};
 use kvwatch_server::{Store, StoreOptions, scrub};
 use tonic::Request;
 
-use crate::{data, released};
+use crate::FIRST;
 
 /// The first revision that is not compacted.
 const OLDEST: u64 = 4;
@@ -78,9 +77,9 @@ async fn contents(folder: &Path) -> String {
 }
 
 async fn check(name: &str, cluster_id: u64) {
-    let data = data();
+    let data = FIRST.data();
     let folder = data.path().join(name);
-    let expected = fs::read_to_string(released("output").join("store")).unwrap();
+    let expected = FIRST.output("store");
     for _ in 0..3 {
         let contents = contents(&folder).await;
         assert!(contents == expected, "{name} has this:\n{contents}");

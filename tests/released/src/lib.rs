@@ -1,0 +1,8 @@
+//! Code that uses every public item of each release. It compiles only while none of them breaks.
+//!
+//! The script `freeze` generates each file once. The programs of 99e664c cover that release.
+
+#[allow(warnings, clippy::all, clippy::pedantic, clippy::restriction)]
+#[path = "../1d494a8/api.rs"]
+#[rustfmt::skip]
+mod release_1d494a8;
