@@ -26,7 +26,7 @@ help:
 
 .PHONY: quickstart
 quickstart: ## the main job: a small store on redb, watched in every way (CHANGES=file of JSON lines)
-	$(CARGO) run --example quickstart $(CHANGES:%=-- --changes %)
+	$(CARGO) run --release --example quickstart $(CHANGES:%=-- --changes %)
 
 .PHONY: server
 server: ## a single-node server for etcd's clients (DATA=folder, LISTEN=address)
