@@ -194,8 +194,8 @@ async fn leases(client: &Client, lines: &mut Vec<String>) {
             keys.join(" ")
         ));
         if id == 7 {
-            eprintln!("TTL {}", lease.ttl);
-            let resumed = truth(lease.ttl < lease.granted_ttl - 200);
+            // The stores saved this lease with 28 seconds used.
+            let resumed = truth(lease.ttl < lease.granted_ttl - 25);
             lines.push(format!(
                 "store only: lease 7 has not started over: {resumed}"
             ));

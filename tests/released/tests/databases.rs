@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use kvwatch::subscription::Positions;
-use kvwatch::{Hub, Selector, WatchOptions};
+use kvwatch::{Bookmark, Hub, Selector, WatchOptions};
 use kvwatch_redb::{Options, TableEvent, WatchKey, WatchedDatabase, watched_key};
 use kvwatch_sqlite::rusqlite::Connection;
 use kvwatch_sqlite::{SqlitePositions, Watched};
@@ -73,7 +73,12 @@ fn redb_log() {
         format!("rows MIXED {}", rows(&database, MIXED)),
     ];
     let behind = database.positions().load("behind").unwrap().unwrap();
-    let mut mixed = database.watch_table_after(MIXED, behind).unwrap();
+    // The table is watched since revision 5. An earlier bookmark would get its content instead of its events.
+    let before = Bookmark {
+        revision: 4,
+        ..behind
+    };
+    let mut mixed = database.watch_table_after(MIXED, before).unwrap();
     let TableEvent::Put(key, value) = mixed.recv().unwrap() else {
         panic!("the watcher did not resume from the log");
     };
@@ -101,7 +106,7 @@ fn redb_log() {
     check(&lines, &directory.join("redb.expected.txt"));
 
     // Old and new records now share the log.
-    drop((mixed, database));
+    drop((mixed, database.into_database()));
     let (database, hub) = open();
     assert_eq!(resumed(&hub, database.positions(), &names), events);
 }

@@ -3,7 +3,7 @@
 use kvwatch::{Event, PrevValue, WatchError};
 
 pub(crate) fn event(event: &Event) -> String {
-    let quoted = |bytes: &[u8]| format!("<{}>", bytes.escape_ascii());
+    let quoted = |bytes: &[u8]| format!("<{}>", bytes.escape_ascii()).replace("\\\"", "\"");
     let value = event
         .value()
         .map_or("deleted".into(), |value| quoted(value));

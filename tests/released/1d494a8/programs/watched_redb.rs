@@ -47,7 +47,8 @@ pub fn main() -> Result<(), Box<dyn Error>> {
     let write = database.begin_write()?;
     write.open_watched_table(ORDERS)?.retain(|(id, _), _| id != 1)?;
     write.commit()?;
-    drop((mailer, orders, database));
+    drop((mailer, orders));
+    drop(database.into_database());
 
     let (database, hub) = WatchedDatabase::open(Database::create(&path)?, Options::new())?;
     let (all, options) = (selector(ORDERS), WatchOptions::new());

@@ -55,6 +55,7 @@ fn show(event: RowEvent<Setting>) -> Result<(), Box<dyn Error>> {
         RowEvent::State(rows) => println!("state {:?}", rows.iter().map(|(_, row)| row).collect::<Vec<_>>()),
         RowEvent::Put(key, row) => println!("put into {}: {row:?}", key.table()),
         RowEvent::Delete(key) => println!("delete {}", key.get::<String>(0)?),
+        other => println!("{other:?}"),
     }
     Ok(())
 }
