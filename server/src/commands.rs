@@ -6,8 +6,9 @@ use clap::Subcommand;
 
 use crate::backup::back_up;
 use crate::error::AnyError;
+use crate::progress::Progress;
 use crate::restore::{self, RestoreArgs, check};
-use crate::scrub::scrub;
+use crate::scrub::scrub_with;
 
 /// What the program does instead of serving.
 #[derive(Debug, Subcommand)]
@@ -25,7 +26,7 @@ pub(crate) enum Command {
         /// The folder of the store
         #[arg(long, alias = "data-dir", value_name = "DIR")]
         data: PathBuf,
-        /// The snapshot, which is replaced if it exists
+        /// The snapshot, which is replaced if it exists. It may be a pipe, or /dev/stdout
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
@@ -43,13 +44,14 @@ impl Command {
     pub(crate) fn run(self) -> Result<(), AnyError> {
         match self {
             Self::Scrub { data } => print_scrubbed(&data),
-            Self::Backup { data, file } => {
-                println!("{}", back_up(&data, &file)?);
-                Ok(())
-            }
+            Self::Backup { data, file } => back_up(&data, &file),
             Self::Restore(args) => restore::run(&args),
             Self::Check { path } => {
-                println!("{}", check(&path)?);
+                let checked = check(&path, &Progress::on_terminal())?;
+                for warning in &checked.warnings {
+                    eprintln!("warning: {warning}");
+                }
+                println!("{checked}");
                 Ok(())
             }
         }
@@ -57,7 +59,7 @@ impl Command {
 }
 
 fn print_scrubbed(folder: &Path) -> Result<(), AnyError> {
-    let scrubbed = scrub(folder)?;
+    let scrubbed = scrub_with(folder, &Progress::on_terminal())?;
     println!("{scrubbed}");
     if scrubbed.damaged > 0 {
         return Err("the store is damaged".into());

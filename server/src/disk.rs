@@ -3,7 +3,7 @@
 //! redb and the journal reach their files through redb's [`StorageBackend`], so that the tests can
 //! put a disk that fails, or a loss of power, below both.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -17,6 +17,10 @@ use rustix::fs::Advice;
 pub(crate) const DATA: &str = "kvwatch.redb";
 /// The file of the journal.
 pub(crate) const JOURNAL: &str = "kvwatch.journal";
+/// The copy that a defragmentation makes, until it replaces the data file.
+pub(crate) const COPY: &str = "kvwatch.redb.copy";
+/// The data file that `restore` makes, until it is whole.
+pub(crate) const RESTORING: &str = "kvwatch.redb.part";
 
 /// Where the files of a store are.
 pub(crate) trait Disk: Send + 'static {
@@ -56,9 +60,13 @@ impl Folder {
         create_folder(path)?;
         if path.join("member").is_dir() && !path.join(DATA).exists() {
             // etcd's own name. An empty store would look like lost data.
-            return Err(io::Error::other(
-                "it is the data folder of an etcd: choose another one",
-            ));
+            let db = path.join("member/snap/db");
+            return Err(io::Error::other(format!(
+                "it is the data directory of an etcd. To move its data, run `kvwatch-server restore \
+                 SNAPSHOT --data NEW_DIR`. The snapshot is a file of `etcdctl snapshot save`, or {} \
+                 once etcd has shut down",
+                db.display()
+            )));
         }
         Ok(Self(path.to_owned()))
     }
@@ -74,14 +82,7 @@ fn create_folder(path: &Path) -> io::Result<()> {
     let above = path.ancestors().filter(|path| !path.as_os_str().is_empty());
     let missing: Vec<&Path> = above.take_while(|path| !path.exists()).collect();
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    let synced = missing.iter().try_for_each(|created| {
-        let parent = created.parent().filter(|path| !path.as_os_str().is_empty());
-        match File::open(parent.unwrap_or(Path::new("."))) {
-            Ok(parent) => parent.sync_all(),
-            // Whoever may create a folder there may still not read it.
-            Err(_) => Ok(()),
-        }
-    });
+    let synced = missing.iter().copied().try_for_each(sync_name);
     if synced.is_err() {
         // A later sync may succeed without the names, so the next start has to create them again.
         for created in missing {
@@ -89,6 +90,33 @@ fn create_folder(path: &Path) -> io::Result<()> {
         }
     }
     synced
+}
+
+/// Makes the name of a file or a directory durable.
+pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|path| !path.as_os_str().is_empty());
+    match File::open(parent.unwrap_or(Path::new("."))) {
+        Ok(parent) => parent.sync_all(),
+        // Whoever may create a name there may still not read the directory.
+        Err(_) => Ok(()),
+    }
+}
+
+/// Locks a file until it is closed. Returns false if another process has locked it, and true on a file system
+/// without locks.
+pub(crate) fn lock_alone(file: &File) -> bool {
+    !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+}
+
+/// Refuses a directory whose restore has not finished. An empty store there would look like lost data.
+pub(crate) fn require_finished_restore(folder: &Path) -> io::Result<()> {
+    if folder.join(RESTORING).exists() && !folder.join(DATA).exists() {
+        return Err(io::Error::other(format!(
+            "a restore into it was interrupted, or still runs. Run `kvwatch-server restore` again, or \
+             remove {RESTORING} to start with an empty store"
+        )));
+    }
+    Ok(())
 }
 
 impl Disk for Folder {
@@ -158,6 +186,8 @@ mod tests {
         let etcds = parent.path().join("etcd");
         fs::create_dir_all(etcds.join("member")).unwrap();
         let refused = Folder::create(&etcds).unwrap_err();
-        assert!(refused.to_string().contains("of an etcd"), "{refused}");
+        for said in ["of an etcd", "kvwatch-server restore"] {
+            assert!(refused.to_string().contains(said), "{refused}");
+        }
     }
 }

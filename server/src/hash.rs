@@ -4,7 +4,7 @@ use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, KeysHash, StoreError};
 use redb5::{Database, ReadableDatabase, ReadableTable};
 
-use crate::backup::{Buckets, History, etcd_row, put_all};
+use crate::backup::{Buckets, EtcdRow, History, put_all};
 use crate::tables::{VERSIONS, VersionKey, count_alive, failed};
 
 /// The hash of the keys as they were at `revision`, with every change since the compacted one. `None` takes the
@@ -24,6 +24,7 @@ pub(crate) fn hash_keys(
     // Without any key, etcd takes what the compaction left.
     let has_keys = count_alive(&versions, &KeyRange::all(), at)? > 0;
     let mut sum = crc32c::crc32c(b"key");
+    let mut row = EtcdRow::default();
     history.visit(&mut |version| {
         if version.revision > at {
             return Ok(());
@@ -34,8 +35,8 @@ pub(crate) fn hash_keys(
                 return Ok(());
             }
         }
-        let (key, value) = etcd_row(&version)?;
-        sum = crc32c::crc32c_append(crc32c::crc32c_append(sum, &key), &value);
+        let [name, value] = row.encode(&version)?;
+        sum = crc32c::crc32c_append(crc32c::crc32c_append(sum, name), value);
         Ok(())
     })?;
     Ok(KeysHash::new(sum, current, compacted))

@@ -45,6 +45,7 @@ mod open_error;
 mod options;
 mod own_certificate;
 mod program;
+mod progress;
 mod proxy;
 mod queue;
 mod recovery;

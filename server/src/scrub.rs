@@ -5,13 +5,14 @@ use std::path::Path;
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, StoreError};
-use redb5::{Database, ReadableDatabase, ReadableTable};
+use redb5::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata};
 
 use crate::counts::{COUNTS, count_now};
-use crate::disk::DATA;
+use crate::disk::{DATA, require_finished_restore};
 use crate::error::catch;
 use crate::open_error::OpenError;
 use crate::options::StoreOptions;
+use crate::progress::Progress;
 use crate::recovery;
 use crate::tables::{COMPACTED, LOG, STATE, VERSIONS, count_alive, failed, number, verified};
 use crate::untouched::Untouched;
@@ -58,8 +59,14 @@ impl fmt::Display for Scrubbed {
 /// # Errors
 /// As [`Store::open`](crate::Store::open), which a server would run into too; and if there is no store.
 pub fn scrub(folder: &Path) -> Result<Scrubbed, OpenError> {
-    let database = open_untouched(folder)?;
-    catch(|| scrub_records(&database)).map_err(|error| OpenError::of(&folder.join(DATA), error))
+    scrub_with(folder, &Progress::default())
+}
+
+/// The same as [`scrub`], and shows its progress.
+pub(crate) fn scrub_with(folder: &Path, progress: &Progress) -> Result<Scrubbed, OpenError> {
+    let database = open_untouched(folder, progress)?;
+    let scrubbed = catch(|| scrub_records(&database, progress));
+    scrubbed.map_err(|error| OpenError::of(&folder.join(DATA), error))
 }
 
 /// Opens a store that no server uses, and verifies its journal and every page. What is written to it is
@@ -67,7 +74,9 @@ pub fn scrub(folder: &Path) -> Result<Scrubbed, OpenError> {
 ///
 /// # Errors
 /// As [`scrub`].
-pub(crate) fn open_untouched(folder: &Path) -> Result<Database, OpenError> {
+pub(crate) fn open_untouched(folder: &Path, progress: &Progress) -> Result<Database, OpenError> {
+    require_finished_restore(folder).map_err(|error| OpenError::of(folder, error))?;
+    progress.begin("verifying the pages", None);
     let file = folder.join(DATA);
     std::fs::metadata(&file).map_err(|error| OpenError::of(&file, error))?;
     let disk = Untouched::new(folder);
@@ -75,16 +84,22 @@ pub(crate) fn open_untouched(folder: &Path) -> Result<Database, OpenError> {
 }
 
 /// Reads all records, and looks up what the log names.
-pub(crate) fn scrub_records(database: &Database) -> Result<Scrubbed, StoreError> {
+pub(crate) fn scrub_records(
+    database: &Database,
+    progress: &Progress,
+) -> Result<Scrubbed, StoreError> {
     let transaction = database.begin_read().map_err(failed)?;
     let versions = transaction.open_table(VERSIONS).map_err(failed)?;
     let log = transaction.open_table(LOG).map_err(failed)?;
     let state = transaction.open_table(STATE).map_err(failed)?;
+    let rows = versions.len().map_err(failed)? + log.len().map_err(failed)?;
+    progress.begin("verifying the records", Some(rows));
     let mut scrubbed = Scrubbed::default();
     for row in versions.iter().map_err(failed)? {
         let (version, value) = row.map_err(failed)?;
         let (key, revision) = version.value();
         scrubbed.versions += 1;
+        progress.advance(1);
         if let Err(damage) = verified(key, revision, value.value()) {
             scrubbed.note(&damage);
         }
@@ -96,6 +111,7 @@ pub(crate) fn scrub_records(database: &Database) -> Result<Scrubbed, StoreError>
     {
         let (position, key) = row.map_err(failed)?;
         let (key, revision) = (key.value(), position.value().0);
+        progress.advance(1);
         if versions.get((key, revision)).map_err(failed)?.is_none() {
             scrubbed.note(&StoreError::damaged(format!(
                 "key {} has no record of revision {revision}",

@@ -30,11 +30,10 @@ pub(crate) fn needed_space(disk: &dyn Disk) -> u64 {
     disk.length(DATA).min(CHANGED_BYTES) + SPARE_BYTES
 }
 
-/// An upper bound of the bytes that redb's file takes on disk, including pages still in memory. Returns 0 if the
-/// system cannot tell. redb makes the file up to twice as long, and leaves the rest as a hole.
+/// The bytes that a file takes on disk. Returns 0 if the system cannot tell. redb makes its file up to twice as
+/// long, and leaves the rest as a hole.
 pub(crate) fn disk_usage(file: &Path) -> u64 {
-    let blocks = |file: fs::Metadata| file.len().min(512 * file.blocks() + CHANGED_BYTES);
-    fs::metadata(file).map_or(0, blocks)
+    fs::metadata(file).map_or(0, |file| file.len().min(512 * file.blocks()))
 }
 
 /// Whether so many bytes are free. A disk that does not tell its room has it.
@@ -47,9 +46,22 @@ pub(crate) fn has_space(disk: &dyn Disk) -> bool {
     has_free(disk, needed_space(disk))
 }
 
-/// Whether there is room for a copy of so many bytes while the store is written.
-pub(crate) fn has_space_for_copy(disk: &dyn Disk, bytes: u64) -> bool {
-    has_free(disk, bytes + 2 * needed_space(disk))
+/// Requires space for so many bytes of a copy, beside the space that writes to the store need.
+///
+/// # Errors
+/// [`Full`](StoreError::Full), whose message has no numbers. They are logged.
+pub(crate) fn require_space_for_copy(disk: &dyn Disk, bytes: u64) -> Result<(), StoreError> {
+    let needed = bytes + SPARE_BYTES + needed_space(disk);
+    if has_free(disk, needed) {
+        return Ok(());
+    }
+    let free = disk.free();
+    tracing::warn!(
+        needed,
+        free,
+        "the disk has too little free space to defragment the store"
+    );
+    Err(StoreError::Full)
 }
 
 /// Whether redb may write after the journal has grown by so many bytes, first the commit and then the

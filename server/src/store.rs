@@ -13,11 +13,11 @@ use kvwatch_etcd::{
     record,
 };
 use redb5::Database;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
-use crate::backup::{self, SNAPSHOTS};
+use crate::backup::{self, Turns};
 use crate::defragment::{self, CurrentDatabase};
-use crate::disk::{DATA, Disk, Folder};
+use crate::disk::{DATA, Disk, Folder, require_finished_restore};
 use crate::durations::Counted;
 use crate::error::{catch, run_blocking};
 use crate::hash::{hash_all, hash_keys};
@@ -32,6 +32,10 @@ use crate::tables::is_final;
 use crate::writer::Writer;
 use crate::writer_state::{Condition, WriterState};
 use crate::writes::Writes;
+
+/// The longest data file whose bytes in use are measured when it is opened. A longer one would delay the start,
+/// and is measured when its size is first asked for.
+const MEASURED_AT_START: u64 = 128 * 1024 * 1024;
 
 /// A multi-version store on redb for etcd's clients, to be served with
 /// [`Etcd`](kvwatch_etcd::Etcd).
@@ -49,8 +53,7 @@ pub struct Store {
     system: Arc<SystemRecords>,
     queue: Queue,
     state: Arc<WriterState>,
-    /// For the snapshots that are made at a time.
-    snapshots: Arc<Semaphore>,
+    snapshots: Arc<Turns>,
 }
 
 impl Store {
@@ -59,9 +62,11 @@ impl Store {
     /// Starts two threads: the engine's dispatcher and the one that commits.
     ///
     /// # Errors
-    /// If the folder or a file in it cannot be used, is damaged, or is in use.
+    /// If the folder or a file in it cannot be used, is damaged, or is in use, or if a restore into the folder has
+    /// not finished.
     pub fn open(folder: &Path, options: &StoreOptions) -> Result<Self, OpenError> {
         let disk = Folder::create(folder).map_err(|error| OpenError::of(folder, error))?;
+        require_finished_restore(folder).map_err(|error| OpenError::of(folder, error))?;
         Self::open_on(disk, folder, options)
     }
 
@@ -81,7 +86,11 @@ impl Store {
         let database = Arc::new(CurrentDatabase::new(Arc::new(database)));
         let leases = Arc::new(Leases::default());
         let system = Arc::new(SystemRecords::default());
+        let state = Arc::new(WriterState::default());
         let read = catch(|| {
+            if options.verify && disk.length(DATA) <= MEASURED_AT_START {
+                state.used.measure(&database.get())?;
+            }
             let snapshot = Snapshot::of(&database.get())?;
             for (lease, ttl) in snapshot.all_leases()? {
                 leases.grant(lease, ttl);
@@ -104,7 +113,6 @@ impl Store {
             .replay(log)
             .spawn();
         let (publisher, hub) = engine.map_err(|error| OpenError::of(folder, error))?;
-        let state = Arc::new(WriterState::default());
         let writer = Writer::new(
             Box::new(disk),
             Arc::clone(&database),
@@ -125,7 +133,7 @@ impl Store {
             system,
             queue: queue.map_err(|error| OpenError::of(folder, error))?,
             state,
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
+            snapshots: Arc::default(),
         })
     }
 
@@ -144,6 +152,20 @@ impl Store {
 
     pub(crate) fn writes(&self) -> &Writes {
         &self.state.writes
+    }
+
+    /// Defragments the store, whose files are on `disk`.
+    pub(crate) async fn defragment_on(&self, disk: impl Disk) -> Result<(), StoreError> {
+        // The copy would keep the rows that a compaction is about to remove.
+        self.state.cleaned().await;
+        let rows = kvwatch_etcd::Store::used(self).await?;
+        let (folder, writer) = (self.folder.clone(), Arc::clone(&self.queue.writer));
+        let (database, used) = (Arc::clone(&self.database), Arc::clone(&self.state.used));
+        run_blocking(move || {
+            defragment::defragment(&disk, &folder, &writer, rows)?;
+            used.measure(&database.get())
+        })
+        .await
     }
 
     /// The hub to register watchers at.
@@ -242,16 +264,20 @@ impl kvwatch_etcd::Store for Store {
         &self.system
     }
 
-    /// Reports the whole file as used until a quota has it measured, which reads every page.
+    /// Reports a large file as all used until it is measured, which the first call starts.
     fn size(&self) -> Size {
-        let allocated = disk_usage(&self.file);
-        let used = self.state.used.known().unwrap_or(allocated).min(allocated);
+        let on_disk = disk_usage(&self.file);
+        let used = self.state.used.pages().unwrap_or_else(|| {
+            self.state.used.request(self.database.get());
+            on_disk
+        });
+        // The newest pages are only in memory, and their rows in the journal.
+        let allocated = on_disk.max(used);
         Size { allocated, used }
     }
 
     async fn snapshot(&self) -> Result<SnapshotFile, StoreError> {
-        let (database, permits) = (self.database.get(), Arc::clone(&self.snapshots));
-        backup::stream(database, permits).await
+        backup::stream(self.database.get(), Arc::clone(&self.snapshots)).await
     }
 
     async fn hash_keys(&self, revision: Option<Revision>) -> Result<KeysHash, StoreError> {
@@ -265,12 +291,11 @@ impl kvwatch_etcd::Store for Store {
     }
 
     async fn used(&self) -> Result<u64, StoreError> {
-        self.state.used.measured(&self.database.get()).await
+        Arc::clone(&self.state.used).rows(self.database.get()).await
     }
 
     async fn defragment(&self) -> Result<(), StoreError> {
-        let (folder, writer) = (self.folder.clone(), Arc::clone(&self.queue.writer));
-        run_blocking(move || defragment::defragment(&folder, &writer)).await
+        self.defragment_on(Folder::existing(&self.folder)).await
     }
 
     fn errors(&self) -> Vec<String> {

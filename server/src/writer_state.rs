@@ -1,6 +1,7 @@
 //! What the writer tells the rest of the server.
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
@@ -14,7 +15,7 @@ use crate::writes::Writes;
 pub(crate) struct WriterState {
     condition: watch::Sender<Condition>,
     is_cleaning: watch::Sender<bool>,
-    pub(crate) used: Used,
+    pub(crate) used: Arc<Used>,
     pub(crate) writes: Writes,
     /// Writes of commits to the journal.
     pub(crate) syncs: Durations,

@@ -54,7 +54,7 @@ impl<S: Store> Etcd<S> {
         }
         let quota = self.bounds.limits.store_bytes;
         let fits = |used: u64| used.saturating_add(growth as u64) < quota;
-        // The size of the files is known at once, and never less than what is in use.
+        // The size is known at once, and never less than the bytes that the quota counts.
         if quota == u64::MAX || fits(self.store.size().used) || fits(self.store.used().await?) {
             return Ok(());
         }

@@ -5,70 +5,51 @@
 //! time if they need too much of it.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
-use bytes::Bytes;
 use kvwatch::Revision;
-use kvwatch_etcd::{KeyRange, StoreError, record};
-use redb5::{ReadOnlyTable, ReadTransaction, ReadableTable};
+use kvwatch_etcd::StoreError;
+use redb5::{ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata};
 
+use super::batch::{Batch, Versions};
+use super::survey::Survey;
+use super::version::Visit;
+use crate::bolt::Extent;
 use crate::tables::{
-    COMPACTED, LOG, POSITIONS, REVISION, STATE, VERSIONS, VersionKey, failed, number, scan,
-    verified,
+    COMPACTED, LOG, POSITIONS, REVISION, STATE, VERSIONS, VersionKey, failed, number,
 };
 
-/// The most bytes of older keys in memory.
-const OLDER_BYTES: usize = 64 * 1024 * 1024;
-/// The memory for a key besides its bytes.
-const KEY_BYTES: usize = 48;
-/// The bytes of a record after its value.
-const TRAILER: usize = 32;
-
-/// A version of a key.
-pub(crate) struct Version<'v> {
-    pub(crate) revision: Revision,
-    /// The position in its transaction.
-    pub(crate) position: u32,
-    pub(crate) key: &'v [u8],
-    /// Empty for a delete.
-    pub(crate) record: Bytes,
-}
-
-/// Called with each version.
-pub(crate) type Visit<'v> = dyn FnMut(Version<'_>) -> Result<(), StoreError> + 'v;
+/// The most bytes of older keys in memory, and of a batch of records.
+const MEMORY_BYTES: usize = 64 * 1024 * 1024;
 
 /// The history of one state of a store.
 pub(crate) struct History {
-    versions: ReadOnlyTable<VersionKey, &'static [u8]>,
+    versions: Versions,
     log: ReadOnlyTable<(Revision, u32), &'static [u8]>,
     positions: ReadOnlyTable<VersionKey, u32>,
     revision: Revision,
     compacted: Revision,
-    /// The first of the older keys, once they were collected.
-    first: Option<Older>,
-    older_bytes: usize,
-}
-
-/// Keys that were not changed since before the compacted revision.
-#[derive(Default)]
-struct Older {
-    keys: BTreeSet<(Revision, Box<[u8]>)>,
-    bytes: usize,
-    /// The keys from this revision on did not fit.
-    end: Option<Revision>,
+    /// The first revision in the log. It is below `compacted` until the compaction has removed its rows.
+    first_logged: Revision,
+    /// The first scan, once it is made.
+    survey: Option<Survey>,
+    memory_bytes: usize,
 }
 
 impl History {
     pub(crate) fn of(transaction: &ReadTransaction) -> Result<Self, StoreError> {
         let state = transaction.open_table(STATE).map_err(failed)?;
+        let log = transaction.open_table(LOG).map_err(failed)?;
+        let first = log.first().map_err(failed)?;
+        let first_logged = first.map_or(Revision::MAX, |row| row.0.value().0);
         Ok(Self {
             versions: transaction.open_table(VERSIONS).map_err(failed)?,
-            log: transaction.open_table(LOG).map_err(failed)?,
+            log,
             positions: transaction.open_table(POSITIONS).map_err(failed)?,
             revision: number(&state, REVISION)?,
             compacted: number(&state, COMPACTED)?,
-            first: None,
-            older_bytes: OLDER_BYTES,
+            first_logged,
+            survey: None,
+            memory_bytes: MEMORY_BYTES,
         })
     }
 
@@ -82,76 +63,58 @@ impl History {
         self.compacted
     }
 
+    /// An upper bound of the size of all versions in etcd's files. Reads all of them.
+    pub(super) fn extent(&mut self) -> Result<Extent, StoreError> {
+        let survey = self.first_survey()?;
+        Ok(self.survey.insert(survey).extent)
+    }
+
+    fn first_survey(&mut self) -> Result<Survey, StoreError> {
+        self.survey.take().map_or_else(|| self.survey_from(0), Ok)
+    }
+
+    fn survey_from(&self, start: Revision) -> Result<Survey, StoreError> {
+        Survey::of(&self.versions, self.compacted, start, self.memory_bytes)
+    }
+
     /// Calls `visit` with every version that a readable revision shows, and every change from the compacted
     /// revision on.
     pub(crate) fn visit(&mut self, visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        if self.first.is_none() {
-            self.first = Some(self.older(0)?);
-        }
-        let mut next = None;
-        while let Some(older) = next.as_ref().or(self.first.as_ref()) {
-            let mut keys = older.keys.iter().peekable();
-            while let Some((revision, key)) = keys.next() {
-                let mut group = vec![&key[..]];
-                while let Some((_, key)) = keys.next_if(|next| next.0 == *revision) {
-                    group.push(key);
-                }
-                for (position, key) in self.placed(*revision, &group)? {
-                    self.visit_one(*revision, position, key, visit)?;
-                }
-            }
-            let Some(end) = older.end else { break };
-            next = Some(self.older(end)?);
+        let first = self.first_survey()?;
+        let mut batch = Batch::new(&self.versions, first.extent, self.memory_bytes, visit);
+        let mut next = self.visit_older(first, &mut batch)?;
+        while let Some(start) = next {
+            next = self.visit_older(self.survey_from(start)?, &mut batch)?;
         }
         for row in self.log.range((self.compacted, 0)..).map_err(failed)? {
             let (position, key) = row.map_err(failed)?;
             let (revision, position) = position.value();
-            self.visit_one(revision, position, key.value(), visit)?;
+            batch.push(revision, position, key.value())?;
         }
-        Ok(())
+        batch.flush()
     }
 
-    fn visit_one(
+    /// Visits the older keys of a survey. Returns the revision at which the next survey starts.
+    fn visit_older(
         &self,
-        revision: Revision,
-        position: u32,
-        key: &[u8],
-        visit: &mut Visit<'_>,
-    ) -> Result<(), StoreError> {
-        let found = self.versions.get((key, revision)).map_err(failed)?;
-        let Some(value) = found else {
-            let key = key.escape_ascii();
-            let missing = format!("key {key} has no record of revision {revision}");
-            return Err(StoreError::damaged(missing));
-        };
-        let record = verified(key, revision, value.value())?;
-        visit(Version {
-            revision,
-            position,
-            key,
-            record: Bytes::copy_from_slice(record),
-        })
-    }
-
-    /// Collects older keys from this revision on, as many as may be in memory.
-    fn older(&self, start: Revision) -> Result<Older, StoreError> {
-        let mut older = Older::default();
-        if self.compacted == 0 {
-            return Ok(older);
-        }
-        let mut broken = None;
-        let all = KeyRange::all();
-        scan(&self.versions, &all, self.compacted, &mut |key, found| {
-            let Some(revision) = mod_revision(found) else {
-                broken = Some(StoreError::damaged("there is a record that is too short"));
-                return ControlFlow::Break(());
-            };
-            if revision >= start && revision < self.compacted {
-                older.add(revision, key, self.older_bytes);
+        survey: Survey,
+        batch: &mut Batch<'_, '_>,
+    ) -> Result<Option<Revision>, StoreError> {
+        let has_positions = !self.positions.is_empty().map_err(failed)?;
+        for group in survey.older.chunk_by(|one, next| one.0 == next.0) {
+            let revision = group[0].0;
+            let keys = group.iter().map(|key| &key.1[..]);
+            if has_positions || revision >= self.first_logged {
+                for (position, key) in self.placed(revision, &keys.collect::<Vec<_>>())? {
+                    batch.push(revision, position, key)?;
+                }
+            } else {
+                for (position, key) in (0..).zip(keys) {
+                    batch.push(revision, position, key)?;
+                }
             }
-            ControlFlow::Continue(())
-        })?;
-        broken.map_or(Ok(older), Err)
+        }
+        Ok(survey.end)
     }
 
     /// The keys of one old transaction, with their positions in it.
@@ -190,32 +153,6 @@ impl History {
     }
 }
 
-impl Older {
-    /// Adds a key, and drops the last revisions if there are more than `most` bytes.
-    fn add(&mut self, revision: Revision, key: &[u8], most: usize) {
-        if self.end.is_some_and(|end| revision >= end) {
-            return;
-        }
-        self.bytes += key.len() + KEY_BYTES;
-        self.keys.insert((revision, key.into()));
-        while self.bytes > most
-            && let (Some(first), Some(last)) = (self.keys.first(), self.keys.last())
-            && first.0 < last.0
-        {
-            self.end = Some(last.0);
-            let cut = self.keys.split_off(&(last.0, Box::default()));
-            self.bytes -= cut.iter().map(|key| key.1.len() + KEY_BYTES).sum::<usize>();
-        }
-    }
-}
-
-/// The revision in a record.
-fn mod_revision(found: &[u8]) -> Option<Revision> {
-    let trailer: &[u8; TRAILER] = found.last_chunk()?;
-    let kv = record::decode(Bytes::new(), Bytes::copy_from_slice(trailer))?;
-    Some(kv.mod_revision.cast_unsigned())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -224,19 +161,21 @@ mod tests {
     use redb5::ReadableDatabase;
 
     use super::*;
+    use crate::backup::version::Version;
     use crate::faults::{compact, put};
     use crate::options::StoreOptions;
     use crate::store::Store;
 
-    fn visited(store: &Store, older_bytes: usize) -> Vec<(Revision, u32, Vec<u8>)> {
+    fn visited(store: &Store, memory_bytes: usize) -> Vec<(Revision, u32, Vec<u8>)> {
         let transaction = store.database().begin_read().unwrap();
         let mut history = History::of(&transaction).unwrap();
-        history.older_bytes = older_bytes;
+        history.memory_bytes = memory_bytes;
         let mut all = Vec::new();
         for _ in 0..2 {
             all.clear();
             let visit = &mut |version: Version<'_>| {
-                all.push((version.revision, version.position, version.key.to_vec()));
+                let content = [version.key, version.record].concat();
+                all.push((version.revision, version.position, content));
                 Ok(())
             };
             history.visit(visit).unwrap();
@@ -250,14 +189,19 @@ mod tests {
         let store = Arc::new(Store::open(folder.path(), &StoreOptions::default()).unwrap());
         for number in 0..300 {
             let key = format!("key{}", number * 7 % 100);
-            assert!(store.write(put(&key, "value")).await.is_ok());
+            assert!(
+                store
+                    .write(put(&key, &"v".repeat(number % 50 / 49 * 2000)))
+                    .await
+                    .is_ok()
+            );
         }
         compact(&store, 290).await;
-        let all = visited(&store, OLDER_BYTES);
+        let all = visited(&store, MEMORY_BYTES);
         assert!(all.is_sorted());
         // A key that was changed after the compaction has two versions.
         assert_eq!(all.len(), 100 + 11);
-        for bytes in [0, 1000] {
+        for bytes in [0, 500, 1000, 5000] {
             assert!(visited(&store, bytes) == all, "{bytes}");
         }
     }

@@ -2,30 +2,51 @@
 
 use std::ops::ControlFlow;
 
-use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_etcd::{StoreError, SystemRecords};
 use prost::Message;
 use redb5::{ReadTransaction, ReadableTable};
 
-use super::history::{History, Version};
-use crate::bolt::Writer;
-use crate::tables::{LEASES, SYSTEM, alive, failed, visit_system};
-
-/// A lease in etcd's files.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Lease {
-    #[prost(int64, tag = "1")]
-    pub(crate) id: i64,
-    #[prost(int64, tag = "2")]
-    pub(crate) ttl: i64,
-    #[prost(int64, tag = "3")]
-    pub(crate) remaining_ttl: i64,
-}
+use super::history::History;
+use super::leases::Lease;
+use super::version::{EtcdRow, revision_name};
+use crate::bolt::{Extent, Writer};
+use crate::tables::{LEASES, SYSTEM, failed, visit_system};
 
 /// Takes the buckets of a file, and the keys of each, both in ascending order.
 pub(crate) trait Buckets {
     fn begin_bucket(&mut self, name: &'static str) -> Result<(), StoreError>;
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError>;
+
+    /// Fills the bucket of the keys.
+    fn put_history(&mut self, history: &mut History) -> Result<(), StoreError> {
+        let mut row = EtcdRow::default();
+        history.visit(&mut |version| {
+            let [name, value] = row.encode(&version)?;
+            self.put(name, value)
+        })
+    }
+}
+
+/// Measures each bucket.
+impl Buckets for Vec<Extent> {
+    fn begin_bucket(&mut self, _name: &'static str) -> Result<(), StoreError> {
+        self.push(Extent::default());
+        Ok(())
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        if let Some(bucket) = self.last_mut() {
+            bucket.add(key.len(), value.len());
+        }
+        Ok(())
+    }
+
+    fn put_history(&mut self, history: &mut History) -> Result<(), StoreError> {
+        if let Some(bucket) = self.last_mut() {
+            *bucket = history.extent()?;
+        }
+        Ok(())
+    }
 }
 
 impl Buckets for Writer<'_> {
@@ -49,29 +70,14 @@ pub(crate) fn put_all(
     put_users(transaction, buckets)?;
     buckets.begin_bucket("cluster")?;
     buckets.begin_bucket("key")?;
-    history.visit(&mut |version| {
-        let (key, value) = etcd_row(&version)?;
-        buckets.put(&key, &value)
-    })?;
-    buckets.begin_bucket("lease")?;
-    let leases = transaction.open_table(LEASES).map_err(failed)?;
-    // As unsigned numbers, negative ids come last.
-    let (positive, negative) = (leases.range(0..), leases.range(..0));
-    for row in positive.map_err(failed)?.chain(negative.map_err(failed)?) {
-        let (id, ttl) = row.map_err(failed)?;
-        let lease = Lease {
-            id: id.value(),
-            ttl: ttl.value(),
-            remaining_ttl: 0,
-        };
-        buckets.put(&lease.id.to_be_bytes(), &lease.encode_to_vec())?;
-    }
+    buckets.put_history(history)?;
+    put_leases(transaction, buckets)?;
     buckets.begin_bucket("members")?;
     buckets.begin_bucket("members_removed")?;
     buckets.begin_bucket("meta")?;
     buckets.put(b"consistent_index", &history.revision().to_be_bytes())?;
     if history.compacted() > 0 {
-        let compacted = revision_key(history.compacted(), 0);
+        let compacted = revision_name(history.compacted(), 0);
         buckets.put(b"finishedCompactRev", &compacted)?;
         buckets.put(b"scheduledCompactRev", &compacted)?;
     }
@@ -107,23 +113,23 @@ fn put_users(transaction: &ReadTransaction, buckets: &mut dyn Buckets) -> Result
     Ok(())
 }
 
-/// How etcd keeps a version of a key.
-pub(crate) fn etcd_row(version: &Version<'_>) -> Result<(Vec<u8>, Vec<u8>), StoreError> {
-    let mut row = revision_key(version.revision, version.position);
-    let kv = alive(version.key, version.record.clone())?;
-    let kv = kv.unwrap_or_else(|| {
-        row.push(b't');
-        KeyValue {
-            key: version.key.to_vec().into(),
-            ..KeyValue::default()
+fn put_leases(transaction: &ReadTransaction, buckets: &mut dyn Buckets) -> Result<(), StoreError> {
+    buckets.begin_bucket("lease")?;
+    let leases = transaction.open_table(LEASES).map_err(failed)?;
+    let system = transaction.open_table(SYSTEM).map_err(failed)?;
+    // As unsigned numbers, negative ids come last.
+    let (positive, negative) = (leases.range(0..), leases.range(..0));
+    for row in positive.map_err(failed)?.chain(negative.map_err(failed)?) {
+        let (id, ttl) = row.map_err(failed)?;
+        let mut lease = Lease {
+            id: id.value(),
+            ttl: ttl.value(),
+            remaining_ttl: 0,
+        };
+        if let Some(record) = system.get(&*lease.record_name()).map_err(failed)? {
+            lease.set_record(record.value());
         }
-    });
-    Ok((row, kv.encode_to_vec()))
-}
-
-fn revision_key(revision: u64, position: u32) -> Vec<u8> {
-    let mut key = revision.to_be_bytes().to_vec();
-    key.push(b'_');
-    key.extend(u64::from(position).to_be_bytes());
-    key
+        buckets.put(&lease.id.to_be_bytes(), &lease.encode_to_vec())?;
+    }
+    Ok(())
 }

@@ -1,7 +1,9 @@
 //! The file of a snapshot, from its start to its end.
 //!
-//! It has the newest state, and every revision that can still be read. It begins with the place of its last page.
-//! So the store is read twice, in the same transaction, while writes go on.
+//! It has the newest state, and every revision that can still be read. It begins with its own length, so the
+//! store is first measured and then read, in the same transaction, while writes go on.
+
+use std::ops::ControlFlow;
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
@@ -9,9 +11,10 @@ use redb5::{Database, ReadTransaction, ReadableDatabase};
 use sha2::{Digest, Sha256};
 
 use super::history::History;
+use super::logins::Logins;
 use super::rows::put_all;
 use crate::bolt::{Layout, Output, Writer};
-use crate::tables::failed;
+use crate::tables::{SYSTEM, failed, visit_system};
 
 /// The bytes of the hash at the end.
 pub(crate) const HASH: usize = 32;
@@ -21,6 +24,7 @@ pub(crate) struct Backup {
     transaction: ReadTransaction,
     history: History,
     layout: Layout,
+    logins: Logins,
 }
 
 impl Backup {
@@ -28,15 +32,25 @@ impl Backup {
     pub(crate) fn of(database: &Database) -> Result<Self, StoreError> {
         let transaction = database.begin_read().map_err(failed)?;
         let mut history = History::of(&transaction)?;
-        let output = &mut |_: &[u8]| Ok(());
-        let mut writer = Writer::new(Layout::default(), output)?;
-        put_all(&transaction, &mut history, &mut writer)?;
-        let layout = writer.finish()?;
+        let mut extents = Vec::new();
+        put_all(&transaction, &mut history, &mut extents)?;
+        let mut logins = Logins::default();
+        let system = transaction.open_table(SYSTEM).map_err(failed)?;
+        visit_system(&system, "", &mut |name, record| {
+            logins.add(name, &record);
+            ControlFlow::Continue(())
+        })?;
         Ok(Self {
             transaction,
             history,
-            layout,
+            layout: Layout::of(&extents),
+            logins,
         })
+    }
+
+    /// What an operator must know before relying on it.
+    pub(crate) fn warning(&self) -> Option<&'static str> {
+        self.logins.warning()
     }
 
     /// The last revision in it.
@@ -58,9 +72,7 @@ impl Backup {
         };
         let mut writer = Writer::new(self.layout, hashed)?;
         put_all(&self.transaction, &mut self.history, &mut writer)?;
-        if writer.finish()? != self.layout {
-            return Err(StoreError::failed("the snapshot changed under way"));
-        }
+        writer.finish()?;
         output(&sum.finalize())
     }
 }

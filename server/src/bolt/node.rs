@@ -23,14 +23,14 @@ struct NewElement {
 }
 
 impl NewNode {
-    pub(super) fn is_empty(&self) -> bool {
-        self.elements.is_empty()
+    /// Whether the elements take so many bytes. With fewer than two, a tree would never narrow to a root.
+    pub(super) fn is_full(&self, bytes: usize) -> bool {
+        self.elements.len() >= 2 && self.elements.len() * ELEMENT + self.data.len() >= bytes
     }
 
-    /// Whether the node stays within a page with one more element of so many bytes.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
-        let elements = (self.elements.len() + 1) * ELEMENT;
-        HEADER + elements + self.data.len() + bytes <= PAGE
+    pub(super) fn clear(&mut self) {
+        self.elements.clear();
+        self.data.clear();
     }
 
     pub(super) fn push(&mut self, tag: u64, key: &[u8], value: &[u8]) {
@@ -98,6 +98,11 @@ pub(super) struct Header {
 }
 
 impl Header {
+    /// The bytes of the header and the table of elements.
+    pub(super) fn table_end(self) -> usize {
+        HEADER + usize::from(self.count) * ELEMENT
+    }
+
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         Some(Self {
             page: bytes.try_get_u64_le().ok()?,
@@ -117,13 +122,13 @@ pub(super) struct Element {
     pub(super) value: Range<usize>,
 }
 
-/// The elements of a node. `None` if they do not fit into it beside each other.
-pub(super) fn elements(node: &[u8], header: Header) -> Option<Vec<Element>> {
-    let mut table = node.get(HEADER..HEADER + usize::from(header.count) * ELEMENT)?;
-    let mut free = node.len() - HEADER - table.len();
+/// The elements of a node that begins with `start`. `None` if they do not fit into `length` bytes beside each
+/// other.
+pub(super) fn elements(start: &[u8], header: Header, length: usize) -> Option<Vec<Element>> {
+    let mut table = start.get(HEADER..header.table_end())?;
+    let mut free = length.checked_sub(header.table_end())?;
     let mut elements = Vec::with_capacity(header.count.into());
     for nth in 0..usize::from(header.count) {
-        let start = HEADER + nth * ELEMENT;
         let (tag, position, key, value) = if header.kind == LEAF {
             let flags = table.get_u32_le();
             let [position, key, value] = [(); 3].map(|()| table.get_u32_le() as usize);
@@ -132,14 +137,14 @@ pub(super) fn elements(node: &[u8], header: Header) -> Option<Vec<Element>> {
             let [position, key] = [(); 2].map(|()| table.get_u32_le() as usize);
             (table.get_u64_le(), position, key, 0)
         };
-        let length = key.checked_add(value)?;
-        free = free.checked_sub(length)?;
-        let start = start.checked_add(position)?;
-        node.get(start..start.checked_add(length)?)?;
+        let bytes = key.checked_add(value)?;
+        free = free.checked_sub(bytes)?;
+        let start = (HEADER + nth * ELEMENT).checked_add(position)?;
+        let end = start.checked_add(bytes).filter(|end| *end <= length)?;
         elements.push(Element {
             tag,
             key: start..start + key,
-            value: start + key..start + length,
+            value: start + key..end,
         });
     }
     Some(elements)

@@ -39,6 +39,7 @@ type VisitFlags<'v> = dyn FnMut(u32, &[u8], &[u8]) -> Result<(), AnyError> + 'v;
 /// A file to read.
 pub(crate) struct Reader<'f> {
     file: &'f dyn Source,
+    length: u64,
     meta: Meta,
 }
 
@@ -64,7 +65,7 @@ impl<'f> Reader<'f> {
             let error = format!("it is truncated: {length} bytes are left of {pages} pages");
             return Err(error.into());
         }
-        Ok(Self { file, meta })
+        Ok(Self { file, length, meta })
     }
 
     /// The buckets by name.
@@ -103,18 +104,52 @@ impl<'f> Reader<'f> {
         if page >= self.meta.pages {
             return Err(damaged());
         }
-        let mut header = [0; HEADER];
-        self.file.read_at(page * size, &mut header)?;
-        let header = Header::decode(&header).ok_or_else(damaged)?;
+        let mut node = Vec::new();
+        self.read_on(page, &mut node, size as usize)?;
+        let header = Header::decode(&node).ok_or_else(damaged)?;
         let span = u64::from(header.further) + 1;
         if header.page != page || span > self.meta.pages - page {
             return Err(damaged());
         }
+        let length = usize::try_from(span * size)?;
+        self.read_on(page, &mut node, header.table_end().min(length))?;
+        // The elements must confirm the length before any memory is spent on it.
+        let elements = elements(&node, header, length).ok_or_else(damaged)?;
+        let used: usize = elements
+            .iter()
+            .map(|it| it.key.len() + it.value.len())
+            .sum();
+        if span > (header.table_end() + used) as u64 / size + 1 {
+            return Err(damaged());
+        }
         let left = pages_left.get().checked_sub(span);
         pages_left.set(left.ok_or("its pages are entangled")?);
-        let mut node = vec![0; usize::try_from(span * size)?];
-        self.file.read_at(page * size, &mut node)?;
+        self.read_on(page, &mut node, length)?;
         Ok(node)
+    }
+
+    /// Reads more of the node at a page, until it has `length` bytes.
+    fn read_on(&self, page: u64, node: &mut Vec<u8>, length: usize) -> Result<(), AnyError> {
+        let start = node.len();
+        if length > start {
+            let reserved = node.try_reserve_exact(length - start);
+            reserved.map_err(|_| format!("page {page} does not fit into memory"))?;
+            node.resize(length, 0);
+            let offset = page * u64::from(self.meta.page_size) + start as u64;
+            self.file.read_at(offset, &mut node[start..])?;
+        }
+        Ok(())
+    }
+
+    /// Whether the file goes on, after its last page in use, with bytes that bbolt did not write.
+    pub(crate) fn has_foreign_tail(&self) -> io::Result<bool> {
+        let end = self.meta.pages * u64::from(self.meta.page_size);
+        let mut number = [0; 8];
+        if self.length - end >= number.len() as u64 {
+            self.file.read_at(end, &mut number)?;
+        }
+        // A transaction that was not committed may have written the next page.
+        Ok(![0, self.meta.pages].contains(&u64::from_le_bytes(number)))
     }
 }
 
@@ -183,7 +218,7 @@ impl<'w, 'f> Walk<'w, 'f> {
         if ![BRANCH, LEAF].contains(&header.kind) {
             return Err(Malformed.into());
         }
-        for Element { tag, key, value } in elements(node, header).ok_or(Malformed)? {
+        for Element { tag, key, value } in elements(node, header, node.len()).ok_or(Malformed)? {
             if header.kind == BRANCH {
                 self.page(tag, depth)?;
                 continue;

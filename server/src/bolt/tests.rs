@@ -16,24 +16,33 @@ impl Source for Vec<u8> {
 
 type Content = BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>;
 
+/// A file with small nodes, so that it has many.
 fn written(content: &Content) -> Vec<u8> {
+    written_with(PAGE / 2, content)
+}
+
+fn written_with(node_bytes: usize, content: &Content) -> Vec<u8> {
+    let extent = |keys: &BTreeMap<Vec<u8>, Vec<u8>>| {
+        let mut extent = Extent::default();
+        keys.iter()
+            .for_each(|(key, value)| extent.add(key.len(), value.len()));
+        extent
+    };
+    let extents: Vec<_> = content.values().map(extent).collect();
+    let layout = Layout::with_nodes_of(node_bytes, &extents);
     let mut file = Vec::new();
-    let mut layout = Layout::default();
-    for _ in 0..2 {
-        file.clear();
-        let output = &mut |bytes: &[u8]| {
-            file.extend_from_slice(bytes);
-            Ok(())
-        };
-        let mut writer = Writer::new(layout, output).unwrap();
-        for (name, keys) in content {
-            writer.begin_bucket(name).unwrap();
-            for (key, value) in keys {
-                writer.put(key, value).unwrap();
-            }
+    let output = &mut |bytes: &[u8]| {
+        file.extend_from_slice(bytes);
+        Ok(())
+    };
+    let mut writer = Writer::new(layout, output).unwrap();
+    for (name, keys) in content {
+        writer.begin_bucket(name).unwrap();
+        for (key, value) in keys {
+            writer.put(key, value).unwrap();
         }
-        layout = writer.finish().unwrap();
     }
+    writer.finish().unwrap();
     assert_eq!(file.len() as u64, layout.bytes());
     file
 }
@@ -92,6 +101,30 @@ fn reads_what_was_written() {
 }
 
 #[test]
+fn layouts_hold_any_lengths_of_keys_and_values() {
+    let rng = &mut fastrand::Rng::with_seed(4);
+    for _ in 0..200 {
+        let [key, value] = [(); 2].map(|()| 1 << rng.usize(..15));
+        let keys = (0..rng.u8(..100)).map(|number| {
+            let key = vec![number; rng.usize(key / 2..=key) + 1];
+            (key, vec![0; rng.usize(value / 2..=value)])
+        });
+        let content = BTreeMap::from([("keys", keys.collect())]);
+        let file = written_with(1 << rng.usize(6..17), &content);
+        assert!(read(&file).unwrap().0[&b"keys"[..]] == content["keys"]);
+    }
+}
+
+#[test]
+fn wrong_page_lengths_are_refused_before_reading() {
+    let content = BTreeMap::from([("many", random(&mut fastrand::Rng::with_seed(5), 2000))]);
+    let mut file = written(&content);
+    // The number of further pages of the first leaf.
+    file[2 * PAGE + 12] ^= 0x40;
+    assert_eq!(read(&file).unwrap_err().to_string(), "page 2 is damaged");
+}
+
+#[test]
 fn truncated_files_are_refused() {
     let content = BTreeMap::from([("many", random(&mut fastrand::Rng::with_seed(2), 500))]);
     let file = written(&content);
@@ -109,12 +142,15 @@ fn damaged_files_take_no_more_than_their_length() {
     let rng = &mut fastrand::Rng::with_seed(3);
     let content = BTreeMap::from([("few", random(rng, 3)), ("many", random(rng, 400))]);
     let file = written(&content);
+    // Free pages, and those within a large node, do not begin with their number.
+    let is_node = |page: &usize| file[page * PAGE..].starts_with(&(*page as u64).to_le_bytes());
+    let nodes: Vec<usize> = (2..file.len() / PAGE).filter(is_node).collect();
     let mut refused = 0;
     for _ in 0..mutations {
         let mut damaged = file.clone();
         for _ in 0..=rng.usize(..3) {
-            // Mostly where pages begin, as values may be anything.
-            let page = rng.usize(2..file.len() / PAGE) * PAGE;
+            // Mostly where nodes begin, as values may be anything.
+            let page = nodes[rng.usize(..nodes.len())] * PAGE;
             let most = [64, PAGE][rng.usize(..4) / 3];
             let at = page + rng.usize(..most);
             match rng.usize(..4) {

@@ -1,32 +1,15 @@
 //! Writing a file from its start to its end.
-//!
-//! Its first pages name the last one. So a file is written twice: once to learn its [`Layout`], with an output
-//! that drops the bytes, and then for good.
 
+use bytes::BufMut;
 use kvwatch_etcd::StoreError;
 
-use super::meta::{LENGTH, Meta};
+use super::layout::Layout;
+use super::meta::Meta;
 use super::node::{NewNode, put_header};
-use super::page::{FREELIST, HEADER, IS_BUCKET, LEAF, META, PAGE};
+use super::page::{FREELIST, IS_BUCKET, LEAF, META, PAGE};
 
 /// Takes the next bytes of a file.
 pub(crate) type Output<'o> = dyn FnMut(&[u8]) -> Result<(), StoreError> + 'o;
-
-const FREELIST_PAGE: u64 = 2;
-
-/// Where the tree of a file is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Layout {
-    root: u64,
-    pages: u64,
-}
-
-impl Layout {
-    /// The length of the file in bytes.
-    pub(crate) fn bytes(self) -> u64 {
-        self.pages * PAGE as u64
-    }
-}
 
 /// Writes buckets and their keys, both in ascending order.
 pub(crate) struct Writer<'o> {
@@ -34,31 +17,35 @@ pub(crate) struct Writer<'o> {
     /// The current bucket.
     name: Option<&'static str>,
     tree: Tree,
-    /// The tree of the buckets.
-    buckets: Tree,
+    /// The names of the buckets, which fit into one page.
+    root: NewNode,
 }
 
 impl<'o> Writer<'o> {
-    /// Begins a file. `layout` is what an earlier writer [returned](Self::finish) for the same content, or the
-    /// default if its output is dropped.
+    /// Begins a file.
     pub(crate) fn new(layout: Layout, output: &'o mut Output<'o>) -> Result<Self, StoreError> {
-        let mut pages = Pages { output, next: 0 };
+        let mut pages = Pages {
+            output,
+            layout,
+            next: 0,
+        };
         for transaction in 0..2 {
             let meta = Meta {
                 page_size: PAGE as u32,
                 root: layout.root,
-                freelist: FREELIST_PAGE,
-                pages: layout.pages,
+                freelist: layout.freelist,
+                pages: layout.pages(),
                 transaction,
             };
-            pages.write_special(META, &meta.encode())?;
+            let mut header = Vec::new();
+            put_header(&mut header, pages.next, META, 0, 0);
+            pages.write(&header, &meta.encode())?;
         }
-        pages.write_special(FREELIST, &[])?;
         Ok(Self {
             pages,
             name: None,
             tree: Tree::default(),
-            buckets: Tree::default(),
+            root: NewNode::default(),
         })
     }
 
@@ -85,51 +72,71 @@ impl<'o> Writer<'o> {
         if root.is_none() {
             put_header(&mut value, 0, LEAF, 0, 0);
         }
-        let flags = IS_BUCKET.into();
-        self.buckets
-            .put(&mut self.pages, 0, flags, name.as_bytes(), &value)
+        self.root.push(IS_BUCKET.into(), name.as_bytes(), &value);
+        Ok(())
     }
 
     /// Ends the file.
-    pub(crate) fn finish(mut self) -> Result<Layout, StoreError> {
+    ///
+    /// # Errors
+    /// If the buckets are larger than the layout says.
+    pub(crate) fn finish(mut self) -> Result<(), StoreError> {
         self.end_bucket()?;
-        let root = self.buckets.finish(&mut self.pages)?;
-        let root = root.ok_or_else(|| StoreError::failed("a file without buckets"))?;
-        let pages = self.pages.next;
-        Ok(Layout { root, pages })
+        self.pages.write_freelist()?;
+        self.pages.write_node(&self.root, true)?;
+        if self.pages.next != self.pages.layout.pages() {
+            return Err(StoreError::failed("the snapshot is larger than measured"));
+        }
+        Ok(())
     }
 }
 
 /// The pages of a file, numbered as they are written.
 struct Pages<'o> {
     output: &'o mut Output<'o>,
+    layout: Layout,
     next: u64,
 }
 
 impl Pages<'_> {
-    /// Writes a page that is not a part of a tree.
-    fn write_special(&mut self, kind: u16, content: &[u8]) -> Result<(), StoreError> {
-        debug_assert!(content.len() <= LENGTH);
-        let mut page = Vec::with_capacity(PAGE);
-        put_header(&mut page, self.next, kind, 0, 0);
-        debug_assert_eq!(page.len(), HEADER);
-        page.extend_from_slice(content);
-        page.resize(PAGE, 0);
-        self.next += 1;
-        (self.output)(&page)
+    /// Writes both parts, and zeros up to the end of the page.
+    fn write(&mut self, head: &[u8], data: &[u8]) -> Result<(), StoreError> {
+        let length = head.len() + data.len();
+        let padded = length.next_multiple_of(PAGE);
+        self.next += (padded / PAGE) as u64;
+        (self.output)(head)?;
+        (self.output)(data)?;
+        (self.output)(&[0; PAGE][..padded - length])
     }
 
     /// Writes a node, and returns its page.
-    fn write(&mut self, node: &NewNode, is_leaf: bool) -> Result<u64, StoreError> {
+    fn write_node(&mut self, node: &NewNode, is_leaf: bool) -> Result<u64, StoreError> {
         let page = self.next;
         let (head, data) = node.encode(page, is_leaf);
-        let length = head.len() + data.len();
-        let padded = length.next_multiple_of(PAGE);
-        (self.output)(&head)?;
-        (self.output)(data)?;
-        (self.output)(&[0; PAGE][..padded - length])?;
-        self.next += (padded / PAGE) as u64;
+        self.write(&head, data)?;
         Ok(page)
+    }
+
+    /// Writes the pages that the trees have left free, and their list.
+    fn write_freelist(&mut self) -> Result<(), StoreError> {
+        let Layout { freelist, root, .. } = self.layout;
+        let free = self.next..freelist;
+        let count = freelist.saturating_sub(self.next);
+        let short_count = u16::try_from(count).unwrap_or(u16::MAX);
+        let further = (root - freelist - 1) as u32;
+        let mut list = Vec::new();
+        put_header(&mut list, freelist, FREELIST, short_count, further);
+        if short_count == u16::MAX {
+            list.put_u64_le(count);
+        }
+        free.for_each(|page| list.put_u64_le(page));
+        self.skip_to(freelist)?;
+        self.write(&list, &[])?;
+        self.skip_to(root)
+    }
+
+    fn skip_to(&mut self, page: u64) -> Result<(), StoreError> {
+        (self.next..page).try_for_each(|_| self.write(&[0; PAGE], &[]))
     }
 }
 
@@ -152,31 +159,26 @@ impl Tree {
         if self.levels.len() == level {
             self.levels.push(NewNode::default());
         }
-        let node = &mut self.levels[level];
-        if !node.is_empty() && !node.has_room(key.len() + value.len()) {
-            self.write(pages, level)?;
+        if self.levels[level].is_full(pages.layout.node_bytes) {
+            let page = pages.write_node(&self.levels[level], level == 0)?;
+            let first = self.levels[level].first_key().to_vec();
+            self.put(pages, level + 1, page, &first, &[])?;
+            self.levels[level].clear();
         }
         self.levels[level].push(tag, key, value);
         Ok(())
     }
 
-    /// Writes the last node of a level, and adds it to the level above.
-    fn write(&mut self, pages: &mut Pages<'_>, level: usize) -> Result<(), StoreError> {
-        let node = std::mem::take(&mut self.levels[level]);
-        let page = pages.write(&node, level == 0)?;
-        self.put(pages, level + 1, page, node.first_key(), &[])
-    }
-
     /// Writes the rest, and returns the page of the root. `None` if the tree is empty.
-    fn finish(mut self, pages: &mut Pages<'_>) -> Result<Option<u64>, StoreError> {
-        let mut level = 0;
-        while level + 1 < self.levels.len() {
-            self.write(pages, level)?;
-            level += 1;
+    fn finish(self, pages: &mut Pages<'_>) -> Result<Option<u64>, StoreError> {
+        let mut child: Option<(u64, NewNode)> = None;
+        for mut node in self.levels {
+            // Even a full branch takes its last child: bbolt panics on a branch with only one.
+            if let Some((page, child)) = &child {
+                node.push(*page, child.first_key(), &[]);
+            }
+            child = Some((pages.write_node(&node, child.is_none())?, node));
         }
-        match self.levels.last() {
-            Some(root) => pages.write(root, level == 0).map(Some),
-            None => Ok(None),
-        }
+        Ok(child.map(|root| root.0))
     }
 }

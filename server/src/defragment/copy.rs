@@ -10,7 +10,7 @@ use crate::counts::COUNTS;
 use crate::tables::{ATTACHED, LEASES, LOG, POSITIONS, STATE, SYSTEM, VERSIONS, failed};
 
 /// The bytes after which a copy is written to disk. A longer write would have other writes wait for the disk.
-const COMMIT_BYTES: usize = 16 * 1024 * 1024;
+pub(super) const COMMIT_BYTES: usize = 16 * 1024 * 1024;
 
 /// Copies all tables. Calls `proceed` now and then, and stops if it fails.
 pub(super) fn copy_all(

@@ -9,37 +9,45 @@ use kvwatch_etcd::StoreError;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use redb5::Database;
 
-use super::copy::copy_all;
+use super::copy::{COMMIT_BYTES, copy_all};
 use crate::checkpoint::CACHE_BYTES;
-use crate::disk::{DATA, Disk, Folder};
-use crate::space::{disk_usage, has_space_for_copy};
+use crate::disk::{COPY, DATA, Disk};
+use crate::space::{disk_usage, require_space_for_copy};
 use crate::tables::failed;
 use crate::transaction::Transaction;
 use crate::writer::{Recorded, Writer};
 
-/// The name of the copy until it takes the place of the data file.
-const COPY: &str = "kvwatch.redb.copy";
+/// A bound of the bytes that pages take for each byte of their rows.
+const PAGES_PER_ROWS: u64 = 3;
 
 /// The bytes of commits for which writes may wait.
 const LAST_BYTES: usize = 64 * 1024;
 /// How often the copy catches up before writes wait for it anyway.
 const ROUNDS: usize = 20;
 
-/// Replaces the data file of the store in `folder` with a copy that has no free space.
+/// Replaces the data file of the store in `folder` with a copy that has no free space. `rows` is the
+/// bytes of its rows.
 ///
 /// # Errors
 /// If the disk has no room for a copy, if another call does the same, or if the copy cannot be made. The store
 /// then stays as it is.
-pub(crate) fn defragment(folder: &Path, writer: &Mutex<Option<Writer>>) -> Result<(), StoreError> {
-    let disk = Folder::existing(folder);
+pub(crate) fn defragment(
+    disk: &impl Disk,
+    folder: &Path,
+    writer: &Mutex<Option<Writer>>,
+    rows: u64,
+) -> Result<(), StoreError> {
     let data = folder.join(DATA);
     let before = disk_usage(&data);
-    if !has_space_for_copy(&disk, before) {
-        return Err(StoreError::Full);
-    }
+    // The copy is larger than its rows by an unknown share, so each step checks the space again.
+    require_space_for_copy(disk, rows)?;
+    let step = PAGES_PER_ROWS * rows.min(COMMIT_BYTES as u64);
     let (state, removed) = lock(writer)?.begin_recording()?;
     let replaced = (|| {
-        let proceed = || lock(writer)?.check_recording();
+        let proceed = || {
+            require_space_for_copy(disk, step)?;
+            lock(writer)?.check_recording()
+        };
         remove_copy(folder);
         let file = disk.open(COPY).map_err(StoreError::failed)?;
         let mut builder = Database::builder();
@@ -49,12 +57,13 @@ pub(crate) fn defragment(folder: &Path, writer: &Mutex<Option<Writer>>) -> Resul
         drop(state);
         for _ in 0..ROUNDS {
             let recorded = lock(writer)?.take_recorded()?;
+            require_space_for_copy(disk, PAGES_PER_ROWS * recorded.bytes as u64)?;
             apply(&copy, &recorded)?;
             if recorded.bytes <= LAST_BYTES {
                 break;
             }
         }
-        replace(&disk, folder, writer, copy, removed)
+        replace(disk, folder, writer, copy, removed)
     })();
     if replaced.is_err() {
         if let Ok(mut writer) = lock(writer) {
@@ -79,7 +88,7 @@ pub(crate) fn remove_copy(folder: &Path) {
 
 /// Has the copy take the place of the data file. Returns how long writes have waited.
 fn replace(
-    disk: &Folder,
+    disk: &dyn Disk,
     folder: &Path,
     writer: &Mutex<Option<Writer>>,
     copy: Database,

@@ -1,15 +1,18 @@
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, ReadTransaction, Store as _, StoreError};
+use redb5::backends::FileBackend;
 
-use crate::disk::DATA;
+use crate::disk::{COPY, DATA, Disk, Folder};
 use crate::faults::{compact, put};
 use crate::options::StoreOptions;
 use crate::scrub::scrub;
 use crate::snapshot::Snapshot;
+use crate::space::{disk_usage, needed_space};
 use crate::store::Store;
 
 fn open(folder: &Path) -> Arc<Store> {
@@ -83,4 +86,84 @@ async fn a_store_that_is_stopped_is_not_defragmented() {
     let refused = store.defragment().await;
     assert!(matches!(refused, Err(StoreError::Closed)));
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
+}
+
+const MIB: u64 = 1024 * 1024;
+
+/// A directory with so many free bytes, of which the copy takes some.
+struct Small(PathBuf, u64);
+
+impl Disk for Small {
+    type File = FileBackend;
+
+    fn open(&self, name: &str) -> io::Result<FileBackend> {
+        Folder::existing(&self.0).open(name)
+    }
+
+    fn drop_cache(&self, _name: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        Folder::existing(&self.0).remove(name)
+    }
+
+    fn length(&self, name: &str) -> u64 {
+        Folder::existing(&self.0).length(name)
+    }
+
+    fn free(&self) -> Option<u64> {
+        Some(self.1.saturating_sub(disk_usage(&self.0.join(COPY))))
+    }
+}
+
+#[tokio::test]
+async fn needs_space_for_the_live_data_only() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(folder.path());
+    let large = "v".repeat(1_000_000);
+    for _ in 0..40 {
+        assert!(store.write(put("large", &large)).await.is_ok());
+    }
+    compact(&store, 41).await;
+    let before = state(&store);
+    let for_writes = needed_space(&Folder::existing(folder.path()));
+    let with = |spare| store.defragment_on(Small(folder.path().to_owned(), for_writes + spare));
+    // The copy is refused at once, and then half way.
+    for spare in [0, 7 * MIB] {
+        assert!(matches!(with(spare).await, Err(StoreError::Full)));
+        assert!(!folder.path().join(COPY).exists());
+    }
+    with(12 * MIB).await.unwrap();
+    assert!(store.size().allocated < 2 * MIB, "{:?}", store.size());
+    assert!(state(&store) == before);
+}
+
+#[tokio::test]
+async fn unverified_stores_are_measured_on_demand() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(folder.path());
+    for _ in 0..5 {
+        assert!(
+            store
+                .write(put("large", &"v".repeat(1_000_000)))
+                .await
+                .is_ok()
+        );
+    }
+    compact(&store, 6).await;
+    drop(store);
+    let options = StoreOptions {
+        verify: false,
+        ..StoreOptions::default()
+    };
+    let store = Store::open(folder.path(), &options).unwrap();
+    while store.size().used > 2 * MIB {
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    }
+    assert!(store.size().used >= 1_000_000);
 }

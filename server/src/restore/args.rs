@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::make::{Options, Restored, restore};
 use crate::error::AnyError;
+use crate::progress::Progress;
 
 /// The arguments of `restore`.
 #[derive(Debug, clap::Args)]
@@ -14,7 +15,7 @@ pub(crate) struct RestoreArgs {
     /// The folder of the new store
     #[arg(long, alias = "data-dir", value_name = "DIR")]
     data: PathBuf,
-    /// Restore the snapshot although its hash is wrong. Its pages are checked all the same
+    /// Restore the snapshot although its hash is wrong, or etcd's WAL has later writes. Its pages are checked all the same
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     skip_hash_check: bool,
     /// Continue so many revisions after the last one of the snapshot, and mark all earlier ones as compacted.
@@ -75,12 +76,15 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), AnyError> {
     let Restored {
         revision,
         keys,
-        had_hash,
-    } = restore(&args.snapshot, &args.data, options)?;
-    if !had_hash {
-        eprintln!(
-            "warning: the snapshot has no hash, so damage within its values would not be noticed"
-        );
+        warnings,
+    } = restore(
+        &args.snapshot,
+        &args.data,
+        options,
+        &Progress::on_terminal(),
+    )?;
+    for warning in warnings {
+        eprintln!("warning: {warning}");
     }
     let data = args.data.display();
     println!(

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::fmt;
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
@@ -10,10 +9,11 @@ use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, ReadTransaction, StoreError, SystemRecords};
 use redb5::Database;
 
-use super::contents::{Contents, check_hash, unreadable};
+use super::input::{Input, unreadable};
 use crate::disk::DATA;
 use crate::error::{AnyError, catch};
 use crate::open_error::OpenError;
+use crate::progress::Progress;
 use crate::scrub::{open_untouched, scrub_records};
 use crate::snapshot::Snapshot;
 
@@ -28,6 +28,7 @@ pub(crate) struct Checked {
     users: u64,
     /// `None` for a store, whose pages have checksums.
     has_hash: Option<bool>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl fmt::Display for Checked {
@@ -40,6 +41,7 @@ impl fmt::Display for Checked {
             leases,
             users,
             has_hash,
+            warnings: _,
         } = self;
         writeln!(f, "revision {revision}, compacted up to {compacted}")?;
         writeln!(
@@ -58,17 +60,17 @@ impl fmt::Display for Checked {
 ///
 /// # Errors
 /// If it is damaged.
-pub(crate) fn check(path: &Path) -> Result<Checked, AnyError> {
+pub(crate) fn check(path: &Path, progress: &Progress) -> Result<Checked, AnyError> {
     if path.is_dir() {
-        return check_store(path);
+        return check_store(path, progress);
     }
-    check_snapshot(path).map_err(|error| unreadable(path, &*error).into())
+    check_snapshot(path, progress).map_err(|error| unreadable(path, &*error).into())
 }
 
-fn check_store(folder: &Path) -> Result<Checked, AnyError> {
-    let database = open_untouched(folder)?;
+fn check_store(folder: &Path, progress: &Progress) -> Result<Checked, AnyError> {
+    let database = open_untouched(folder, progress)?;
     let of_store = |error| OpenError::of(&folder.join(DATA), error);
-    let scrubbed = catch(|| scrub_records(&database)).map_err(of_store)?;
+    let scrubbed = catch(|| scrub_records(&database, progress)).map_err(of_store)?;
     if scrubbed.damaged > 0 {
         return Err(format!("{} is damaged:\n{scrubbed}", folder.display()).into());
     }
@@ -96,14 +98,16 @@ fn count_store(database: &Database) -> Result<Checked, StoreError> {
     })
 }
 
-fn check_snapshot(path: &Path) -> Result<Checked, AnyError> {
-    let file = File::open(path)?;
-    let (length, has_hash) = check_hash(&file, false)?;
-    let contents = Contents::open(&file, length)?;
+fn check_snapshot(path: &Path, progress: &Progress) -> Result<Checked, AnyError> {
+    let input = Input::open(path, false, progress)?;
+    let (contents, warning) = input.contents()?;
+    let logins = contents.logins()?.warning().map(str::to_owned);
+    progress.begin("reading the snapshot", Some(input.length));
     let mut checked = Checked {
         compacted: contents.compacted,
         revision: contents.compacted.max(1),
-        has_hash: Some(has_hash),
+        has_hash: Some(input.has_hash),
+        warnings: warning.into_iter().chain(logins).collect(),
         ..Checked::default()
     };
     // Hashes take less memory than keys.
@@ -123,7 +127,7 @@ fn check_snapshot(path: &Path) -> Result<Checked, AnyError> {
         Ok(())
     })?;
     checked.keys = keys.len() as u64;
-    contents.leases(&mut |_, _| {
+    contents.leases(&mut |_| {
         checked.leases += 1;
         Ok(())
     })?;

@@ -1,23 +1,20 @@
 //! What etcd keeps in its buckets.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::Path;
+use std::io;
 
 use bytes::{Buf, Bytes};
 use kvwatch::Revision;
 use kvwatch_etcd::SystemRecords;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use prost::Message;
-use sha2::{Digest, Sha256};
 
-use crate::backup::{HASH, Lease};
+use crate::backup::{Lease, Logins};
 use crate::bolt::{Bucket, Reader, Source, Visit};
 use crate::error::AnyError;
 
-/// The length of a file is a multiple of this, apart from its hash.
-const SECTOR: u64 = 512;
+/// The newest etcd 3 whose files are known.
+const NEWEST_MINOR: u32 = 7;
 
 /// A change of a key.
 #[derive(Debug)]
@@ -41,6 +38,8 @@ pub(crate) struct Contents<'f> {
     pub(crate) compacted: Revision,
     /// Whether the compaction was over.
     pub(crate) is_clean: bool,
+    /// The last entry of Raft that the file has.
+    pub(crate) applied: u64,
 }
 
 impl<'f> Contents<'f> {
@@ -48,27 +47,46 @@ impl<'f> Contents<'f> {
     pub(crate) fn open(file: &'f dyn Source, length: u64) -> Result<Self, AnyError> {
         let reader = Reader::open(file, length)?;
         let buckets = reader.buckets()?;
-        if !buckets.contains_key(&b"key"[..]) {
-            return Err("it has no keys of etcd's v3 API".into());
-        }
         let mut contents = Self {
             reader,
             buckets,
             compacted: 0,
             is_clean: true,
+            applied: 0,
         };
-        let (mut finished, mut scheduled) = (0, 0);
+        let (mut finished, mut scheduled, mut applied) = (0, 0, 0);
         contents.visit("meta", &mut |name, value| {
             match name {
                 b"finishedCompactRev" => finished = revision(value)?.0,
                 b"scheduledCompactRev" => scheduled = revision(value)?.0,
+                b"consistent_index" => applied = value.try_into().map_or(0, u64::from_be_bytes),
+                b"storageVersion" => require_known_version(value)?,
                 _ => {}
             }
             Ok(())
         })?;
+        if !contents.buckets.contains_key(&b"key"[..]) {
+            return Err("it has no keys of etcd's v3 API".into());
+        }
+        contents.applied = applied;
         contents.compacted = scheduled.max(finished);
         contents.is_clean = scheduled <= finished;
         Ok(contents)
+    }
+
+    /// As [`Reader::has_foreign_tail`].
+    pub(crate) fn has_foreign_tail(&self) -> io::Result<bool> {
+        self.reader.has_foreign_tail()
+    }
+
+    /// What the snapshot says about logins.
+    pub(crate) fn logins(&self) -> Result<Logins, AnyError> {
+        let mut logins = Logins::default();
+        self.system_records(&mut |name, record| {
+            logins.add(name, record);
+            Ok(())
+        })?;
+        Ok(logins)
     }
 
     fn visit(&self, bucket: &str, visit: &mut Visit<'_>) -> Result<(), AnyError> {
@@ -106,16 +124,15 @@ impl<'f> Contents<'f> {
         })
     }
 
-    /// Calls `visit` with every lease and its TTL in seconds.
+    /// Calls `visit` with every lease.
     pub(crate) fn leases(
         &self,
-        visit: &mut dyn FnMut(i64, i64) -> Result<(), AnyError>,
+        visit: &mut dyn FnMut(Lease) -> Result<(), AnyError>,
     ) -> Result<(), AnyError> {
         self.visit("lease", &mut |id, value| {
             let lease = Lease::decode(value).ok();
             let lease = lease.filter(|lease| lease.id.to_be_bytes() == id);
-            let lease = lease.ok_or("a lease is damaged")?;
-            visit(lease.id, lease.ttl)
+            visit(lease.ok_or("a lease is damaged")?)
         })
     }
 
@@ -140,56 +157,29 @@ impl<'f> Contents<'f> {
 }
 
 /// The revision and the position in the name of a row.
-fn revision(mut name: &[u8]) -> Result<(Revision, u32), AnyError> {
-    let malformed = || format!("{} is not a revision", name.escape_ascii());
-    if name.len() != 17 || name[8] != b'_' {
-        return Err(malformed().into());
+fn revision(name: &[u8]) -> Result<(Revision, u32), AnyError> {
+    if name.len() == 17 && name[8] == b'_' {
+        let (revision, position) = ((&name[..8]).get_u64(), (&name[9..]).get_u64());
+        if revision < 1 << 63
+            && let Ok(position) = u32::try_from(position)
+        {
+            return Ok((revision, position));
+        }
     }
-    let malformed = malformed();
-    let revision = name.get_u64();
-    let _ = name.get_u8();
-    let position = u32::try_from(name.get_u64());
-    match position {
-        Ok(position) if revision < 1 << 63 => Ok((revision, position)),
-        _ => Err(malformed.into()),
-    }
+    Err(format!("{} is not a revision", name.escape_ascii()).into())
 }
 
-/// Checks the hash at the end of a file, unless it is to be skipped. Returns the length without the hash, and
-/// whether there is one.
-pub(crate) fn check_hash(mut file: &File, skip: bool) -> Result<(u64, bool), AnyError> {
-    let length = file.metadata()?.len();
-    if length % SECTOR != HASH as u64 {
-        return Ok((length, false));
+/// Refuses the file of a later etcd, which may keep data where this release does not look.
+fn require_known_version(version: &[u8]) -> io::Result<()> {
+    let version = String::from_utf8_lossy(version);
+    let minor = version
+        .strip_prefix("3.")
+        .and_then(|it| it.split('.').next());
+    if let Some(Ok(..=NEWEST_MINOR)) = minor.map(str::parse) {
+        return Ok(());
     }
-    let length = length - HASH as u64;
-    if !skip {
-        let mut sum = Sha256::new();
-        let mut part = vec![0; 1 << 20];
-        let mut left = length;
-        while left > 0 {
-            let next = left.min(part.len() as u64) as usize;
-            file.read_exact(&mut part[..next])?;
-            sum.update(&part[..next]);
-            left -= next as u64;
-        }
-        let mut hash = [0; HASH];
-        file.read_exact(&mut hash)?;
-        if sum.finalize()[..] != hash {
-            return Err("its hash is wrong, so it was damaged after it was written".into());
-        }
-    }
-    Ok((length, true))
-}
-
-/// Why a snapshot cannot be read, and what to do.
-pub(crate) fn unreadable(snapshot: &Path, error: &(dyn std::error::Error + 'static)) -> String {
-    let remedy = match error.downcast_ref::<io::Error>() {
-        Some(_) => "",
-        None => {
-            ". Copy it again, or take another one: a file that `etcdctl snapshot save` wrote, or \
-             member/snap/db from the folder of an etcd that is stopped"
-        }
-    };
-    format!("{} cannot be read: {error}{remedy}", snapshot.display())
+    Err(io::Error::other(format!(
+        "it has storage version {version:?}, and this release reads those of etcd up to \
+         3.{NEWEST_MINOR}. Use a later release, or downgrade that etcd first"
+    )))
 }

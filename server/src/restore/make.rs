@@ -1,10 +1,8 @@
 //! A new store from a snapshot of etcd.
 //!
-//! The data file is made under another name, and gets its own once it is whole and on disk. A store that is new
-//! needs no journal.
+//! A store that is new needs no journal.
 
 use std::collections::HashMap;
-use std::fs::{self, File};
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -12,22 +10,22 @@ use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_etcd::{KeyRange, MAX_TTL, MIN_TTL, StoreError, record};
+use redb5::backends::FileBackend;
 use redb5::{Database, ReadableTable, WriteTransaction};
 
-use super::contents::{Change, Contents, check_hash, unreadable};
+use super::contents::{Change, Contents};
+use super::input::{Input, unreadable};
+use super::site::Site;
 use crate::checkpoint::CACHE_BYTES;
 use crate::counts::{self, COUNTS};
-use crate::disk::{DATA, Disk, Folder, JOURNAL};
 use crate::error::{AnyError, catch};
 use crate::format;
+use crate::progress::Progress;
 use crate::recovery::create_tables;
 use crate::tables::{
     ATTACHED, CLEANED, COMPACTED, FIRST, FORMAT, LEASES, LOG, REVISION, STATE, SYSTEM, VERSIONS,
     failed, insert_version, scan_alive,
 };
-
-/// The name of the data file until it is whole.
-const UNFINISHED: &str = "kvwatch.redb.part";
 
 /// How to restore a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,11 +37,11 @@ pub(crate) struct Options {
 }
 
 /// What was restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct Restored {
     pub(crate) revision: Revision,
     pub(crate) keys: u64,
-    pub(crate) had_hash: bool,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Makes a store in `folder` from `snapshot`. If it fails, there is no store.
@@ -51,45 +49,26 @@ pub(crate) fn restore(
     snapshot: &Path,
     folder: &Path,
     options: Options,
+    progress: &Progress,
 ) -> Result<Restored, AnyError> {
     let of_snapshot = |error: AnyError| -> AnyError { unreadable(snapshot, &*error).into() };
-    let file = File::open(snapshot).map_err(|error| of_snapshot(error.into()))?;
-    let (length, had_hash) = check_hash(&file, options.skip_hash_check).map_err(of_snapshot)?;
-    let contents = Contents::open(&file, length).map_err(of_snapshot)?;
-    if [DATA, JOURNAL]
-        .iter()
-        .any(|name| folder.join(name).exists())
-    {
-        let folder = folder.display();
-        return Err(format!("{folder} has a store already: name another folder").into());
-    }
-    let is_new = !folder.exists();
-    let of_folder =
-        |error: AnyError| -> AnyError { format!("{}: {error}", folder.display()).into() };
-    let disk = Folder::create(folder).map_err(|error| of_folder(error.into()))?;
-    let restored = fill(&disk, folder, &contents, options).and_then(|restored| {
-        let finish = || {
-            File::open(folder.join(UNFINISHED))?.sync_all()?;
-            fs::rename(folder.join(UNFINISHED), folder.join(DATA))?;
-            disk.sync_names()
-        };
-        finish().map_err(|error| of_folder(error.into()))?;
-        Ok(restored)
-    });
-    if restored.is_err() {
-        drop(fs::remove_file(folder.join(UNFINISHED)));
-        if is_new {
-            drop(fs::remove_dir(folder));
-        }
-    }
-    let (revision, keys) = restored.map_err(|error| match error.downcast::<FromSnapshot>() {
+    let of_folder = |error| format!("{} cannot be used: {error}", folder.display());
+    let (site, file) = Site::claim(folder).map_err(of_folder)?;
+    let input = Input::open(snapshot, options.skip_hash_check, progress).map_err(of_snapshot)?;
+    let (contents, warning) = input.contents().map_err(of_snapshot)?;
+    let logins = contents.logins().map_err(of_snapshot)?.warning();
+    progress.begin("restoring the keys", Some(input.length));
+    let filled = fill(file, &contents, options, progress);
+    let (revision, keys) = filled.map_err(|error| match error.downcast::<FromSnapshot>() {
         Ok(error) => of_snapshot(error.0),
         Err(error) => error,
     })?;
+    site.finish().map_err(of_folder)?;
+    let warnings = warning.into_iter().chain(logins.map(str::to_owned));
     Ok(Restored {
         revision,
         keys,
-        had_hash,
+        warnings: warnings.collect(),
     })
 }
 
@@ -107,13 +86,11 @@ impl std::error::Error for FromSnapshot {}
 
 /// Fills a new data file. Returns the last revision and the number of keys.
 fn fill(
-    disk: &Folder,
-    folder: &Path,
+    file: FileBackend,
     contents: &Contents<'_>,
     options: Options,
+    progress: &Progress,
 ) -> Result<(Revision, u64), AnyError> {
-    drop(fs::remove_file(folder.join(UNFINISHED)));
-    let file = disk.open(UNFINISHED)?;
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE_BYTES);
     let database = builder.create_with_backend(file).map_err(failed)?;
@@ -122,6 +99,7 @@ fn fill(
     let mut revision = put_changes(&transaction, contents)?.max(FIRST);
     put_leases(&transaction, contents)?;
     put_system(&transaction, contents)?;
+    progress.begin("counting the keys", None);
     let keys = catch(|| attach(&transaction))?;
     let mut compacted = contents.compacted;
     revision = revision.max(compacted);
@@ -142,6 +120,7 @@ fn fill(
         state.insert(name, value).map_err(failed)?;
     }
     drop(state);
+    progress.begin("writing the store", None);
     transaction.commit().map_err(failed)?;
     Ok((revision, keys))
 }
@@ -197,23 +176,29 @@ fn of_snapshot(error: AnyError) -> AnyError {
 
 fn put_leases(transaction: &WriteTransaction, contents: &Contents<'_>) -> Result<(), AnyError> {
     let mut leases = transaction.open_table(LEASES).map_err(failed)?;
-    let put = contents.leases(&mut |lease, ttl| {
-        let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
-        leases.insert(lease, ttl).map_err(failed)?;
+    let put = contents.leases(&mut |lease| {
+        let ttl = lease.ttl.clamp(MIN_TTL, MAX_TTL);
+        leases.insert(lease.id, ttl).map_err(failed)?;
+        if let Some(record) = lease.record() {
+            put_record(transaction, &lease.record_name(), &record)?;
+        }
         Ok(())
     });
     put.map_err(of_snapshot)
 }
 
 fn put_system(transaction: &WriteTransaction, contents: &Contents<'_>) -> Result<(), AnyError> {
-    let mut system = transaction.open_table(SYSTEM).map_err(failed)?;
-    let mut state = transaction.open_table(STATE).map_err(failed)?;
-    let put = contents.system_records(&mut |name, record| {
-        state.insert(FORMAT, format::NUMBER).map_err(failed)?;
-        system.insert(name, record).map_err(failed)?;
-        Ok(())
-    });
+    let put =
+        contents.system_records(&mut |name, record| Ok(put_record(transaction, name, record)?));
     put.map_err(of_snapshot)
+}
+
+fn put_record(transaction: &WriteTransaction, name: &str, record: &[u8]) -> Result<(), StoreError> {
+    let mut state = transaction.open_table(STATE).map_err(failed)?;
+    state.insert(FORMAT, format::NUMBER).map_err(failed)?;
+    let mut system = transaction.open_table(SYSTEM).map_err(failed)?;
+    system.insert(name, record).map_err(failed)?;
+    Ok(())
 }
 
 /// Counts the keys, and attaches them to their leases. Returns how many there are.

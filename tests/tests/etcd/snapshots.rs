@@ -1,5 +1,9 @@
 //! Snapshots, hashes and defragmentation.
 
+mod kills;
+mod serving;
+mod sources;
+mod targets;
 mod users;
 
 use std::path::Path;
@@ -45,6 +49,18 @@ fn fail(arguments: &[&str]) -> String {
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("a plain path")
+}
+
+/// A server that has put so many keys, and was shut down.
+async fn stopped_store(keys: usize) -> ServerProcess {
+    let mut server = ServerProcess::start(SERVER, &[]);
+    let client = Client::connect(server.address()).await;
+    for key in 0..keys {
+        client.put(&format!("key{key}"), "value").await.unwrap();
+    }
+    drop(client);
+    server.terminate();
+    server
 }
 
 /// Restores a snapshot with our program, and starts the server on it.
@@ -389,17 +405,12 @@ async fn damaged_snapshots_leave_no_store() {
     let folder = tempfile::tempdir().unwrap();
     let [snapshot, damaged, store] =
         ["snapshot", "damaged", "store"].map(|name| folder.path().join(name));
-    let mut server = ServerProcess::start(SERVER, &[]);
-    let client = Client::connect(server.address()).await;
-    for key in 0..200 {
-        client.put(&format!("key{key}"), "value").await.unwrap();
-    }
-    server.terminate();
+    let server = stopped_store(200).await;
     run(&["backup", "--data", text(&server.store()), text(&snapshot)]);
     let content = std::fs::read(&snapshot).unwrap();
     let length = content.len();
     let mut wrong = content.clone();
-    wrong[5 * 4096 + 100] ^= 1;
+    wrong[3 * 4096 + 100] ^= 1;
     for (content, said) in [
         (&wrong[..], "its hash is wrong"),
         (&content[..length / 2], "it is truncated"),
