@@ -13,7 +13,8 @@
 //!
 //! `make bench-source` measures a source at etcd instead (`source`), `make bench-proxy` a watch proxy (`proxy`),
 //! and `make bench-compaction` and `make bench-defragment` the waits of puts (`waits`) while our server compacts
-//! its store (`compaction`) and defragments it (`defragment`).
+//! its store (`compaction`) and defragments it (`defragment`). `make bench-snapshot` measures the CPU time of a
+//! snapshot (`snapshot`).
 //!
 //! Keys have 16 bytes and values 64, except for Kubernetes' objects. Client and server share the machine. In
 //! each round the servers alternate, and each is started again for each workload. A figure is the
@@ -33,6 +34,7 @@ mod proxy;
 mod report;
 mod responses;
 mod server;
+mod snapshot;
 mod source;
 mod stored;
 mod waits;
@@ -84,6 +86,11 @@ struct Args {
     /// Measure puts while a compacted store is defragmented
     #[arg(long)]
     defragment: bool,
+    /// Measure the CPU time of a snapshot
+    #[arg(long)]
+    snapshot: bool,
+    #[command(flatten)]
+    content: snapshot::Content,
     /// Measure only in this folder
     #[arg(long, value_enum)]
     folder: Option<Folder>,
@@ -116,6 +123,10 @@ async fn measure(args: &Args) -> Result<(), AnyError> {
     }
     if args.defragment {
         return defragment::measure(&program, &args.out).await;
+    }
+    if args.snapshot {
+        let before = args.before.as_deref();
+        return snapshot::measure(&args.content, args.rounds, &program, before, &args.out).await;
     }
     std::fs::create_dir_all(&args.out)?;
     let chosen = |workload| args.workloads.is_empty() || args.workloads.contains(&workload);

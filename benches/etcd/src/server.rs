@@ -178,6 +178,7 @@ async fn start_etcd(folder: TempDir) -> Result<Server, AnyError> {
         .args(["--listen-peer-urls", &peers])
         .args(["--initial-advertise-peer-urls", &peers])
         .args(["--initial-cluster", &format!("default={peers}")])
+        .args(["--quota-backend-bytes", "8589934592"])
         .args(["--logger", "zap", "--log-level", "error"]);
     Server::run(folder, address, command).await
 }
