@@ -226,13 +226,14 @@ pub struct Args {
     /// The most operations in one branch of a transaction, and the most conditions.
     #[arg(long, value_name = "OPERATIONS", default_value_t = Limits::default().txn_operations)]
     pub max_txn_ops: usize,
-    /// The most open calls and watch streams on a connection. All clients of the JSON API together have as many.
+    /// The most open calls and watch streams on a connection. The HTTP/1.1 connections from one IP address share
+    /// as many.
     #[arg(long, value_name = "STREAMS", default_value_t = 10_000, value_parser = value_parser!(u32).range(1..))]
     pub max_concurrent_streams: u32,
     /// The most watches on a stream. Clients in Go share one stream for all watches of a context.
     #[arg(long, value_name = "WATCHES", default_value_t = Limits::default().watches_per_stream)]
     pub max_watches_per_stream: usize,
-    /// The seconds between progress notices to a quiet watch that requests them.
+    /// The seconds between progress notices to a quiet watch that requests them. 0: the default.
     #[arg(long, alias = "watch-progress-notify-interval", value_name = "SECONDS", default_value = "600", value_parser = duration::seconds)]
     pub progress_interval: Duration,
     /// The number of events in memory for slow watches. Older events come from the file, or from etcd.
@@ -312,6 +313,14 @@ impl ServerOptions {
         }
     }
 
+    /// The time between progress notices. Zero stands for the default, as in etcd.
+    pub(crate) fn progress_interval(&self) -> Duration {
+        match self.args.progress_interval {
+            Duration::ZERO => Self::new("").args.progress_interval,
+            interval => interval,
+        }
+    }
+
     /// The limits for clients.
     pub(crate) fn limits(&self) -> Limits {
         let args = &self.args;
@@ -321,6 +330,7 @@ impl ServerOptions {
         limits.txn_operations_in_total = self.max_txn_ops_total;
         limits.watches_per_stream = args.max_watches_per_stream;
         limits.streams_per_connection = args.max_concurrent_streams as usize;
+        limits.json_calls_per_address = args.max_concurrent_streams as usize;
         limits.answer_bytes_in_total = self.max_answer_bytes;
         if self.upkeep.quota_backend_bytes > 0 {
             limits.store_bytes = self.upkeep.quota_backend_bytes;

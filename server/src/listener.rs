@@ -1,24 +1,22 @@
 //! Serving clients, whatever is behind the service.
 
 use std::convert::Infallible;
-use std::future::{Future, pending, poll_fn};
+use std::future::{Future, poll_fn};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use axum::Router;
 use futures_core::Stream;
-use kvwatch_etcd::BoundsLayer;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
-use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::args::Args;
-use crate::connection::{self, Connection, Handshake, Incoming, Tls, Traffic};
+use crate::connection::{self, Connection, Handshake, Incoming, Serves, Tls, Traffic};
 use crate::error::AnyError;
+use crate::http::{Gate, Rules};
 use crate::listen_address::ListenAddress;
 use crate::sockets::Socket;
 
@@ -41,11 +39,44 @@ const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// The connections that wait until the HTTP/2 server takes them.
 const READY_CONNECTIONS: usize = 128;
 
+/// A service that a listener can serve.
+pub(crate) trait Served:
+    Service<
+        http::Request<Body>,
+        Response = http::Response<Body>,
+        Error = Infallible,
+        Future: Send + 'static,
+    > + Clone
+    + Send
+    + 'static
+{
+}
+
+impl<S> Served for S where
+    S: Service<
+            http::Request<Body>,
+            Response = http::Response<Body>,
+            Error = Infallible,
+            Future: Send + 'static,
+        > + Clone
+        + Send
+        + 'static
+{
+}
+
+/// The protection that all addresses of a server share.
+#[derive(Clone)]
+pub(crate) struct Guards {
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) rules: Arc<Rules>,
+}
+
 /// The addresses at which clients connect.
 pub(crate) struct Listener {
     incoming: Vec<(Incoming, Handshake)>,
-    pub(crate) addresses: Vec<ListenAddress>,
-    pub(crate) max_concurrent_streams: u32,
+    addresses: Vec<(ListenAddress, Serves)>,
+    rules: Arc<Rules>,
+    max_concurrent_streams: u32,
     pub(crate) traffic: Arc<Traffic>,
 }
 
@@ -53,56 +84,57 @@ impl Listener {
     /// From now on clients can connect. They wait until they are [served](Self::serve).
     pub(crate) fn listen(
         args: &Args,
-        sockets: Vec<Socket>,
-        tls: Option<Arc<Tls>>,
+        sockets: Vec<(Socket, Serves)>,
+        guards: &Guards,
     ) -> Result<Self, AnyError> {
         let mut listener = Self {
             incoming: Vec::new(),
             addresses: Vec::new(),
+            rules: Arc::clone(&guards.rules),
             max_concurrent_streams: args.max_concurrent_streams,
             traffic: Arc::default(),
         };
-        for socket in sockets {
+        for (socket, serves) in sockets {
             let address = socket.address.clone();
             let handshake = Handshake {
-                tls: tls.clone().filter(|_| address.has_tls != Some(false)),
+                tls: guards
+                    .tls
+                    .clone()
+                    .filter(|_| address.has_tls != Some(false)),
+                serves,
                 timeout: args.handshake_timeout,
-                traffic: Arc::clone(&listener.traffic),
+                traffic: match serves {
+                    // Scrapes are not the traffic of clients.
+                    Serves::Metrics => Arc::default(),
+                    _ => Arc::clone(&listener.traffic),
+                },
             };
             listener.incoming.push((socket.listen()?, handshake));
-            listener.addresses.push(address);
+            listener.addresses.push((address, serves));
         }
         Ok(listener)
     }
 
+    /// The addresses of some kinds, with the ports that the system chose.
+    pub(crate) fn addresses(&self, is_wanted: impl Fn(Serves) -> bool) -> Vec<ListenAddress> {
+        let wanted = self
+            .addresses
+            .iter()
+            .filter(|(_, serves)| is_wanted(*serves));
+        wanted.map(|(address, _)| address.clone()).collect()
+    }
+
     /// Serves until `end` is ready, and returns its result. Before that `close` must end the streams;
     /// those that are open two seconds later are cut off.
-    pub(crate) async fn serve<S>(
+    pub(crate) async fn serve(
         self,
-        bounds: BoundsLayer,
-        service: S,
+        service: impl Served,
         health: &HealthReporter,
         end: impl Future<Output = Result<(), AnyError>>,
         close: impl FnOnce() -> Result<(), AnyError>,
-    ) -> Result<(), AnyError>
-    where
-        S: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + 'static,
-        S::Future: Send + 'static,
-        S::Error: Into<AnyError> + Send + 'static,
-    {
-        let (connections, accepting) = accept(self.incoming);
+    ) -> Result<(), AnyError> {
         let (stopped, stopping) = tokio::sync::oneshot::channel::<()>();
-        let serving = Server::builder()
-            // A client of HTTP/1.1 has 30 seconds for the headers of a request, and between two requests.
-            .accept_http1(true)
-            .max_concurrent_streams(self.max_concurrent_streams)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .http2_keepalive_interval(Some(PING_AFTER))
-            .http2_keepalive_timeout(Some(PING_TIMEOUT))
-            .layer(bounds)
-            .serve_with_incoming_shutdown(service, connections, async {
-                drop(stopping.await);
-            });
+        let (serving, accepting) = self.start(service, async { drop(stopping.await) });
         tokio::pin!(serving);
         let end = tokio::select! {
             served = &mut serving => return Ok(served?),
@@ -120,21 +152,27 @@ impl Listener {
         end.and(closed)
     }
 
-    /// Serves these pages, and no calls, until the future is dropped.
-    pub(crate) async fn serve_pages(self, pages: Router) -> Result<(), AnyError> {
-        if self.incoming.is_empty() {
-            return pending().await;
-        }
+    /// Returns the work of serving connections, and that of accepting them. Once `stop` is ready or the first
+    /// is dropped, connections close after their open requests.
+    pub(crate) fn start(
+        self,
+        service: impl Served,
+        stop: impl Future<Output = ()>,
+    ) -> (
+        impl Future<Output = Result<(), tonic::transport::Error>>,
+        impl Future<Output = Infallible>,
+    ) {
         let (connections, accepting) = accept(self.incoming);
+        let rules = self.rules;
         let serving = Server::builder()
+            // A client of HTTP/1.1 has 30 seconds for the headers of a request, and between two requests.
             .accept_http1(true)
+            .max_concurrent_streams(self.max_concurrent_streams)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keepalive_interval(Some(PING_AFTER))
-            .add_routes(Routes::from(pages))
-            .serve_with_incoming(connections);
-        tokio::select! {
-            served = serving => Ok(served?),
-            never = accepting => match never {},
-        }
+            .http2_keepalive_timeout(Some(PING_TIMEOUT))
+            .serve_with_incoming_shutdown(Gate { rules, service }, connections, stop);
+        (serving, accepting)
     }
 }
 

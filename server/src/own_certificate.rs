@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use rcgen::{CertifiedKey, generate_simple_self_signed};
 use tonic::codegen::http::Uri;
 
 use crate::args::ServerOptions;
+use crate::disk::Folder;
 use crate::error::AnyError;
 
 /// Beside the files of the store.
@@ -22,12 +23,12 @@ pub(crate) fn complete(options: &mut ServerOptions) -> Result<(), AnyError> {
         return Ok(());
     }
     let data = options.args.data.as_deref();
-    let folder = data
-        .ok_or("--auto-tls keeps its certificate in the folder of a store: name it with --data")?
-        .join(FOLDER);
+    let data = data
+        .ok_or("--auto-tls keeps its certificate in the folder of a store: name it with --data")?;
+    let folder = data.join(FOLDER);
     let (cert, key) = (folder.join("cert.pem"), folder.join("key.pem"));
     if !cert.exists() {
-        let made = make(names(options), &cert, &key);
+        let made = make(names(options), data, &cert, &key);
         made.map_err(|error| format!("--auto-tls cannot write {}: {error}", folder.display()))?;
     }
     options.args.cert = Some(cert);
@@ -49,26 +50,27 @@ fn names(options: &ServerOptions) -> BTreeSet<String> {
     names
 }
 
-fn make(names: BTreeSet<String>, cert: &Path, key: &Path) -> Result<(), AnyError> {
+fn make(names: BTreeSet<String>, data: &Path, cert: &Path, key: &Path) -> Result<(), AnyError> {
     let CertifiedKey {
         cert: made,
         signing_key,
     } = generate_simple_self_signed(names.into_iter().collect::<Vec<_>>())?;
-    if let Some(folder) = cert.parent() {
-        fs::create_dir_all(folder)?;
-    }
-    let mut options = OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(key)?;
-    file.write_all(signing_key.serialize_pem().as_bytes())?;
+    // As the store creates it: for the server's own user alone.
+    Folder::create(data)?;
+    Folder::create(&data.join(FOLDER))?;
+    write(key, &signing_key.serialize_pem())?;
     // Last, because it tells that both are there.
     let whole = cert.with_extension("new");
-    fs::write(&whole, made.pem())?;
+    write(&whole, &made.pem())?;
     Ok(fs::rename(whole, cert)?)
+}
+
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = options.open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
 }
 
 #[cfg(test)]

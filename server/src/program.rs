@@ -1,10 +1,11 @@
 //! The program: the command line, the log, and the signals that end it.
 
+mod systemd;
+
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use sd_notify::NotifyState;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -76,7 +77,7 @@ async fn serve_until_signal(options: ServerOptions) -> Result<(), AnyError> {
             _ = terminate.recv() => {}
             _ = tokio::signal::ctrl_c() => {}
         }
-        tell_systemd(&[NotifyState::Stopping]);
+        systemd::notify("STOPPING=1");
     };
     let (is_ready, ready) = oneshot::channel();
     let listening = |addresses: &[ListenAddress]| {
@@ -84,7 +85,7 @@ async fn serve_until_signal(options: ServerOptions) -> Result<(), AnyError> {
             // The caller may have closed the output.
             drop(writeln!(io::stdout(), "listening on {address}"));
         }
-        tell_systemd(&[NotifyState::Ready]);
+        systemd::notify("READY=1");
         // The other end may be gone.
         let _ = is_ready.send(());
     };
@@ -97,14 +98,7 @@ async fn serve_until_signal(options: ServerOptions) -> Result<(), AnyError> {
 async fn ask_for_time(mut ready: oneshot::Receiver<()>) {
     while timeout(START_STEP, &mut ready).await.is_err() {
         let micros = 2 * START_STEP.as_micros();
-        tell_systemd(&[NotifyState::ExtendTimeoutUsec(micros as u32)]);
-    }
-}
-
-/// Has no effect if systemd has not started the program, or does not wait for it.
-fn tell_systemd(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "systemd cannot be told the state of the server");
+        systemd::notify(&format!("EXTEND_TIMEOUT_USEC={micros}"));
     }
 }
 

@@ -1,9 +1,9 @@
 //! Serving an etcd cluster: a watch proxy in front of it.
 
 use std::env;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,17 +13,19 @@ use kvwatch_etcd::source::ConnectError;
 use kvwatch_etcd::wire::etcdserverpb::StatusRequest;
 use kvwatch_etcd::wire::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvwatch_etcd::{RequestError, gateway};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
+use tower_layer::Layer as _;
 
 use crate::args::{ProxyArgs, ServerOptions};
 use crate::error::AnyError;
 use crate::figures::Figures;
-use crate::http::{self, Health, HttpOrGrpc};
+use crate::http::{self, Health, HttpOrGrpc, Problem, Severity, Starting};
 use crate::listener::Listener;
 use crate::users;
 
@@ -33,62 +35,65 @@ const VARIABLE: &str = "KVWATCH_UPSTREAM_USER";
 /// The time between two attempts to reach etcd at the start.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 
-/// Serves until `stop` is ready. If etcd cannot be reached yet, clients wait.
+/// Serves until `stop` is ready. If etcd cannot be reached yet, clients wait, and health checks say so.
 pub(crate) async fn serve(
     options: EtcdProxy,
     listener: Listener,
-    for_pages: Listener,
     stop: impl Future<Output = ()>,
 ) -> Result<(), AnyError> {
-    tokio::pin!(stop);
-    let (proxy, driver) = tokio::select! {
-        connected = connect(options) => connected?,
-        () = &mut stop => return Ok(()),
-    };
-    let driving = tokio::spawn(driver.run());
     let (health, health_service) = tonic_health::server::health_reporter();
     health
         .set_service_status("", ServingStatus::NotServing)
         .await;
+    let health_service = Routes::new(health_service).prepare();
     let is_ready = Arc::new(IsReady::default());
-    let version = version(&proxy).await;
-    let (hub, traffic) = (proxy.clone(), Arc::clone(&listener.traffic));
-    let figures = Arc::new(Figures::new(move || hub.hub(), version.clone(), traffic));
-    let grpc = figures.count(WithHealth {
-        proxy: proxy.service(),
-        health: Routes::new(health_service).prepare(),
-    });
-    let text = move || figures.text();
-    let pages = http::pages(&version, Arc::clone(&is_ready) as _, text);
-    let calls = gateway::routes(grpc.clone(), &proxy.layer());
-    let service = HttpOrGrpc {
-        http: http::limited(calls, listener.max_concurrent_streams).merge(pages.clone()),
-        grpc,
+    let (started, service) = watch::channel(None);
+    let starting = Starting {
+        health: HttpOrGrpc {
+            grpc: health_service.clone(),
+            http: http::probes(Arc::clone(&is_ready) as _),
+        },
+        service,
     };
-    let ended = async {
+    let traffic = Arc::clone(&listener.traffic);
+    let connected = OnceLock::new();
+    let follow = async {
+        let (proxy, driver) = connect(options).await?;
+        let proxy = connected.get_or_init(|| proxy);
+        let driving = tokio::spawn(driver.run());
+        let (hub, version) = (proxy.clone(), version(proxy).await);
+        let figures = Arc::new(Figures::new(move || hub.hub(), version.clone(), traffic));
+        let grpc = figures.count(WithHealth {
+            proxy: proxy.service(),
+            health: health_service,
+        });
+        let pages = http::pages(&version, Arc::clone(&is_ready) as _, move || figures.text());
+        let calls = gateway::routes(grpc.clone(), &proxy.layer());
+        let http = calls.merge(pages);
+        started.send_replace(Some(proxy.layer().layer(HttpOrGrpc { grpc, http })));
+        drop(started);
         proxy.ready().await;
         is_ready.0.store(true, Relaxed);
         health.set_service_status("", ServingStatus::Serving).await;
-        match driving.await {
-            Ok(end) => format!("the proxy no longer follows etcd: {end}"),
-            Err(error) => format!("the proxy has failed: {error}"),
-        }
+        Err(match driving.await {
+            Ok(end) => format!("the proxy no longer follows etcd: {end}").into(),
+            Err(error) => format!("the proxy has failed: {error}").into(),
+        })
     };
     let end = async {
         tokio::select! {
-            reason = ended => Err(reason.into()),
+            failed = follow => failed,
             () = stop => Ok(()),
-            served = for_pages.serve_pages(pages) => served,
         }
     };
     // What was published is delivered; then clients go on at another proxy.
     let close = || {
-        proxy.source().close();
+        if let Some(proxy) = connected.get() {
+            proxy.source().close();
+        }
         Ok(())
     };
-    listener
-        .serve(proxy.layer(), service, &health, end, close)
-        .await
+    listener.serve(starting, &health, end, close).await
 }
 
 /// The version of the etcd behind the proxy.
@@ -106,17 +111,13 @@ async fn version(proxy: &Proxy) -> String {
 struct IsReady(AtomicBool);
 
 impl Health for IsReady {
-    fn unhealthy(&self) -> Option<String> {
-        self.unready()
-    }
-
-    fn unready(&self) -> Option<String> {
-        let is_ready = self.0.load(Relaxed);
-        (!is_ready).then(|| "the proxy still reads from etcd".to_owned())
-    }
-
-    fn failed(&self) -> Option<String> {
-        None
+    fn problems(&self) -> Vec<Problem> {
+        let problem = || Problem {
+            severity: Severity::Unready,
+            names: &[],
+            reason: "the proxy has not caught up with etcd yet".to_owned(),
+        };
+        (!self.0.load(Relaxed)).then(problem).into_iter().collect()
     }
 }
 
@@ -131,12 +132,10 @@ pub(crate) fn options(server: &ServerOptions) -> Result<EtcdProxy, AnyError> {
         backfill,
         exact_start,
     } = &args.proxy;
-    if env::var_os(users::VARIABLE).is_some() {
-        // Ignored, it would leave the proxy open to everybody.
-        let variable = users::VARIABLE;
-        return Err(
-            format!("{variable} cannot be used with --upstream: etcd knows the users").into(),
-        );
+    // Ignored, they would leave the proxy open to everybody.
+    let users = env::var_os(users::VARIABLE).map(|_| users::VARIABLE);
+    if let Some(users) = users.or(args.user_file.as_ref().map(|_| "--user-file")) {
+        return Err(format!("{users} cannot be used with --upstream: etcd knows the users").into());
     }
     if upstream_ca.is_none() && upstream.iter().any(|url| url.starts_with("https:")) {
         return Err("members with https:// need --upstream-ca".into());
@@ -147,7 +146,7 @@ pub(crate) fn options(server: &ServerOptions) -> Result<EtcdProxy, AnyError> {
         .history_events(args.history)
         .exact_start(*exact_start)
         .limits(server.limits())
-        .progress_interval(args.progress_interval);
+        .progress_interval(server.progress_interval());
     if let Some(ca) = upstream_ca {
         let mut tls = UpstreamTls::new(ca);
         if let (Some(cert), Some(key)) = (upstream_cert, upstream_key) {
@@ -199,7 +198,7 @@ impl Service<Request<Body>> for WithHealth {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if request.uri().path().starts_with("/grpc.health.v1.") {
+        if http::is_grpc_health(&request) {
             Box::pin(self.health.call(request))
         } else {
             self.proxy.call(request)

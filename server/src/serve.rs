@@ -1,5 +1,7 @@
 //! Serving a [`Store`], or an etcd cluster, until the process is told to stop.
 
+mod health;
+
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -8,28 +10,27 @@ use std::sync::Arc;
 use kvwatch_etcd::{Etcd, Identity, gateway};
 use tokio::task;
 use tonic::service::Routes;
-use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
+use tower_layer::Layer as _;
 
+use self::health::report_health;
 use crate::args::{Args, ServerOptions};
-use crate::connection::Tls;
+use crate::connection::{Serves, Tls};
 use crate::error::AnyError;
 use crate::figures::Figures;
-use crate::http::{self, Health, HttpOrGrpc};
+use crate::http::{self, HttpOrGrpc, Rules};
 use crate::listen_address::ListenAddress;
-use crate::listener::Listener;
+use crate::listener::{Guards, Listener};
 use crate::options::StoreOptions;
 use crate::own_certificate;
 use crate::proxy;
 use crate::remedy;
 use crate::services;
-use crate::sockets;
+use crate::sockets::{self, Socket};
 use crate::store::Store;
 use crate::ui::{self, Ui};
 use crate::unknown_method::NameUnknownMethods;
 use crate::upkeep;
 use crate::users;
-use crate::writer_state::Condition;
 
 /// Serves with the options of version 0.1: see [`ServerOptions::serve`], which takes all. Calls
 /// `listening` with the address once clients can connect.
@@ -70,28 +71,22 @@ impl ServerOptions {
         own_certificate::complete(&mut self)?;
         let args = &self.args;
         let tls = Tls::configured(&self).map_err(|error| remedy::of_certificates(args, error))?;
-        let tls = tls.map(Arc::new);
-        let addresses = self.addresses();
-        check_tls(&addresses, tls.is_some())?;
-        let for_pages = self.http.plain_addresses();
-        check_needs(&for_pages, tls.is_some())?;
-        let bound = async {
-            let sockets = sockets::bind(&addresses).await?;
-            Ok::<_, AnyError>((sockets, sockets::bind(&for_pages).await?))
+        let guards = Guards {
+            tls: tls.map(Arc::new),
+            rules: Arc::new(Rules::of(&self.http)?),
         };
-        let (sockets, for_pages) = tokio::select! {
+        let sockets = tokio::select! {
             biased;
             () = &mut stop => return Ok(()),
-            bound = bound => bound?,
+            bound = self.bind(guards.tls.is_some()) => bound?,
         };
         let Some(data) = args.data.clone() else {
             let proxy = proxy::options(&self)?;
-            let listener = Listener::listen(args, sockets, tls.clone())?;
-            let for_pages = Listener::listen(args, for_pages, tls)?;
-            listening(&[&listener.addresses[..], &for_pages.addresses].concat());
-            return proxy::serve(proxy, listener, for_pages, stop).await;
+            let listener = Listener::listen(args, sockets, &guards)?;
+            listening(&listener.addresses(|_| true));
+            return proxy::serve(proxy, listener, stop).await;
         };
-        let page = Ui::bind(&self).await?;
+        let page = Ui::bind(&self, &guards).await?;
         let logins = users::logins(&self)?;
         let options = StoreOptions {
             history: args.history,
@@ -105,14 +100,36 @@ impl ServerOptions {
             () = &mut stop => return Ok(()),
             opened = opening => Arc::new(opened??),
         };
-        let listener = Listener::listen(args, sockets, tls.clone())?;
-        let for_pages = Listener::listen(args, for_pages, tls)?;
-        let etcd = services::of(&self, logins, &listener.addresses, &store);
+        let listener = Listener::listen(args, sockets, &guards)?;
+        let etcd = services::of(&self, logins, &listener, &store);
         let upkeep = upkeep::run(&self.upkeep, etcd.clone(), Arc::clone(&store));
         let upkeep = ui::beside(upkeep, page, &etcd, &store).await?;
-        listening(&[&listener.addresses[..], &for_pages.addresses].concat());
+        listening(&listener.addresses(|_| true));
         let quota = self.upkeep.quota_backend_bytes;
-        serve_store(etcd, &store, quota, upkeep, [listener, for_pages], stop).await
+        serve_store(etcd, &store, quota, upkeep, listener, stop).await
+    }
+
+    /// Binds every address but that of the page.
+    async fn bind(&self, has_certificate: bool) -> Result<Vec<(Socket, Serves)>, AnyError> {
+        let (for_clients, for_http) = (self.addresses(), &self.http.listen_client_http_urls);
+        check_tls(&[&for_clients[..], for_http].concat(), has_certificate)?;
+        let for_metrics = self.http.plain_addresses();
+        check_needs(&for_metrics, has_certificate)?;
+        let of_clients = if for_http.is_empty() {
+            Serves::Everything
+        } else {
+            Serves::Grpc
+        };
+        let mut bound = Vec::new();
+        for (addresses, serves) in [
+            (&for_clients, of_clients),
+            (for_http, Serves::Http),
+            (&for_metrics, Serves::Metrics),
+        ] {
+            let sockets = sockets::bind(addresses).await?;
+            bound.extend(sockets.into_iter().map(|socket| (socket, serves)));
+        }
+        Ok(bound)
     }
 }
 
@@ -148,7 +165,7 @@ async fn serve_store(
     store: &Arc<Store>,
     quota: u64,
     upkeep: impl Future<Output = Infallible>,
-    [listener, for_pages]: [Listener; 2],
+    listener: Listener,
     stop: impl Future<Output = ()>,
 ) -> Result<(), AnyError> {
     // The answer to clients that probe the server.
@@ -163,7 +180,6 @@ async fn serve_store(
         .add_service(etcd.election())
         .add_service(health_service);
     let bounds = etcd.layer();
-    drop(etcd);
     let version = Identity::default().version;
     let traffic = Arc::clone(&listener.traffic);
     let hub = store.hub();
@@ -174,7 +190,7 @@ async fn serve_store(
     let pages = http::pages(&version, Arc::clone(store) as _, text);
     let calls = gateway::routes(grpc.clone(), &bounds);
     let service = HttpOrGrpc {
-        http: http::limited(calls, listener.max_concurrent_streams).merge(pages.clone()),
+        http: calls.merge(pages),
         grpc,
     };
     let end = async {
@@ -183,54 +199,18 @@ async fn serve_store(
             () = report_health(&health, store) => {}
             never = upkeep => match never {},
             () = stop => {}
-            served = for_pages.serve_pages(pages) => return served,
         }
+        // Their keys can only be deleted while the store is open.
+        etcd.cancel_waiters().await;
         Ok(())
     };
     let close = || {
         let failed = |reason| format!("the store failed, start the server again: {reason}").into();
         store.stop().map_err(failed)
     };
-    listener.serve(bounds, service, &health, end, close).await
-}
-
-impl Health for Store {
-    fn unhealthy(&self) -> Option<String> {
-        let mut errors = kvwatch_etcd::Store::errors(self);
-        let alarms = kvwatch_etcd::Store::system_records(self).alarms();
-        errors.extend(alarms.map(|alarm| format!("ALARM {alarm}")));
-        (!errors.is_empty()).then(|| errors.join("; "))
-    }
-
-    fn failed(&self) -> Option<String> {
-        match &*self.conditions().borrow() {
-            Condition::Failed(reason) => Some(reason.clone()),
-            Condition::Working | Condition::Full(_) => None,
-        }
-    }
-}
-
-/// Tells clients that probe the server whether it can write. Returns once it never will again.
-async fn report_health(health: &HealthReporter, store: &Store) {
-    let mut conditions = store.conditions();
-    // The reporter starts with this status. Clients that watch it are told changes only.
-    let mut reported = ServingStatus::Serving;
-    loop {
-        let condition = conditions.borrow_and_update().clone();
-        let status = if condition == Condition::Working {
-            ServingStatus::Serving
-        } else {
-            ServingStatus::NotServing
-        };
-        if status != reported {
-            health.set_service_status("", status).await;
-            reported = status;
-        }
-        let has_failed = matches!(condition, Condition::Failed(_));
-        if has_failed || conditions.changed().await.is_err() {
-            return;
-        }
-    }
+    listener
+        .serve(bounds.layer(service), &health, end, close)
+        .await
 }
 
 #[cfg(test)]

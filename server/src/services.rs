@@ -5,15 +5,17 @@ use std::sync::Arc;
 use kvwatch_etcd::{Etcd, Identity};
 
 use crate::args::ServerOptions;
+use crate::connection::Serves;
 use crate::listen_address::ListenAddress;
+use crate::listener::Listener;
 use crate::store::Store;
 use crate::users::Logins;
 
-/// The services for clients that connect to these addresses.
+/// The services for clients that connect to this listener.
 pub(crate) fn of(
     options: &ServerOptions,
     logins: Logins,
-    addresses: &[ListenAddress],
+    listener: &Listener,
     store: &Arc<Store>,
 ) -> Etcd<Store> {
     let args = &options.args;
@@ -22,9 +24,11 @@ pub(crate) fn of(
     identity.name.clone_from(&options.name);
     identity.client_urls.clone_from(&args.advertise_client_urls);
     if identity.client_urls.is_empty() {
-        identity.client_urls = urls(addresses, args.cert.is_some());
+        let addresses =
+            listener.addresses(|serves| matches!(serves, Serves::Everything | Serves::Grpc));
+        identity.client_urls = urls(&addresses, args.cert.is_some());
     }
-    for address in addresses {
+    for address in listener.addresses(|serves| serves != Serves::Metrics) {
         let Some(socket) = address.socket_address() else {
             continue;
         };
@@ -36,7 +40,7 @@ pub(crate) fn of(
     let mut builder = Etcd::builder(store.hub(), Arc::clone(store))
         .identity(identity)
         .limits(options.limits())
-        .progress_interval(args.progress_interval)
+        .progress_interval(options.progress_interval())
         .token_lifetime(options.login.auth_token_ttl)
         .password_cost(options.login.bcrypt_cost);
     if let Some(tokens) = logins.signed_tokens {

@@ -21,28 +21,23 @@ mod state;
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::io;
 use std::sync::Arc;
 
-use axum::serve::Listener;
-use flume::Receiver;
 use kvwatch_etcd::Etcd;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, watch};
+use tonic::service::Routes;
 
 use self::guard::Guard;
 use self::hosts::Hosts;
 use self::monitor::Monitor;
 use self::routes::Shared;
-use crate::args::ServerOptions;
-use crate::connection::{self, Handshake, Incoming, Tls};
+use crate::args::{Args, ServerOptions};
+use crate::connection::Serves;
 use crate::error::AnyError;
 use crate::listen_address::{ListenAddress, Place};
+use crate::listener::{Guards, Listener};
 use crate::sockets::{self, Socket};
 use crate::store::Store;
-
-/// The connections that wait until they are served.
-const READY_CONNECTIONS: usize = 16;
 
 /// The most pages that are open at a time. Each takes some memory.
 const PAGES: usize = 100;
@@ -50,7 +45,9 @@ const PAGES: usize = 100;
 /// The page, once its address is bound.
 pub(crate) struct Ui {
     socket: Socket,
-    handshake: Handshake,
+    args: Args,
+    guards: Guards,
+    has_tls: bool,
     hosts: Hosts,
     /// Whether clients need a certificate.
     asks_for_certificates: bool,
@@ -61,24 +58,25 @@ impl Ui {
     ///
     /// # Errors
     /// If the address is no place for a page, is taken, or needs a certificate that is not there.
-    pub(crate) async fn bind(options: &ServerOptions) -> Result<Option<Self>, AnyError> {
+    pub(crate) async fn bind(
+        options: &ServerOptions,
+        guards: &Guards,
+    ) -> Result<Option<Self>, AnyError> {
         let Some(address) = &options.ui.ui else {
             return Ok(None);
         };
         let args = &options.args;
-        let tls = Tls::without_http2(options)?.filter(|_| address.has_tls != Some(false));
-        check(address, tls.is_some())?;
+        let has_tls = guards.tls.is_some() && address.has_tls != Some(false);
+        check(address, has_tls)?;
         let bound = sockets::bind(std::slice::from_ref(address)).await;
         let mut bound = bound.map_err(|error| format!("--ui: {error}"))?;
         let socket = bound.pop().ok_or("--ui: the address was not bound")?;
-        let asks_for_certificates = tls.is_some() && args.client_ca.is_some();
+        let asks_for_certificates = has_tls && args.client_ca.is_some();
         Ok(Some(Self {
             hosts: Hosts::new(address, &socket.address, &args.advertise_client_urls),
-            handshake: Handshake {
-                tls: tls.map(Arc::new),
-                timeout: args.handshake_timeout,
-                traffic: Arc::default(),
-            },
+            args: args.clone(),
+            guards: guards.clone(),
+            has_tls,
             socket,
             asks_for_certificates,
         }))
@@ -98,12 +96,8 @@ impl Ui {
         let is_public = !self.hosts.is_loopback() && !self.asks_for_certificates;
         let guard = Guard { etcd, is_public };
         guard.check_address(&address).await?;
-        let incoming = self.socket.listen()?;
-        let scheme = if self.handshake.tls.is_some() {
-            "https"
-        } else {
-            "http"
-        };
+        let listener = Listener::listen(&self.args, vec![(self.socket, Serves::Ui)], &self.guards)?;
+        let scheme = if self.has_tls { "https" } else { "http" };
         if let Some(place) = address.socket_address() {
             tracing::info!("the store's page is at {scheme}://{place}/");
         }
@@ -115,7 +109,7 @@ impl Ui {
             pages: Arc::new(Semaphore::new(PAGES)),
             closed,
         });
-        Ok(serve(incoming, self.handshake, self.hosts, shared, open))
+        Ok(serve(listener, self.hosts, shared, open))
     }
 }
 
@@ -156,44 +150,20 @@ fn check(address: &ListenAddress, has_tls: bool) -> Result<(), AnyError> {
     Ok(())
 }
 
-/// `open` is dropped with the future, and closes the page.
+/// `_open` is dropped with the future, and closes the page.
 async fn serve(
-    incoming: Incoming,
-    handshake: Handshake,
+    listener: Listener,
     hosts: Hosts,
     shared: Arc<Shared>,
-    open: watch::Sender<()>,
+    _open: watch::Sender<()>,
 ) -> Infallible {
-    let (ready, connections) = flume::bounded(READY_CONNECTIONS);
-    let mut closed = open.subscribe();
     // A browser that does not read keeps its connection, but not the store.
     let routes = routes::of(Arc::downgrade(&shared), hosts);
-    let serving = axum::serve(Browsers(connections), routes)
-        .with_graceful_shutdown(async move { drop(closed.changed().await) });
+    let (serving, accepting) = listener.start(Routes::from(routes), pending());
     tokio::select! {
-        never = connection::accept(incoming, handshake, ready) => match never {},
+        never = accepting => match never {},
         never = shared.monitor.run() => match never {},
-        // It ends after the two above.
-        _ended = serving.into_future() => pending().await,
-    }
-}
-
-/// The connections of browsers.
-struct Browsers<C>(Receiver<Result<C, Infallible>>);
-
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> Listener for Browsers<C> {
-    type Io = C;
-    type Addr = ();
-
-    async fn accept(&mut self) -> (C, ()) {
-        match self.0.recv_async().await {
-            Ok(Ok(connection)) => (connection, ()),
-            // Nobody accepts any more.
-            Err(_) => pending().await,
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<()> {
-        Ok(())
+        // It serves while connections are accepted.
+        _ended = serving => pending().await,
     }
 }

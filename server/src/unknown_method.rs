@@ -9,10 +9,12 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::{Code, Status};
 
+use crate::http::log_hint;
+
 /// The message of a call that a service has, but does not implement.
 const STUB: &str = "Not yet implemented";
 
-/// A service whose answers to unknown methods have etcd's message.
+/// A service whose answers to unknown methods have etcd's message. It also logs hints for some refusals.
 #[derive(Clone, Debug)]
 pub(crate) struct NameUnknownMethods<S>(pub(crate) S);
 
@@ -53,6 +55,9 @@ where
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let response = ready!(Pin::new(&mut self.answer).poll(cx))?;
         let status = Status::from_header_map(response.headers());
+        if let Some(status) = &status {
+            log_hint(self.uri.path(), status);
+        }
         let is_nameless = |status: Status| {
             status.code() == Code::Unimplemented && matches!(status.message(), "" | STUB)
         };

@@ -16,6 +16,8 @@ use webpki::EndEntityCert;
 /// The identifier of a common name in a certificate, as DER.
 const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
 
+const VERSION_1: &str = "X.509 version 1 is not supported: issue the certificate again with an extension, such as subjectAltName";
+
 /// The files with the certificates for connections to etcd, as PEM.
 ///
 /// ```
@@ -153,7 +155,10 @@ impl UpstreamTls {
             Some((file, key_file)) => {
                 let chain = certificates(file)?;
                 let certificate = EndEntityCert::try_from(&chain[0]);
-                let certificate = certificate.map_err(|error| unreadable(file)(&error))?;
+                let certificate = certificate.map_err(|error| match error {
+                    webpki::Error::UnsupportedCertVersion => unreadable(file)(&VERSION_1),
+                    error => unreadable(file)(&error),
+                })?;
                 if has_common_name(&certificate) {
                     let file = file.clone();
                     return Err(InvalidTls::CommonName { file });

@@ -10,6 +10,7 @@ use kvwatch_etcd::ClientInfo;
 use tokio::io::AsyncReadExt;
 use tonic::transport::server::TcpConnectInfo;
 
+use super::entrance::{Entrance, Peer, Serves};
 use super::stream::{Begun, Connection, Io, Traffic};
 use super::tls::Tls;
 
@@ -20,6 +21,7 @@ const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 #[derive(Clone)]
 pub(crate) struct Handshake {
     pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) serves: Serves,
     /// How long a client may take for all of it.
     pub(crate) timeout: Duration,
     pub(crate) traffic: Arc<Traffic>,
@@ -34,15 +36,20 @@ impl Handshake {
         peer: TcpConnectInfo,
     ) -> io::Result<Connection> {
         let handshake = async {
-            let (mut io, peer): (Box<dyn Io>, _) = match self.tls {
+            let entrance = Entrance {
+                serves: self.serves,
+                has_tls: self.tls.is_some(),
+            };
+            let (mut io, client): (Box<dyn Io>, _) = match self.tls {
                 Some(tls) => {
-                    let stream = tls.acceptor().accept(stream).await?;
-                    let peer = tls.client(peer, stream.get_ref().1);
-                    (Box::new(stream), peer)
+                    let stream = tls.accept(stream, self.serves.protocols()).await?;
+                    let client = tls.client(peer, stream.get_ref().1);
+                    (Box::new(stream), client)
                 }
                 None => (stream, ClientInfo::new(peer)),
             };
             let begin = read_begin(&mut io).await?;
+            let peer = Peer { client, entrance };
             Ok(Connection::new(Begun::new(io, begin, peer, self.traffic)))
         };
         tokio::time::timeout(self.timeout, handshake).await?

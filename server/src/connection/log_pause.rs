@@ -7,13 +7,13 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The time since the last line in the log.
 #[derive(Debug, Default)]
-pub(super) struct LogPause {
+pub(crate) struct LogPause {
     logged: Option<Instant>,
 }
 
 impl LogPause {
     /// Whether another line may be logged, which is taken as done.
-    pub(super) fn is_over(&mut self) -> bool {
+    pub(crate) fn is_over(&mut self) -> bool {
         let is_over = self
             .logged
             .is_none_or(|logged| logged.elapsed() >= INTERVAL);

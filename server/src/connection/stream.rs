@@ -9,9 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use kvwatch_etcd::{AnyAuthority, ClientInfo};
+use kvwatch_etcd::AnyAuthority;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
+
+use super::entrance::Peer;
 
 /// A plain or a decrypted stream.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -26,7 +28,7 @@ pub(crate) struct Begun {
     io: Box<dyn Io>,
     /// What is left of the first bytes.
     begin: Bytes,
-    peer: ClientInfo,
+    peer: Peer,
     traffic: Arc<Traffic>,
 }
 
@@ -55,12 +57,7 @@ impl Traffic {
 }
 
 impl Begun {
-    pub(super) fn new(
-        io: Box<dyn Io>,
-        begin: Bytes,
-        peer: ClientInfo,
-        traffic: Arc<Traffic>,
-    ) -> Self {
+    pub(super) fn new(io: Box<dyn Io>, begin: Bytes, peer: Peer, traffic: Arc<Traffic>) -> Self {
         traffic.received.fetch_add(begin.len() as u64, Relaxed);
         Self {
             io,
@@ -71,11 +68,10 @@ impl Begun {
     }
 }
 
-/// The services count streams by the address of their connection, and know the name in its certificate.
 impl Connected for Begun {
-    type ConnectInfo = ClientInfo;
+    type ConnectInfo = Peer;
 
-    fn connect_info(&self) -> ClientInfo {
+    fn connect_info(&self) -> Peer {
         self.peer.clone()
     }
 }

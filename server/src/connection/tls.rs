@@ -1,121 +1,122 @@
 //! TLS, as the command line configures it. Certificates are read again when their files change, because
 //! many are valid for days only.
 
-use std::fmt::Display;
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use kvwatch_etcd::ClientInfo;
 use parking_lot::Mutex;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{
+    Error, RootCertStore, ServerConfig, ServerConnection, SupportedCipherSuite,
 };
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{RootCertStore, ServerConfig, ServerConnection, SupportedCipherSuite};
+use tokio_rustls::server::TlsStream;
 use tonic::transport::server::TcpConnectInfo;
 
-use super::client_verifier::AcceptTrusted;
+use super::client_verifier::ClientVerifier;
 use super::log_pause::LogPause;
+use super::pem::{self, PemFile};
+use super::revocation::Revocations;
+use super::stream::Io;
 use crate::args::ServerOptions;
 use crate::error::AnyError;
 use crate::login::common_name;
 
-/// The shortest time between two looks at the files.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two checks of the files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The server's certificates.
 pub(crate) struct Tls {
-    files: Files,
     loaded: Mutex<Loaded>,
     names_clients: bool,
 }
 
-struct Files {
-    cert: PathBuf,
-    key: PathBuf,
-    client_ca: Option<PathBuf>,
-    client_crl: Option<PathBuf>,
-    /// The names of the cipher suites. All if there are none.
-    cipher_suites: Vec<String>,
-    /// Whether clients may speak HTTP/2 too.
-    has_http2: bool,
+struct Loaded {
+    sources: Sources,
+    /// While the revocation list is unreadable, the reason why no client is accepted.
+    config: Result<ServerConfig, String>,
+    checked: Instant,
+    log_pause: LogPause,
 }
 
-struct Loaded {
-    acceptor: TlsAcceptor,
-    /// When the files of the acceptor were changed.
-    changed: Vec<Option<SystemTime>>,
-    looked: Instant,
-    log_pause: LogPause,
+/// The files, and the certificates that they last had in a usable form.
+struct Sources {
+    cert: PemFile,
+    key: PemFile,
+    client_ca: Option<PemFile>,
+    client_crl: Option<PemFile>,
+    provider: Arc<CryptoProvider>,
+    identity: Arc<CertifiedKey>,
+    trusted: Option<Vec<CertificateDer<'static>>>,
 }
 
 impl Tls {
     /// `None` if there is no certificate.
     pub(crate) fn configured(options: &ServerOptions) -> Result<Option<Self>, AnyError> {
-        Self::of(options, true)
-    }
-
-    /// The same for clients that speak HTTP/1.1.
-    pub(crate) fn without_http2(options: &ServerOptions) -> Result<Option<Self>, AnyError> {
-        Self::of(options, false)
-    }
-
-    fn of(options: &ServerOptions, has_http2: bool) -> Result<Option<Self>, AnyError> {
-        let args = &options.args;
-        let (Some(cert), Some(key)) = (args.cert.clone(), args.key.clone()) else {
-            return Ok(None);
+        let (args, client_crl) = (&options.args, &options.login.client_crl_file);
+        // The parser checks the same, but programs set the fields themselves.
+        if client_crl.is_some() && args.client_ca.is_none() {
+            return Err("--client-crl-file needs --client-ca".into());
+        }
+        let (cert, key) = match (&args.cert, &args.key, &args.client_ca) {
+            (Some(cert), Some(key), _) => (PemFile::read(cert), PemFile::read(key)),
+            (None, None, None) => return Ok(None),
+            _ => return Err("TLS needs both --cert and --key".into()),
         };
-        let client_ca = args.client_ca.clone();
-        let files = Files {
+        // Named, since a program that embeds this library may have another provider in its tree.
+        #[allow(
+            deprecated,
+            reason = "since 0.23.48, for its lack of post-quantum algorithms"
+        )]
+        let mut provider = ring::default_provider();
+        keep_named(&mut provider.cipher_suites, &options.http.cipher_suites)?;
+        let client_ca = args.client_ca.as_deref().map(PemFile::read);
+        let sources = Sources {
+            identity: pem::identity(&cert, &key, &provider)?,
+            trusted: client_ca.as_ref().map(PemFile::authorities).transpose()?,
             cert,
             key,
             client_ca,
-            client_crl: options.login.client_crl_file.clone(),
-            cipher_suites: options.http.cipher_suites.clone(),
-            has_http2,
+            client_crl: client_crl.as_deref().map(PemFile::read),
+            provider: Arc::new(provider),
         };
         let loaded = Mutex::new(Loaded {
-            changed: files.changed(),
-            acceptor: files.load()?,
-            looked: Instant::now(),
+            config: Ok(sources.config()?),
+            sources,
+            checked: Instant::now(),
             log_pause: LogPause::default(),
         });
         // A proxy has no users: etcd would take the name for a token.
         let names_clients = args.data.is_some();
         Ok(Some(Self {
-            files,
             loaded,
             names_clients,
         }))
     }
 
-    /// Accepts connections with the certificates that the files have now, or had when they were last in
-    /// order.
-    pub(super) fn acceptor(&self) -> TlsAcceptor {
-        let mut loaded = self.loaded.lock();
-        if loaded.looked.elapsed() >= LOOK_INTERVAL {
-            loaded.looked = Instant::now();
-            let changed = self.files.changed();
-            if changed != loaded.changed {
-                match self.files.load() {
-                    Ok(acceptor) => {
-                        tracing::info!("new certificates");
-                        loaded.acceptor = acceptor;
-                        loaded.changed = changed;
-                    }
-                    // They may be half written, or not readable yet: the next look reads them again.
-                    Err(error) if loaded.log_pause.is_over() => {
-                        tracing::warn!(%error, "the old certificates are still used");
-                    }
-                    Err(_) => {}
-                }
+    /// Completes the TLS handshake with a client, which chooses among `protocols` if it uses ALPN.
+    pub(super) async fn accept(
+        &self,
+        stream: Box<dyn Io>,
+        protocols: &[&str],
+    ) -> io::Result<TlsStream<Box<dyn Io>>> {
+        let refuse = |reason: String| io::Error::new(ErrorKind::InvalidData, reason);
+        let mut config = self.loaded.lock().current().map_err(refuse)?;
+        config.alpn_protocols = protocols.iter().map(|&name| name.into()).collect();
+        let accepted = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
+        accepted.map_err(|error| {
+            match error.get_ref().and_then(|error| error.downcast_ref()) {
+                Some(Error::NoCertificatesPresented) => refuse(
+                    "it sent no certificate: it has none, or one with an unsupported key such as P-521".to_owned(),
+                ),
+                _ => error,
             }
-        }
-        loaded.acceptor.clone()
+        })
     }
 
     /// A client with the name in its certificate, which was verified.
@@ -134,75 +135,88 @@ impl Tls {
     }
 }
 
-impl Files {
-    /// When each file was changed.
-    fn changed(&self) -> Vec<Option<SystemTime>> {
-        let optional = [&self.client_ca, &self.client_crl].map(Option::as_ref);
-        let files = [Some(&self.cert), Some(&self.key)]
-            .into_iter()
-            .chain(optional);
-        let changed = |file: &PathBuf| file.metadata().and_then(|data| data.modified()).ok();
-        files.flatten().map(changed).collect()
+impl Loaded {
+    /// The configuration for the next connection.
+    fn current(&mut self) -> Result<ServerConfig, String> {
+        if self.checked.elapsed() >= CHECK_INTERVAL {
+            if self.sources.read_again() {
+                match self.sources.update() {
+                    Ok(()) => tracing::info!("new certificates"),
+                    // They may be half written. They are loaded when they change again.
+                    Err(error) => tracing::warn!(%error, "the old certificates are still used"),
+                }
+                self.config = self.sources.config().map_err(|error| error.to_string());
+            }
+            self.checked = Instant::now();
+        }
+        if let Err(error) = &self.config
+            && self.log_pause.is_over()
+        {
+            tracing::error!(%error, "every new TLS connection is refused");
+        }
+        self.config.clone()
+    }
+}
+
+impl Sources {
+    /// Returns whether any file has changed.
+    fn read_again(&mut self) -> bool {
+        let files = [&mut self.cert, &mut self.key].into_iter();
+        let files = files.chain(&mut self.client_ca).chain(&mut self.client_crl);
+        files
+            .map(PemFile::read_again)
+            .filter(|&is_new| is_new)
+            .count()
+            > 0
     }
 
-    /// Clients choose HTTP/2 or HTTP/1.1 by ALPN, if they use it.
-    fn load(&self) -> Result<TlsAcceptor, AnyError> {
-        let chain = certificates(&self.cert)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| match error {
-            pem::Error::NoItemsFound => {
-                let file = self.key.display();
-                format!(
-                    "{file} has no private key, or an encrypted one: it must be a plain one, PEM"
-                )
-            }
-            error => unreadable(&self.key, &error),
-        })?;
-        // Named, since a program that embeds this library may have another provider in its tree.
-        #[allow(
-            deprecated,
-            reason = "since 0.23.48, for its lack of post-quantum algorithms"
-        )]
-        let mut provider = ring::default_provider();
-        keep_named(&mut provider.cipher_suites, &self.cipher_suites)?;
-        let provider = Arc::new(provider);
-        let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    /// Takes over the server's certificate and the CAs, each if its files are usable.
+    fn update(&mut self) -> Result<(), String> {
+        let identity = pem::identity(&self.cert, &self.key, &self.provider);
+        let identity = identity.map(|identity| self.identity = identity);
+        let trusted = self.client_ca.as_ref().map(PemFile::authorities);
+        self.trusted = trusted.transpose()?;
+        identity
+    }
+
+    /// Fails if the revocation list is unreadable. An older list would accept clients that were revoked since.
+    fn config(&self) -> Result<ServerConfig, AnyError> {
+        let config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_safe_default_protocol_versions()?;
-        let config = match &self.client_ca {
-            None => config.with_no_client_auth(),
-            Some(ca) => {
-                let trusted = certificates(ca)?;
-                let mut roots = RootCertStore::empty();
-                for root in &trusted {
-                    let added = roots.add(root.clone());
-                    added.map_err(|error| unreadable(ca, &error))?;
-                }
-                let mut verifier =
-                    WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
-                if let Some(file) = &self.client_crl {
-                    let lists = revocation_lists(file)?;
-                    verifier = verifier.with_crls(lists).only_check_end_entity_revocation();
-                }
-                let verifier = verifier.build().map_err(|error| match &self.client_crl {
-                    Some(file) => unreadable(file, &error),
-                    None => error.to_string(),
-                });
-                let inner = verifier?;
-                config.with_client_cert_verifier(match &self.client_crl {
-                    None => Arc::new(AcceptTrusted { inner, trusted }),
-                    // A list has the certificates that a CA has signed, and is of no use for its own.
-                    Some(_) => inner,
-                })
-            }
+        let identity = Arc::new(SingleCertAndKey::from(Arc::clone(&self.identity)));
+        let Some(trusted) = &self.trusted else {
+            return Ok(config.with_no_client_auth().with_cert_resolver(identity));
         };
-        let mut config = config.with_single_cert(chain, key).map_err(|error| {
-            let (cert, key) = (self.cert.display(), self.key.display());
-            format!("cannot use {cert} with the key in {key}: {error}")
-        })?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        if !self.has_http2 {
-            config.alpn_protocols.remove(0);
+        let verifier = Arc::new(self.verifier(trusted.clone())?);
+        let config = config.with_client_cert_verifier(verifier);
+        let mut config = config.with_cert_resolver(identity);
+        // A resumed session would skip the check of a certificate that has expired since.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(config)
+    }
+
+    fn verifier(
+        &self,
+        mut trusted: Vec<CertificateDer<'static>>,
+    ) -> Result<ClientVerifier, AnyError> {
+        let algorithms = self.provider.signature_verification_algorithms;
+        let read = |file| Revocations::read(file, algorithms);
+        let revocations = self.client_crl.as_ref().map(read).transpose()?;
+        if let Some(revocations) = &revocations {
+            revocations.remove_from(&mut trusted);
         }
-        Ok(TlsAcceptor::from(Arc::new(config)))
+        if trusted.is_empty() {
+            return Err("--client-crl-file revokes every CA of --client-ca".into());
+        }
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let provider = Arc::clone(&self.provider);
+        Ok(ClientVerifier {
+            inner: WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build()?,
+            trusted,
+            revocations,
+        })
     }
 }
 
@@ -236,32 +250,6 @@ fn keep_named(suites: &mut Vec<SupportedCipherSuite>, names: &[String]) -> Resul
 /// The name of a cipher suite, as its standard has it.
 fn name_of(suite: &SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
-}
-
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, AnyError> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    let certificates: Vec<_> = read.map_err(|error| unreadable(file, &error))?;
-    if certificates.is_empty() {
-        return Err(format!("{} has no certificate", file.display()).into());
-    }
-    Ok(certificates)
-}
-
-/// The lists of a file, as PEM or as DER.
-fn revocation_lists(file: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, AnyError> {
-    let content = std::fs::read(file).map_err(|error| unreadable(file, &error))?;
-    let lists =
-        CertificateRevocationListDer::pem_slice_iter(&content).collect::<Result<Vec<_>, _>>();
-    let lists = lists.map_err(|error| unreadable(file, &error))?;
-    Ok(if lists.is_empty() {
-        vec![content.into()]
-    } else {
-        lists
-    })
-}
-
-fn unreadable(file: &Path, error: &dyn Display) -> String {
-    format!("cannot read {}: {error}", file.display())
 }
 
 #[cfg(test)]

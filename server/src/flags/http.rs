@@ -1,9 +1,11 @@
 //! The options of HTTP.
 
+use clap::ArgAction;
+
 use crate::listen_address::ListenAddress;
 
 /// The options of HTTP.
-#[derive(Clone, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[non_exhaustive]
 pub struct HttpOptions {
     /// Further addresses, separated by commas, for /health, /livez, /readyz, /version and /metrics alone. They
@@ -18,6 +20,42 @@ pub struct HttpOptions {
     /// TLS 1.3 are always allowed. Default: all that the server has, which are strong ones.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub cipher_suites: Vec<String>,
+    /// The origins of web pages that may send requests, separated by commas: SCHEME://HOST, with :PORT if it is
+    /// not the default, or * for all. Default: none.
+    #[arg(long, value_name = "ORIGINS", value_delimiter = ',')]
+    pub cors: Vec<String>,
+    /// The hosts that HTTP requests without TLS may name, separated by commas. Default: all.
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
+    pub host_whitelist: Vec<String>,
+    /// Whether to serve the JSON API below /v3.
+    #[arg(
+        long,
+        value_name = "BOOL",
+        action = ArgAction::Set,
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = true,
+        default_missing_value = "true",
+        overrides_with = "enable_grpc_gateway"
+    )]
+    pub enable_grpc_gateway: bool,
+    /// Addresses, separated by commas, for the JSON API, health and metrics. Those of --listen then serve only gRPC.
+    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    pub listen_client_http_urls: Vec<ListenAddress>,
+}
+
+impl Default for HttpOptions {
+    fn default() -> Self {
+        Self {
+            listen_metrics_urls: Vec::new(),
+            auto_tls: false,
+            cipher_suites: Vec::new(),
+            cors: Vec::new(),
+            host_whitelist: Vec::new(),
+            enable_grpc_gateway: true,
+            listen_client_http_urls: Vec::new(),
+        }
+    }
 }
 
 impl HttpOptions {

@@ -2,26 +2,15 @@
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Json, Router};
 use serde_json::json;
 use tokio::task;
 
-/// Whether the server serves.
-pub(crate) trait Health: Send + Sync + 'static {
-    /// Why writes are refused.
-    fn unhealthy(&self) -> Option<String>;
-
-    /// Why clients should go elsewhere for now.
-    fn unready(&self) -> Option<String> {
-        self.failed()
-    }
-
-    /// Why only a new start helps.
-    fn failed(&self) -> Option<String>;
-}
+use super::probes::{Health, probes};
+use super::refusal::Refusal;
 
 /// The pages of a server that reports this version of etcd.
 ///
@@ -32,18 +21,13 @@ pub(crate) fn pages(
     figures: impl Fn() -> String + Clone + Send + Sync + 'static,
 ) -> Router {
     let cluster = format!("{}.0", release_of(version));
-    let version = json!({"etcdserver": version, "etcdcluster": cluster}).to_string();
-    let [ready, live] = [Arc::clone(&health), Arc::clone(&health)];
-    Router::new()
-        .route("/version", get(async || json_page(StatusCode::OK, version)))
+    let version = Json(json!({"etcdserver": version, "etcdcluster": cluster}));
+    probes(health)
+        .route("/version", get(async || version))
         .route("/metrics", get(move || metrics(figures)))
-        .route("/health", get(async move || health_page(&*health)))
-        .route("/readyz", get(async move || probe(ready.unready())))
-        .route("/livez", get(async move || probe(live.failed())))
         .fallback(async || {
-            let error = "no such page: there are /version, /health, /readyz, /livez, /metrics, and the calls of etcd's JSON API below /v3";
-            let body = json!({"error": error, "message": error, "code": 12}).to_string();
-            json_page(StatusCode::NOT_FOUND, body)
+            let reason = "no such page: there are /version, /health, /readyz, /livez, /metrics, and the calls of etcd's JSON API below /v3";
+            Refusal::new(StatusCode::NOT_FOUND, reason)
         })
 }
 
@@ -65,27 +49,5 @@ async fn metrics(figures: impl Fn() -> String + Send + 'static) -> Response {
             tracing::error!(%error, "the figures could not be read");
             StatusCode::INTERNAL_SERVER_ERROR.into_response()
         }
-    }
-}
-
-fn json_page(status: StatusCode, body: String) -> Response {
-    let json = HeaderValue::from_static("application/json");
-    (status, [(header::CONTENT_TYPE, json)], body).into_response()
-}
-
-fn health_page(health: &dyn Health) -> Response {
-    match health.unhealthy() {
-        None => json_page(StatusCode::OK, json!({"health": "true"}).to_string()),
-        Some(reason) => {
-            let body = json!({"health": "false", "reason": reason}).to_string();
-            json_page(StatusCode::SERVICE_UNAVAILABLE, body)
-        }
-    }
-}
-
-fn probe(problem: Option<String>) -> Response {
-    match problem {
-        None => "ok\n".into_response(),
-        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }

@@ -1,12 +1,13 @@
-//! The encoding of certificates and keys, as far as names and public keys need it.
+//! The encoding of certificates and keys, as far as names, public keys and revocation lists need it.
 
+pub(crate) const INTEGER: u8 = 0x02;
 pub(super) const OCTET_STRING: u8 = 0x04;
-pub(super) const SEQUENCE: u8 = 0x30;
+pub(crate) const SEQUENCE: u8 = 0x30;
 /// The tag of a certificate's version, which may be missing.
 pub(super) const VERSION: u8 = 0xa0;
 
 /// The values of a sequence: each with its tag. Ends at the first that is cut off.
-pub(super) struct Values<'a>(pub(super) &'a [u8]);
+pub(crate) struct Values<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Iterator for Values<'a> {
     type Item = (u8, &'a [u8]);

@@ -1,0 +1,143 @@
+//! Certificate revocation lists of versions 1 and 2.
+//!
+//! webpki reads only version 2 with extensions, which a plain `openssl ca -gencrl` does not write. It also checks
+//! no CA of the trusted file, and only the first list of each CA.
+
+use std::collections::HashSet;
+
+use tokio_rustls::rustls::crypto::WebPkiSupportedAlgorithms;
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+
+use super::pem::PemFile;
+use crate::login::Certificate;
+use crate::login::der::{INTEGER, SEQUENCE, Values};
+
+/// The tags of the two types of time.
+const TIMES: [u8; 2] = [0x17, 0x18];
+
+/// The lists of a file.
+#[derive(Debug)]
+pub(super) struct Revocations {
+    lists: Vec<List>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+#[derive(Debug)]
+struct List {
+    issuer: Vec<u8>,
+    serials: HashSet<Vec<u8>>,
+    signed: Vec<u8>,
+    algorithm: Vec<u8>,
+    signature: Vec<u8>,
+}
+
+impl Revocations {
+    /// Reads PEM or DER.
+    pub(super) fn read(
+        file: &PemFile,
+        algorithms: WebPkiSupportedAlgorithms,
+    ) -> Result<Self, String> {
+        let sections: Vec<CertificateRevocationListDer<'_>> = file.sections()?;
+        let lists = if sections.is_empty() {
+            List::parse(file.content()?).map(|list| vec![list])
+        } else {
+            sections.iter().map(|der| List::parse(der)).collect()
+        };
+        let remedy = "it is no certificate revocation list: write one with `openssl ca -gencrl`";
+        let lists = lists.ok_or_else(|| file.unreadable(&remedy))?;
+        Ok(Self { lists, algorithms })
+    }
+
+    /// Whether a list revokes this certificate.
+    pub(super) fn contain(&self, der: &[u8]) -> bool {
+        Certificate::parse(der).is_some_and(|certificate| {
+            let mut lists = self.of(certificate.issuer);
+            lists.any(|list| list.serials.contains(certificate.serial))
+        })
+    }
+
+    /// Whether the issuer of this certificate, which is among `authorities`, has signed a list.
+    pub(super) fn cover<'a>(
+        &self,
+        der: &[u8],
+        authorities: impl Iterator<Item = &'a CertificateDer<'a>>,
+    ) -> bool {
+        let Some(Certificate { issuer, .. }) = Certificate::parse(der) else {
+            return false;
+        };
+        let authorities = authorities.filter_map(|der| Certificate::parse(der));
+        let mut issuers = authorities.filter(|ca| ca.subject == issuer);
+        issuers.any(|ca| self.of(issuer).any(|list| self.has_signed(&ca, list)))
+    }
+
+    /// Removes the revoked CAs, and the CAs below them. Clients need not present a trusted CA, so a check of
+    /// their chains would miss it.
+    pub(super) fn remove_from(&self, trusted: &mut Vec<CertificateDer<'static>>) {
+        let mut removed: Vec<_> = trusted.extract_if(.., |ca| self.contain(ca)).collect();
+        while let Some(der) = removed.pop() {
+            let Some(Certificate { subject, .. }) = Certificate::parse(&der) else {
+                continue;
+            };
+            let is_renewed =
+                |ca: &[u8]| Certificate::parse(ca).is_some_and(|ca| ca.subject == subject);
+            let is_below =
+                |ca: &[u8]| Certificate::parse(ca).is_some_and(|ca| ca.issuer == subject);
+            if !trusted.iter().any(|ca| is_renewed(ca)) {
+                removed.extend(trusted.extract_if(.., |ca| is_below(ca)));
+            }
+        }
+    }
+
+    fn of(&self, issuer: &[u8]) -> impl Iterator<Item = &List> {
+        self.lists.iter().filter(move |list| list.issuer == issuer)
+    }
+
+    fn has_signed(&self, ca: &Certificate<'_>, list: &List) -> bool {
+        self.algorithms.all.iter().any(|algorithm| {
+            *algorithm.public_key_alg_id() == *ca.key_algorithm
+                && *algorithm.signature_alg_id() == *list.algorithm
+                && algorithm
+                    .verify_signature(ca.key, &list.signed, &list.signature)
+                    .is_ok()
+        })
+    }
+}
+
+impl List {
+    /// Parses the structure of RFC 5280, section 5.1. `None` if anything is cut off, or follows the list.
+    fn parse(der: &[u8]) -> Option<Self> {
+        let [(SEQUENCE, list)] = all_values(der)?[..] else {
+            return None;
+        };
+        let mut parts = Values(list);
+        let (_, fields) = parts.next()?;
+        let signed = &list[..list.len() - parts.0.len()];
+        let mut fields = all_values(fields)?.into_iter().peekable();
+        let _version = fields.next_if(|(tag, _)| *tag == INTEGER);
+        // After the algorithm of the signature.
+        let (_, issuer) = fields.nth(1)?;
+        let _this_update = fields.next_if(|(tag, _)| TIMES.contains(tag))?;
+        let _next_update = fields.next_if(|(tag, _)| TIMES.contains(tag));
+        let entries = fields.next_if(|(tag, _)| *tag == SEQUENCE);
+        let entries = all_values(entries.unwrap_or_default().1)?;
+        let serial = |(_, entry)| match Values(entry).next()? {
+            (INTEGER, serial) => Some(serial.to_vec()),
+            _ => None,
+        };
+        Some(Self {
+            issuer: issuer.to_vec(),
+            serials: entries.into_iter().map(serial).collect::<Option<_>>()?,
+            signed: signed.to_vec(),
+            algorithm: parts.next()?.1.to_vec(),
+            // A bit string starts with the number of its unused bits.
+            signature: parts.next()?.1.get(1..)?.to_vec(),
+        })
+    }
+}
+
+/// The values of a sequence. `None` if bytes are left over.
+fn all_values(der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+    let mut values = Values(der);
+    let all = values.by_ref().collect();
+    values.0.is_empty().then_some(all)
+}

@@ -1,0 +1,75 @@
+//! The health checks: `/health`, `/readyz` and `/livez`.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde_json::json;
+
+/// Tells why a server does not serve.
+pub(crate) trait Health: Send + Sync + 'static {
+    fn problems(&self) -> Vec<Problem>;
+}
+
+/// A reason for a health check to fail.
+#[derive(Debug)]
+pub(crate) struct Problem {
+    pub(crate) severity: Severity,
+    /// The values of the parameter `exclude` that hide it.
+    pub(crate) names: &'static [&'static str],
+    pub(crate) reason: String,
+}
+
+/// Each check fails for its own severity and for the higher ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Severity {
+    /// `/health`: writes are refused.
+    Unhealthy,
+    /// `/readyz`: clients should go elsewhere for now.
+    Unready,
+    /// `/livez`: only a restart helps.
+    Failed,
+}
+
+type Parameters = Query<Vec<(String, String)>>;
+type Server = State<Arc<dyn Health>>;
+
+pub(crate) fn probes(server: Arc<dyn Health>) -> Router {
+    let probe = |least| get(async move |server, query| probe(failure(server, query, least)));
+    Router::new()
+        .route("/health", get(health))
+        .route("/readyz", probe(Severity::Unready))
+        .route("/livez", probe(Severity::Failed))
+        .with_state(server)
+}
+
+/// Why a check fails, without the problems that the request excludes.
+fn failure(State(server): Server, Query(query): Parameters, least: Severity) -> Option<String> {
+    let counts = |problem: &Problem| {
+        let mut excluded = query.iter().filter(|(name, _)| name == "exclude");
+        problem.severity >= least && !excluded.any(|(_, name)| problem.names.contains(&&**name))
+    };
+    let problems = server.problems().into_iter().filter(counts);
+    let reasons: Vec<_> = problems.map(|problem| problem.reason).collect();
+    (!reasons.is_empty()).then(|| reasons.join("; "))
+}
+
+async fn health(server: Server, query: Parameters) -> Response {
+    match failure(server, query, Severity::Unhealthy) {
+        None => Json(json!({"health": "true"})).into_response(),
+        Some(reason) => {
+            let body = Json(json!({"health": "false", "reason": reason}));
+            (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
+        }
+    }
+}
+
+fn probe(failure: Option<String>) -> Response {
+    match failure {
+        None => "ok\n".into_response(),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+    }
+}
