@@ -4,12 +4,14 @@
 //! ```text
 //!   command line ─▶ command_line ─┐
 //!   environment ──▶ environment ──┼─▶ settings ─▶ completion ─▶ words that clap parses
-//!   file ─────────▶ file ─────────┘               └ names: what etcd's flags mean
+//!   file ─────────▶ file ─────────┘               ├ names, table: what etcd's settings mean
+//!                                               └ values: etcd's units and special values
 //! ```
 //!
 //! The command line counts before `KVWATCH_*`, and those before `ETCD_*`. As with etcd, a file replaces all of
-//! them, except for the options that etcd does not have.
+//! them, except for the options that etcd does not have. The start fails if that would drop a restriction.
 
+mod bitnami;
 mod command_line;
 mod completion;
 pub(crate) mod duration;
@@ -17,7 +19,10 @@ mod environment;
 mod file;
 mod names;
 mod setting;
+mod table;
+mod values;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -48,18 +53,20 @@ pub(crate) fn complete(
     }
     let names = Names::of(command);
     let (others, line) = command_line::read(words, &names);
-    let [ours, etcds] = environment::read(variables);
+    let variables: BTreeMap<_, _> = variables.into_iter().collect();
+    let [ours, etcds] = environment::read(variables.clone());
     let mut sources = vec![line, ours, etcds];
     let mut completion = Completion::new(others, &names);
-    if let Some(file) = take_file(&mut sources) {
-        for source in &mut sources {
-            source.retain(|setting| completion.keeps_beside_file(setting));
-        }
-        sources.push(file::read(&file)?);
+    let file = take_file(&mut sources);
+    if let Some(file) = &file {
+        let in_file = file::read(file)?;
+        completion.replace_by_file(&mut sources, &in_file)?;
+        sources.push(in_file);
     }
     for source in sources {
         completion.add(source)?;
     }
+    bitnami::check(&variables, completion.has("user-file"), file.is_some())?;
     completion.finish()
 }
 
@@ -72,7 +79,8 @@ fn take_file(sources: &mut [Vec<Setting>]) -> Option<PathBuf> {
             if names_file && file.is_none() {
                 file = setting.value.clone().filter(|value| !value.is_empty());
             }
-            !names_file
+            // clap refuses the flag without its value.
+            !names_file || setting.value.is_none()
         });
     }
     file.map(PathBuf::from)

@@ -36,7 +36,8 @@ enum LogFormat {
 
 fn level(text: &str) -> Result<LevelFilter, &'static str> {
     Ok(match &*text.trim().to_lowercase() {
-        "off" => LevelFilter::OFF,
+        // YAML reads a bare `off` as false.
+        "off" | "false" => LevelFilter::OFF,
         "error" | "dpanic" | "panic" | "fatal" | "critical" => LevelFilter::ERROR,
         "warn" | "warning" => LevelFilter::WARN,
         "info" | "notice" => LevelFilter::INFO,

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Reads a file that has `what`, without the mark that some editors write in front of a text.
+/// Reads a file that has `what`, without a byte order mark, and with `\n` for every line end.
 ///
 /// # Errors
 /// If it cannot be read, or is not UTF-8.
@@ -16,5 +16,6 @@ pub(crate) fn read(path: &Path, what: &str) -> Result<String, String> {
         };
         format!("cannot read {what} in {}: {error}{remedy}", path.display())
     })?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let text = text.trim_start_matches('\u{feff}');
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }

@@ -101,7 +101,7 @@ fn every_flag_has_a_variable() {
         let variable = format!("KVWATCH_{}", flag.replace('-', "_").to_uppercase());
         let words = vec!["kvwatch-server".into()];
         let set = config::complete(words, [(variable.into(), "1".into())], &command);
-        let word = set.unwrap().words.pop().unwrap().into_string().unwrap();
+        let word = set.unwrap().words.remove(1).into_string().unwrap();
         assert!(word.starts_with(&format!("--{flag}")), "{word}");
     }
 }
@@ -170,6 +170,61 @@ fn refuses_what_the_server_would_not_do() {
         "--proxy=off",
     ];
     complete(&fine, &[]).unwrap();
+}
+
+#[test]
+fn durations_in_etcds_files_count_nanoseconds() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let millis = |line: &CommandLine| line.serve.progress_interval().as_millis();
+    for (text, expected) in [
+        (
+            "experimental-watch-progress-notify-interval: 5000000000",
+            5000,
+        ),
+        ("watch-progress-notify-interval: 5e+09", 5000),
+        ("watch-progress-notify-interval: 5s", 5000),
+        ("watch-progress-notify-interval: 5", 100),
+        ("watch-progress-notify-interval: 0", 600_000),
+        ("watch-progress-notify-interval: -1", 600_000),
+        ("progress-interval: 5", 5000),
+    ] {
+        std::fs::write(&file, text).unwrap();
+        let words = ["--data=d", "--config", file.path().to_str().unwrap()];
+        let (line, notes) = complete(&words, &[]).unwrap();
+        assert_eq!(millis(&line), expected, "{text}");
+        assert_eq!(notes.is_empty(), expected != 100, "{notes:?}");
+    }
+    for (flag, expected) in [
+        ("--watch-progress-notify-interval=5", 5000),
+        ("--watch-progress-notify-interval=0s", 600_000),
+        ("--progress-interval=0.05", 50),
+    ] {
+        let (line, _) = complete(&["--data=d", flag], &[]).unwrap();
+        assert_eq!(millis(&line), expected, "{flag}");
+    }
+}
+
+#[test]
+fn only_etcds_settings_have_a_default_directory() {
+    let (line, _) = complete(&[], &[("ETCD_SNAPSHOT_COUNT", "5")]).unwrap();
+    assert_eq!(data(&line), "default.etcd");
+    let refused = complete(&["--history=5"], &[]).unwrap_err();
+    assert!(refused.contains("--data"), "{refused}");
+    // An empty store in another directory would look like lost data.
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "name: a").unwrap();
+    complete(
+        &["--data-dir=d", "--config", file.path().to_str().unwrap()],
+        &[],
+    )
+    .unwrap_err();
+}
+
+#[test]
+fn flag_without_value_swallows_no_other_flag() {
+    let (line, _) = complete(&["--ui", "--data=d", "--logger", "--auto-tls"], &[]).unwrap();
+    assert!(line.serve.ui.ui.is_some() && line.serve.http.auto_tls);
+    complete(&["--config", "--data=d"], &[]).unwrap_err();
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::setting::{Origin, Setting};
 ///
 /// As with etcd, one dash before a long name is enough.
 pub(super) fn read(words: Vec<OsString>, names: &Names<'_>) -> (Vec<OsString>, Vec<Setting>) {
-    let mut words = words.into_iter();
+    let mut words = words.into_iter().peekable();
     let mut others: Vec<OsString> = words.next().into_iter().collect();
     let mut settings = Vec::new();
     while let Some(word) = words.next() {
@@ -19,7 +19,9 @@ pub(super) fn read(words: Vec<OsString>, names: &Names<'_>) -> (Vec<OsString>, V
             continue;
         };
         let place = format!("--{name}");
-        let value = value.or_else(|| names.takes_value(&name).then(|| words.next()).flatten());
+        // A flag that lacks its value must not swallow the next flag, which may restrict access.
+        let is_value = |next: &OsString| names.takes_value(&name) && flag(next, names).is_none();
+        let value = value.or_else(|| words.next_if(is_value));
         settings.push(Setting {
             name,
             value,

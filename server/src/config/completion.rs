@@ -5,6 +5,8 @@ use std::ffi::OsString;
 
 use super::names::{FlagKind, Meaning, Names};
 use super::setting::{Origin, Setting};
+use super::table::{self, Class};
+use super::values;
 
 /// All options in the words of the command line.
 #[derive(Debug, Default)]
@@ -50,6 +52,10 @@ pub(super) struct Completion<'n, 'c> {
     /// The flags that an earlier source has set.
     set: BTreeSet<String>,
     needs_client_ca: Option<String>,
+    /// Whether any setting is one of etcd's, whose data directory has a default.
+    is_for_etcd: bool,
+    /// Whether a data directory was named beside a file, which replaces it.
+    has_replaced_data: bool,
     without_effect: Vec<String>,
     beside_file: Vec<String>,
     unknown: Vec<String>,
@@ -63,19 +69,47 @@ impl<'n, 'c> Completion<'n, 'c> {
             completed: Completed::of_line(words),
             set: BTreeSet::new(),
             needs_client_ca: None,
+            is_for_etcd: false,
+            has_replaced_data: false,
             without_effect: Vec::new(),
             beside_file: Vec::new(),
             unknown: Vec::new(),
         }
     }
 
-    /// Whether a setting counts although there is a file of options. etcd's own do not.
-    pub(super) fn keeps_beside_file(&mut self, setting: &Setting) -> bool {
-        let is_kept = !self.names.is_etcds(setting);
-        if !is_kept {
-            self.beside_file.push(setting.place.clone());
+    /// Removes etcd's settings from `sources`, as etcd does beside a file.
+    ///
+    /// # Errors
+    /// If one of them restricts access, and the file does not repeat it.
+    pub(super) fn replace_by_file(
+        &mut self,
+        sources: &mut [Vec<Setting>],
+        file: &[Setting],
+    ) -> Result<(), String> {
+        let is_etcds = |setting: &mut Setting| table::class(&setting.name).is_some();
+        for source in sources {
+            for setting in source.extract_if(.., is_etcds) {
+                let repeats = |other: &Setting| {
+                    let is_same_switch =
+                        setting.is_on().is_some() && other.is_on() == setting.is_on();
+                    other.name == setting.name && (other.value == setting.value || is_same_switch)
+                };
+                let place = &setting.place;
+                if restricts(&setting) && !file.iter().any(repeats) {
+                    return Err(format!(
+                        "{place} restricts access, but a file of options replaces it: move it into the file"
+                    ));
+                }
+                self.has_replaced_data |= setting.name == "data-dir";
+                self.beside_file.push(setting.place);
+            }
         }
-        is_kept
+        Ok(())
+    }
+
+    /// Whether a source has set this flag.
+    pub(super) fn has(&self, flag: &str) -> bool {
+        self.set.contains(flag)
     }
 
     /// Adds the settings of one source, where no earlier source has set the same.
@@ -91,7 +125,7 @@ impl<'n, 'c> Completion<'n, 'c> {
     }
 
     /// Returns the flag that the setting sets.
-    fn add_one(&mut self, setting: Setting) -> Result<Option<String>, String> {
+    fn add_one(&mut self, mut setting: Setting) -> Result<Option<String>, String> {
         let Some(meaning) = self.names.meaning(&setting.name) else {
             if setting.origin == Origin::Environment {
                 self.unknown.push(setting.place);
@@ -101,43 +135,49 @@ impl<'n, 'c> Completion<'n, 'c> {
             let name = setting.name.clone();
             return self.push(&name, setting);
         };
+        self.is_for_etcd |= table::class(&setting.name).is_some();
         // etcd takes an empty value for none.
         let is_empty = setting.value.as_ref().is_some_and(|value| value.is_empty());
         let is_own = self.names.is_own(&setting);
         if is_empty && !(is_own && setting.origin == Origin::CommandLine) {
             return Ok(None);
         }
-        match meaning {
-            Meaning::Flag(flag, FlagKind::Value) => return self.push(flag, setting),
-            Meaning::Flag(flag, FlagKind::Switch) => {
-                let is_on = on(&setting)?;
-                let setting = Setting {
-                    value: None,
-                    ..setting
-                };
-                if !is_on {
-                    return Ok(Some(flag.to_owned()));
-                }
-                return self.push(flag, setting);
-            }
-            Meaning::ClientCertificates if on(&setting)? => {
+        let (flag, kind) = match meaning {
+            Meaning::Flag(flag, kind) => (flag, kind),
+            Meaning::Etcds(class) => return self.add_etcds(class, setting),
+        };
+        match kind {
+            FlagKind::Value => self.completed.notes.extend(values::translate(&mut setting)),
+            FlagKind::Boolean => setting.value = Some(on(&setting)?.to_string().into()),
+            FlagKind::Switch if on(&setting)? => setting.value = None,
+            FlagKind::Switch => return Ok(Some(flag.to_owned())),
+        }
+        self.push(flag, setting)
+    }
+
+    /// Adds a setting for which the server has no flag.
+    fn add_etcds(&mut self, class: Class, setting: Setting) -> Result<Option<String>, String> {
+        let place = &setting.place;
+        match class {
+            Class::ClientCertificates if on(&setting)? => {
                 self.needs_client_ca = Some(setting.place);
             }
-            Meaning::Debug if on(&setting)? => {
+            Class::Debug if on(&setting)? => {
                 let value = Some("debug".into());
                 return self.push("log-level", Setting { value, ..setting });
             }
-            Meaning::ClientCertificates | Meaning::Debug => {}
-            Meaning::Members => {
+            Class::ClientCertificates | Class::Debug => {}
+            Class::Members => {
                 check_members(&setting)?;
                 self.without_effect.push(setting.place);
             }
-            Meaning::NoEffect => self.without_effect.push(setting.place),
-            Meaning::Only(values, instead) => {
-                if !values.contains(&&*setting.text()) {
-                    let Setting { place, .. } = setting;
-                    return Err(format!("{place} cannot be followed: {instead}"));
-                }
+            Class::NoEffect | Class::NoEffectSwitch => self.without_effect.push(setting.place),
+            Class::Only(values, _) if values.contains(&&*setting.text()) => {}
+            Class::Only(_, instead) => {
+                return Err(format!("{place} cannot be followed: {instead}"));
+            }
+            Class::Obeyed | Class::Restricts => {
+                return Err(format!("{place} cannot be followed: leave it out"));
             }
         }
         Ok(None)
@@ -160,7 +200,29 @@ impl<'n, 'c> Completion<'n, 'c> {
         Ok(Some(flag.to_owned()))
     }
 
-    pub(super) fn finish(self) -> Result<Completed, String> {
+    /// Adds etcd's default data directory, `NAME.etcd`, to settings for etcd that name none.
+    fn add_default_data(&mut self) {
+        if !self.is_for_etcd || self.has_replaced_data || self.has("upstream") {
+            return;
+        }
+        let Completed { words, notes, .. } = &mut self.completed;
+        let mut texts = words.iter().filter_map(|word| word.to_str());
+        // clap reads `--data=PATH` itself if the path is in no encoding.
+        if words
+            .iter()
+            .any(|word| word.as_encoded_bytes().starts_with(b"--data"))
+        {
+            return;
+        }
+        let name = texts.find_map(|word| word.strip_prefix("--name="));
+        let name = name.filter(|name| !name.is_empty()).unwrap_or("default");
+        let data = format!("{name}.etcd");
+        notes.push(format!("no --data-dir is set: the store is in ./{data}"));
+        words.push(format!("--data={data}").into());
+    }
+
+    pub(super) fn finish(mut self) -> Result<Completed, String> {
+        self.add_default_data();
         if let Some(place) = self.needs_client_ca
             && !self.set.contains("client-ca")
         {
@@ -184,6 +246,24 @@ impl<'n, 'c> Completion<'n, 'c> {
             }
         }
         Ok(completed)
+    }
+}
+
+/// Whether a server without this setting would be more open.
+fn restricts(setting: &Setting) -> bool {
+    let text = setting.text();
+    if setting.value.is_some() && text.is_empty() {
+        return false;
+    }
+    match (table::class(&setting.name), &*setting.name) {
+        (_, "enable-grpc-gateway") => setting.is_on() != Some(true),
+        (_, "auto-tls" | "client-cert-auth") => setting.is_on() != Some(false),
+        (_, "host-whitelist") => text != "*",
+        (_, "proxy") => false,
+        (Some(Class::Only(values, _)), name) => {
+            !name.starts_with("discovery") && !values.contains(&&*text)
+        }
+        (class, _) => class == Some(Class::Restricts),
     }
 }
 

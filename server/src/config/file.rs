@@ -17,9 +17,16 @@ use super::setting::{Origin, Setting};
 use crate::text_file;
 
 /// The parts of a file that have options in them, and what begins the names of those on the command line.
-const PARTS: [(&str, &str); 2] = [
+const PARTS: [(&str, &str); 3] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
+    ("socket-options", "socket-"),
+];
+
+/// The keys of the part `discovery-config` that turn discovery on, and their flags.
+const DISCOVERY: [(&str, &str); 2] = [
+    ("/token", "discovery-token"),
+    ("/client/endpoints", "discovery-endpoints"),
 ];
 
 /// Reads a file.
@@ -45,6 +52,16 @@ pub(super) fn read(path: &Path) -> Result<Vec<Setting>, String> {
                 }
             }
             (Some(_), Value::Null) => {}
+            (None, part) if name == "discovery-config" => {
+                for (key, flag) in DISCOVERY {
+                    let value = part.pointer(key).unwrap_or(&Value::Null);
+                    settings.push(setting(
+                        flag.to_owned(),
+                        value,
+                        format!("{name} in {file}"),
+                    )?);
+                }
+            }
             (_, value) => {
                 let place = format!("{name} in {file}");
                 settings.push(setting(name, &value, place)?);
@@ -74,6 +91,8 @@ fn text(value: &Value) -> Option<String> {
     match value {
         Value::Null => Some(String::new()),
         Value::Bool(value) => Some(value.to_string()),
+        // Helm writes large integers as `8.589934592e+09`.
+        Value::Number(value) if value.is_f64() => Some(value.as_f64()?.to_string()),
         Value::Number(value) => Some(value.to_string()),
         Value::String(value) => Some(value.clone()),
         Value::Array(values) => {

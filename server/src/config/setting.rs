@@ -38,10 +38,15 @@ impl Setting {
         if self.value.is_none() {
             return Some(true);
         }
-        match &*self.text() {
-            "true" | "t" | "1" | "yes" | "on" => Some(true),
-            "false" | "f" | "0" | "no" | "off" => Some(false),
-            _ => None,
-        }
+        switch(&self.text())
+    }
+}
+
+/// Reads the value of a switch. `None` if it says neither on nor off.
+pub(super) fn switch(text: &str) -> Option<bool> {
+    match &*text.trim().to_lowercase() {
+        "true" | "t" | "1" | "yes" | "on" => Some(true),
+        "false" | "f" | "0" | "no" | "off" => Some(false),
+        _ => None,
     }
 }
