@@ -23,7 +23,7 @@ pub use cluster::Cluster;
 pub use half_sent::HalfSent;
 pub use link::Link;
 pub use local::Local;
-pub use process::{EtcdProcess, Etcdctl, ServerProcess};
+pub use process::{EtcdProcess, Etcdctl, ServerProcess, free_port};
 pub use raw::{Answer, PREFACE, RawConnection};
 pub use unread::UnreadWatch;
 pub use writer::Writer;

@@ -13,7 +13,8 @@ use super::Certificates;
 
 /// A port of this process's own. Linux gives none below 32,768 to connections, so it stays free while
 /// a server restarts.
-pub(super) fn free_port() -> u16 {
+#[must_use]
+pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id().wrapping_mul(97);
     std::iter::repeat_with(|| first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)))

@@ -25,6 +25,7 @@ mod ranges;
 mod read_at_event;
 mod refusals;
 mod replay;
+mod settings;
 mod snapshots;
 mod source;
 mod txn;

@@ -1,0 +1,317 @@
+//! Revocation, rotation and resumption, and the certificates that are not supported.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::process::{Command, Stdio};
+
+use kvwatch_tests::etcd::{EtcdProcess, ServerProcess};
+use kvwatch_tests::eventually;
+use tempfile::TempDir;
+
+use super::{Log, PROGRAM, curl, free_address, start};
+
+const CA: &str = "-extfile ca.ext";
+const LEAF: &str = "-extfile leaf.ext";
+
+/// The files of a CA `root` and of the certificates below it: `NAME.pem` and `NAME.key`.
+struct Pki(TempDir);
+
+impl Pki {
+    /// Starts with `server` and `client`.
+    fn new() -> Self {
+        let pki = Self(tempfile::tempdir().unwrap());
+        pki.write("ca.ext", b"basicConstraints=critical,CA:true");
+        pki.write("leaf.ext", b"subjectAltName=IP:127.0.0.1");
+        let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+        pki.openssl(&format!(
+            "req -x509 {key} -subj /CN=root -keyout root.key -out root.pem"
+        ));
+        pki.issue("server", "root", LEAF);
+        pki.issue("client", "root", LEAF);
+        pki
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.path(name)).unwrap()
+    }
+
+    /// Replaces a file at once, and preserves its modification time.
+    fn write(&self, name: &str, content: &[u8]) {
+        let mut file = File::create(self.path("next")).unwrap();
+        file.write_all(content).unwrap();
+        if let Ok(old) = fs::metadata(self.path(name)) {
+            file.set_modified(old.modified().unwrap()).unwrap();
+        }
+        fs::rename(self.path("next"), self.path(name)).unwrap();
+    }
+
+    fn join(&self, name: &str, parts: &[&str]) {
+        let parts = parts.iter().flat_map(|part| self.read(part));
+        self.write(name, &parts.collect::<Vec<_>>());
+    }
+
+    fn openssl(&self, arguments: &str) {
+        let mut openssl = Command::new("openssl");
+        let output = openssl
+            .args(arguments.split_whitespace())
+            .current_dir(&self.0)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{arguments}: {output:?}");
+    }
+
+    fn issue(&self, name: &str, ca: &str, extensions: &str) {
+        self.issue_on("P-256", name, ca, extensions);
+    }
+
+    fn issue_on(&self, curve: &str, name: &str, ca: &str, extensions: &str) {
+        let key =
+            format!("-newkey ec -pkeyopt ec_paramgen_curve:{curve} -nodes -keyout {name}.key");
+        self.openssl(&format!("req {key} -subj /CN={name} -out request"));
+        self.openssl(&format!(
+            "x509 -req -in request -CA {ca}.pem -CAkey {ca}.key -CAcreateserial {extensions} -out {name}.pem"
+        ));
+    }
+
+    /// Writes the list `CA.crl`, of version 1 or 2.
+    fn revoke(&self, ca: &str, names: &[&str], version: u8) {
+        let number = if version == 2 {
+            "crlnumber = number"
+        } else {
+            ""
+        };
+        let settings = format!(
+            "[ca]\ndefault_ca = own\n[own]\ndatabase = index\ndefault_md = sha256\n{number}\n"
+        );
+        self.write("ca.conf", settings.as_bytes());
+        self.write("index", b"");
+        self.write("number", b"01\n");
+        let command = format!("ca -config ca.conf -cert {ca}.pem -keyfile {ca}.key");
+        for name in names {
+            self.openssl(&format!("{command} -revoke {name}.pem"));
+        }
+        self.openssl(&format!("{command} -gencrl -crldays 1 -out list"));
+        self.write(&format!("{ca}.crl"), &self.read("list"));
+    }
+
+    /// The arguments of a server that trusts the CAs in one file, and reads the lists in another.
+    fn arguments(&self, trusted: &str, lists: Option<&str>) -> Vec<String> {
+        let files = [
+            ("cert", "server.pem"),
+            ("key", "server.key"),
+            ("client-ca", trusted),
+        ];
+        let files = files
+            .into_iter()
+            .chain(lists.map(|file| ("client-crl-file", file)));
+        files
+            .map(|(flag, file)| format!("--{flag}={}", self.path(file)))
+            .collect()
+    }
+
+    fn server(&self, trusted: &str, lists: Option<&str>) -> (ServerProcess, Log) {
+        Log::of_server(&words(&self.arguments(trusted, lists)))
+    }
+
+    /// Whether a client with this certificate gets a response.
+    fn is_served(&self, address: &str, name: &str) -> bool {
+        let [cert, key] = ["pem", "key"].map(|kind| self.path(&format!("{name}.{kind}")));
+        curl(
+            &format!("https://{address}/"),
+            &["--cert", &cert, "--key", &key],
+        )
+        .0 != 0
+    }
+}
+
+fn words(arguments: &[String]) -> Vec<&str> {
+    arguments.iter().map(String::as_str).collect()
+}
+
+#[test]
+fn refuses_clients_of_a_revoked_intermediate() {
+    let pki = Pki::new();
+    pki.issue("middle", "root", CA);
+    pki.issue("lower", "middle", CA);
+    pki.issue("below", "lower", LEAF);
+    pki.join("chain.pem", &["below.pem", "lower.pem", "middle.pem"]);
+    pki.join("chain.key", &["below.key"]);
+    pki.join("all.pem", &["root.pem", "middle.pem", "lower.pem"]);
+    pki.revoke("lower", &[], 2);
+    // The client presents the intermediates, or the server trusts them.
+    for (trusted, client) in [("root.pem", "chain"), ("all.pem", "below")] {
+        for revoked in [&[][..], &["middle"]] {
+            pki.revoke("root", revoked, 2);
+            pki.join("lists", &["root.crl", "lower.crl"]);
+            let (server, _log) = pki.server(trusted, Some("lists"));
+            let is_served = pki.is_served(server.address(), client);
+            assert_eq!(is_served, revoked.is_empty(), "{trusted} {revoked:?}");
+            assert!(pki.is_served(server.address(), "client"));
+        }
+    }
+}
+
+#[test]
+fn version_1_lists_revoke_on_every_address() {
+    let (pki, etcd) = (Pki::new(), EtcdProcess::start());
+    pki.issue("other", "root", LEAF);
+    pki.revoke("root", &[], 2);
+    let arguments = pki.arguments("root.pem", Some("root.crl"));
+    let (metrics, page) = (free_address(), free_address());
+    let more = [
+        "--listen-metrics-urls",
+        &format!("https://{metrics}"),
+        "--ui",
+        &page,
+    ];
+    let server = ServerProcess::start(PROGRAM, &[&words(&arguments)[..], &more].concat());
+    let proxy = ServerProcess::start_proxy(PROGRAM, &[etcd.url()], &words(&arguments));
+    let addresses = [server.address(), &metrics, &page, proxy.address()];
+    assert!(
+        addresses
+            .iter()
+            .all(|address| pki.is_served(address, "client"))
+    );
+    pki.revoke("root", &["client"], 1);
+    for address in addresses {
+        eventually("the list counts", || !pki.is_served(address, "client"));
+        assert!(pki.is_served(address, "other"), "{address}");
+        assert_eq!(curl(&format!("https://{address}/"), &[]).0, 0, "{address}");
+    }
+}
+
+#[test]
+fn unusable_lists_refuse_everybody_until_repaired() {
+    let (pki, namesake) = (Pki::new(), Pki::new());
+    namesake.revoke("root", &[], 2);
+    pki.revoke("root", &["server"], 2);
+    pki.openssl("crl -in root.crl -outform DER -out good");
+    pki.join("lists", &["good"]);
+    let (server, log) = pki.server("root.pem", Some("lists"));
+    let good = pki.read("good");
+    for bad in [&good[..good.len() - 1], b"", &namesake.read("root.crl")] {
+        eventually("the good list counts", || {
+            pki.is_served(server.address(), "client")
+        });
+        pki.write("lists", bad);
+        eventually("the bad list counts", || {
+            !pki.is_served(server.address(), "client")
+        });
+        pki.write("lists", &good);
+    }
+    log.wait_for("every new TLS connection is refused");
+    pki.write("lists", b"text");
+    let arguments = pki.arguments("root.pem", Some("lists"));
+    let refused = start(&words(&arguments), &[("KVWATCH_DATA", "d")]).unwrap_err();
+    assert!(
+        refused.contains("no certificate revocation list"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn revokes_while_the_key_is_half_rotated() {
+    let pki = Pki::new();
+    pki.issue("other", "root", LEAF);
+    pki.revoke("root", &[], 2);
+    let (server, _log) = pki.server("root.pem", Some("root.crl"));
+    fs::write(pki.path("server.key"), pki.read("other.key")).unwrap();
+    pki.revoke("root", &["client"], 2);
+    eventually("the list counts", || {
+        !pki.is_served(server.address(), "client")
+    });
+    assert!(pki.is_served(server.address(), "other"));
+}
+
+#[test]
+fn rotation_notices_files_with_unchanged_times() {
+    let (pki, next) = (Pki::new(), Pki::new());
+    let (server, _log) = pki.server("root.pem", None);
+    for file in ["root.pem", "server.pem", "server.key"] {
+        pki.write(file, &next.read(file));
+    }
+    let [ca, cert, key] = ["root.pem", "client.pem", "client.key"].map(|file| next.path(file));
+    let url = format!("https://{}/health", server.address());
+    let arguments = [
+        "--no-insecure",
+        "--cacert",
+        &ca,
+        "--cert",
+        &cert,
+        "--key",
+        &key,
+    ];
+    eventually("the new files count", || curl(&url, &arguments).0 == 200);
+    assert!(!pki.is_served(server.address(), "client"));
+}
+
+/// A resumed session shows no certificate, so it would outlive the certificate's expiry.
+#[test]
+fn sessions_do_not_replace_client_certificates() {
+    let pki = Pki::new();
+    let (server, _log) = pki.server("root.pem", None);
+    let is_served = |arguments: String| {
+        pki.write("request", b"GET /health HTTP/1.0\r\n\r\n");
+        let mut client = Command::new("openssl");
+        client.args(["s_client", "-quiet", "-connect", server.address()]);
+        client
+            .args(arguments.split(' '))
+            .current_dir(&pki.0)
+            .stderr(Stdio::null());
+        let output = client
+            .stdin(File::open(pki.path("request")).unwrap())
+            .output();
+        String::from_utf8_lossy(&output.unwrap().stdout).contains("200 OK")
+    };
+    for version in ["tls1_2", "tls1_3"] {
+        assert!(is_served(format!(
+            "-{version} -cert client.pem -key client.key -sess_out {version}"
+        )));
+        assert!(
+            !is_served(format!("-{version} -sess_in {version}")),
+            "{version}"
+        );
+    }
+}
+
+#[test]
+fn auto_tls_creates_a_private_directory() {
+    let line = ["-c", r#"umask 022; exec "$0" "$@""#, PROGRAM, "--auto-tls"];
+    let server = ServerProcess::start("sh", &line);
+    for directory in [server.store(), server.store().join("auto-tls")] {
+        assert_eq!(
+            directory.metadata().unwrap().permissions().mode() & 0o777,
+            0o700
+        );
+    }
+}
+
+#[test]
+fn names_unsupported_certificates() {
+    let pki = Pki::new();
+    pki.issue_on("P-521", "large", "root", LEAF);
+    pki.issue("old", "root", "");
+    let mut cases = vec![("large", "P-521")];
+    // OpenSSL writes version 3 from release 3.2 on. That version starts with the tag 0xa0.
+    pki.openssl("x509 -in old.pem -outform DER -out old.der");
+    if !pki
+        .read("old.der")
+        .windows(5)
+        .any(|bytes| bytes == [0xa0, 3, 2, 1, 2])
+    {
+        cases.push(("old", "X.509 version 1"));
+    }
+    for (name, said) in cases {
+        let [cert, key] = ["pem", "key"].map(|kind| pki.path(&format!("{name}.{kind}")));
+        let refused = start(&["--data=d", "--cert", &cert, "--key", &key], &[]).unwrap_err();
+        assert!(refused.contains(said), "{refused}");
+        let (server, log) = pki.server("root.pem", None);
+        assert!(!pki.is_served(server.address(), name));
+        log.wait_for(said);
+    }
+}

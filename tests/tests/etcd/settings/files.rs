@@ -1,0 +1,87 @@
+//! etcd's flags and config files.
+
+use std::fs;
+use std::process::Command;
+
+use super::{PROGRAM, free_address, start};
+
+fn start_with_file(text: &str, arguments: &[&str]) -> Result<String, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, text).unwrap();
+    let config = ["--config-file", file.path().to_str().unwrap()];
+    start(&[&config, arguments].concat(), &[])
+}
+
+#[test]
+fn knows_every_flag_of_the_installed_etcd() {
+    let help = Command::new("etcd").arg("--help").output().unwrap();
+    let help = String::from_utf8([help.stdout, help.stderr].concat()).unwrap();
+    let flags = help.lines().filter_map(|line| line.strip_prefix("  --"));
+    let flags = flags.filter_map(|line| line.split_whitespace().next());
+    let flags: Vec<_> = flags.map(|flag| format!("--{flag}=")).collect();
+    assert!(flags.len() > 60, "{help}");
+    for flag in flags {
+        // The parser stops at the first flag that it does not know, and so never serves.
+        let output = Command::new(PROGRAM).args([&flag, "--unknown"]).output();
+        let refused = String::from_utf8(output.unwrap().stderr).unwrap();
+        let unknown = format!("unexpected argument '{}", flag.trim_end_matches('='));
+        assert!(!refused.contains(&unknown), "{refused}");
+    }
+}
+
+#[test]
+fn starts_with_the_keys_of_etcds_sample() {
+    let text = "name: 'sample'\ndata-dir:\nquota-backend-bytes: -1\ncors:\ndiscovery:\ndiscovery-proxy:\n\
+                proxy: off\nproxy-failure-wait: 5000\nproxy-read-timeout: 0\nself-signed-cert-validity: 1\n\
+                enable-log-rotation: false\nclient-transport-security:\n  cert-file:\n  allowed-cn: []\n\
+                peer-transport-security:\n  allowed-cn: [peer]\ndiscovery-config:\n  token: ''\n";
+    let log = start_with_file(text, &[]).unwrap();
+    assert!(log.contains("./sample.etcd"), "{log}");
+}
+
+#[test]
+fn starts_with_the_keys_of_k3s() {
+    let text = format!(
+        "data-dir: db\nlisten-client-http-urls: http://{}\nexperimental-initial-corrupt-check: true\n\
+         experimental-watch-progress-notify-interval: 5000000000\nlog-outputs:\n- stderr\n\
+         socket-options:\n  reuse-address: true\n  reuse-port: true\n",
+        free_address()
+    );
+    start_with_file(&text, &[]).unwrap();
+}
+
+#[test]
+fn file_does_not_drop_restrictions() {
+    let text =
+        "data-dir: d\nhost-whitelist: a\nclient-transport-security:\n  client-cert-auth: false\n";
+    for flag in [
+        "--client-cert-auth",
+        "--trusted-ca-file=ca.pem",
+        "--client-crl-file=crl.pem",
+        "--client-cert-allowed-hostname=a",
+        "--enable-grpc-gateway=false",
+        "--host-whitelist=b",
+        "--tls-min-version=TLS1.3",
+    ] {
+        let refused = start_with_file(text, &[flag]).unwrap_err();
+        assert!(refused.contains("move it into the file"), "{refused}");
+    }
+    let harmless = [
+        "--host-whitelist=a",
+        "--auto-tls=false",
+        "--enable-grpc-gateway",
+    ];
+    start_with_file(text, &harmless).unwrap();
+    let text = "data-dir: d\nclient-transport-security:\n  allowed-cn: [a]\n";
+    let refused = start_with_file(text, &[]).unwrap_err();
+    assert!(refused.contains("a CA of their own"), "{refused}");
+}
+
+#[test]
+fn reads_files_with_any_line_end() {
+    for end in ["\n", "\r\n", "\r"] {
+        let text = ["# Settings", "data-dir: d", "snapshot-count: 5", ""].join(end);
+        let log = start_with_file(&text, &[]).unwrap();
+        assert!(log.contains("snapshot-count"), "{end:?}: {log}");
+    }
+}
