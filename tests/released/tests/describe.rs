@@ -8,7 +8,7 @@ pub(crate) fn event(event: &Event) -> String {
         .value()
         .map_or("deleted".into(), |value| quoted(value));
     let before = match event.prev_value() {
-        PrevValue::Value(value) => quoted(&value),
+        PrevValue::Value(value) => quoted(value),
         PrevValue::Absent => "absent".into(),
         PrevValue::Unavailable => "unknown".into(),
     };
