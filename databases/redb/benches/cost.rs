@@ -1,7 +1,8 @@
-//! What the change log costs: `cargo bench -p kvwatch-redb --bench cost -- [commits] [latency] [retention]`.
+//! What the change log costs: `cargo bench -p kvwatch-redb --bench cost -- [commits] [latency] [retention] [memory]`.
 //!
 //! Prints the commits a second of plain redb and of a watched database, synced to disk; the time from the end of
-//! the sync to the event; and what removing old transactions costs the writers. The files are in the target folder.
+//! the sync to the event; what removing old transactions costs the writers; and, on Linux, the memory that one large
+//! transaction takes. The files are in the target directory.
 
 use std::error::Error;
 use std::path::Path;
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvwatch::Selector;
+use kvwatch::{Selector, WatchOptions};
 use kvwatch_redb::{Options, Retention, WatchedDatabase};
 use redb::backends::FileBackend;
 use redb::{BackendError, Builder, Database, StorageBackend, TableDefinition};
@@ -25,7 +26,7 @@ const TURNS: u32 = 12;
 
 fn main() -> Result<(), AnyError> {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let parts = ["commits", "latency", "retention"];
+    let parts = ["commits", "latency", "retention", "memory"];
     let chosen: Vec<String> = std::env::args()
         .skip(1)
         .filter(|arg| arg != "--bench")
@@ -33,7 +34,7 @@ fn main() -> Result<(), AnyError> {
     if let Some(unknown) = chosen.iter().find(|arg| !parts.contains(&arg.as_str())) {
         return Err(format!("{unknown:?} is none of {parts:?}").into());
     }
-    for (part, run) in parts.into_iter().zip([commits, latency, retention]) {
+    for (part, run) in parts.into_iter().zip([commits, latency, retention, memory]) {
         if chosen.is_empty() || chosen.iter().any(|arg| arg == part) {
             run(folder.path())?;
         }
@@ -217,6 +218,53 @@ fn retention(folder: &Path) -> Result<(), AnyError> {
             );
             (wait, commit) = (Duration::ZERO, Duration::ZERO);
         }
+    }
+    Ok(())
+}
+
+/// Prints the resident memory now and at its peak since the last call.
+fn print_memory(after: &str) -> Result<(), AnyError> {
+    let status = std::fs::read_to_string("/proc/self/status")?;
+    let mebibytes = |field: &str| -> Option<u64> {
+        let line = status.lines().find_map(|line| line.strip_prefix(field))?;
+        Some(line.split_whitespace().next()?.parse::<u64>().ok()? >> 10)
+    };
+    let (now, peak) = mebibytes("VmRSS:")
+        .zip(mebibytes("VmHWM:"))
+        .ok_or("no metrics")?;
+    println!("| {after} | {now} | {peak} |");
+    Ok(std::fs::write("/proc/self/clear_refs", "5")?)
+}
+
+/// One transaction of 1.1 million rows, and watchers that resume before it after a restart.
+fn memory(folder: &Path) -> Result<(), AnyError> {
+    if !cfg!(target_os = "linux") {
+        return Ok(());
+    }
+    println!("| after | MiB resident | MiB at the peak |\n| --- | --- | --- |");
+    let file = Builder::new()
+        .set_cache_size(16 << 20)
+        .create(folder.join("large.redb"))?;
+    let (database, _) = WatchedDatabase::open(file, Options::new())?;
+    let write = database.begin_write()?;
+    let mut table = write.open_watched_table(DATA)?;
+    for key in 0..1_100_000 {
+        table.insert(key, &VALUE[..])?;
+    }
+    drop(table);
+    print_memory("the inserts")?;
+    database.hub().wait_for(write.commit()?, Duration::MAX)?;
+    print_memory("the commit")?;
+
+    let file = database.into_database().ok_or("it was not followed")?;
+    let (_database, hub) = WatchedDatabase::open(file, Options::new())?;
+    print_memory("a restart")?;
+    let mut watchers = Vec::new();
+    for count in 1..=3 {
+        let mut watcher = hub.watch_with(Selector::all(), WatchOptions::new().start_revision(1))?;
+        watcher.recv()?;
+        watchers.push(watcher);
+        print_memory(&format!("resuming watcher {count}"))?;
     }
     Ok(())
 }
