@@ -127,6 +127,8 @@ fn positions_outlive_a_full_lineage() {
     }
     drop(log);
 
+    // This start still knows the oldest epoch, and is the last one that does.
+    drop(probe.open(Options::new()));
     let (log, hub) = probe.open(Options::new());
     let resume = |name| {
         let position = log.positions().load(name).unwrap().unwrap();
