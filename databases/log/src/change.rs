@@ -20,6 +20,9 @@ const PUT_WITHOUT_VALUE: u8 = 8;
 /// The key is a prefix, below which anything may have changed. Since version 2.
 const UNKNOWN: u8 = 16;
 
+/// The engine copies fields up to this length. It keeps longer ones, which must not keep their whole part alive.
+const COPIED_BY_ENGINE: usize = 512;
+
 /// A change that borrows its bytes.
 #[derive(Clone, Copy)]
 pub(crate) struct RawChange<'a> {
@@ -125,16 +128,18 @@ impl<'a> RawChange<'a> {
         }
     }
 
-    /// Copies a deliverable change into one allocation.
-    pub(crate) fn to_change(self) -> Change {
-        let mut buffer = Bytes::from(self.fields().map(Option::unwrap_or_default).concat());
-        let key = buffer.split_to(self.key.len());
-        let change = match self.kind {
-            Kind::Put(value) => Change::put(key, buffer.split_to(value.len())),
-            Kind::PutWithoutValue => Change::put(key, Bytes::new()),
-            Kind::Delete | Kind::Unknown => Change::delete(key),
+    /// Converts a deliverable change that was decoded from this part.
+    pub(crate) fn to_change(self, part: &Bytes) -> Change {
+        let field = |field: &[u8]| match field.len() {
+            ..=COPIED_BY_ENGINE => part.slice_ref(field),
+            _ => Bytes::copy_from_slice(field),
         };
-        change.with_prev_value(self.prev.map(|_| buffer))
+        let change = match self.kind {
+            Kind::Put(value) => Change::put(field(self.key), field(value)),
+            Kind::PutWithoutValue => Change::put(field(self.key), Bytes::new()),
+            Kind::Delete | Kind::Unknown => Change::delete(field(self.key)),
+        };
+        change.with_prev_value(self.prev.map(field))
     }
 }
 

@@ -1,9 +1,9 @@
 //! The publisher of a log, and how far it is.
 
-use std::borrow::Cow;
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvwatch::{EndReason, PublishErrorKind, Publisher, Revision, WaitError};
 
 use crate::database::{LogDatabase, Rows};
@@ -13,7 +13,7 @@ use crate::rows::{self, Last};
 use crate::source::Slot;
 
 /// The revision of a transaction, and its encoded changes in parts.
-type Encoded = (Revision, Vec<Vec<u8>>);
+type Encoded = (Revision, Vec<Bytes>);
 
 pub(crate) struct Publishing {
     /// `None` once another process has restored the database.
@@ -115,7 +115,7 @@ impl Publishing {
     pub(crate) fn publish<E>(
         &mut self,
         revision: Revision,
-        parts: Vec<Vec<u8>>,
+        parts: Vec<Bytes>,
     ) -> Result<(), CommitError<E>> {
         for change in parts.iter().flat_map(|it| record::changes(revision, it)) {
             let change = change.map_err(CommitError::Record)?;
@@ -126,7 +126,7 @@ impl Publishing {
         }
         let changes = parts.into_iter().flat_map(|part| {
             let changes = record::changes(revision, &part).flatten();
-            Vec::from_iter(changes.map(|change| change.to_change()))
+            Vec::from_iter(changes.map(|change| change.to_change(&part)))
         });
         let published = self
             .publisher(revision)?
@@ -167,7 +167,7 @@ fn read_step<E>(
 ) -> Result<Vec<Encoded>, ReadError<E>> {
     let (mut step, mut bytes) = (Vec::new(), 0);
     rows::scan(log, from, |record| {
-        let parts = rows::parts(log, record).map(|part| part.map(Cow::into_owned));
+        let parts = rows::parts(log, record);
         step.push((record.revision, parts.collect::<Result<_, _>>()?));
         bytes = record.size().saturating_add(bytes);
         Ok(if bytes >= PART_BYTES || record.revision >= to {

@@ -275,12 +275,15 @@ mod tests {
         let Body::Inline(part) = Record::decode(3, stored)?.body else {
             panic!("it has parts")
         };
-        changes(3, part).map(|it| Ok(it?.to_change())).collect()
+        let part = Bytes::copy_from_slice(part);
+        changes(3, &part)
+            .map(|it| Ok(it?.to_change(&part)))
+            .collect()
     }
 
     #[test]
     fn returns_changes_as_they_were_recorded() {
-        let all: Vec<u8> = (0..=255).collect();
+        let all: Vec<u8> = (0..=255).cycle().take(600).collect();
         let record = record(&[
             (b"a", Kind::Put(b""), PrevValue::Absent),
             (&all, Kind::Put(&all), PrevValue::Value(&all)),

@@ -101,7 +101,8 @@ fn matching<E>(
 ) -> Result<Option<Vec<Change>>, ReadError<E>> {
     let mut matching = Vec::new();
     for part in rows::parts(log, record) {
-        for change in record::changes(record.revision, &part?) {
+        let part = part?;
+        for change in record::changes(record.revision, &part) {
             let mut change = change?;
             if !change.concerns(request.selector) {
                 continue;
@@ -112,7 +113,7 @@ fn matching<E>(
             if !request.prev_values {
                 change.prev = PrevValue::Unavailable;
             }
-            matching.push(change.to_change());
+            matching.push(change.to_change(&part));
         }
     }
     Ok(Some(matching))

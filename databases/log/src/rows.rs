@@ -1,8 +1,8 @@
 //! The rows of a log: its state by names, and after that its records by revisions.
 
-use std::borrow::Cow;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use kvwatch::{Bookmark, Revision};
 
 use crate::database::{Rows, RowsMut};
@@ -120,11 +120,11 @@ pub(crate) fn first_from<E>(
 pub(crate) fn parts<'a, E>(
     rows: &'a dyn Rows<Error = E>,
     record: Record<'a>,
-) -> impl Iterator<Item = Result<Cow<'a, [u8]>, ReadError<E>>> {
+) -> impl Iterator<Item = Result<Bytes, ReadError<E>>> {
     let revision = record.revision;
     (0..record.part_count().max(1)).map(move |nth| {
         if let Body::Inline(changes) = record.body {
-            return Ok(changes.into());
+            return Ok(Bytes::copy_from_slice(changes));
         }
         let part = rows.get(&part_key(revision, nth));
         let part = part.map_err(ReadError::Database)?;

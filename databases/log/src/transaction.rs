@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
+use bytes::Bytes;
 use kvwatch::PrevValue;
 
 use crate::change::{Kind, RawChange};
@@ -166,8 +167,8 @@ impl Transaction {
         }
     }
 
-    pub(crate) fn into_parts(self) -> Vec<Vec<u8>> {
-        self.parts
+    pub(crate) fn into_parts(self) -> Vec<Bytes> {
+        self.parts.into_iter().map(Bytes::from).collect()
     }
 }
 
