@@ -3,20 +3,22 @@
 use std::borrow::Borrow;
 use std::fmt;
 
-use kvwatch::PrevValue;
 use redb::{AccessGuard, AccessGuardMut, StorageError, Value};
 
 use crate::key::WatchKey;
-use crate::recorder::{Recorder, TableRecorder};
+use crate::recorder::{KeyRecorder, TableRecorder};
 
 /// A value that can be replaced: from [`WatchedTable::get_mut`](crate::WatchedTable::get_mut).
 pub struct ValueMut<'a, V: Value + 'static> {
-    pub(crate) guard: AccessGuardMut<'a, V>,
-    pub(crate) recorder: &'a Recorder,
-    pub(crate) key: &'a [u8],
+    guard: AccessGuardMut<'a, V>,
+    recorder: KeyRecorder<'a>,
 }
 
-impl<V: Value + 'static> ValueMut<'_, V> {
+impl<'a, V: Value + 'static> ValueMut<'a, V> {
+    pub(crate) fn new(guard: AccessGuardMut<'a, V>, recorder: KeyRecorder<'a>) -> Self {
+        Self { guard, recorder }
+    }
+
     /// The current value.
     #[must_use]
     pub fn value(&self) -> V::SelfType<'_> {
@@ -28,13 +30,11 @@ impl<V: Value + 'static> ValueMut<'_, V> {
     /// # Errors
     /// As redb.
     pub fn insert<'v>(&mut self, value: impl Borrow<V::SelfType<'v>>) -> Result<(), StorageError> {
-        let _changing = self.recorder.changing();
+        let _changing = self.recorder.all.changing();
         let value = value.borrow();
         let old = V::as_bytes(&self.guard.value()).as_ref().to_vec();
         self.guard.insert(value)?;
-        let value = V::as_bytes(value);
-        let prev = PrevValue::Value(&old[..]);
-        self.recorder.push(self.key, Some(value.as_ref()), prev);
+        self.recorder.push_after::<V>(Some(value), Some(&old));
         Ok(())
     }
 }
@@ -77,7 +77,7 @@ where
         let _changing = self.recorder.all.changing();
         let row = next(&mut self.rows)?;
         match &row {
-            Ok((key, old)) => self.recorder.push::<K, V>(&key.value(), None, Some(old)),
+            Ok((key, old)) => self.recorder.key::<K>(&key.value()).push(None, Some(old)),
             Err(_) => self.recorder.all.fail(),
         }
         Some(row)

@@ -32,6 +32,7 @@ mod readme {}
 
 mod content;
 mod database;
+mod entry;
 mod error;
 mod guards;
 pub mod key;
@@ -44,6 +45,7 @@ mod watcher;
 
 pub use content::TableReader;
 pub use database::{WatchTableError, WatchedDatabase};
+pub use entry::{Entry, OccupiedEntry, VacantEntry};
 pub use error::{CommitError, OpenError, RecordChangeError, TableError};
 pub use guards::{ExtractIf, ValueMut};
 pub use key::{WatchKey, selector, watched_key};

@@ -82,24 +82,39 @@ impl<'a> TableRecorder<'a> {
         Self { all, key, prefix }
     }
 
-    /// The key as watchers see it.
-    pub(crate) fn key<K: WatchKey>(&mut self, key: &K::SelfType<'_>) -> &[u8] {
+    pub(crate) fn key<K: WatchKey>(&mut self, key: &K::SelfType<'_>) -> KeyRecorder<'_> {
         self.key.truncate(self.prefix);
         K::write(key, &mut self.key);
-        self.key.as_bytes()
+        let (all, key) = (self.all, self.key.as_bytes());
+        KeyRecorder { all, key }
     }
+}
 
+/// Records the changes of one key.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyRecorder<'a> {
+    pub(crate) all: &'a Recorder,
+    /// As watchers see it.
+    key: &'a [u8],
+}
+
+impl KeyRecorder<'_> {
     /// Records a put, or a delete if there is no value.
-    pub(crate) fn push<K: WatchKey, V: Value + 'static>(
-        &mut self,
-        key: &K::SelfType<'_>,
-        value: Option<&[u8]>,
+    pub(crate) fn push<V: Value + 'static>(
+        self,
+        value: Option<&V::SelfType<'_>>,
         old: Option<&AccessGuard<'_, V>>,
     ) {
         let old = old.map(AccessGuard::value);
         let old = old.as_ref().map(V::as_bytes);
-        let prev = old.as_ref().map(AsRef::as_ref);
-        let prev = prev.map_or(PrevValue::Absent, PrevValue::Value);
-        self.all.push(self.key::<K>(key), value, prev);
+        self.push_after::<V>(value, old.as_ref().map(AsRef::as_ref));
+    }
+
+    /// [`push`](Self::push) with the bytes of the old value.
+    pub(crate) fn push_after<V: Value>(self, value: Option<&V::SelfType<'_>>, old: Option<&[u8]>) {
+        let value = value.map(V::as_bytes);
+        let prev = old.map_or(PrevValue::Absent, PrevValue::Value);
+        self.all
+            .push(self.key, value.as_ref().map(AsRef::as_ref), prev);
     }
 }

@@ -4,12 +4,12 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::ops::{Bound, Deref};
 
-use kvwatch::PrevValue;
 use redb::{
     AccessGuard, Cursor, KeyRange, Range, ReadableTable, ReadableTableMetadata, StorageError,
     Table, TableStats, Value,
 };
 
+use crate::entry::Entry;
 use crate::guards::{ExtractIf, ValueMut};
 use crate::key::WatchKey;
 use crate::recorder::{Recorder, TableRecorder};
@@ -17,7 +17,7 @@ use crate::recorder::{Recorder, TableRecorder};
 /// A table of a [`WriteTransaction`](crate::WriteTransaction) whose changes are recorded.
 ///
 /// It has the methods of redb's [`Table`], to which it dereferences. For `get` and `range`, import redb's trait
-/// [`ReadableTable`]. It has no `entry`, `insert_reserve` and mutable cursors: use [`get_mut`](Self::get_mut),
+/// [`ReadableTable`]. It has no `insert_reserve` and no mutable cursors: use [`get_mut`](Self::get_mut),
 /// [`insert`](Self::insert) and [`remove`](Self::remove).
 ///
 /// ```
@@ -59,9 +59,7 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         let _changing = self.recorder.all.changing();
         let (key, value) = (key.borrow(), value.borrow());
         let old = self.table.insert(key, value)?;
-        let value = V::as_bytes(value);
-        self.recorder
-            .push::<K, V>(key, Some(value.as_ref()), old.as_ref());
+        self.recorder.key::<K>(key).push(Some(value), old.as_ref());
         Ok(old)
     }
 
@@ -75,11 +73,16 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
     ) -> Result<Option<ValueMut<'_, V>>, StorageError> {
         let key = key.borrow();
         let guard = self.table.get_mut(key)?;
-        Ok(guard.map(|guard| ValueMut {
-            guard,
-            recorder: self.recorder.all,
-            key: self.recorder.key::<K>(key),
-        }))
+        Ok(guard.map(|guard| ValueMut::new(guard, self.recorder.key::<K>(key))))
+    }
+
+    /// Returns the entry of a key, to read or change it.
+    ///
+    /// # Errors
+    /// As redb.
+    pub fn entry<'k>(&mut self, key: K::SelfType<'k>) -> Result<Entry<'_, 'k, K, V>, StorageError> {
+        let recorder = self.recorder.key::<K>(&key);
+        Ok(Entry::new(self.table.entry(key)?, recorder))
     }
 
     /// Removes a key. Returns its value, if there was one. Without one, nothing is recorded.
@@ -94,7 +97,7 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         let key = key.borrow();
         let old = self.table.remove(key)?;
         if old.is_some() {
-            self.recorder.push::<K, V>(key, None, old.as_ref());
+            self.recorder.key::<K>(key).push(None, old.as_ref());
         }
         Ok(old)
     }
@@ -107,7 +110,7 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         let _changing = self.recorder.all.changing();
         let popped = self.table.pop_first()?;
         if let Some((key, old)) = &popped {
-            self.recorder.push::<K, V>(&key.value(), None, Some(old));
+            self.recorder.key::<K>(&key.value()).push(None, Some(old));
         }
         Ok(popped)
     }
@@ -120,7 +123,7 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         let _changing = self.recorder.all.changing();
         let popped = self.table.pop_last()?;
         if let Some((key, old)) = &popped {
-            self.recorder.push::<K, V>(&key.value(), None, Some(old));
+            self.recorder.key::<K>(&key.value()).push(None, Some(old));
         }
         Ok(popped)
     }
@@ -184,7 +187,7 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
             let old = V::as_bytes(&value).as_ref().to_vec();
             let is_kept = keep(key, value);
             if !is_kept {
-                recorder.push(watched, None, PrevValue::Value(&old));
+                watched.push_after::<V>(None, Some(&old));
             }
             is_kept
         });

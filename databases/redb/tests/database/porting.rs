@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use kvwatch::{PrevValue, Selector, WatchOptions};
-use kvwatch_redb::{Options, StoreError, WatchedDatabase, watched_key};
+use kvwatch_redb::{Entry, Options, StoreError, WatchedDatabase, watched_key};
 use redb::{MultimapTableDefinition, MultimapTableHandle, ReadableTable, TableDefinition};
 
 use crate::{NUMBERS, TEXTS, in_memory, open, put, receive};
@@ -104,6 +104,44 @@ fn guards_record_their_changes() -> Result<(), redb::Error> {
     let expected = [(2, None), (8, None), (3, Some(103))];
     let expected =
         expected.map(|(key, new)| (watched_key(NUMBERS, key), new, PrevValue::Value(key as u64)));
+    assert_eq!(Vec::from_iter(changes), expected);
+    Ok(())
+}
+
+#[test]
+fn entries_record_their_changes() -> Result<(), redb::Error> {
+    let (database, hub) = WatchedDatabase::open(in_memory(), Options::new().prev_values(true))?;
+    let with_prev = WatchOptions::new().prev_value(true);
+    let mut watcher = hub.watch_with("texts/a", with_prev).unwrap();
+    let write = database.begin_write()?;
+    let mut texts = write.open_watched_table(TEXTS)?;
+    for _ in 0..2 {
+        texts
+            .entry("a")?
+            .and_modify(|it| it.insert("2"))?
+            .or_insert("1")?;
+    }
+    let Entry::Occupied(mut entry) = texts.entry("a")? else {
+        panic!()
+    };
+    assert_eq!(entry.insert("3")?.value(), "2");
+    assert_eq!(entry.remove()?.value(), "3");
+    texts.entry("a")?.or_insert_with(|| "4")?.insert("5")?;
+    drop(texts);
+    write.commit()?;
+
+    let batch = watcher.recv_batch().unwrap();
+    let changes = batch
+        .iter()
+        .map(|it| format!("{:?} {:?}", it.prev_value(), it.value()));
+    let expected = [
+        r#"Absent Some("1")"#,
+        r#"Value("1") Some("2")"#,
+        r#"Value("2") Some("3")"#,
+        r#"Value("3") None"#,
+        r#"Absent Some("4")"#,
+        r#"Value("4") Some("5")"#,
+    ];
     assert_eq!(Vec::from_iter(changes), expected);
     Ok(())
 }
