@@ -34,7 +34,7 @@ async fn set(State(database): Flags, Path(flag): Path<String>, value: String) ->
 }
 
 async fn follow(State(database): Flags, headers: HeaderMap) -> impl IntoResponse {
-    // A browser that has lost the connection sends the last id, and goes on after it.
+    // A browser that has lost the connection sends the last id, and resumes after it.
     let last = headers.get("last-event-id").map(|id| id.to_str());
     let flags = match last.and_then(|id| id.ok()?.parse().ok()) {
         Some(bookmark) => database.watch_table_after(FLAGS, bookmark),
@@ -63,6 +63,7 @@ async fn main() -> Result<(), BoxError> {
         return Err("usage: flags_redb FILE ADDRESS".into());
     };
     let (database, _hub) = WatchedDatabase::open(Database::create(file)?, Options::new())?;
+    database.declare_table(FLAGS)?;
     let app = Router::new().route("/flags", get(follow));
     let app = app
         .route("/flags/{flag}", put(set))
