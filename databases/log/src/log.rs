@@ -48,10 +48,7 @@ impl<D: LogDatabase> ChangeLog<D> {
     pub fn open(database: D, options: Options) -> Result<(Self, Hub), OpenError<D::Error>> {
         let slot = Slot::new(database);
         let Options { keeps, shared, .. } = options;
-        let source = Source {
-            slot: Arc::clone(&slot),
-            needs_values: keeps.values,
-        };
+        let source = Source::new(Arc::clone(&slot), keeps.values);
         let joins = shared.is_some() && !options.restored;
         let (publisher, hub, last) = epochs::start(&slot, options.engine.replay(source), joins)?;
         if shared.is_some() {

@@ -4,6 +4,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use kvwatch::{Change, PrevValue, Replay, ReplayError, ReplayRequest, Replayed, Revision};
+use parking_lot::Mutex;
 
 use crate::database::{LogDatabase, Rows};
 use crate::error::ReadError;
@@ -11,10 +12,25 @@ use crate::record::{self, Record, RecordError};
 use crate::rows;
 use crate::source::{Closed, Slot};
 
+/// Decoding a record takes three times its size. Watchers take turns at records of this size, so that many of them
+/// need no more memory than a few.
+const TURN_BYTES: usize = 16 << 20;
+
 /// Serves watchers from the log.
 pub(crate) struct Source<D> {
-    pub(crate) slot: Arc<Slot<D>>,
-    pub(crate) needs_values: bool,
+    slot: Arc<Slot<D>>,
+    needs_values: bool,
+    turn: Mutex<()>,
+}
+
+impl<D> Source<D> {
+    pub(crate) fn new(slot: Arc<Slot<D>>, needs_values: bool) -> Self {
+        Self {
+            slot,
+            needs_values,
+            turn: Mutex::new(()),
+        }
+    }
 }
 
 impl<D: LogDatabase> Replay for Source<D> {
@@ -32,7 +48,7 @@ impl<D: LogDatabase> Replay for Source<D> {
                 let restored = "another process has restored the database: open it again";
                 return Ok(Err(ReplayError::Failed(restored.into())));
             }
-            read_step(log, &request, self.needs_values)
+            read_step(log, &request, self.needs_values, &self.turn)
         });
         match read {
             Some(Ok(step)) => step,
@@ -49,6 +65,7 @@ fn read_step<E>(
     log: &dyn Rows<Error = E>,
     request: &ReplayRequest<'_>,
     needs_values: bool,
+    turn: &Mutex<()>,
 ) -> Result<Result<Replayed, ReplayError>, ReadError<E>> {
     let mut step = Replayed::default();
     let (mut events, mut bytes) = (0, 0);
@@ -64,6 +81,7 @@ fn read_step<E>(
         if !is_first && record.size() >= request.max_bytes {
             return Ok(Break(()));
         }
+        let _turn = (record.size() >= TURN_BYTES).then(|| turn.lock());
         match matching(log, record, request, needs_values)? {
             None if step.upto == 0 => lag_end = Some(revision),
             Some(changes) if lag_end.is_none() => {
