@@ -6,6 +6,8 @@ use kvwatch_log::key::table_prefix;
 pub use kvwatch_log::key::{KeyReader, KeyWriter};
 use redb::{Key, Legacy, TableDefinition, TableHandle, Value};
 
+use crate::stored::Stored;
+
 /// A key of redb that can be watched: its bytes sort as the keys do.
 ///
 /// redb stores integers little-endian and compares them as numbers. Watchers compare bytes: a range of keys
@@ -110,6 +112,27 @@ pub fn watched_key<'a, K: WatchKey, V: Value + 'static>(
     let mut bytes = KeyWriter::after(&table_prefix(table.name()));
     K::write(key.borrow(), &mut bytes);
     bytes.into_bytes().into()
+}
+
+/// Decodes a key that a watcher has received: the inverse of [`watched_key`]. Returns `None` if it is not a key of
+/// this table.
+///
+/// ```
+/// use kvwatch_redb::{table_key, watched_key};
+/// use redb::TableDefinition;
+///
+/// const SCORES: TableDefinition<(&str, i32), u64> = TableDefinition::new("scores");
+/// let watched = watched_key(SCORES, ("Ada", -5));
+/// assert_eq!(table_key(SCORES, &watched).unwrap().value(), ("Ada", -5));
+/// assert!(table_key(SCORES, "settings/port").is_none());
+/// ```
+#[must_use]
+pub fn table_key<K: WatchKey, V: Value + 'static>(
+    table: TableDefinition<'_, K, V>,
+    watched: impl AsRef<[u8]>,
+) -> Option<Stored<K>> {
+    let key = stored_key::<K>(watched.as_ref(), &table_prefix(table.name()))?;
+    Some(Stored::new(key.into()))
 }
 
 /// Redb's own bytes of a key that watchers got from a table with this prefix.

@@ -39,6 +39,7 @@ pub mod key;
 mod recorder;
 mod registry;
 mod store;
+mod stored;
 mod table;
 mod transaction;
 mod watcher;
@@ -48,14 +49,15 @@ pub use database::{WatchTableError, WatchedDatabase};
 pub use entry::{Entry, OccupiedEntry, VacantEntry};
 pub use error::{CommitError, OpenError, RecordChangeError, TableError};
 pub use guards::{ExtractIf, ValueMut};
-pub use key::{WatchKey, selector, watched_key};
+pub use key::{WatchKey, selector, table_key, watched_key};
 pub use kvwatch_log::{Options, Retention};
 /// The version of redb whose types this crate takes.
 pub use redb;
 pub use store::{RedbStore, StoreError, revision};
+pub use stored::Stored;
 pub use table::WatchedTable;
 pub use transaction::WriteTransaction;
-pub use watcher::{Stored, TableEvent, TableWatchError, TableWatcher};
+pub use watcher::{TableEvent, TableWatchError, TableWatcher};
 
 /// The positions of subscriptions: from [`WatchedDatabase::positions`].
 pub type Positions = kvwatch_log::LogPositions<RedbStore>;

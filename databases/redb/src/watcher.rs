@@ -1,10 +1,8 @@
 //! The content of a table and then its changes, as the types of the table.
 
 use std::fmt;
-use std::marker::PhantomData;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use kvwatch::receives::{AfterState, Next, ReceiveState};
 use kvwatch::{Bookmark, EndReason, Event};
 use redb::Value;
@@ -12,6 +10,7 @@ use redb::Value;
 use crate::content::TableReader;
 use crate::key::{WatchKey, stored_key};
 use crate::store::StoreError;
+use crate::stored::Stored;
 
 /// What a [`TableWatcher`] delivers.
 pub enum TableEvent<K, V> {
@@ -63,44 +62,6 @@ impl<K: WatchKey, V: Value> fmt::Debug for TableEvent<K, V> {
     }
 }
 
-/// A key or a value, as redb stores it.
-pub struct Stored<T> {
-    bytes: Bytes,
-    kind: PhantomData<fn() -> T>,
-}
-
-impl<T: Value> Stored<T> {
-    fn new(bytes: Bytes) -> Self {
-        let kind = PhantomData;
-        Self { bytes, kind }
-    }
-
-    fn of(value: &T::SelfType<'_>) -> Self {
-        Self::new(Bytes::copy_from_slice(T::as_bytes(value).as_ref()))
-    }
-
-    /// The key or value.
-    #[must_use]
-    pub fn value(&self) -> T::SelfType<'_> {
-        T::from_bytes(&self.bytes)
-    }
-}
-
-impl<T> Clone for Stored<T> {
-    fn clone(&self) -> Self {
-        Self {
-            bytes: self.bytes.clone(),
-            kind: PhantomData,
-        }
-    }
-}
-
-impl<T: Value> fmt::Debug for Stored<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.value().fmt(f)
-    }
-}
-
 /// Delivers the content of a table, and then each change, in order: from
 /// [`WatchedDatabase::watch_table`](crate::WatchedDatabase::watch_table).
 ///
@@ -109,7 +70,8 @@ impl<T: Value> fmt::Debug for Stored<T> {
 /// - **Lagging:** a slow consumer delays nobody, and catches up from the change log. If that no longer has the
 ///   next change, the content comes again.
 /// - **Dropping** it unregisters its watcher.
-/// - **Closing:** after the database is dropped, everything committed is delivered, and then the end.
+/// - **Closing:** after the database is dropped, everything committed is delivered, and then the end. If the table is
+///   [unwatched](crate::WriteTransaction::unwatch_table), [`NotWatched`](StoreError::NotWatched) precedes the end.
 ///
 /// Every way to receive blocks while it reads the content, also in a task and beyond a timeout.
 /// [`watch_table_after`](crate::WatchedDatabase::watch_table_after) resumes from its [`bookmark`](Self::bookmark).
@@ -166,6 +128,11 @@ impl<K: WatchKey, V: Value + 'static> TableWatcher<K, V> {
     ) -> Poll<Result<TableEvent<K, V>, TableWatchError>> {
         match ready!(self.changes.poll(cx)).map_err(TableWatchError::Closed)? {
             Next::State(_) => Poll::Ready(self.read_content()),
+            // The content is from before the table was watched, and may lack changes that had no event.
+            Next::Change(event) if !self.reader.is_watched() => {
+                self.changes.needs_state(0, event.revision());
+                Poll::Ready(self.read_content())
+            }
             Next::Change(event) => match self.decode(&event) {
                 Some(event) => Poll::Ready(Ok(event)),
                 None => {
@@ -177,7 +144,12 @@ impl<K: WatchKey, V: Value + 'static> TableWatcher<K, V> {
     }
 
     fn position(&self) -> Bookmark {
-        self.changes.bookmark()
+        let bookmark = self.changes.bookmark();
+        if self.reader.is_watched() {
+            bookmark
+        } else {
+            AfterState::refused(bookmark.epoch)
+        }
     }
 
     fn read_content(&mut self) -> Result<TableEvent<K, V>, TableWatchError> {
@@ -185,6 +157,9 @@ impl<K: WatchKey, V: Value + 'static> TableWatcher<K, V> {
         let read = self.reader.read_rows(|key, value| {
             rows.push((Stored::of(&key), Stored::of(&value)));
         });
+        if let Err(StoreError::NotWatched) = read {
+            self.changes.get_ref().closer().close();
+        }
         let read = read.inspect_err(|_| self.changes.failed());
         self.changes
             .delivered(read.map_err(TableWatchError::Database)?);

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kvwatch::{EndReason, Hub, RecvTimeoutError, Selector};
 use kvwatch_redb::{Options, TableEvent, WatchedDatabase};
-use redb::{Builder, ConcurrencyMode};
+use redb::{Builder, ConcurrencyMode, TableDefinition};
 
-use crate::{TEXTS, TIMEOUT, put, receive};
+use crate::{NUMBERS, PLAIN, TEXTS, TIMEOUT, put, receive};
 
 fn builder(mode: ConcurrencyMode) -> Builder {
     let mut builder = Builder::new();
@@ -94,4 +94,40 @@ fn follower_watches_a_table_before_the_writer() {
     assert!(matches!(texts.recv(), Ok(TableEvent::Put(..))));
     drop(follower);
     driving.join().unwrap().unwrap();
+}
+
+#[test]
+fn early_follower_relies_on_no_guess() {
+    let directory = tempfile::tempdir().unwrap();
+    let (writer, follower, _) = writer_and_follower(directory.path());
+    let wrong = TableDefinition::<i64, u8>::new("numbers");
+    let mut wrong = follower.watch_table(wrong).unwrap();
+    let mut plain = follower.watch_table(PLAIN).unwrap();
+    assert!(wrong.recv().is_ok() && plain.recv().is_ok());
+    let bookmark = plain.bookmark();
+
+    let write = writer.begin_write().unwrap();
+    write
+        .open_table(PLAIN)
+        .unwrap()
+        .insert("without event", "")
+        .unwrap();
+    write.commit().unwrap();
+    assert!(follower.mirror(PLAIN).is_err());
+    let write = writer.begin_write().unwrap();
+    write
+        .open_watched_table(PLAIN)
+        .unwrap()
+        .insert("a", "")
+        .unwrap();
+    write
+        .open_watched_table(NUMBERS)
+        .unwrap()
+        .insert(1, 1)
+        .unwrap();
+    write.commit().unwrap();
+    assert!(wrong.recv().is_err());
+    assert_eq!(plain.recv().unwrap().changes().count(), 2);
+    let mut resumed = follower.watch_table_after(PLAIN, bookmark).unwrap();
+    assert_eq!(resumed.recv().unwrap().changes().count(), 2);
 }

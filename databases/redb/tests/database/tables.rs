@@ -112,6 +112,7 @@ fn unwatched_table_takes_other_types() {
         typed.recv(),
         Err(TableWatchError::Database(StoreError::NotWatched))
     ));
+    assert!(matches!(typed.recv(), Err(TableWatchError::Closed(_))));
     assert!(driving.join().unwrap().is_err());
     let resumed = database.watch_table_after(TEXTS_AS_NUMBERS, bookmark);
     let content = resumed.unwrap().recv().unwrap();
