@@ -54,6 +54,10 @@ pub use file::FilePositions;
 #[cfg(feature = "redb")]
 pub use redb::RedbPositions;
 
+/// A tenth of the epochs that a [`Lineage`](crate::Lineage) remembers. A position in one of them is left alone: it
+/// stays valid in backups that do not know the current epoch.
+const RECENT_EPOCHS: usize = 100;
+
 /// Stores the positions of subscriptions by name.
 ///
 /// ```
@@ -130,6 +134,9 @@ impl<P: Positions> Subscription<P> {
     /// Resumes the subscription of this name. If there is none, begins a new one as `options` say. The
     /// start in `options` counts only then.
     ///
+    /// If the position is 100 starts of the store old, this stores it under the current epoch. A subscription that
+    /// acknowledges nothing thus outlives the 1,000 epochs of a [`Lineage`](crate::Lineage).
+    ///
     /// # Errors
     /// [`Position`](SubscribeError::Position) if the position cannot be read or written;
     /// [`Watch`](SubscribeError::Watch) if the watch is refused, because of its position with
@@ -149,7 +156,27 @@ impl<P: Positions> Subscription<P> {
             Some(position) => options.after(position),
             None => options,
         };
-        Self::watch(hub, name, selector, options, positions, known)
+        let mut opened = Self::watch(hub, name, selector, options, positions, known)?;
+        opened.renew_position(hub);
+        Ok(opened)
+    }
+
+    /// Moves an old position to the current epoch, before the lineage forgets its own.
+    fn renew_position(&mut self, hub: &Hub) {
+        let lineage = hub.lineage().to_string();
+        let mut recent = lineage.rsplit(' ').take(RECENT_EPOCHS).flat_map(str::parse);
+        if recent.any(|Bookmark { epoch, .. }| epoch == self.acknowledged.epoch) {
+            return;
+        }
+        let renewed = Bookmark {
+            epoch: hub.epoch(),
+            ..self.acknowledged
+        };
+        match self.positions.store(&self.name, renewed) {
+            Ok(()) => self.acknowledged = renewed,
+            // The old position is still valid, and the next start tries again.
+            Err(error) => tracing::warn!(%error, name = self.name, "position was not renewed"),
+        }
     }
 
     /// Begins a subscription as `options` say, also if there was one of this name. It is for

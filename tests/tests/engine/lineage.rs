@@ -180,3 +180,16 @@ fn refuses_an_epoch_that_was_used_before() {
     assert!(matches!(refused, BuildError::RepeatedEpoch { given: 7 }));
     assert!(refused.to_string().contains("leave Builder::epoch out"));
 }
+
+#[test]
+fn quiet_subscription_outlives_the_lineage() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut kept = String::new();
+    for _ in 0..1_100 {
+        let (_publisher, hub, _dispatcher) = start(0, &mut kept);
+        drop(open(&hub, folder.path()).unwrap());
+    }
+    let (mut publisher, hub, _dispatcher) = start(0, &mut kept);
+    publish(&mut publisher, 1);
+    assert_eq!(ready(open(&hub, folder.path()).unwrap().get_mut()), [1]);
+}
