@@ -12,8 +12,8 @@ use crate::stored::Stored;
 ///
 /// redb stores integers little-endian and compares them as numbers. Watchers compare bytes: a range of keys
 /// is a range of bytes. This trait translates between the two. It is implemented for every key type of redb:
-/// integers, `NonZero` integers, `bool`, `char`, text, bytes, `()`, and options, arrays and tuples of them. Implement
-/// it for a key type of your own with the methods of [`KeyWriter`] and [`KeyReader`], in the order in which your type compares
+/// integers, `NonZero` integers, `bool`, `char`, text, bytes, `()`, `Uuid` with the feature `uuid`, and options, arrays
+/// and tuples of them. Implement it for a key type of your own with the methods of [`KeyWriter`] and [`KeyReader`], in the order in which your type compares
 /// its parts.
 ///
 /// ```
@@ -189,6 +189,17 @@ macro_rules! non_zero {
 }
 
 non_zero!(u8 u16 u32 u64 u128 i8 i16 i32 i64 i128);
+
+#[cfg(feature = "uuid")]
+impl WatchKey for uuid::Uuid {
+    fn write(value: &Self, key: &mut KeyWriter) {
+        key.fixed(value.as_bytes());
+    }
+
+    fn read(key: &mut KeyReader<'_>) -> Option<Vec<u8>> {
+        <&[u8; 16]>::read(key)
+    }
+}
 
 impl<T: WatchKey> WatchKey for Legacy<T> {
     fn write(value: &T::SelfType<'_>, key: &mut KeyWriter) {
@@ -384,6 +395,8 @@ mod tests {
         check::<NonZero<i16>>(&[-256, -1, 1, 256].map(|it| NonZero::new(it).unwrap()));
         check::<Option<NonZero<u32>>>(&[0, 1, 256].map(NonZero::new));
         check::<Legacy<(u16, &str)>>(&[(1, "b"), (256, "a")]);
+        #[cfg(feature = "uuid")]
+        check::<uuid::Uuid>(&[0, 255, 256, u128::MAX].map(uuid::Uuid::from_u128));
         check::<(&str,)>(&[("a",), ("ab",)]);
         check::<(u8, u8, u8, u8, u8, u8, u8, u8, u8, u8, &str, i8)>(&[
             (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, "a", 1),
