@@ -13,8 +13,8 @@ use crate::stored::Stored;
 /// redb stores integers little-endian and compares them as numbers. Watchers compare bytes: a range of keys
 /// is a range of bytes. This trait translates between the two. It is implemented for every key type of redb:
 /// integers, `NonZero` integers, `bool`, `char`, text, bytes, `()`, `Uuid` with the feature `uuid`, and options, arrays
-/// and tuples of them. Implement it for a key type of your own with the methods of [`KeyWriter`] and [`KeyReader`], in the order in which your type compares
-/// its parts.
+/// and tuples of them. Implement it for a key type of your own with the methods of [`KeyWriter`] and
+/// [`KeyReader`], in the order in which your type compares its parts.
 ///
 /// ```
 /// use kvwatch_redb::WatchKey;

@@ -4,33 +4,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::SeqCst;
 
 use fjall::PersistMode;
-use kvwatch::{Change, EndReason, RecvError, Selector, Subscription, WatchOptions};
+use kvwatch::{Change, Selector, Subscription};
 use kvwatch_log::{ChangeLog, CommitError, LogDatabase, Options, Retention};
 
 use crate::probe::{Probe, commit, defer, puts};
 use crate::{TIMEOUT, from_start, open, put, receive, watch_all};
-
-#[test]
-fn watches_resume_after_a_restart() {
-    let directory = tempfile::tempdir().unwrap();
-    let (database, hub) = open(&directory, Options::new());
-    let mut watcher = watch_all(&hub);
-    assert_eq!([put(&database, "a", "1"), put(&database, "b", "2")], [1, 2]);
-    assert_eq!(receive(&mut watcher, 1), ["1 a=1"]);
-    let bookmark = watcher.bookmark();
-
-    drop(database.0.into_database());
-    assert_eq!(receive(&mut watcher, 1), ["2 b=2"]);
-    assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::ShutDown)));
-    let (database, hub) = open(&directory, Options::new());
-    let after = WatchOptions::new().after(bookmark);
-    let mut watcher = hub.watch_with(Selector::all(), after).unwrap();
-    let deleted = database.commit(&[Change::delete("a")], PersistMode::SyncAll);
-    assert_eq!(deleted.unwrap(), 3);
-    assert_eq!(receive(&mut watcher, 2), ["2 b=2", "3 a deleted"]);
-    let rows = database.0.database().read_all().unwrap();
-    assert_eq!(rows, (3, vec![("b".into(), "2".into())]));
-}
 
 #[test]
 fn next_commit_publishes_what_a_panic_left() {

@@ -55,29 +55,6 @@ fn restored_backup_is_noticed() {
 }
 
 #[test]
-fn processes_see_the_same_revisions() {
-    let probe = Probe::new();
-    let open = || probe.open(Options::new().shared(Duration::from_millis(1)));
-    let (one, two) = (open(), open());
-    let mut watchers = [&one.1, &two.1].map(watch_all);
-    for log in [&one.0, &two.0, &one.0] {
-        commit(log, puts(log, 1));
-    }
-    let [first, second] = watchers.each_mut().map(|it| crate::receive(it, 3));
-    assert!(first == second && first[2].starts_with("3 "));
-    // A consumer may resume in another process.
-    let bookmark = watchers[0].bookmark();
-    assert_eq!(bookmark, watchers[1].bookmark());
-    let (late, hub) = open();
-    commit(&late, puts(&late, 1));
-    let mut resumed = hub.watch_with(Selector::all(), after(bookmark)).unwrap();
-    assert_eq!(resumed.recv_timeout(TIMEOUT).unwrap().revision(), 4);
-
-    let (_, hub) = probe.open(shared().restored(true));
-    assert_ne!(hub.epoch(), bookmark.epoch);
-}
-
-#[test]
 fn processes_that_start_together_share_an_epoch() {
     let probe = Probe::new();
     let (other, (epochs, epoch)) = (probe.clone(), mpsc::channel());

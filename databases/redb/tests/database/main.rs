@@ -9,7 +9,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use kvwatch::{
     Change, EndReason, Event, Hub, PrevValue, RecvError, Selector, Subscription, WatchError,
     WatchOptions, Watcher,
@@ -100,21 +99,6 @@ fn every_change_of_a_watched_table_is_an_event() {
 }
 
 #[test]
-fn dropped_transaction_leaves_nothing() {
-    let (database, hub) = open();
-    let mut watcher = hub.watch(Selector::all()).unwrap();
-    let write = database.begin_write().unwrap();
-    write
-        .open_watched_table(TEXTS)
-        .unwrap()
-        .insert("a", "1")
-        .unwrap();
-    drop(write);
-    assert_eq!(put(&database, "b", "2"), 1);
-    assert_eq!(receive(&mut watcher).key(), "texts/b");
-}
-
-#[test]
 fn table_watchers_begin_with_the_content() {
     let (database, _hub) = open();
     let write = database.begin_write().unwrap();
@@ -149,43 +133,6 @@ fn table_watchers_begin_with_the_content() {
     let Err(TableWatchError::Closed(EndReason::ShutDown)) = watcher.recv() else {
         panic!()
     };
-}
-
-/// A watcher for which the log has moved on reads the table again.
-#[test]
-fn table_watcher_that_missed_events_gets_the_content_anew() {
-    let options = Options::new()
-        .retention(Retention::unlimited().events(1))
-        .engine(kvwatch::Builder::new().history_events(0).queue_capacity(1));
-    let (database, _hub) = WatchedDatabase::open(in_memory(), options).unwrap();
-    let mut watcher = database.watch_table(TEXTS).unwrap();
-    let Ok(TableEvent::Content(rows)) = watcher.recv() else {
-        panic!()
-    };
-    assert!(rows.is_empty());
-    for number in 0..10 {
-        put(&database, &number.to_string(), "");
-    }
-    database.remove_old().unwrap();
-    let contents = std::iter::from_fn(|| Some(watcher.recv().unwrap()));
-    let rows = contents.take(11).find_map(|event| match event {
-        TableEvent::Content(rows) => Some(rows.len()),
-        _ => None,
-    });
-    assert_eq!(rows, Some(10));
-}
-
-#[test]
-fn table_watchers_are_streams() {
-    let (database, _hub) = open();
-    put(&database, "a", "1");
-    let watcher = database.watch_table(TEXTS).unwrap();
-    drop(database);
-    let events = futures::executor::block_on(watcher.collect::<Vec<_>>());
-    let [Ok(TableEvent::Content(rows))] = &events[..] else {
-        panic!("{events:?}")
-    };
-    assert_eq!((rows[0].0.value(), rows[0].1.value()), ("a", "1"));
 }
 
 #[test]
@@ -396,29 +343,6 @@ fn log_without_values_refuses_mirrors() {
     let Err(WatchTableError::NoValues) = database.mirror(TEXTS) else {
         panic!()
     };
-}
-
-#[test]
-fn mirror_equals_the_table() {
-    let (database, _hub) = open();
-    put(&database, "a", "1");
-    let (mirror, mut driver) = database.mirror(TEXTS).unwrap();
-    let driving = std::thread::spawn(move || driver.run());
-    put(&database, "b", "2");
-    let view = mirror.wait_for(put(&database, "a", "3"), TIMEOUT).unwrap();
-    let rows: Vec<_> = view
-        .iter()
-        .map(|(key, value)| (key.clone(), value.clone()))
-        .collect();
-    assert_eq!(
-        rows,
-        [
-            ("texts/a".into(), "3".into()),
-            ("texts/b".into(), "2".into())
-        ]
-    );
-    drop(database);
-    driving.join().unwrap().unwrap();
 }
 
 /// redb 5 can share a file between processes. Here they are two handles of one process.

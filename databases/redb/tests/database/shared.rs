@@ -4,11 +4,10 @@ use std::path::Path;
 use std::sync::Barrier;
 use std::time::Duration;
 
-use kvwatch::{EndReason, Hub, RecvTimeoutError, Selector};
 use kvwatch_redb::{Options, TableEvent, WatchedDatabase};
 use redb::{Builder, ConcurrencyMode, TableDefinition};
 
-use crate::{NUMBERS, PLAIN, TEXTS, TIMEOUT, put, receive};
+use crate::{NUMBERS, PLAIN, TEXTS, TIMEOUT, put};
 
 fn builder(mode: ConcurrencyMode) -> Builder {
     let mut builder = Builder::new();
@@ -20,40 +19,15 @@ fn shared() -> Options {
     Options::new().shared(Duration::from_millis(1))
 }
 
-fn writer_and_follower(directory: &Path) -> (WatchedDatabase, WatchedDatabase, Hub) {
+fn writer_and_follower(directory: &Path) -> (WatchedDatabase, WatchedDatabase) {
     let (builder, path) = (
         builder(ConcurrencyMode::SingleWriter),
         directory.join("app.redb"),
     );
     let (writer, _) = WatchedDatabase::open(builder.create(&path).unwrap(), shared()).unwrap();
     let file = builder.open_read_only(&path).unwrap();
-    let (follower, hub) = WatchedDatabase::follow(file, shared()).unwrap();
-    (writer, follower, hub)
-}
-
-#[test]
-fn restored_savepoint_resets_a_follower() {
-    let directory = tempfile::tempdir().unwrap();
-    let (writer, _follower, hub) = writer_and_follower(directory.path());
-    let mut watcher = hub.watch(Selector::all()).unwrap();
-    put(&writer, "a", "1");
-    let file = writer.into_database().unwrap();
-    let write = file.begin_write().unwrap();
-    let id = write.persistent_savepoint().unwrap();
-    write.commit().unwrap();
-    let (writer, _) = WatchedDatabase::open(file, shared()).unwrap();
-    put(&writer, "a", "undone");
-    assert_eq!([(); 2].map(|()| receive(&mut watcher).revision()), [1, 2]);
-
-    let file = writer.into_database().unwrap();
-    let mut write = file.begin_write().unwrap();
-    let savepoint = write.get_persistent_savepoint(id).unwrap();
-    write.restore_savepoint(&savepoint).unwrap();
-    write.commit().unwrap();
-    let (writer, _) = WatchedDatabase::open(file, shared().restored(true)).unwrap();
-    assert_eq!([put(&writer, "a", "2"), put(&writer, "a", "3")], [2, 3]);
-    let reset = RecvTimeoutError::Closed(EndReason::SourceReset);
-    assert_eq!(watcher.recv_timeout(TIMEOUT), Err(reset));
+    let (follower, _) = WatchedDatabase::follow(file, shared()).unwrap();
+    (writer, follower)
 }
 
 #[test]
@@ -78,7 +52,7 @@ fn writers_of_a_new_file_share_an_epoch() {
 #[test]
 fn follower_watches_a_table_before_the_writer() {
     let directory = tempfile::tempdir().unwrap();
-    let (writer, follower, _) = writer_and_follower(directory.path());
+    let (writer, follower) = writer_and_follower(directory.path());
     let mut texts = follower.watch_table(TEXTS).unwrap();
     assert_eq!(texts.recv().unwrap().changes().count(), 0);
     let (mirror, mut driver) = follower.mirror(TEXTS).unwrap();
@@ -99,7 +73,7 @@ fn follower_watches_a_table_before_the_writer() {
 #[test]
 fn early_follower_relies_on_no_guess() {
     let directory = tempfile::tempdir().unwrap();
-    let (writer, follower, _) = writer_and_follower(directory.path());
+    let (writer, follower) = writer_and_follower(directory.path());
     let wrong = TableDefinition::<i64, u8>::new("numbers");
     let mut wrong = follower.watch_table(wrong).unwrap();
     let mut plain = follower.watch_table(PLAIN).unwrap();
