@@ -1,0 +1,69 @@
+//! The differences between a watched file and its twin that the guide lists.
+
+use crate::application::{Application, Outcome, execute};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Exception {
+    /// `DROP COLUMN` fails while a trigger names the column.
+    DropColumn,
+    /// `last_insert_rowid()` differs after a statement that a foreign key has refused, and after `VACUUM`.
+    LastInsertRowid,
+    /// A `STRICT` table checks the types of a row before its constraints, even one that would skip the row.
+    StrictTypesFirst,
+    /// An `UPDATE` that finds its rows through an index may visit them in another order, as with any trigger. That
+    /// decides which of two conflicting rows wins.
+    UpdateOrder,
+    /// With `recursive_triggers` and any trigger for deletes, SQLite refuses an update that replaces a row if that
+    /// row's deletion writes to the same table, as a foreign key to itself does.
+    PinnedRow,
+}
+
+impl Exception {
+    /// Whether it may leave other rows in the watched file than in the twin.
+    pub(crate) fn diverges(self) -> bool {
+        !matches!(self, Self::DropColumn | Self::LastInsertRowid)
+    }
+}
+
+fn fails_with(outcome: &Outcome, text: &str) -> bool {
+    outcome
+        .result
+        .as_ref()
+        .is_err_and(|error| error.contains(text))
+}
+
+/// Whether the watched file has refused a statement that its twin may accept.
+pub(crate) fn is_refusal(sql: &str, watched: &Outcome) -> bool {
+    sql.contains("DROP COLUMN") && fails_with(watched, "error in trigger kvwatch_")
+}
+
+/// The exception that explains two different outcomes.
+pub(crate) fn explain(sql: &str, watched: &Outcome, twin: &Outcome) -> Option<Exception> {
+    let rest = |it: &Outcome| (it.result.clone(), it.changes, it.is_autocommit);
+    if rest(watched) == rest(twin) && (sql == "VACUUM" || fails_with(twin, "FOREIGN KEY")) {
+        return Some(Exception::LastInsertRowid);
+    }
+    if watched
+        .result
+        .as_ref()
+        .is_err_and(|error| error == "constraint failed")
+    {
+        return Some(Exception::PinnedRow);
+    }
+    fails_with(watched, "cannot store").then_some(Exception::StrictTypesFirst)
+}
+
+/// Whether SQLite's choice of order may decide the result of a statement.
+pub(crate) fn depends_on_order(sql: &str, twin: &Application) -> bool {
+    let Some((update, _)) = sql
+        .split_once(" SET ")
+        .filter(|_| sql.starts_with("UPDATE"))
+    else {
+        return false;
+    };
+    let table = update.rsplit(' ').next().unwrap_or_default();
+    let plan = execute(&twin.connection, &format!("EXPLAIN QUERY PLAN {sql}"));
+    let uses_index =
+        |step: &String| step.contains(&format!(" {table} USING ")) && step.contains("INDEX");
+    plan.is_ok_and(|steps| steps.iter().any(uses_index))
+}

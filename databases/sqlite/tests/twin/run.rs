@@ -1,0 +1,281 @@
+//! Runs one history on both files, and judges it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use crate::application::{Application, Rows, connect, strings};
+use crate::consumer::Consumer;
+use crate::exceptions::{self, Exception};
+use crate::history::Step;
+
+/// How long the follower may take to deliver a commit, beyond the patience for migrations.
+const HANG: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// A statement has another result on the watched file.
+    Outcome,
+    /// A statement leaves other rows in the watched file.
+    Content,
+    /// The consumer's copy differs from the tables.
+    Mirror,
+    /// The previous value of an event is not the value of the event before it.
+    PreviousValue,
+    /// The consumer had to read the tables again, though nothing was migrated.
+    Lag,
+    /// The follower fails to start, or delivers nothing.
+    Follower,
+    /// Shrinking has left a transaction open.
+    Invalid,
+}
+
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) kind: Kind,
+    pub(crate) step: usize,
+    pub(crate) details: String,
+}
+
+impl Failure {
+    pub(crate) fn new(kind: Kind, details: String) -> Self {
+        Self {
+            kind,
+            step: 0,
+            details,
+        }
+    }
+}
+
+/// What the histories that passed have exercised.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) succeeded: u64,
+    pub(crate) failed: u64,
+    pub(crate) events: u64,
+    checks: u64,
+    lags: usize,
+    exceptions: BTreeMap<Exception, u64>,
+}
+
+impl Tally {
+    fn note(&mut self, exception: Exception) {
+        *self.exceptions.entry(exception).or_default() += 1;
+    }
+
+    /// Whether an exception has left other rows in the twin. The rest of the history checks only the consumer.
+    fn has_diverged(&self) -> bool {
+        self.exceptions.keys().any(|it| it.diverges())
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.succeeded += other.succeeded;
+        self.failed += other.failed;
+        self.events += other.events;
+        self.checks += other.checks;
+        self.lags += other.lags;
+        for (exception, count) in other.exceptions {
+            *self.exceptions.entry(exception).or_default() += count;
+        }
+    }
+}
+
+struct Run {
+    consumer: Consumer,
+    watched: Application,
+    twin: Application,
+    /// Writes to the table `marker`, whose event tells that the consumer has all earlier commits.
+    marker: Connection,
+    /// The watched tables. Empty before the first start.
+    tables: Vec<&'static str>,
+    is_migrated: bool,
+    patience: Duration,
+    tally: Tally,
+}
+
+pub(crate) fn run(steps: &[Step], patience: Duration) -> Result<Tally, Failure> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("watched.db");
+    let mut run = Run {
+        consumer: Consumer::default(),
+        marker: connect(&path),
+        watched: Application::new(path),
+        twin: Application::new(directory.path().join("twin.db")),
+        tables: Vec::new(),
+        is_migrated: false,
+        patience,
+        tally: Tally::default(),
+    };
+    let marker = "CREATE TABLE marker(k INTEGER PRIMARY KEY, n); INSERT INTO marker VALUES(1, 0)";
+    run.marker.execute_batch(marker).unwrap();
+    for (nth, step) in steps.iter().enumerate() {
+        run.step(step).map_err(|failure| Failure {
+            step: nth,
+            ..failure
+        })?;
+    }
+    run.tally.events = run.consumer.events;
+    run.tally.lags = run.consumer.lags.len();
+    Ok(run.tally)
+}
+
+impl Run {
+    fn step(&mut self, step: &Step) -> Result<(), Failure> {
+        self.is_migrated |= match step {
+            Step::Migrate(_) | Step::DropTriggers(_) | Step::Restore => !self.tables.is_empty(),
+            Step::Start(tables) => !self.tables.is_empty() && *tables != self.tables,
+            _ => false,
+        };
+        match step {
+            Step::Sql(sql) | Step::Migrate(sql) => {
+                compare(&self.watched, &self.twin, sql, &mut self.tally)?
+            }
+            Step::SaveTriggers => self.on_both(Application::save_triggers),
+            Step::DropTriggers(pattern) => self.on_both(|it| it.drop_triggers(pattern)),
+            Step::RecreateTriggers => self.on_both(|it| it.recreate_triggers()),
+            _ if !self.watched.connection.is_autocommit() => {
+                return Err(Failure::new(
+                    Kind::Invalid,
+                    "a transaction is open".to_owned(),
+                ));
+            }
+            Step::Backup(statements) => {
+                let (watched, twin) = (self.watched.backup(), self.twin.backup());
+                for sql in statements {
+                    compare(&watched, &twin, sql, &mut self.tally)?;
+                }
+            }
+            Step::Restore => {
+                self.consumer.is_restored = true;
+                self.on_both(|it| it.restore());
+            }
+            Step::Start(tables) => {
+                self.tables.clone_from(tables);
+                self.start()?;
+            }
+            Step::Stop => self.consumer.stop(),
+            Step::Check if self.tables.is_empty() => {}
+            Step::Check => self.check()?,
+        }
+        Ok(())
+    }
+
+    fn on_both(&mut self, act: impl Fn(&mut Application)) {
+        act(&mut self.watched);
+        act(&mut self.twin);
+    }
+
+    fn start(&mut self) -> Result<(), Failure> {
+        let existing = strings(&self.marker, "SELECT name FROM sqlite_master");
+        let mut tables = [&self.tables[..], &["marker"]].concat();
+        tables.retain(|table| existing.iter().any(|name| name == table));
+        self.consumer.start(&self.watched.path, &tables)
+    }
+
+    fn check(&mut self) -> Result<(), Failure> {
+        self.tally.checks += 1;
+        let marked = self.marker.execute(
+            "UPDATE marker SET n = ?1",
+            [self.tally.checks.cast_signed()],
+        );
+        marked.map_err(|error| Failure::new(Kind::Outcome, error.to_string()))?;
+        self.consumer.driver().inspect(|driver| driver.notify());
+        let wanted = self.watched.rows(&[&self.tables[..], &["marker"]].concat());
+        let has_marker = |rows: &Rows| rows.get("marker/1") == wanted.get("marker/1");
+        if !self.receive_until(HANG + self.patience, has_marker)? {
+            let error = self.consumer.driver().and_then(|driver| driver.error());
+            return Err(Failure::new(
+                Kind::Follower,
+                format!("no event; its error is {error:?}"),
+            ));
+        }
+        // The follower reports a migration once the schema has come to rest.
+        let patience = if self.is_migrated {
+            self.patience
+        } else {
+            Duration::ZERO
+        };
+        if !self.receive_until(patience, |rows| *rows == wanted)? {
+            let details = difference(("mirror", &self.consumer.rows), ("table", &wanted));
+            return Err(Failure::new(Kind::Mirror, details));
+        }
+        match self.consumer.lags.first() {
+            Some(lag) if !self.is_migrated => Err(Failure::new(Kind::Lag, lag.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the consumer's copy meets the condition in time.
+    fn receive_until(
+        &mut self,
+        limit: Duration,
+        is_met: impl Fn(&Rows) -> bool,
+    ) -> Result<bool, Failure> {
+        let start = Instant::now();
+        while !is_met(&self.consumer.rows) {
+            if start.elapsed() >= limit {
+                return Ok(false);
+            }
+            let received = match self.consumer.driver() {
+                Some(_) => self.consumer.receive(),
+                None => self.start(),
+            };
+            match received {
+                // Until a migration is reported, events may have the old columns.
+                Err(failure) if self.is_migrated && failure.kind == Kind::PreviousValue => {}
+                received => received?,
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Runs a statement on both files.
+fn compare(
+    watched: &Application,
+    twin: &Application,
+    sql: &str,
+    tally: &mut Tally,
+) -> Result<(), Failure> {
+    let found = watched.run(sql);
+    if exceptions::is_refusal(sql, &found) {
+        tally.note(Exception::DropColumn);
+        return Ok(());
+    }
+    let wanted = twin.run(sql);
+    if tally.has_diverged() {
+        return Ok(());
+    }
+    tally.succeeded += u64::from(found.result.is_ok());
+    tally.failed += u64::from(found.result.is_err());
+    let by_order = || exceptions::depends_on_order(sql, twin).then_some(Exception::UpdateOrder);
+    if found != wanted {
+        let details = format!("{sql}\nwatched: {found:?}\ntwin: {wanted:?}");
+        let exception = exceptions::explain(sql, &found, &wanted).or_else(by_order);
+        tally.note(exception.ok_or(Failure::new(Kind::Outcome, details))?);
+        watched.reset_last_insert_rowid();
+        twin.reset_last_insert_rowid();
+    }
+    let (found, wanted) = (watched.content(), twin.content());
+    if found != wanted && !tally.has_diverged() {
+        let details = difference(("watched", &found), ("twin", &wanted));
+        tally.note(by_order().ok_or(Failure::new(Kind::Content, details))?);
+    }
+    Ok(())
+}
+
+fn difference((left_name, left): (&str, &Rows), (right_name, right): (&str, &Rows)) -> String {
+    let keys: BTreeSet<_> = left.keys().chain(right.keys()).collect();
+    let differing = keys
+        .into_iter()
+        .filter(|key| left.get(*key) != right.get(*key));
+    let print = |key| {
+        format!(
+            "\n{key}: {left_name} {:?}, {right_name} {:?}",
+            left.get(key),
+            right.get(key)
+        )
+    };
+    differing.map(print).collect()
+}
