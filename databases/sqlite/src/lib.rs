@@ -28,6 +28,7 @@
 //! | keep a copy of tables in memory | [`Driver::mirror`] |
 //! | receive the rows of a table, and then its changes, as a type of yours | [`Driver::rows`] |
 //! | keep blobs and secrets out of the log | [`Watched::table_columns`] |
+//! | watch small tables without writing to the database | [`ReadOnly`] |
 //! | handle each event exactly once | [`SqlitePositions`] |
 //! | run a migration that the triggers are in the way of | [`Driver::suspend`] |
 //! | end all watchers, while threads share the driver | [`Driver::shutdown`] |

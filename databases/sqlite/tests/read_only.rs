@@ -159,10 +159,10 @@ fn delivers_typed_rows_of_one_table() {
     database.write("CREATE TABLE flags(k INTEGER PRIMARY KEY, [on], data); INSERT INTO flags VALUES(1, false, x'ff')");
     let (_hub, driver) = database.open().table("flags").unwrap().spawn().unwrap();
     assert!(matches!(
-        driver.rows::<Flag>("other"),
+        driver.watch_table::<Flag>("other"),
         Err(Error::NoSuchTable { .. })
     ));
-    let mut flags = driver.rows::<Flag>("FLAGS").unwrap();
+    let mut flags = driver.watch_table::<Flag>("FLAGS").unwrap();
     let key = kvwatch_sqlite::RowKey::new("flags").column(1);
     let flag = |on| Flag {
         on,
@@ -201,7 +201,7 @@ fn reads_from_a_read_only_directory() {
         set_mode(database.directory.path(), 0o555);
         let (_hub, driver) = database.open().spawn().unwrap();
         let rows = driver
-            .rows::<kvwatch_sqlite::Row>("t")
+            .watch_table::<kvwatch_sqlite::Row>("t")
             .unwrap()
             .recv()
             .unwrap();

@@ -11,7 +11,7 @@ use super::poller::{LastError, Poller};
 use crate::error::Error;
 use crate::latest::Latest;
 use crate::reader::TableReader;
-use crate::rows::Rows;
+use crate::rows::TableWatcher;
 
 /// Polls a database on a thread of its own. From [`ReadOnly::spawn`](crate::ReadOnly::spawn).
 ///
@@ -26,7 +26,7 @@ use crate::rows::Rows;
 /// # rusqlite::Connection::open(&path)?.execute_batch("CREATE TABLE settings(name TEXT PRIMARY KEY, value);
 /// #     INSERT INTO settings VALUES('port', 80)")?;
 /// let (_hub, driver) = ReadOnly::open(&path)?.table("settings")?.spawn()?;
-/// let RowEvent::State(rows) = driver.rows::<Row>("settings")?.recv()? else { panic!() };
+/// let RowEvent::State(rows) = driver.watch_table::<Row>("settings")?.recv()? else { panic!() };
 /// assert_eq!(rows[0].1.get::<i64>("value")?, 80);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -73,12 +73,13 @@ impl ReadOnlyDriver {
         TableReader::in_memory(Arc::clone(&self.latest))
     }
 
-    /// Delivers the rows of a table, and then their changes: see [`Rows`].
+    /// Watches a table: its rows, and then each change, as values of `T`. See [`TableWatcher`].
     ///
     /// # Errors
-    /// [`NoSuchTable`](Error::NoSuchTable) if the table is not watched.
-    pub fn rows<T: DeserializeOwned>(&self, table: &str) -> Result<Rows<T>, Error> {
-        Rows::new(self.hub.clone(), self.reader(), table)
+    /// [`NoSuchTable`](Error::NoSuchTable) if the table is not watched; [`Watch`](Error::Watch) if the watch is
+    /// refused.
+    pub fn watch_table<T: DeserializeOwned>(&self, table: &str) -> Result<TableWatcher<T>, Error> {
+        TableWatcher::new(&self.hub, self.reader(), table, None)
     }
 
     /// Returns the error of the last read, if it failed.
