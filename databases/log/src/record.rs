@@ -263,7 +263,9 @@ mod tests {
 
     const HEADER: usize = 29;
 
-    fn record(changes: &[(&[u8], Kind<'_>, PrevValue<&[u8]>)]) -> Vec<u8> {
+    type Fields<'a> = (&'a [u8], Kind<'a>, PrevValue<&'a [u8]>);
+
+    fn record(changes: &[Fields<'_>]) -> Vec<u8> {
         let mut part = Vec::new();
         for &(key, kind, prev) in changes {
             RawChange { key, kind, prev }.encode(&mut part);
