@@ -1,5 +1,10 @@
 //! Watches for SQLite through their public face, on real files.
 
+mod application;
+mod columns;
+mod doubts;
+mod format1;
+mod limits;
 mod processes;
 mod restart;
 mod schema;
@@ -11,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvwatch::mirror::Mirror;
-use kvwatch::{Hub, Selector};
+use kvwatch::{Hub, RecvTimeoutError, Selector, Watcher};
 use kvwatch_sqlite::{Driver, Row, RowKey, Watched};
 use rusqlite::Connection;
 use rusqlite::types::{Value, ValueRef};
@@ -71,6 +76,34 @@ fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
         assert!(start.elapsed() < HANG, "not in time: {what}");
         thread::sleep(Duration::from_millis(1));
     }
+}
+
+/// The first column of the first row of a query.
+fn number(connection: &Connection, sql: &str) -> i64 {
+    connection.query_row(sql, [], |row| row.get(0)).unwrap()
+}
+
+/// A statement that inserts the rows `1..=count`. `n` is the number of a row.
+fn fill(table: &str, count: usize, values: &str) -> String {
+    format!(
+        "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT {count}) \
+         INSERT INTO {table} SELECT {values} FROM n;"
+    )
+}
+
+/// One statement for each of the crate's objects of a type, from an expression on `sqlite_master`.
+fn for_each_own(connection: &Connection, kind: &str, statement: &str) -> String {
+    let sql = format!(
+        "SELECT group_concat({statement}, '; ') || ';' FROM sqlite_master \
+         WHERE type = '{kind}' AND name LIKE 'kvwatch%'"
+    );
+    connection.query_row(&sql, [], |row| row.get(0)).unwrap()
+}
+
+fn assert_lag(watcher: &mut Watcher) {
+    let received = watcher.recv_timeout(HANG);
+    let is_lag = matches!(received, Err(RecvTimeoutError::Lagged(_)));
+    assert!(is_lag, "{received:?}");
 }
 
 /// A mirror of everything that is watched, and what it is compared with.
@@ -134,6 +167,13 @@ impl Mirrored {
             Ok((key, columns.collect()))
         });
         rows.unwrap().map(Result::unwrap).collect()
+    }
+
+    /// Waits until the mirror is the table, as after a repair.
+    fn settle(&mut self, table: &str, key: &[&str]) {
+        eventually("the mirror is the table", || {
+            self.view() == self.table(table, key)
+        });
     }
 
     fn check(&mut self, table: &str, key: &[&str], after: &str) {

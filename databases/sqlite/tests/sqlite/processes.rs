@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command};
 
-use kvwatch::{Bookmark, RecvTimeoutError, WatchOptions};
+use kvwatch::{Bookmark, WatchOptions};
 
 use super::*;
 

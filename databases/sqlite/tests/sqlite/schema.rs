@@ -18,9 +18,7 @@ fn migrate(schema: &str, migration: &str) {
     writer
         .execute("INSERT INTO settings(name, value) VALUES('early', 1)", [])
         .unwrap();
-    eventually("the mirror is the table", || {
-        mirrored.view() == mirrored.table("settings", &["name"])
-    });
+    mirrored.settle("settings", &["name"]);
     // The triggers are there again.
     writer
         .execute("UPDATE settings SET value = name || '!'", [])
@@ -72,9 +70,7 @@ fn notices_a_rebuilt_table_with_the_same_triggers() {
                    DROP TABLE settings; ALTER TABLE new RENAME TO settings;";
     let migration = format!("BEGIN; {rebuild} {}; COMMIT", triggers.join("; "));
     writer.execute_batch(&migration).unwrap();
-    eventually("the mirror is the table", || {
-        mirrored.view() == mirrored.table("settings", &["name"])
-    });
+    mirrored.settle("settings", &["name"]);
 }
 
 #[test]
@@ -139,9 +135,7 @@ fn suspends_the_triggers_for_a_migration() {
     writer
         .execute("UPDATE settings SET value = 'unseen again'", [])
         .unwrap();
-    eventually("the triggers are back", || {
-        mirrored.view() == mirrored.table("settings", &["name"])
-    });
+    mirrored.settle("settings", &["name"]);
 }
 
 #[test]
@@ -149,21 +143,10 @@ fn migrations_may_drop_the_triggers() {
     let database = Database::new(SETTINGS);
     let mut mirrored = Mirrored::new(&database, &["settings"]);
     let writer = database.connect();
-    let find = "SELECT name FROM sqlite_master WHERE type = 'trigger' AND name LIKE 'kvwatch%'";
-    let mut triggers = writer.prepare(find).unwrap();
-    let drop_trigger = |name: String| format!("DROP TRIGGER \"{name}\";");
-    let drop_triggers: Result<String, _> = triggers
-        .query_map([], |row| row.get(0).map(drop_trigger))
-        .unwrap()
-        .collect();
-    let migration = format!(
-        "BEGIN; {} ALTER TABLE settings DROP COLUMN old; COMMIT",
-        drop_triggers.unwrap()
-    );
+    let drop_triggers = for_each_own(&writer, "trigger", "'DROP TRIGGER ' || name");
+    let migration = format!("BEGIN; {drop_triggers} ALTER TABLE settings DROP COLUMN old; COMMIT");
     writer.execute_batch(&migration).unwrap();
-    eventually("the mirror is the table", || {
-        mirrored.view() == mirrored.table("settings", &["name"])
-    });
+    mirrored.settle("settings", &["name"]);
     let update = "UPDATE settings SET value = 'seen'";
     writer.execute(update, []).unwrap();
     mirrored.check("settings", &["name"], update);
@@ -191,9 +174,7 @@ fn follows_a_table_that_is_dropped_and_comes_back() {
         writer.execute_batch(&create).unwrap();
         let insert = "INSERT INTO settings(name) VALUES('a')";
         writer.execute(insert, []).unwrap();
-        eventually("the mirror is the table", || {
-            mirrored.view() == mirrored.table("settings", &["name"])
-        });
+        mirrored.settle("settings", &["name"]);
     }
 }
 

@@ -4,7 +4,7 @@ use super::*;
 
 /// Runs each statement, and compares the mirror with the table after it: with REPLACE as SQLite does it by default,
 /// and with triggers for the rows that it deletes.
-fn check(schema: &str, table: &str, key: &[&str], statements: &[&str]) {
+pub(crate) fn check(schema: &str, table: &str, key: &[&str], statements: &[&str]) {
     for recursive in ["OFF", "ON"] {
         let database = Database::new(schema);
         let mut mirrored = Mirrored::new(&database, &[table]);

@@ -1,0 +1,257 @@
+//! What worked without a follower works with it.
+
+use std::fs;
+
+use kvwatch::subscription::Positions as _;
+use kvwatch::{Bookmark, EndReason, Subscription, WatchOptions};
+use kvwatch_sqlite::{Retention, SqlitePositions, table};
+use rusqlite::StatementStatus;
+use rusqlite::functions::FunctionFlags;
+
+use super::*;
+
+const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 0)";
+const UPDATE: &str = "UPDATE t SET v = v + 1";
+
+#[test]
+fn followers_and_subscriptions_never_write() {
+    let database = Database::new(SCHEMA);
+    let watched = database.open().table("t").unwrap();
+    let (hub, driver) = watched
+        .retention(Retention::new().events(64))
+        .spawn()
+        .unwrap();
+    let writer = database.connect();
+    let version = number(&writer, "PRAGMA data_version");
+    let positions = SqlitePositions::open(&database.path).unwrap();
+    let mut worker =
+        Subscription::open(&hub, "worker", table("t"), WatchOptions::new(), positions).unwrap();
+    for _ in 0..200 {
+        writer.execute(UPDATE, []).unwrap();
+        worker.recv_timeout(HANG).unwrap();
+        worker.ack().unwrap();
+    }
+    drop(driver);
+    // SQLite changes it with each commit of another connection.
+    assert_eq!(number(&writer, "PRAGMA data_version"), version);
+}
+
+#[test]
+fn repairs_wait_for_open_transactions() {
+    for journal in ["WAL", "DELETE"] {
+        let database = Database::new(SCHEMA);
+        let writer = database.connect();
+        let journal = format!("PRAGMA journal_mode = {journal}");
+        writer.execute_batch(&journal).unwrap();
+        let watched = database.open().table("t").unwrap();
+        let (hub, driver) = watched
+            .repair_delay(Duration::from_millis(300))
+            .spawn()
+            .unwrap();
+        let mut watcher = hub.watch(table("t")).unwrap();
+        let migrate =
+            format!("BEGIN; ALTER TABLE t ADD COLUMN x; {UPDATE}; COMMIT; BEGIN; SELECT * FROM t");
+        writer.execute_batch(&migrate).unwrap();
+        driver.notify();
+        watcher.recv_timeout(HANG).unwrap();
+        // The delay passes, and the lag of the repair does not come.
+        let early = watcher.recv_timeout(Duration::from_millis(700));
+        assert_eq!(early, Err(RecvTimeoutError::Timeout));
+        writer.execute_batch(&format!("{UPDATE}; COMMIT")).unwrap();
+        watcher.recv_timeout(HANG).unwrap();
+        assert_lag(&mut watcher);
+    }
+}
+
+#[test]
+fn positions_inside_and_beside_give_the_latest() {
+    let database = Database::new(SCHEMA);
+    let (_hub, _driver) = database.watch(&["t"]);
+    let open = || SqlitePositions::open(&database.path).unwrap();
+    let at = |epoch, revision| Bookmark { epoch, revision };
+    let writer = database.connect();
+    // Each run of a consumer: whether it stores inside, and what.
+    for run in [
+        [(false, at(1, 1)), (true, at(1, 2))],
+        [(true, at(1, 3)), (false, at(1, 4))],
+        [(true, at(2, 1)), (true, at(2, 2))],
+        [(false, at(3, 0)), (false, at(3, 1))],
+    ] {
+        let mut positions = open();
+        positions.load("a").unwrap();
+        for (is_inside, position) in run {
+            match is_inside {
+                true => SqlitePositions::store_in(&writer, "a", position).unwrap(),
+                false => positions.store("a", position).unwrap(),
+            }
+            assert_eq!(open().load("a").unwrap(), Some(position));
+        }
+    }
+}
+
+#[test]
+fn positions_inside_continue_in_a_bare_backup() {
+    let (database, restored) = (Database::new(SCHEMA), Database::new(""));
+    let (hub, _driver) = database.watch(&["t"]);
+    let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+    writer.execute(UPDATE, []).unwrap();
+    watcher.recv_timeout(HANG).unwrap();
+    SqlitePositions::store_in(&writer, "a", watcher.bookmark()).unwrap();
+    writer.execute(UPDATE, []).unwrap();
+    fs::remove_file(&restored.path).unwrap();
+    let backup = "VACUUM INTO ?1";
+    writer
+        .execute(backup, [restored.path.to_str().unwrap()])
+        .unwrap();
+    let (hub, _driver) = restored.watch(&[]);
+    let positions = SqlitePositions::open(&restored.path).unwrap();
+    let mut worker =
+        Subscription::open(&hub, "a", table("t"), WatchOptions::new(), positions).unwrap();
+    let next = worker.recv_timeout(HANG).unwrap();
+    assert_eq!(next.value().unwrap(), r#"{"id":1,"v":2}"#);
+}
+
+/// Removes the tables of the crate in the ways of migration tools and test fixtures.
+fn damages(writer: &Connection) -> [String; 4] {
+    [
+        for_each_own(writer, "table", "'DROP TABLE ' || name"),
+        for_each_own(writer, "table", "'DELETE FROM ' || name"),
+        "DROP TABLE kvwatch_notes;".to_owned(),
+        "DELETE FROM kvwatch_shapes;".to_owned(),
+    ]
+}
+
+#[test]
+fn a_follower_repairs_dropped_and_emptied_tables() {
+    let database = Database::new(SCHEMA);
+    let mut mirrored = Mirrored::new(&database, &["t"]);
+    let writer = database.connect();
+    for damage in damages(&writer) {
+        mirrored.check("t", &["id"], "a repair");
+        let damage = format!("BEGIN IMMEDIATE; {UPDATE}; {damage} COMMIT");
+        writer.execute_batch(&damage).unwrap();
+        let is_rebuilt = "SELECT 1 FROM kvwatch_shapes, kvwatch_log WHERE tag = 0 AND NOT EXISTS \
+                          (SELECT 1 FROM kvwatch_log WHERE tag <> 0 UNION SELECT 1 FROM kvwatch_notes)";
+        eventually("the log is back", || {
+            writer.query_row(is_rebuilt, [], |_| Ok(())).is_ok()
+        });
+        writer.execute(UPDATE, []).unwrap();
+        mirrored.check("t", &["id"], &damage);
+    }
+}
+
+#[test]
+fn a_start_repairs_dropped_and_emptied_tables() {
+    let database = Database::new(SCHEMA);
+    let mut before = database.watch(&["t"]).0.bookmark();
+    let writer = database.connect();
+    for damage in damages(&writer) {
+        writer
+            .execute_batch(&format!("{UPDATE}; {damage}"))
+            .unwrap();
+        let (hub, _driver) = database.watch(&[]);
+        let refused = hub.watch_with(table("t"), WatchOptions::new().after(before));
+        assert!(refused.is_err(), "{damage}");
+        let mut watcher = hub.watch(table("t")).unwrap();
+        // A missing table in a trigger does not make SQLite load the schema again, but any read does.
+        number(&writer, "SELECT count(*) FROM t");
+        writer.execute(UPDATE, []).unwrap();
+        before = watcher.recv_timeout(HANG).unwrap().bookmark();
+    }
+}
+
+#[test]
+fn no_kind_of_index_makes_writes_scan() {
+    for index in [
+        "(email) WHERE deleted IS NULL",
+        "(email COLLATE NOCASE DESC) WHERE t.deleted IS NULL OR deleted > 5",
+        "(lower(email) /* it's, ) */ -- why\n) WHERE deleted IS NULL",
+        "(json_extract(iif(deleted, '{', json_quote(email)), '$')) WHERE deleted IS NULL",
+        "(CAST(email AS TEXT) COLLATE NOCASE, deleted)",
+        "(g)",
+    ] {
+        let database = Database::new(&format!(
+            "CREATE TABLE t(id TEXT, email TEXT, deleted, g AS (email || '!'), PRIMARY KEY(id COLLATE NOCASE)); \
+             CREATE UNIQUE INDEX i ON t{index}; {}",
+            fill("t", 1_000, "n, 'm' || n, NULL")
+        ));
+        let mut mirrored = Mirrored::new(&database, &["t"]);
+        mirrored.check("t", &["id"], "the start");
+        let writer = database.connect();
+        for sql in [
+            "INSERT INTO t VALUES('new', 'new', NULL)",
+            "INSERT INTO t VALUES('old', 'old', 1)",
+            "REPLACE INTO t VALUES('other', 'm5', NULL)",
+            "UPDATE OR REPLACE t SET email = 'm6', id = 'moved' WHERE rowid = 7",
+            "DELETE FROM t WHERE rowid = 8",
+        ] {
+            let mut statement = writer.prepare(sql).unwrap();
+            statement.execute([]).unwrap();
+            let steps = statement.get_status(StatementStatus::VmStep);
+            assert!(steps < 2_000, "{steps} steps with {index}: {sql}");
+        }
+        mirrored.check("t", &["id"], index);
+    }
+}
+
+#[test]
+fn other_writers_need_no_functions_of_the_application() {
+    let database = Database::new("CREATE TABLE t(id INTEGER PRIMARY KEY, name, v)");
+    let application = database.connect();
+    let flags = FunctionFlags::SQLITE_DETERMINISTIC;
+    application
+        .create_scalar_function("fold", 1, flags, |call| {
+            Ok(call.get::<String>(0)?.to_lowercase())
+        })
+        .unwrap();
+    let index = "CREATE UNIQUE INDEX i ON t(fold(name)); INSERT INTO t VALUES(1, 'Ann', 0)";
+    application.execute_batch(index).unwrap();
+    let mut mirrored = Mirrored::new(&database, &["t"]);
+    mirrored.check("t", &["id"], "the start");
+    database.connect().execute(UPDATE, []).unwrap();
+    let replace = "REPLACE INTO t VALUES(2, 'ANN', 0)";
+    application.execute(replace, []).unwrap();
+    mirrored.check("t", &["id"], replace);
+}
+
+#[test]
+fn a_moved_backup_stays_whole() {
+    let database = Database::new(SCHEMA);
+    let (hub, _driver) = database.watch(&["t"]);
+    let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+    let backup = database.path.with_extension("backup");
+    writer
+        .execute("VACUUM INTO ?1", [backup.to_str().unwrap()])
+        .unwrap();
+    let later = fill("t", 500, "n + 1, zeroblob(100)");
+    writer.execute_batch(&later).unwrap();
+    drop(writer);
+    watcher.recv_batch_timeout(HANG).unwrap();
+    fs::rename(backup, &database.path).unwrap();
+    let reset = Err(RecvTimeoutError::Closed(EndReason::SourceReset));
+    assert_eq!(watcher.recv_timeout(HANG), reset);
+    let restored = database.connect();
+    let is_whole = "SELECT integrity_check = 'ok' FROM pragma_integrity_check";
+    assert_eq!(number(&restored, is_whole), 1);
+    assert_eq!(number(&restored, "SELECT count(*) FROM t"), 1);
+}
+
+#[cfg(unix)]
+#[test]
+fn side_files_get_the_access_of_the_database() {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+
+    for mode in [0o600, 0o666] {
+        let database = Database::new(SCHEMA);
+        fs::set_permissions(&database.path, fs::Permissions::from_mode(mode)).unwrap();
+        // Only root may do that.
+        _ = chown(&database.path, Some(4_242), Some(4_242));
+        let _followed = database.watch(&["t"]);
+        let access = |file: fs::Metadata| (file.mode(), file.uid(), file.gid());
+        let wanted = access(fs::metadata(&database.path).unwrap());
+        for file in fs::read_dir(database.path.parent().unwrap()).unwrap() {
+            let file = file.unwrap();
+            assert_eq!(access(file.metadata().unwrap()), wanted, "{file:?}");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Choosing columns, and unwatching tables.
+
+use kvwatch_sqlite::{Error, RowEvent, table};
+
+use super::*;
+
+const SCHEMA: &str = "CREATE TABLE users(secret UNIQUE, id INTEGER PRIMARY KEY, \"na*/me\", old); \
+                      INSERT INTO users VALUES('hush', 1, 'ann', 0)";
+
+fn watch(database: &Database, columns: &[&str]) -> (Hub, Driver) {
+    let watched = database.open().table_columns("users", columns);
+    watched.unwrap().spawn().unwrap()
+}
+
+fn first_row(driver: &Driver) -> Vec<String> {
+    let RowEvent::State(rows) = driver.rows::<Row>("users").unwrap().recv().unwrap() else {
+        panic!()
+    };
+    rows[0].1.columns().map(str::to_owned).collect()
+}
+
+#[test]
+fn other_columns_stay_out_of_the_log() {
+    let database = Database::new(SCHEMA);
+    let (hub, driver) = watch(&database, &[]);
+    assert_eq!(first_row(&driver), ["id"]);
+    let (writer, mut watcher) = (database.connect(), hub.watch(table("users")).unwrap());
+    let statements = "UPDATE users SET old = 1; ALTER TABLE users DROP COLUMN old; \
+                      REPLACE INTO users VALUES('hush', 2, 'bob')";
+    writer.execute_batch(statements).unwrap();
+    for wanted in [Some(r#"{"id":1}"#), None, Some(r#"{"id":2}"#)] {
+        let event = watcher.recv_timeout(HANG).unwrap();
+        assert_eq!(event.value().map(ToString::to_string).as_deref(), wanted);
+    }
+    let has_secret = "SELECT count(*) FROM kvwatch_log WHERE 'hush' IN (c0, c1, c2, c3, c4, c5)";
+    assert_eq!(number(&writer, has_secret), 0);
+}
+
+#[test]
+fn the_choice_outlasts_restarts_and_dropped_tables() {
+    let database = Database::new(SCHEMA);
+    drop(watch(&database, &["NA*/ME"]));
+    assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "na*/me"]);
+    let writer = database.connect();
+    let damage = for_each_own(&writer, "table", "'DROP TABLE ' || name");
+    writer.execute_batch(&damage).unwrap();
+    assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "na*/me"]);
+    let all = database.open().unwatch_table("users").table("users");
+    assert_eq!(first_row(&all.unwrap().spawn().unwrap().1).len(), 4);
+}
+
+#[test]
+fn another_choice_brings_a_lag() {
+    let database = Database::new(SCHEMA);
+    let (hub, _driver) = database.watch(&["users"]);
+    let mut watcher = hub.watch(table("users")).unwrap();
+    drop(watch(&database, &["old"]));
+    assert_lag(&mut watcher);
+    let unknown = database.open().table_columns("users", &["new"]);
+    assert!(matches!(unknown, Err(Error::NoSuchColumn { .. })));
+}
+
+#[test]
+fn unwatched_tables_leave_mirrors_and_lose_their_triggers() {
+    let database = Database::new(&format!("{SCHEMA}; CREATE TABLE t(id INTEGER PRIMARY KEY)"));
+    let mut mirrored = Mirrored::new(&database, &["users", "t"]);
+    assert_eq!(mirrored.view().len(), 1);
+    drop(database.open().unwatch_table("USERS").spawn().unwrap());
+    assert!(mirrored.view().is_empty());
+    let triggers =
+        "SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND tbl_name = 'users'";
+    assert_eq!(number(&database.connect(), triggers), 0);
+    let last = database.open().unwatch_table("t").spawn();
+    assert!(matches!(last, Err(Error::NothingWatched)));
+}

@@ -1,0 +1,108 @@
+//! The migration of files of format 1.
+
+use std::fs::File;
+
+use kvwatch::{Builder, Subscription, WatchOptions};
+use kvwatch_sqlite::{Error, SqlitePositions};
+
+use super::*;
+
+const FORMAT: &str = "SELECT value FROM kvwatch_state WHERE name = 'format'";
+
+fn released() -> Database {
+    Database::new(include_str!("format1.sql"))
+}
+
+fn subscribe(database: &Database, hub: &Hub, name: &str) -> Subscription<SqlitePositions> {
+    let positions = SqlitePositions::open(&database.path).unwrap();
+    Subscription::open(hub, name, Selector::all(), WatchOptions::new(), positions).unwrap()
+}
+
+/// The revisions of the next events.
+fn revisions(subscription: &mut Subscription<SqlitePositions>, count: usize) -> Vec<u64> {
+    let mut next = || subscription.recv_timeout(HANG).unwrap().revision();
+    (0..count).map(|_| next()).collect()
+}
+
+#[test]
+fn keeps_the_log_and_the_positions() {
+    let database = released();
+    let writer = database.connect();
+    let rename = "UPDATE settings SET name = 'moved'";
+    writer.execute(rename, []).unwrap();
+    // A follower was killed, and has left an end beside the database.
+    let ends = Connection::open(database.path.with_extension("db-kvwatch-ends")).unwrap();
+    let left = "CREATE TABLE ends(revision INTEGER PRIMARY KEY, mark); INSERT INTO ends VALUES(6, 1392447385)";
+    ends.execute_batch(left).unwrap();
+    let (hub, _driver) = database.watch(&[]);
+    assert_eq!(number(&writer, FORMAT), 2);
+    writer.execute("DELETE FROM members", []).unwrap();
+    let all = [2, 2, 3, 5, 5, 6, 7, 7, 8];
+    for (name, skipped) in [("start", 0), ("behind", 2), ("current", 5)] {
+        let mut subscription = subscribe(&database, &hub, name);
+        assert_eq!(
+            revisions(&mut subscription, all.len() - skipped),
+            all[skipped..]
+        );
+    }
+}
+
+#[test]
+fn a_failed_migration_leaves_format_1() {
+    let database = released();
+    let writer = database.connect();
+    let schema =
+        || for_each_own(&writer, "trigger", "sql") + &for_each_own(&writer, "table", "sql");
+    let before = schema();
+    // The engine is refused after every table and trigger was converted.
+    let refused = database.open().engine(Builder::new().queue_capacity(0));
+    assert!(matches!(refused.spawn(), Err(Error::Build(_))));
+    assert_eq!((number(&writer, FORMAT), schema()), (1, before));
+    let (hub, _driver) = database.watch(&[]);
+    assert_eq!(
+        revisions(&mut subscribe(&database, &hub, "behind"), 4),
+        [3, 5, 5, 6]
+    );
+}
+
+#[test]
+fn waits_for_followers_of_format_1_to_stop() {
+    let database = released();
+    let follower = File::create(database.path.with_extension("db-kvwatch")).unwrap();
+    follower.lock_shared().unwrap();
+    assert!(matches!(database.open().spawn(), Err(Error::InUse)));
+}
+
+#[test]
+fn reports_what_the_old_triggers_may_have_missed() {
+    for migration in [
+        "ALTER TABLE settings ADD COLUMN added",
+        "CREATE UNIQUE INDEX later ON settings(value)",
+        "CREATE TRIGGER later AFTER INSERT ON settings BEGIN SELECT 1; END",
+        "DROP TRIGGER kvwatch_update_settings",
+    ] {
+        let database = released();
+        database.connect().execute_batch(migration).unwrap();
+        let (hub, _driver) = database.watch(&[]);
+        let mut current = subscribe(&database, &hub, "current");
+        assert_eq!(revisions(&mut current, 1), [6]);
+        assert_lag(current.get_mut());
+    }
+}
+
+#[test]
+fn keeps_the_floor_and_the_columns_of_a_wide_log() {
+    let database = released();
+    let writer = database.connect();
+    let widen: String = (12..40)
+        .map(|nth| format!("ALTER TABLE kvwatch_log ADD COLUMN c{nth};"))
+        .collect();
+    let trimmed = "REPLACE INTO kvwatch_state VALUES('columns', 40), ('floor', 2); DELETE FROM kvwatch_log WHERE seq <= 2";
+    writer.execute_batch(&(widen + trimmed)).unwrap();
+    let (hub, _driver) = database.watch(&[]);
+    writer.execute("DELETE FROM members", []).unwrap();
+    assert_eq!(
+        revisions(&mut subscribe(&database, &hub, "behind"), 5),
+        [3, 5, 5, 6, 7]
+    );
+}
