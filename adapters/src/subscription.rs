@@ -41,16 +41,18 @@
 //! the subscription silently misses as many new events as were lost.
 
 mod file;
+mod partial;
 #[cfg(feature = "redb")]
 mod redb;
 
 use std::error::Error;
 use std::fmt;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use crate::receives::ReceiveState;
 use crate::{Bookmark, Event, Hub, RecvError, Selector, WatchError, WatchOptions, Watcher};
 pub use file::FilePositions;
+use partial::Partial;
 #[cfg(feature = "redb")]
 pub use redb::RedbPositions;
 
@@ -95,6 +97,25 @@ pub trait Positions {
     /// # Errors
     /// If the position cannot be written. The previous one must be kept then.
     fn store(&mut self, name: &str, position: Bookmark) -> Result<(), Self::Error>;
+
+    /// Stores how much of the revision after the position is acknowledged, as a short text. Implement it together
+    /// with [`load_partial`](Self::load_partial) if revisions may be large. By default it stores nothing, so a revision
+    /// that was acknowledged in part comes again as a whole.
+    ///
+    /// # Errors
+    /// If the text cannot be written.
+    fn store_partial(&mut self, _name: &str, _partial: &str) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
+    /// Returns the last text that [`store_partial`](Self::store_partial) has stored for this name, unless
+    /// [`store`](Self::store) was called after it.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    fn load_partial(&mut self, _name: &str) -> Result<Option<String>, Self::Error> {
+        Ok(None)
+    }
 }
 
 /// A watcher that resumes after the last [acknowledged](Self::ack) event, even after a crash. The
@@ -127,6 +148,10 @@ pub struct Subscription<P> {
     positions: P,
     /// The position that was stored last.
     acknowledged: Bookmark,
+    /// The events of the last revision that were received.
+    received: Option<Partial>,
+    /// The part that was stored last.
+    partial: Option<Partial>,
     receives: ReceiveState,
 }
 
@@ -156,8 +181,15 @@ impl<P: Positions> Subscription<P> {
             Some(position) => options.after(position),
             None => options,
         };
+        let partial = positions
+            .load_partial(&name)
+            .map_err(SubscribeError::Position)?;
         let mut opened = Self::watch(hub, name, selector, options, positions, known)?;
         opened.renew_position(hub);
+        if let Some(partial) = known.and(partial.as_deref().and_then(Partial::parse)) {
+            let skipped = partial.skip(hub, &mut opened.watcher);
+            opened.received = skipped.map_err(SubscribeError::Watch)?;
+        }
         Ok(opened)
     }
 
@@ -241,12 +273,15 @@ impl<P: Positions> Subscription<P> {
             watcher,
             positions,
             acknowledged,
+            received: None,
+            partial: None,
             receives: ReceiveState::default(),
         })
     }
 
     /// Acknowledges all events that were received, and lags too. The part of a transaction that was
-    /// received comes again with the rest.
+    /// received comes again with the rest, unless the positions [store it](Positions::store_partial), as
+    /// those of `kvwatch-sqlite` do.
     ///
     /// With `RedbPositions`, do not call this within a write transaction of the same database: it would
     /// wait for ever. `RedbPositions::store_in` stores the position in that transaction.
@@ -276,6 +311,14 @@ impl<P: Positions> Subscription<P> {
         if position != self.acknowledged {
             self.positions.store(&self.name, position)?;
             self.acknowledged = position;
+        }
+        if let Some(partial) = self.received
+            && partial.revision.revision > position.revision
+            && self.partial != self.received
+        {
+            self.positions
+                .store_partial(&self.name, &partial.to_string())?;
+            self.partial = self.received;
         }
         Ok(())
     }
@@ -309,7 +352,9 @@ impl<P> Subscription<P> {
     }
 
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, RecvError>> {
-        self.watcher.poll_recv(cx)
+        let event = ready!(self.watcher.poll_recv(cx))?;
+        self.received = Some(Partial::after(self.received, &event));
+        Poll::Ready(Ok(event))
     }
 }
 

@@ -321,8 +321,10 @@ impl Driver {
         self.shared.error.lock().clone()
     }
 
-    pub(crate) fn hub(&self) -> &Hub {
-        &self.hub
+    /// The hub that [`spawn`](crate::Watched::spawn) returned, where watchers are registered.
+    #[must_use]
+    pub fn hub(&self) -> Hub {
+        self.hub.clone()
     }
 }
 

@@ -197,7 +197,25 @@ pub(crate) fn announce_rows(connection: &Connection, choice: &Choice) -> Result<
         let shape = Shape::store(connection, &table)?;
         connection.execute_batch(&triggers::log(&table, shape, INSERT, &image(&table), &from))
     };
-    announce().doing("log the rows of a new table")
+    let note = |()| {
+        state::set(
+            connection,
+            &since(&table.name),
+            Position::read(connection)?.last,
+        )
+    };
+    announce()
+        .and_then(note)
+        .doing("log the rows of a new table")
+}
+
+/// The revision that announced the rows of a table. 0 if the log began with the table, or has a gap instead.
+pub(crate) fn watched_since(connection: &Connection, table: &str) -> rusqlite::Result<i64> {
+    Ok(state::get(connection, &since(table))?.unwrap_or(0))
+}
+
+fn since(table: &str) -> String {
+    format!("since {}", table.to_ascii_lowercase())
 }
 
 /// Whether anybody may have followed the log.

@@ -26,7 +26,7 @@
 //! | read what an event carries | [`Row`], [`RowKey`] |
 //! | commit as one revision, and publish at once | [`Driver::begin`] |
 //! | keep a copy of tables in memory | [`Driver::mirror`] |
-//! | receive the rows of a table, and then its changes, as a type of yours | [`Driver::rows`] |
+//! | receive the rows of a table, and then its changes, as a type of yours | [`Driver::watch_table`] |
 //! | keep blobs and secrets out of the log | [`Watched::table_columns`] |
 //! | watch small tables without writing to the database | [`ReadOnly`] |
 //! | handle each event exactly once | [`SqlitePositions`] |

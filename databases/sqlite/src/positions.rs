@@ -19,14 +19,16 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS kvwatch_positions(\
     name TEXT PRIMARY KEY, epoch INTEGER NOT NULL, revision INTEGER NOT NULL) WITHOUT ROWID";
 /// Beside a watched database. `replaces` is the position that the database had when this one was stored.
 const CREATE_BESIDE: &str = "CREATE TABLE IF NOT EXISTS positions(\
-    name TEXT PRIMARY KEY, position TEXT NOT NULL, replaces TEXT) WITHOUT ROWID";
+    name TEXT PRIMARY KEY, position TEXT NOT NULL, replaces TEXT) WITHOUT ROWID; \
+    CREATE TABLE IF NOT EXISTS partial_positions(name TEXT PRIMARY KEY, partial TEXT NOT NULL) WITHOUT ROWID";
 const BUSY: Duration = Duration::from_secs(60);
 
 /// Keeps the positions of [subscriptions](kvwatch::Subscription) in the table `kvwatch_positions` of a SQLite
 /// database: that of the consumer, which may be the watched one.
 ///
 /// If the database is watched, acknowledgements go into the file `-kvwatch-ends` beside it, because a write to the
-/// database could make transactions of its application fail. Include that file in backups.
+/// database could make transactions of its application fail. There they also count inside a revision. Include that
+/// file in backups.
 ///
 /// A consumer that writes to this database commits the position [with its effect](Self::store_in), and so handles
 /// each event exactly once.
@@ -209,6 +211,8 @@ impl Positions for SqlitePositions {
         match self.connected()? {
             Store::Inside(connection) => Self::store_in(connection, name, position),
             Store::Beside(ends) => ends.write(|| {
+                let forget = "DELETE FROM partial_positions WHERE name = ?1";
+                ends.connection().prepare_cached(forget)?.execute([name])?;
                 let sql = "INSERT OR REPLACE INTO positions VALUES(?1, ?2, ?3)";
                 let values = (
                     name,
@@ -221,6 +225,22 @@ impl Positions for SqlitePositions {
                     .map(drop)
             }),
         }
+    }
+
+    fn store_partial(&mut self, name: &str, partial: &str) -> rusqlite::Result<()> {
+        let Store::Beside(ends) = self.connected()? else {
+            return Ok(());
+        };
+        let sql = "INSERT OR REPLACE INTO partial_positions VALUES(?1, ?2)";
+        ends.write(|| ends.connection().execute(sql, [name, partial]).map(drop))
+    }
+
+    fn load_partial(&mut self, name: &str) -> rusqlite::Result<Option<String>> {
+        let Store::Beside(ends) = self.connected()? else {
+            return Ok(None);
+        };
+        let sql = "SELECT partial FROM partial_positions WHERE name = ?1";
+        Ok(query(ends.connection(), sql, [name], |row| row.get(0))?.pop())
     }
 }
 

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
-use kvwatch::{Selector, SelectorPart};
+use kvwatch::{Revision, Selector, SelectorPart};
 use rusqlite::Connection;
 
 use crate::ends::{Begun, Ends};
 use crate::error::{Doing as _, Error};
 use crate::file;
+use crate::install;
 use crate::key::table_prefix;
 use crate::latest::Latest;
 use crate::log::Shape;
@@ -80,21 +81,29 @@ impl TableReader {
         })
     }
 
-    /// The name of a watched table as it was created.
-    pub(crate) fn find(&self, table: &str) -> Result<String, Error> {
-        let watched = match &self.0 {
+    /// The name of a watched table as it was created, and the revision since which it is watched.
+    pub(crate) fn find(&self, table: &str) -> Result<(String, Revision), Error> {
+        let (watched, since) = match &self.0 {
             Source::File(path) => {
-                let watched = watched(&file::connect(path)?)?;
-                watched.into_iter().map(|choice| choice.table).collect()
+                let connection = file::connect(path)?;
+                let since =
+                    install::watched_since(&connection, table).doing("read the watched tables")?;
+                let watched = watched(&connection)?.into_iter();
+                (
+                    watched.map(|choice| choice.table).collect(),
+                    since.unsigned_abs(),
+                )
             }
-            Source::Memory(latest) => latest.tables.clone(),
+            Source::Memory(latest) => (latest.tables.clone(), 0),
         };
         let found = watched
             .into_iter()
             .find(|name| name.eq_ignore_ascii_case(table));
-        found.ok_or_else(|| Error::NoSuchTable {
-            table: table.to_owned(),
-        })
+        found
+            .map(|name| (name, since))
+            .ok_or_else(|| Error::NoSuchTable {
+                table: table.to_owned(),
+            })
     }
 }
 

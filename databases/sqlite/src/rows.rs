@@ -74,7 +74,8 @@ impl<T: DeserializeOwned> TableWatcher<T> {
         name: &str,
         after: Option<Bookmark>,
     ) -> Result<Self, Error> {
-        let selector = table(&reader.find(name)?);
+        let (name, since) = reader.find(name)?;
+        let (selector, after) = (table(&name), after.filter(|it| it.revision >= since));
         let resume = |after| hub.watch_with(&selector, WatchOptions::new().after(after));
         let changes = match after.map(resume) {
             Some(Ok(watcher)) => AfterState::resuming(watcher),

@@ -129,7 +129,7 @@ impl Watched {
     /// #     CREATE TABLE new(id INTEGER PRIMARY KEY)")?;
     /// # drop(Watched::open(&path)?.table("old")?.spawn()?);
     /// let (_hub, driver) = Watched::open(&path)?.unwatch_table("old").table("new")?.spawn()?;
-    /// assert!(driver.rows::<Row>("old").is_err());
+    /// assert!(driver.watch_table::<Row>("old").is_err());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn unwatch_table(mut self, name: &str) -> Self {

@@ -73,3 +73,15 @@ fn unwatched_tables_leave_mirrors_and_lose_their_triggers() {
     let last = database.open().unwatch_table("t").spawn();
     assert!(matches!(last, Err(Error::NothingWatched)));
 }
+
+#[test]
+fn a_bookmark_from_before_a_table_was_watched_gets_its_rows() {
+    let database = Database::new(&format!("{SCHEMA}; CREATE TABLE t(id INTEGER PRIMARY KEY)"));
+    let before = database.watch(&["t"]).1.hub().bookmark();
+    let first = |driver: Driver| {
+        let users = driver.watch_table_after::<Row>("users", before);
+        users.unwrap().recv_timeout(HANG).unwrap()
+    };
+    let event = first(database.watch(&["users"]).1);
+    assert!(matches!(event, RowEvent::State(rows) if rows.len() == 1));
+}

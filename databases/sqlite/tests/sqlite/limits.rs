@@ -1,7 +1,7 @@
 //! The bounds of the log and of revisions.
 
-use kvwatch::{WatchError, WatchOptions};
-use kvwatch_sqlite::{Retention, table};
+use kvwatch::{Subscription, WatchError, WatchOptions};
+use kvwatch_sqlite::{Retention, SqlitePositions, table};
 
 use super::*;
 
@@ -91,6 +91,33 @@ fn a_large_backlog_comes_in_bounded_revisions() {
         assert_eq!(event.key(), format!("t/{id}"));
         assert_eq!(event.revision(), if id <= 16 { 16 } else { 20 });
     }
+}
+
+#[test]
+fn acknowledgements_count_inside_a_revision() {
+    let database = Database::new(SCHEMA);
+    // Acknowledges some events, receives one more, and stops. Returns the first key.
+    let run = |selector: Selector, acknowledged: usize| {
+        let (hub, _driver) = database.watch(&["t"]);
+        let positions = SqlitePositions::open(&database.path).unwrap();
+        let options = WatchOptions::new().start_revision(1);
+        let mut worker = Subscription::open(&hub, "worker", selector, options, positions).unwrap();
+        let first = worker.recv_timeout(HANG).unwrap().key().to_string();
+        for _ in 0..acknowledged {
+            worker.ack().unwrap();
+            worker.recv_timeout(HANG).unwrap();
+        }
+        first
+    };
+    drop(database.watch(&["t"]));
+    let backlog = fill("t", 500, "n, 0");
+    database.connect().execute_batch(&backlog).unwrap();
+    assert_eq!(run(table("t"), 20), "t/1");
+    assert_eq!(run(table("t"), 0), "t/21");
+    assert_eq!(run(table("t"), 5), "t/21");
+    // Another selector has other events in that part, and loses none of them.
+    assert_eq!(run(Selector::prefix("t/3"), 0), "t/3");
+    assert_eq!(run(table("t"), 0), "t/26");
 }
 
 #[test]
