@@ -176,12 +176,38 @@ impl Ends {
         let connection = &self.connection;
         connection.execute_batch("PRAGMA synchronous = FULL")?;
         let synced = self.write(|| {
-            connection.execute("DELETE FROM revisions WHERE revision < ?1", [floor])?;
+            let forget = "DELETE FROM revisions WHERE revision < ?1";
+            // A slower follower may know an older floor, and then forgets nothing.
+            if connection.execute(forget, [floor])? > 0 {
+                state::set(connection, "floor", floor)?;
+            }
             // Only a commit with a change syncs.
             connection.execute_batch("REPLACE INTO kvwatch_state VALUES('synced', random())")
         });
         connection.execute_batch("PRAGMA synchronous = NORMAL")?;
         synced
+    }
+
+    /// Ends below this row may have been forgotten.
+    pub(crate) fn floor(&self) -> rusqlite::Result<i64> {
+        Ok(state::get(&self.connection, "floor")?.unwrap_or(0))
+    }
+
+    /// Notes that the log has committed this floor, which [`recover`](Self::recover) may have found lower than before.
+    pub(crate) fn lower_floor(&self, floor: i64) -> rusqlite::Result<()> {
+        self.write(|| state::set(&self.connection, "floor", self.floor()?.min(floor)))
+    }
+
+    /// Notes an end that may have been lost, within a write transaction of the log.
+    pub(crate) fn restore(&self, log: &Connection, end: i64) -> rusqlite::Result<()> {
+        if end > self.last()?.0 {
+            // The next poll copies it, in order with the other ends in the log.
+            let sql = "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND ends IS NULL";
+            return log.execute(sql, [end]).map(drop);
+        }
+        let sql = "INSERT OR IGNORE INTO revisions SELECT ?1, ?2 WHERE ?2 NOTNULL";
+        let end = (end, state::mark(log, end)?);
+        self.write(|| self.connection.execute(sql, end).map(drop))
     }
 
     /// The last end that the log still has, after a time without followers. A power cut, or a restored backup, has

@@ -75,7 +75,8 @@ impl Follower {
             floor: 0,
             version: None,
             committed: Instant::now(),
-            unsynced: None,
+            // The start has ended revisions too.
+            unsynced: Some((Instant::now(), Instant::now())),
         }
     }
 

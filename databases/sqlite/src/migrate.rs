@@ -60,7 +60,11 @@ fn save_ends(connection: &Connection, ends: &Ends) -> rusqlite::Result<()> {
         let sql = "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND mark = ?2";
         connection.execute(sql, end)?;
     }
-    Ok(())
+    // Up to here the log itself has every end, whatever happens to the file beside it.
+    let sql =
+        "SELECT ifnull((SELECT seq FROM kvwatch_log WHERE ends ORDER BY seq DESC LIMIT 1), 0)";
+    let last: i64 = connection.query_row(sql, [], |row| row.get(0))?;
+    state::set(connection, "migrated", last)
 }
 
 /// Sets the marks anew. Those of format 1 had the bytes of their own segment, and ended where a follower had stopped.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kvwatch::{Bookmark, Builder, Hub, Lineage, Publisher};
 use kvwatch_log::Retention;
-use rusqlite::{Connection, OptionalExtension as _};
+use rusqlite::Connection;
 
 use crate::catalog::Catalog;
-use crate::ends::Ends;
+use crate::ends::{Begun, Ends};
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, Place};
 use crate::follower::Follower;
@@ -70,8 +70,11 @@ pub(crate) fn start(
         ))
     })?;
     // Replays need the ends of everything up to the start.
-    ends.begin(&connection, i64::MAX).doing(doing)?;
+    let begun = ends.begin(&connection, i64::MAX).doing(doing)?;
     file::roll_back(&connection).doing(doing)?;
+    if let Begun::At(position, _) = begun {
+        ends.lower_floor(position.floor).doing(doing)?;
+    }
     let repairer = Repairer::new(repair_delay, settings, &hub);
     let (log, mark) = (LogReader::new(connection, ends), mark.unwrap_or_default());
     let follower = Follower::new(log, replay, publisher, repairer, place, mark);
@@ -156,24 +159,28 @@ fn apply(
     Ok(settings)
 }
 
-/// The last revision of earlier followers that the log still has.
+/// The last revision of earlier followers that the log still has, with the ends of those before it.
 fn recover(log: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
-    let known = ends.recover(log)?.max(Position::read(log)?.floor);
-    // A position in the database was committed after its revision, so it marks an end even in a bare backup.
+    let Position { floor, last } = Position::read(log)?;
+    let migrated = state::get(log, "migrated")?.unwrap_or(0);
+    let mut survived = ends.recover(log)?.max(floor).max(migrated);
+    // A restored log may have rows again whose ends were forgotten. Their revisions would merge.
+    let mut forgotten = ends.floor()?.min(last);
     let lineage = kept_epochs(log)?;
-    for Bookmark { epoch, revision } in positions::inside(log)?.into_values() {
-        if lineage
-            .iter()
-            .any(|kept| kept.epoch == epoch && kept.revision >= revision)
-        {
-            let sql =
-                "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND seq > ?2 AND ends IS NULL";
-            log.execute(sql, [revision.cast_signed(), known])?;
+    let is_kept = |position: &Bookmark| {
+        let mut epochs = lineage.iter();
+        epochs.any(|kept| kept.epoch == position.epoch && kept.revision >= position.revision)
+    };
+    // A position in the database was committed after its revision, so it tells of an end even in a bare backup.
+    for position in positions::inside(log)?.into_values().filter(is_kept) {
+        let end = position.revision.cast_signed();
+        if (floor..=last).contains(&end) {
+            ends.restore(log, end)?;
+            (survived, forgotten) = (survived.max(end), forgotten.min(end));
         }
     }
-    let sql = "SELECT seq FROM kvwatch_log WHERE ends AND seq > ?1 ORDER BY seq DESC LIMIT 1";
-    let marked = log.query_row(sql, [known], |row| row.get(0)).optional()?;
-    Ok(marked.unwrap_or(known))
+    state::set(log, "floor", floor.max(forgotten))?;
+    Ok(survived)
 }
 
 /// The epochs of the log, each with the last revision that is left of it.

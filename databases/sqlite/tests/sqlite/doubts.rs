@@ -159,10 +159,7 @@ fn notices_a_diverged_copy_before_the_first_event() {
     copy.execute(update, ["copy"]).unwrap();
     let (hub, _driver) = database.watch(&[]);
     let mut watcher = hub.watch(table("t")).unwrap();
-    let mut writer = writer;
-    let restore = rusqlite::backup::Backup::new(&copy, &mut writer).unwrap();
-    let pause = Duration::from_millis(1);
-    restore.run_to_completion(1_000, pause, None).unwrap();
+    super::copy(&copy, &mut database.connect());
     let reset = Err(RecvTimeoutError::Closed(EndReason::SourceReset));
     assert_eq!(watcher.recv_timeout(HANG), reset);
 }

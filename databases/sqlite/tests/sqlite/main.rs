@@ -100,6 +100,13 @@ fn for_each_own(connection: &Connection, kind: &str, statement: &str) -> String 
     connection.query_row(&sql, [], |row| row.get(0)).unwrap()
 }
 
+/// Copies a database as the shell's `.backup` and `.restore` do.
+fn copy(from: &Connection, to: &mut Connection) {
+    let backup = rusqlite::backup::Backup::new(from, to).unwrap();
+    let pause = Duration::from_millis(1);
+    backup.run_to_completion(1_000, pause, None).unwrap();
+}
+
 fn assert_lag(watcher: &mut Watcher) {
     let received = watcher.recv_timeout(HANG);
     let is_lag = matches!(received, Err(RecvTimeoutError::Lagged(_)));

@@ -111,6 +111,45 @@ fn refuses_bookmarks_from_after_a_backup() {
 }
 
 #[test]
+fn refuses_bookmarks_whose_ends_are_gone() {
+    for is_lost in [false, true] {
+        let database = Database::new(SCHEMA);
+        let watched = database.open().table("t").unwrap();
+        let (hub, driver) = watched
+            .retention(Retention::new().events(8))
+            .spawn()
+            .unwrap();
+        let (mut writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+        let mut receive = |writer: &Connection, id| {
+            insert(writer, id..=id);
+            watcher.recv_timeout(HANG).unwrap().bookmark()
+        };
+        let first = receive(&writer, 1);
+        receive(&writer, 2);
+        driver.begin(&mut writer).unwrap().commit().unwrap();
+        let mut backup = Connection::open_in_memory().unwrap();
+        copy(&writer, &mut backup);
+        (3..20).for_each(|id| _ = receive(&writer, id));
+        let ends = database.path.with_extension("db-kvwatch-ends");
+        let side = Connection::open(&ends).unwrap();
+        eventually("old ends are forgotten", || {
+            number(&side, "SELECT min(revision) FROM revisions") > 2
+        });
+        drop((side, driver));
+        if is_lost {
+            fs::remove_file(ends).unwrap();
+        }
+        copy(&backup, &mut writer);
+        let (hub, _driver) = database.watch(&[]);
+        // It would get the first change again, as a part of revision 2.
+        assert!(
+            hub.watch_with(table("t"), WatchOptions::new().after(first))
+                .is_err()
+        );
+    }
+}
+
+#[test]
 fn refuses_bookmarks_of_commits_that_a_power_cut_has_taken() {
     let database = Database::new(SCHEMA);
     let writer = database.connect();
