@@ -142,6 +142,7 @@ fn suspends_the_triggers_for_a_migration() {
 fn migrations_may_drop_the_triggers() {
     let database = Database::new(SETTINGS);
     let mut mirrored = Mirrored::new(&database, &["settings"]);
+    mirrored.check("settings", &["name"], "the start");
     let writer = database.connect();
     let drop_triggers = for_each_own(&writer, "trigger", "'DROP TRIGGER ' || name");
     let migration = format!("BEGIN; {drop_triggers} ALTER TABLE settings DROP COLUMN old; COMMIT");
