@@ -24,6 +24,8 @@ pub(crate) struct Etcd {
     followers: [Option<(SourceHandle, JoinHandle<SourceEnd>)>; 2],
     /// The epoch and the cursor that each process has stored.
     cursors: [Option<(u64, Cursor)>; 2],
+    /// Whether etcd was compacted or restored since each process started. If not, its cursor must hold.
+    is_doubtful: [bool; 2],
     client: Client,
     link: Link,
     is_cut: bool,
@@ -84,6 +86,7 @@ impl Source for Etcd {
     const FEATURES: &[Feature] = &[
         Feature::Kill,
         Feature::Backups,
+        Feature::PartialMirrors,
         Feature::LiveRestore,
         Feature::Trim,
         Feature::SecondFollower,
@@ -102,6 +105,7 @@ impl Source for Etcd {
         Self {
             followers: [None, None],
             cursors: [None, None],
+            is_doubtful: [false; 2],
             client: runtime.block_on(connect(&cluster)),
             link: runtime.block_on(Link::to(&address(&cluster))),
             is_cut: false,
@@ -129,6 +133,11 @@ impl Source for Etcd {
             source = source.resume(cursor, own.copied());
         }
         let (hub, handle, driver) = self.runtime.block_on(source.connect()).unwrap();
+        let is_doubtful = std::mem::take(&mut self.is_doubtful[process]);
+        match self.cursors[process] {
+            Some((epoch, _)) => assert!(is_doubtful || hub.epoch() == epoch, "it does not resume"),
+            None => assert_eq!(handle.cursor(), None),
+        }
         self.followers[process] = Some((handle, self.runtime.spawn(driver.run())));
         hub
     }
@@ -165,9 +174,9 @@ impl Source for Etcd {
         rows.map(|row| (row.key, row.value)).collect()
     }
 
-    fn mirror(&mut self, process: usize) -> Box<dyn Receiver> {
+    fn mirror(&mut self, process: usize, keys: Selector) -> Box<dyn Receiver> {
         let handle = self.handle(process);
-        let mirror = Mirror::watch(&handle.hub(), Selector::all(), handle.snapshot());
+        let mirror = Mirror::watch(&handle.hub(), keys, handle.snapshot());
         replica::from_mirror(mirror.unwrap().1)
     }
 
@@ -200,11 +209,13 @@ impl Source for Etcd {
     }
 
     fn restore(&mut self) {
+        self.is_doubtful = [true; 2];
         self.cluster.restore(&self.backup);
         self.client = self.runtime.block_on(connect(&self.cluster));
     }
 
     fn trim(&mut self) {
+        self.is_doubtful = [true; 2];
         let revision = self.revision().saturating_sub(self.rng.u64(..3));
         note(format_args!("  up to {revision}"));
         let compaction = CompactionRequest {

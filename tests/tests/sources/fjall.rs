@@ -33,6 +33,7 @@ impl Source for Fjall {
     const FEATURES: &[Feature] = &[
         Feature::Kill,
         Feature::Backups,
+        Feature::PartialMirrors,
         Feature::Trim,
         Feature::DeferredCommits,
         Feature::KeysOnly,
@@ -89,7 +90,7 @@ impl Source for Fjall {
         rows.iter().map(copy).collect()
     }
 
-    fn mirror(&mut self, _: usize) -> Box<dyn Receiver> {
+    fn mirror(&mut self, _: usize, keys: Selector) -> Box<dyn Receiver> {
         let (database, hub) = self.running.as_ref().expect("it runs");
         let handle = database.0.handle();
         let read = move |_: SnapshotRequest| {
@@ -101,7 +102,7 @@ impl Source for Fjall {
             );
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>(snapshot)
         };
-        replica::from_mirror(Mirror::watch(hub, Selector::all(), read).unwrap().1)
+        replica::from_mirror(Mirror::watch(hub, keys, read).unwrap().1)
     }
 
     fn settle(&mut self) {

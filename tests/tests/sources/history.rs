@@ -1,14 +1,14 @@
 //! One random history of a source.
 
 use fastrand::Rng;
-use kvwatch::{Bookmark, Change, EndReason, Revision, WaitError, WatchError};
+use kvwatch::{Bookmark, Change, EndReason, Revision, Selector, WaitError, WatchError};
 use kvwatch_tests::checker::Complete;
 
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, key};
 use crate::options::Options;
 use crate::process::{Process, catch_up};
 use crate::replica::{Replica, Saved};
-use crate::runner::{PATIENCE, note};
+use crate::runner::{PATIENCE, count, note};
 use crate::source::{Feature, MAIN, SECOND, Source, assert_same};
 use crate::threads::Threads;
 use crate::watch::Watch;
@@ -231,11 +231,18 @@ impl<S: Source> History<S> {
     }
 
     fn mirror(&mut self, process: usize) {
-        if self.process(process).options.values {
-            let name = format!("the mirror in {process}");
-            let mirror = Replica::new(name, self.source.mirror(process), None, S::decode);
-            self.process(process).mirrors.push(mirror);
+        if !self.process(process).options.values {
+            return;
         }
+        let is_partial = Self::has(Feature::PartialMirrors) && self.rng.bool();
+        let part = is_partial.then(|| Selector::range(&key(2)[..]..&key(6)[..]));
+        let name = format!("the mirror of {part:?} in {process}");
+        let receiver = self
+            .source
+            .mirror(process, part.clone().unwrap_or_else(Selector::all));
+        let mut mirror = Replica::new(name, receiver, None, S::decode);
+        mirror.part = part;
+        self.process(process).mirrors.push(mirror);
     }
 
     fn open_typed(&mut self, process: usize, after: Option<&Saved>) -> Option<Replica> {
@@ -278,14 +285,24 @@ impl<S: Source> History<S> {
             Ok(watch) => {
                 let what = format_args!("bookmark {bookmark} of another history is accepted");
                 assert_same(&state, &self.ledger.state_at(bookmark.revision), what);
+                count("resumed");
                 return Some(watch);
             }
             Err(refusal) => refusal,
         };
+        let is_doubtful = index < self.doubtful || !Self::has(Feature::Lineage);
         let is_right = match refusal {
-            WatchError::Compacted { .. } => !self.is_lossless,
-            WatchError::OtherEpoch { .. } | WatchError::RolledBack { .. } => {
-                index < self.doubtful || !Self::has(Feature::Lineage)
+            WatchError::Compacted { requested, oldest } => {
+                count("compacted");
+                !self.is_lossless && requested == bookmark.revision + 1 && requested < oldest
+            }
+            WatchError::OtherEpoch { requested, .. } => {
+                count("other epoch");
+                is_doubtful && requested == bookmark.epoch
+            }
+            WatchError::RolledBack { requested, kept } => {
+                count("rolled back");
+                is_doubtful && requested == bookmark.revision && kept < requested
             }
             _ => false,
         };

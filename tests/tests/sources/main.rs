@@ -35,40 +35,50 @@ mod watch;
 
 use runner::run;
 
+const OF_PUBLISHERS: &[&str] = &[
+    "resumed",
+    "lagged",
+    "healed",
+    "compacted",
+    "other epoch",
+    "rolled back",
+];
+const OF_DATABASES: &[&str] = &["resumed", "other epoch", "rolled back"];
+
 #[test]
 fn blocking_publisher() {
-    run::<plain::Plain<false>>(100);
+    run::<plain::Plain<false>>(300, OF_PUBLISHERS);
 }
 
 #[test]
 fn async_publisher() {
-    run::<plain::Plain<true>>(100);
+    run::<plain::Plain<true>>(300, OF_PUBLISHERS);
 }
 
 #[test]
 fn redb_alone() {
-    run::<redb::Redb<false>>(60);
+    run::<redb::Redb<false>>(80, OF_DATABASES);
 }
 
 /// Only on Linux can two handles in one process share a file.
 #[cfg(target_os = "linux")]
 #[test]
 fn redb_shared() {
-    run::<redb::Redb<true>>(60);
+    run::<redb::Redb<true>>(80, OF_DATABASES);
 }
 
 #[test]
 fn log_on_fjall() {
-    run::<fjall::Fjall>(30);
+    run::<fjall::Fjall>(40, OF_DATABASES);
 }
 
 #[test]
 fn sqlite() {
-    run::<sqlite::Sqlite>(60);
+    run::<sqlite::Sqlite>(80, OF_DATABASES);
 }
 
 #[cfg(feature = "etcd")]
 #[test]
 fn etcd_source() {
-    run::<etcd::Etcd>(4);
+    run::<etcd::Etcd>(4, &["resumed"]);
 }

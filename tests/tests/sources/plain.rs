@@ -84,9 +84,9 @@ impl<const IS_ASYNC: bool> Plain<IS_ASYNC> {
         self.publisher.as_mut().expect("it runs")
     }
 
-    fn driver(&mut self) -> MirrorDriver<Store> {
+    fn driver(&mut self, keys: Selector) -> MirrorDriver<Store> {
         let hub = self.publisher().hub();
-        let mirror = Mirror::watch(&hub, Selector::all(), self.store.clone());
+        let mirror = Mirror::watch(&hub, keys, self.store.clone());
         mirror.unwrap().1
     }
 
@@ -197,6 +197,7 @@ fn assert_closed(publisher: &mut Publisher, way: u8) {
 impl<const IS_ASYNC: bool> Source for Plain<IS_ASYNC> {
     const FEATURES: &[Feature] = &[
         Feature::Backups,
+        Feature::PartialMirrors,
         Feature::Trim,
         Feature::Lineage,
         Feature::Sequences,
@@ -285,12 +286,12 @@ impl<const IS_ASYNC: bool> Source for Plain<IS_ASYNC> {
         self.store.0.lock().state.clone()
     }
 
-    fn mirror(&mut self, _: usize) -> Box<dyn Receiver> {
-        replica::from_mirror(self.driver())
+    fn mirror(&mut self, _: usize, keys: Selector) -> Box<dyn Receiver> {
+        replica::from_mirror(self.driver(keys))
     }
 
     fn typed(&mut self, _: usize, _: Option<Bookmark>) -> Option<Box<dyn Receiver>> {
-        let driver = self.driver();
+        let driver = self.driver(Selector::all());
         let mut events = driver.mirror().watch_state(Selector::all()).unwrap();
         let mut mirror = Some(replica::from_mirror(driver));
         Some(replica::from_stream(stream::poll_fn(move |cx| {

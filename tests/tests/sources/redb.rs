@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures::StreamExt;
-use kvwatch::{Bookmark, Change, Hub, Revision};
+use kvwatch::{Bookmark, Change, Hub, Revision, Selector};
 use kvwatch_redb::redb::{
     Builder, ConcurrencyMode, Database, Durability, ReadableTable, TableDefinition,
 };
@@ -194,7 +194,15 @@ impl<const IS_SHARED: bool> Source for Redb<IS_SHARED> {
             .collect()
     }
 
-    fn mirror(&mut self, process: usize) -> Box<dyn Receiver> {
+    fn mirror(&mut self, process: usize, _: Selector) -> Box<dyn Receiver> {
+        if process == SECOND && !self.has_two_writers() {
+            // A follower cannot mirror a table that the writer does not watch.
+            let write = self.process(MAIN).begin_write().unwrap();
+            write
+                .open_watched_table(TABLE)
+                .expect("the table can be written");
+            write.commit().unwrap();
+        }
         let mirror = self.process(process).mirror(TABLE);
         replica::from_mirror(mirror.expect("the table can be mirrored").1)
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, Stream, StreamExt};
 use kvwatch::mirror::{MirrorDriver, MirrorError, SnapshotReader, StateEvent, Step, View};
-use kvwatch::{Bookmark, Change};
+use kvwatch::{Bookmark, Change, Revision, Selector};
 use kvwatch_tests::CountingWaker;
 
 use crate::ledger::Ledger;
@@ -101,6 +101,8 @@ pub(crate) struct Replica {
     name: String,
     receiver: Box<dyn Receiver>,
     decode: fn(&Bytes) -> Bytes,
+    /// The keys of a mirror that does not have all.
+    pub(crate) part: Option<Selector>,
     /// `None` until the first content arrives.
     state: Option<Rc<State>>,
     /// The bookmark of a mirror's last view.
@@ -122,6 +124,7 @@ impl Replica {
             name,
             receiver,
             decode,
+            part: None,
             state,
             viewed: None,
             errors: Vec::new(),
@@ -160,7 +163,7 @@ impl Replica {
                 let (state, revision) = (state_of(&view, self.decode), view.revision());
                 if let Some(ledger) = ledger {
                     let what = format_args!("{name} is not the database at {revision}");
-                    assert_same(&state, &ledger.state_at(revision), what);
+                    assert_same(&state, &self.expected(ledger, revision), what);
                 }
                 (self.state, self.viewed) = (Some(state.into()), Some(view.bookmark()));
             }
@@ -179,13 +182,21 @@ impl Replica {
         true
     }
 
+    fn expected(&self, ledger: &Ledger, revision: Revision) -> Rc<State> {
+        let mut state = ledger.state_at(revision);
+        if let Some(part) = &self.part {
+            Rc::make_mut(&mut state).retain(|key, _| part.matches(key));
+        }
+        state
+    }
+
     fn bookmark(&self) -> Option<Bookmark> {
         self.viewed.or_else(|| self.receiver.bookmark())
     }
 
-    /// Saves each bookmark with the earliest state that it was handed out with.
+    /// Saves each bookmark with the earliest whole state that it was handed out with.
     fn save(&mut self) {
-        let (Some(bookmark), Some(state)) = (self.bookmark(), &self.state) else {
+        let (Some(bookmark), Some(state), None) = (self.bookmark(), &self.state, &self.part) else {
             return;
         };
         if self
@@ -204,7 +215,7 @@ impl Replica {
     /// Receives until the state equals the database. The hub has dispatched every commit.
     pub(crate) fn assert_catches_up(&mut self, ledger: &Ledger) {
         let deadline = Instant::now() + *PATIENCE;
-        let expected = ledger.state();
+        let expected = self.expected(ledger, Revision::MAX);
         loop {
             while self.receive(Some(ledger)) {}
             if self.state.as_ref() == Some(&expected) && !self.has_ended {

@@ -1,5 +1,6 @@
 //! The loop over seeds, and the report of a history that fails.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::panic;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -27,6 +28,12 @@ pub(crate) static PATIENCE: LazyLock<Duration> =
 static TURN: Mutex<()> = Mutex::new(());
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 static JOURNAL: Mutex<String> = Mutex::new(String::new());
+static OUTCOMES: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
+
+/// Counts an outcome, to show that the histories reach it.
+pub(crate) fn count(outcome: &'static str) {
+    *OUTCOMES.lock().entry(outcome).or_default() += 1;
+}
 
 /// Adds a line to the history that a failure prints.
 pub(crate) fn note(line: std::fmt::Arguments<'_>) {
@@ -39,16 +46,18 @@ fn variable(name: &str) -> Option<u64> {
     Some(number.unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
 }
 
-/// Runs this many histories, unless the environment says otherwise.
-pub(crate) fn run<S: Source>(usual: u64) {
+/// Runs this many histories, unless the environment says otherwise. The usual ones must reach these
+/// [outcomes](count).
+pub(crate) fn run<S: Source>(usual: u64, expected: &[&str]) {
     let first = variable("SEED");
-    let count = variable("HISTORIES").unwrap_or(if first.is_some() { 1 } else { usual });
+    let histories = variable("HISTORIES").unwrap_or(if first.is_some() { 1 } else { usual });
+    let is_usual = first.is_none() && histories >= usual;
     let first = first.unwrap_or(1);
     let _turn = TURN.lock();
     record_panics();
     let start = process_time();
     let (mut failures, mut report, mut done) = (Vec::new(), None, 0);
-    for seed in (first..).take(count as usize) {
+    for seed in (first..).take(histories as usize) {
         done += 1;
         if let Some(failure) = run_history::<S>(seed) {
             report.get_or_insert_with(|| format!("SEED={seed}:\n{}  {failure}", JOURNAL.lock()));
@@ -61,9 +70,13 @@ pub(crate) fn run<S: Source>(usual: u64) {
     }
     let each = (process_time() - start) / done.max(1);
     let failed = failures.len();
-    println!("{done} histories, {failed} failed, {each:.0?} of CPU time each");
+    let outcomes = std::mem::take(&mut *OUTCOMES.lock());
+    println!("{done} histories, {failed} failed, {each:.0?} of CPU time each: {outcomes:?}");
     if let Some(report) = report {
         panic!("{report}\nthese seeds fail: {failures:?}");
+    }
+    for outcome in expected.iter().filter(|_| is_usual) {
+        assert!(outcomes.contains_key(outcome), "no history has {outcome:?}");
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use kvwatch::{Bookmark, Change, Hub, Revision, Writer};
+use kvwatch::{Bookmark, Change, Hub, Revision, Selector, Writer};
 
 use crate::options::Options;
 use crate::replica::Receiver;
@@ -43,6 +43,8 @@ pub(crate) enum Feature {
     Retention,
     /// Every process knows the epochs of all earlier ones.
     Lineage,
+    /// It can mirror a part of a table.
+    PartialMirrors,
     /// A transaction keeps the order of its changes, and may change a key twice.
     Sequences,
 }
@@ -72,8 +74,8 @@ pub(crate) trait Source {
     /// Reads the database without the product.
     fn read_all(&mut self) -> State;
 
-    /// A mirror of all keys.
-    fn mirror(&mut self, process: usize) -> Box<dyn Receiver>;
+    /// A mirror of these keys: of all, without [`Feature::PartialMirrors`].
+    fn mirror(&mut self, process: usize, keys: Selector) -> Box<dyn Receiver>;
 
     /// A typed receiver of all keys, if the source has one. It may ignore `after`, and begin with the content.
     fn typed(&mut self, _process: usize, _after: Option<Bookmark>) -> Option<Box<dyn Receiver>> {

@@ -12,7 +12,7 @@ use futures::executor::block_on;
 use kvwatch::mirror::{SnapshotReader, SnapshotRequest};
 use kvwatch::{Bookmark, Change, Hub, PrevValue, Revision, Selector};
 use kvwatch_sqlite::rusqlite::{Connection, TransactionBehavior};
-use kvwatch_sqlite::{Driver, Row, RowEvent, RowKey, Watched, table};
+use kvwatch_sqlite::{Driver, Row, RowEvent, RowKey, Watched};
 use kvwatch_tests::HANG;
 use tempfile::TempDir;
 
@@ -99,6 +99,7 @@ impl Source for Sqlite {
     const FEATURES: &[Feature] = &[
         Feature::Kill,
         Feature::Backups,
+        Feature::PartialMirrors,
         Feature::LiveRestore,
         Feature::SecondFollower,
         Feature::OtherWriters,
@@ -201,8 +202,8 @@ impl Source for Sqlite {
         rows.unwrap().map(Result::unwrap).collect()
     }
 
-    fn mirror(&mut self, process: usize) -> Box<dyn Receiver> {
-        replica::from_mirror(self.driver(process).mirror(table("t")).unwrap().1)
+    fn mirror(&mut self, process: usize, keys: Selector) -> Box<dyn Receiver> {
+        replica::from_mirror(self.driver(process).mirror(keys).unwrap().1)
     }
 
     fn typed(&mut self, process: usize, _: Option<Bookmark>) -> Option<Box<dyn Receiver>> {

@@ -16,7 +16,7 @@ use kvwatch_tests::selector::NaiveSelector;
 
 use crate::ledger::{KEYS, Ledger, key};
 use crate::options::pick;
-use crate::runner::PATIENCE;
+use crate::runner::{PATIENCE, count};
 use crate::source::{Feature, PREFIX, Source};
 
 pub(crate) struct Watch {
@@ -94,10 +94,13 @@ impl Watch {
             return false;
         }
         let next = self.next();
-        if let Some(Err(RecvError::Lagged(lagged))) = next
-            && lagged.heals
-        {
-            self.healing = Some(lagged);
+        match next {
+            Some(Err(RecvError::Lagged(lagged))) if lagged.heals => {
+                count("healed");
+                self.healing = Some(lagged);
+            }
+            Some(Err(RecvError::Lagged(_))) => count("lagged"),
+            _ => {}
         }
         let has_more = next.is_some_and(|next| self.trace.record(next));
         let bookmark = self.watcher.bookmark();
