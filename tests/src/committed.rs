@@ -92,18 +92,6 @@ impl Committed {
         snapshot
     }
 
-    /// The changes that turn an older state of the store, with all of its keys, into the current one.
-    #[must_use]
-    pub fn difference(&self, before: &View) -> Vec<Change> {
-        let state = self.state();
-        let is_new = |(key, value): &(&Bytes, &Bytes)| before.get(key) != Some(*value);
-        let puts = state.all.iter().filter(is_new);
-        let puts = puts.map(|(key, value)| Change::put(key.clone(), value.clone()));
-        let gone = before.iter().map(|entry| entry.0);
-        let gone = gone.filter(|key| !state.all.contains_key(*key));
-        puts.chain(gone.cloned().map(Change::delete)).collect()
-    }
-
     /// Checks that a view is the state at the view's revision.
     ///
     /// # Panics

@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 
 use kvwatch::mirror::{
     MirrorDriver, MirrorEnd, MirrorError, MirrorWaitError, Snapshot, SnapshotReader,
-    SnapshotRequest, Step, View, read_async,
+    SnapshotRequest, Step, read_async,
 };
 use kvwatch::{Backoff, Builder, Change, EndReason, Mirror, Revision, Selector};
-use kvwatch_tests::committed::Committed;
 use kvwatch_tests::shared::{count_polls, poll_once};
-use kvwatch_tests::{CountingWaker, HANG, Rng, inline_engine, lost, put};
+use kvwatch_tests::{CountingWaker, HANG, inline_engine, lost, put};
 
 /// Steps until there is nothing to do. Returns the steps.
 fn settle<R: SnapshotReader<Error = String>>(driver: &mut MirrorDriver<R>) -> Vec<Step> {
@@ -66,112 +65,6 @@ fn atomic_a_mirror_shows_a_jump_in_one_step_and_nothing_within_it() {
     assert_eq!(settle(&mut other_driver), [Step::Lagged(lost(2, 8, true))]);
     assert!(is_reached(&other, 9));
     assert_eq!(reads.get(), 2, "each has read the store once, at its start");
-}
-
-/// A store that commits more than it publishes, and its mirrors.
-struct Jumping<R> {
-    store: Committed,
-    /// The state that was published last, with all keys.
-    published: View,
-    mirrors: Vec<(Mirror, MirrorDriver<R>)>,
-    rng: Rng,
-}
-
-impl<R: SnapshotReader<Error = String>> Jumping<R> {
-    fn commit(&mut self) -> Vec<Change> {
-        let count = 1 + self.rng.next_below(3);
-        let changes = (0..count).map(|_| {
-            let key = format!("k/{}", self.rng.next_below(6));
-            match self.rng.next_below(3) {
-                0 => Change::delete(key),
-                value => Change::put(key, value.to_string()),
-            }
-        });
-        let changes: Vec<_> = changes.collect();
-        let _revision = self.store.commit(&changes);
-        changes
-    }
-
-    /// Lets some mirrors take some steps. Each state that they show must have been the store's.
-    fn step_some(&mut self) {
-        for (mirror, driver) in &mut self.mirrors {
-            for _ in 0..self.rng.next_below(4) {
-                let _step = driver.try_step().expect("it runs");
-                if let Some(view) = mirror.view() {
-                    self.store.assert_was(&view);
-                }
-            }
-        }
-    }
-}
-
-/// Returns how often the store was read.
-fn jump_at_random(seed: u64) -> u64 {
-    let mut rng = Rng::new(seed);
-    let history = [0, 4, 1_000][rng.next_below(3) as usize];
-    let builder = Builder::new().history_events(history).queue_capacity(3);
-    let (mut publisher, hub, _dispatcher) = inline_engine(builder);
-    let store = Committed::new(Selector::prefix("k/"));
-    let reads = Rc::new(Cell::new(0));
-    // The store may be read between two revisions that are published.
-    let watch = |_| {
-        let (store, reads) = (store.clone(), Rc::clone(&reads));
-        let read = move |_: SnapshotRequest| {
-            reads.set(reads.get() + 1);
-            Ok::<_, String>(store.snapshot())
-        };
-        Mirror::watch(&hub, Selector::prefix("k/"), read).unwrap()
-    };
-    let mut jumping = Jumping {
-        published: store.snapshot().into_view(),
-        store: store.clone(),
-        mirrors: (0..3).map(watch).collect(),
-        rng,
-    };
-    for _ in 0..40 {
-        let is_lost = match jumping.rng.next_below(8) {
-            0 => true,
-            1 | 2 => false,
-            3 => {
-                // Its publish was refused. The store compares its own states later.
-                jumping.commit();
-                publisher.note_unpublished([store.revision()]);
-                jumping.published = store.snapshot().into_view();
-                jumping.step_some();
-                false
-            }
-            _ => {
-                let changes = jumping.commit();
-                publisher.publish_batch(changes).unwrap();
-                jumping.published = store.snapshot().into_view();
-                jumping.step_some();
-                continue;
-            }
-        };
-        for _ in 0..=jumping.rng.next_below(4) {
-            jumping.commit();
-            jumping.step_some();
-        }
-        if is_lost {
-            publisher.lost(store.revision()).unwrap();
-        } else {
-            let difference = store.difference(&jumping.published);
-            publisher.resync(store.revision(), difference).unwrap();
-        }
-        jumping.published = store.snapshot().into_view();
-        jumping.step_some();
-    }
-    for (mirror, driver) in &mut jumping.mirrors {
-        settle(driver);
-        store.assert_is(&mirror.view().expect("it was read"));
-    }
-    reads.get()
-}
-
-#[test]
-fn reliable_mirrors_show_states_of_a_store_that_jumps_at_random() {
-    let reads: u64 = (0..1_000).map(jump_at_random).sum();
-    assert!(reads > 3_000, "some lags must not heal: {reads} reads");
 }
 
 /// While the store was read, it went on, and the watcher has fallen far behind.

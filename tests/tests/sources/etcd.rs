@@ -86,6 +86,7 @@ impl Source for Etcd {
     const FEATURES: &[Feature] = &[
         Feature::Kill,
         Feature::Backups,
+        Feature::LiveBackup,
         Feature::PartialMirrors,
         Feature::LiveRestore,
         Feature::Trim,

@@ -33,6 +33,7 @@ impl Source for Fjall {
     const FEATURES: &[Feature] = &[
         Feature::Kill,
         Feature::Backups,
+        Feature::LiveBackup,
         Feature::PartialMirrors,
         Feature::Trim,
         Feature::DeferredCommits,

@@ -348,11 +348,18 @@ impl<S: Source> History<S> {
     }
 
     fn back_up(&mut self) {
-        self.stop(MAIN);
+        let is_live = Self::has(Feature::LiveBackup) && self.rng.u8(..3) > 0;
+        if is_live {
+            self.source.settle();
+        } else {
+            self.stop(MAIN);
+        }
         note(format_args!("  back up {}", self.ledger.head()));
         self.source.back_up();
         self.backup = Some(self.ledger.clone());
-        self.start(MAIN);
+        if !is_live {
+            self.start(MAIN);
+        }
     }
 
     /// Restores the backup, and commits under the revisions that it has lost.
@@ -372,6 +379,8 @@ impl<S: Source> History<S> {
         let backup = self.backup.clone().expect("there is one");
         let lost = std::mem::replace(&mut self.ledger, backup);
         self.source.restore();
+        // A restore in place looks like a change of the schema, which may hide commits of other writers.
+        self.is_lossless &= second.is_none() || !Self::has(Feature::OtherWriters);
         self.durable = self.ledger.head();
         self.start(MAIN);
         self.assert_database();

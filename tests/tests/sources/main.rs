@@ -43,7 +43,7 @@ const OF_PUBLISHERS: &[&str] = &[
     "other epoch",
     "rolled back",
 ];
-const OF_DATABASES: &[&str] = &["resumed", "other epoch", "rolled back"];
+const OF_DATABASES: &[&str] = &["resumed", "compacted", "other epoch"];
 
 #[test]
 fn blocking_publisher() {

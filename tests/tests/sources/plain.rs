@@ -197,6 +197,7 @@ fn assert_closed(publisher: &mut Publisher, way: u8) {
 impl<const IS_ASYNC: bool> Source for Plain<IS_ASYNC> {
     const FEATURES: &[Feature] = &[
         Feature::Backups,
+        Feature::LiveBackup,
         Feature::PartialMirrors,
         Feature::Trim,
         Feature::Lineage,

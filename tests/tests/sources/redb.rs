@@ -1,6 +1,5 @@
 //! A watched redb file, which one process has alone or several share.
 
-use std::fs;
 use std::path::PathBuf;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -28,7 +27,9 @@ pub(crate) struct Redb<const IS_SHARED: bool> {
     processes: [Option<WatchedDatabase>; 2],
     directory: TempDir,
     mode: ConcurrencyMode,
-    /// The backup of a shared file. That of another file is a copy.
+    /// The backup of a file that is not shared.
+    copy: Option<TempDir>,
+    /// The backup of a shared file.
     savepoint: u64,
     is_restored: bool,
     /// Whether the second process has lost its history to a restore, and so commits no more.
@@ -71,7 +72,11 @@ impl<const IS_SHARED: bool> Source for Redb<IS_SHARED> {
     const FEATURES: &[Feature] = &[
         Feature::Kill,
         Feature::Backups,
-        Feature::LiveRestore,
+        if IS_SHARED {
+            Feature::LiveRestore
+        } else {
+            Feature::LiveBackup
+        },
         Feature::Trim,
         Feature::KeysOnly,
         Feature::Retention,
@@ -96,6 +101,7 @@ impl<const IS_SHARED: bool> Source for Redb<IS_SHARED> {
             processes: [None, None],
             directory: files::directory(),
             mode,
+            copy: None,
             savepoint: 0,
             is_restored: false,
             is_second_reset: false,
@@ -229,7 +235,7 @@ impl<const IS_SHARED: bool> Source for Redb<IS_SHARED> {
 
     fn back_up(&mut self) {
         if !IS_SHARED {
-            fs::copy(self.path(), self.path().with_extension("backup")).unwrap();
+            self.copy = Some(files::crash_image(self.directory.path()));
             return;
         }
         let database = self.open();
@@ -240,7 +246,7 @@ impl<const IS_SHARED: bool> Source for Redb<IS_SHARED> {
 
     fn restore(&mut self) {
         if !IS_SHARED {
-            fs::copy(self.path().with_extension("backup"), self.path()).unwrap();
+            self.directory = files::crash_image(self.copy.as_ref().expect("there is one").path());
             return;
         }
         let database = self.open();

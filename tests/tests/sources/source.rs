@@ -27,6 +27,8 @@ pub(crate) enum Feature {
     Kill,
     /// It has [`Source::back_up`] and [`Source::restore`].
     Backups,
+    /// A backup can be taken while [`MAIN`] runs.
+    LiveBackup,
     /// A backup can be restored while the second follower runs.
     LiveRestore,
     /// It has [`Source::trim`].
@@ -90,7 +92,7 @@ pub(crate) trait Source {
         unreachable!("needs Feature::Kill");
     }
 
-    /// Takes a backup while [`MAIN`] is stopped.
+    /// Takes a backup of every commit. [`MAIN`] is stopped, unless the source has [`Feature::LiveBackup`].
     fn back_up(&mut self) {
         unreachable!("needs Feature::Backups");
     }

@@ -99,6 +99,7 @@ impl Source for Sqlite {
     const FEATURES: &[Feature] = &[
         Feature::Kill,
         Feature::Backups,
+        Feature::LiveBackup,
         Feature::PartialMirrors,
         Feature::LiveRestore,
         Feature::SecondFollower,

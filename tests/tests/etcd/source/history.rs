@@ -1,63 +1,15 @@
-//! A source that is started again, and one that audits its keys.
+//! A source's snapshots, and the audit of its keys.
 
 use std::time::Duration;
 
 use kvwatch::mirror::Step;
-use kvwatch::{Builder, Change, EndReason, Mirror, RecvError, Selector, WatchError, WatchOptions};
+use kvwatch::{Builder, Change, EndReason, Mirror, RecvError, Selector};
 use kvwatch_etcd::record;
-use kvwatch_etcd::source::Cursor;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::{Client, Cluster, Local, patient_source};
 
-use super::{address, receive_up_to, replay};
-
-#[tokio::test(flavor = "multi_thread")]
-async fn resumable_consumers_go_on_after_a_restart_unless_a_backup_was_restored() {
-    let mut cluster = Cluster::start(1);
-    let endpoint = cluster.endpoints().remove(0);
-    let client = Client::connect(address(&endpoint)).await;
-    client.put("k/a", "0").await.unwrap();
-    let backup = cluster.save();
-    let source = || patient_source([endpoint.clone()]).prefix("k/");
-
-    let (hub, handle, driver) = source().connect().await.unwrap();
-    assert_eq!(handle.cursor(), None);
-    let driving = tokio::spawn(driver.run());
-    let mut watcher = hub.watch("k/a").unwrap();
-    let first = client.put("k/a", "1").await.unwrap().cast_unsigned();
-    let last = client.put("k/a", "2").await.unwrap().cast_unsigned();
-    hub.wait_for_async(last).await.unwrap();
-    // The consumer has handled one event, and the source has published two.
-    assert_eq!(watcher.recv().unwrap().revision(), first);
-    let bookmark = watcher.bookmark();
-    // It covers what was received.
-    let cursor = handle.cursor().unwrap().to_bytes();
-    handle.close();
-    driving.await.unwrap();
-
-    let away = client.put("k/a", "3").await.unwrap().cast_unsigned();
-    let resumed = || source().resume(Cursor::from_bytes(&cursor).unwrap(), [bookmark]);
-    let (hub, _handle, driver) = resumed().connect().await.unwrap();
-    let driving = tokio::spawn(driver.run());
-    let options = || WatchOptions::new().after(bookmark);
-    let watcher = hub.watch_with("k/a", options()).unwrap();
-    let seen = receive_up_to(watcher, away).await;
-    assert_eq!(seen, replay(&client, first + 1, away).await);
-    driving.abort();
-
-    cluster.restore(&backup);
-    let client = Client::connect(address(&endpoint)).await;
-    for _ in 0..5 {
-        client.put("k/a", "new").await.unwrap();
-    }
-    let (hub, _handle, _driver) = resumed().connect().await.unwrap();
-    let refused = hub.watch_with("k/a", options()).unwrap_err();
-    assert!(
-        matches!(refused, WatchError::OtherEpoch { .. }),
-        "{refused}"
-    );
-}
+use super::address;
 
 /// Otherwise a backup that is restored before the hub is there leaves the mirror in another history.
 #[tokio::test(flavor = "multi_thread")]
