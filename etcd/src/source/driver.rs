@@ -12,7 +12,7 @@ use tracing::Instrument;
 use super::cursor::Cursor;
 use super::error::{ConnectError, OnDivergence, SourceEnd};
 use super::handle::{Shared, SourceHandle, SourceState, SourceStatus};
-use super::machine::Verb;
+use super::machine::{Begin, Verb};
 use super::members::Members;
 use super::options::EtcdSource;
 use super::session::{Session, StepError};
@@ -234,10 +234,21 @@ impl SourceDriver {
     }
 
     fn keep_cursor(&self) {
-        if let Some(position) = self.session.machine.position() {
-            let epoch = self.shared.hub.borrow().epoch();
-            *self.shared.cursor.lock() = Some(Cursor { epoch, position });
-        }
+        let Some(position) = self.session.machine.position() else {
+            return;
+        };
+        let epoch = self.shared.hub.borrow().epoch();
+        let cursor = match self.session.options.begin {
+            // A resumed hub begins at the lowest bookmark. Until it has caught up, only the earlier cursor
+            // covers the bookmarks of the other consumers.
+            Begin::Resume { earlier, .. }
+                if earlier.epoch == epoch && earlier.position.revision > position.revision =>
+            {
+                earlier
+            }
+            _ => Cursor { epoch, position },
+        };
+        *self.shared.cursor.lock() = Some(cursor);
     }
 
     fn set_state(&self, state: SourceState) {
