@@ -92,7 +92,7 @@ fn state_of(view: &View, decode: fn(&Bytes) -> Bytes) -> State {
 pub(crate) struct Saved {
     pub(crate) bookmark: Bookmark,
     pub(crate) state: Rc<State>,
-    /// A typed receiver may be in the middle of the transaction after its bookmark.
+    /// Whether a typed receiver has handed it out, and so a typed receiver resumes from it.
     pub(crate) is_typed: bool,
 }
 
@@ -110,6 +110,7 @@ pub(crate) struct Replica {
     errors: Vec<String>,
     has_ended: bool,
     wakes: (Arc<CountingWaker>, Waker),
+    last_saved: Option<Bookmark>,
     pub(crate) saved: Vec<Saved>,
 }
 
@@ -120,6 +121,7 @@ impl Replica {
         state: Option<Rc<State>>,
         decode: fn(&Bytes) -> Bytes,
     ) -> Self {
+        let resumed = receiver.bookmark().filter(|_| state.is_some());
         Self {
             name,
             receiver,
@@ -130,6 +132,7 @@ impl Replica {
             errors: Vec::new(),
             has_ended: false,
             wakes: CountingWaker::pair(),
+            last_saved: resumed,
             saved: Vec::new(),
         }
     }
@@ -194,16 +197,13 @@ impl Replica {
         self.viewed.or_else(|| self.receiver.bookmark())
     }
 
-    /// Saves each bookmark with the earliest whole state that it was handed out with.
+    /// Saves each bookmark with the earliest whole state that it was handed out with. Later ones have a
+    /// part of the next transaction, which the bookmark does not cover and a restore may take.
     fn save(&mut self) {
         let (Some(bookmark), Some(state), None) = (self.bookmark(), &self.state, &self.part) else {
             return;
         };
-        if self
-            .saved
-            .last()
-            .is_none_or(|last| last.bookmark != bookmark)
-        {
+        if self.last_saved.replace(bookmark) != Some(bookmark) {
             self.saved.push(Saved {
                 bookmark,
                 state: Rc::clone(state),
