@@ -11,8 +11,15 @@
 //! | makes the world match the store, and tries again what fails | [`WorkQueue`](crate::WorkQueue), fed by a `StateWatcher` |
 //! | shares the events among workers | `flume::forward`, with the feature `flume` |
 //!
-//! Every receiver has blocking methods for threads and `async` methods for tasks. If you are not sure, start
-//! with a `Watcher`.
+//! If you are not sure, start with a `Watcher`. Every receiver of items has the same methods, also the typed
+//! receivers of redb, SQLite and etcd:
+//!
+//! | to | call |
+//! | --- | --- |
+//! | wait on a thread | `recv`, `recv_timeout`, `recv_deadline`, `iter` |
+//! | wait in a task, and yield to other tasks when busy | `recv_async`, or `next` of the stream |
+//! | never wait | `try_recv`, `poll_recv` |
+//! | resume later | `bookmark` |
 //!
 //! For messages between tasks, use a channel. If there is one value and only the newest counts,
 //! `tokio::sync::watch` is smaller and faster.
