@@ -4,17 +4,15 @@
 //! release.
 
 mod after_state;
+mod state;
 
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
 
 pub use futures_core::stream::{FusedStream, Stream};
 
 pub use crate::thread_waker::{block_until, poll_now};
 pub use after_state::{AfterState, Next};
-
-/// The number of items after which a task yields, as it does with a [`Watcher`](crate::Watcher).
-const ITEMS_PER_TURN: u16 = 256;
+pub use state::ReceiveState;
 
 /// An iterator that waits for each item of a watcher, blocking the thread: from the `iter` methods
 /// of this crate. Its items and its end are those of the watcher as a stream.
@@ -33,50 +31,6 @@ impl<W: Stream + Unpin> Iterator for Items<'_, W> {
 /// Iterates over a receiver.
 pub fn items<W>(receiver: &mut W) -> Items<'_, W> {
     Items(receiver)
-}
-
-/// The state of a receiver between two receives.
-#[derive(Debug)]
-pub struct ReceiveState {
-    /// The stream has yielded its last item.
-    pub terminated: bool,
-    /// The waker of the last poll, if that had no item. Otherwise one that does nothing.
-    pub waiting: Waker,
-    /// The number of items that a task has received since it last waited or yielded.
-    in_a_row: u16,
-}
-
-impl Default for ReceiveState {
-    fn default() -> Self {
-        Self {
-            terminated: false,
-            waiting: Waker::noop().clone(),
-            in_a_row: 0,
-        }
-    }
-}
-
-impl ReceiveState {
-    /// Records the outcome of a poll.
-    pub fn polled(&mut self, cx: &Context<'_>, is_ready: bool) {
-        if is_ready {
-            self.waiting.clone_from(Waker::noop());
-        } else {
-            self.waiting.clone_from(cx.waker());
-            self.in_a_row = 0;
-        }
-    }
-
-    /// Counts a receive of a task. Pending, with the task woken, if it must yield first.
-    pub fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
-        if self.in_a_row < ITEMS_PER_TURN {
-            self.in_a_row += 1;
-            return Poll::Ready(());
-        }
-        self.in_a_row = 0;
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    }
 }
 
 /// Gives a type its receives, its bookmark, its iterator and its stream.

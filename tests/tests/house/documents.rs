@@ -129,11 +129,17 @@ fn every_program_in_a_document_is_compiled() {
     }
 }
 
+/// Files whose `pub` items serve the source crates, and are hidden from the API.
+const HIDDEN: [&str; 2] = ["adapters/src/receives/", "adapters/src/thread_waker.rs"];
+
 /// The public items of a package that have documentation of their own, and those of them that have an
 /// example. `pub` means public: the lint `unreachable_pub` sees to that.
 fn examples(package: &str) -> (usize, usize) {
     let (mut items, mut with_example) = (0, 0);
     for source in sources(package) {
+        if HIDDEN.iter().any(|hidden| source.path.starts_with(hidden)) {
+            continue;
+        }
         let mut has_example = false;
         for line in source.text.lines().map(str::trim) {
             if line.starts_with("mod tests") {
