@@ -9,8 +9,8 @@ use rusqlite::Connection;
 use crate::database::{Result, connect};
 
 const SIZES: [i64; 2] = [10_000, 1_000_000];
-const TURNS: usize = 21;
-const INSERTS: i64 = 500;
+const TURNS: usize = 41;
+const INSERTS: i64 = 100;
 /// A turn ends early after this time, as it does if each insert scans the table.
 const TURN: Duration = Duration::from_millis(100);
 
@@ -49,7 +49,7 @@ const KINDS: [(&str, &str, &str); 9] = [
 
 pub(crate) fn indexes(directory: &Path) -> Result<()> {
     println!(
-        "\nµs per insert with ascending keys, without the commit; the median of {TURNS} turns\n"
+        "\nµs per insert with ascending keys, without the commit; the fastest of {TURNS} turns\n"
     );
     println!(
         "| index | plain, 10,000 rows | plain, a million | watched, 10,000 | watched, a million | ratio |"
@@ -62,12 +62,12 @@ pub(crate) fn indexes(directory: &Path) -> Result<()> {
             fill(&paths[0], key, index, SIZES[0])?,
             fill(&paths[1], key, index, SIZES[1])?,
         ];
-        let [plain_small, plain_large] = medians(&mut connections)?;
+        let [plain_small, plain_large] = fastest(&mut connections)?;
         for path in &paths {
             // The triggers stay.
             drop(Watched::open(path)?.table("t")?.spawn()?);
         }
-        let [small, large] = medians(&mut connections)?;
+        let [small, large] = fastest(&mut connections)?;
         let ratio = large / small;
         println!(
             "| {name} | {plain_small:.1} | {plain_large:.1} | {small:.1} | {large:.1} | {ratio:.2} |"
@@ -89,18 +89,15 @@ fn fill(path: &Path, key: &str, index: &str, rows: i64) -> Result<Connection> {
     Ok(connection)
 }
 
-/// Inserts into both tables in turns, so that other programs disturb both alike.
-fn medians(connections: &mut [Connection; 2]) -> Result<[f64; 2]> {
-    let mut times = [Vec::new(), Vec::new()];
+/// Inserts into both tables in turns. The fastest turn is one that no other program has interrupted.
+fn fastest(connections: &mut [Connection; 2]) -> Result<[f64; 2]> {
+    let mut times = [f64::INFINITY; 2];
     for _ in 0..TURNS {
-        for (connection, times) in connections.iter_mut().zip(&mut times) {
-            times.push(turn(connection)?);
+        for (connection, time) in connections.iter_mut().zip(&mut times) {
+            *time = time.min(turn(connection)?);
         }
     }
-    Ok(times.map(|mut times| {
-        times.sort_by(f64::total_cmp);
-        times[TURNS / 2]
-    }))
+    Ok(times)
 }
 
 /// The µs that an insert takes. The rows are rolled back.

@@ -51,7 +51,7 @@ impl Poller {
                     return self.publisher.start_reset();
                 }
                 Some(error) if earlier.is_none() => {
-                    tracing::warn!(%error, "the database cannot be read")
+                    tracing::warn!(%error, "the database cannot be read");
                 }
                 _ => {}
             }

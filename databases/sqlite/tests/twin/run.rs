@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use kvwatch_sqlite::Driver;
 use rusqlite::Connection;
 
 use crate::application::{Application, Rows, connect, strings};
@@ -129,7 +130,7 @@ impl Run {
         };
         match step {
             Step::Sql(sql) | Step::Migrate(sql) => {
-                compare(&self.watched, &self.twin, sql, &mut self.tally)?
+                compare(&self.watched, &self.twin, sql, &mut self.tally)?;
             }
             Step::SaveTriggers => self.on_both(Application::save_triggers),
             Step::DropTriggers(pattern) => self.on_both(|it| it.drop_triggers(pattern)),
@@ -184,7 +185,7 @@ impl Run {
         let wanted = self.watched.rows(&[&self.tables[..], &["marker"]].concat());
         let has_marker = |rows: &Rows| rows.get("marker/1") == wanted.get("marker/1");
         if !self.receive_until(HANG + self.patience, has_marker)? {
-            let error = self.consumer.driver().and_then(|driver| driver.error());
+            let error = self.consumer.driver().and_then(Driver::error);
             return Err(Failure::new(
                 Kind::Follower,
                 format!("no event; its error is {error:?}"),
