@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::latest::Latest;
 use crate::schema::Table;
 
-const POLL: Duration = Duration::from_millis(25);
+const POLL: Duration = Duration::from_millis(50);
 const MAX_BYTES: usize = 32 << 20;
 /// How long the start waits for a writer's lock.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -100,7 +100,7 @@ impl ReadOnly {
         self
     }
 
-    /// Sets the time between two checks of the file's size and modification time. Default: 25 ms. At least 1 ms.
+    /// Sets the time between two checks of the file's size and modification time. Default: 50 ms. At least 1 ms.
     pub fn poll_interval(mut self, interval: Duration) -> Self {
         self.poll = interval.max(Duration::from_millis(1));
         self
