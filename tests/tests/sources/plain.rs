@@ -142,7 +142,7 @@ fn publish_on_thread(publisher: &mut Publisher, way: u8, entry: Entry) -> bool {
                 .reserve()
                 .unwrap()
                 .publish_transactions([entry])
-                .unwrap()
+                .unwrap();
         }
         3 => return publisher.try_publish_many([entry]).is_ok(),
         4 => {
