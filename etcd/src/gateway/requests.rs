@@ -1,5 +1,6 @@
 //! The body of a request: JSON comes in, and the messages of a gRPC call go out.
 
+use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -14,11 +15,18 @@ use super::reader::Message;
 use crate::error::RequestError;
 use crate::services::PartialRequest;
 
+/// Bytes from which on the text of an incomplete object is set aside as a block.
+const BLOCK: usize = 16 * 1024;
+
 /// The JSON objects of a body, each as a message with gRPC's prefix.
 pub(super) struct Requests {
     body: Body,
     method: &'static Method,
-    /// What has arrived and is not converted.
+    /// The start of a long object. One growing vector would leave gaps in the allocator's memory.
+    blocks: Vec<Box<[u8]>>,
+    /// The bytes of the blocks.
+    in_blocks: usize,
+    /// What has arrived behind the blocks and is not converted.
     text: Vec<u8>,
     object: ObjectEnd,
     /// The longest text of one object.
@@ -46,6 +54,8 @@ impl Requests {
         Self {
             body,
             method,
+            blocks: Vec::new(),
+            in_blocks: 0,
             text: Vec::new(),
             object: ObjectEnd::default(),
             // Base64 takes a third more, and the rest is names.
@@ -58,9 +68,14 @@ impl Requests {
     /// The next message, if its text is complete.
     fn take(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(end) = self.object.find(&self.text) else {
+            if self.text.len() >= BLOCK && self.object.open > 0 {
+                self.in_blocks += self.text.len();
+                self.blocks.push(mem::take(&mut self.text).into());
+                self.object.looked_at = 0;
+            }
             return Ok(None);
         };
-        let message = encode(self.method, &self.text[..end])?;
+        let message = self.convert(end)?;
         self.text.drain(..end);
         if self.text.is_empty() {
             self.text = Vec::new();
@@ -76,8 +91,21 @@ impl Requests {
         Ok(Some(message))
     }
 
+    /// Converts the blocks, and the text up to `end`.
+    fn convert(&mut self, end: usize) -> Result<Bytes, Status> {
+        if self.blocks.is_empty() {
+            return encode(self.method, &self.text[..end]);
+        }
+        let mut whole = Vec::with_capacity(mem::take(&mut self.in_blocks) + end);
+        for block in mem::take(&mut self.blocks) {
+            whole.extend_from_slice(&block);
+        }
+        whole.extend_from_slice(&self.text[..end]);
+        encode(self.method, &whole)
+    }
+
     fn hold(&mut self, data: &[u8]) -> Result<(), Status> {
-        if self.text.len() + data.len() > self.most {
+        if self.in_blocks + self.text.len() + data.len() > self.most {
             return Err(RequestError::RequestTooLarge.into());
         }
         // A vector that grows by itself would double.
@@ -91,9 +119,9 @@ impl Requests {
     fn end(&mut self) -> Result<Option<Bytes>, Status> {
         let is_first = self.state == State::First;
         self.state = State::Ended;
-        if !self.text.trim_ascii().is_empty() {
+        if self.in_blocks > 0 || !self.text.trim_ascii().is_empty() {
             // Not complete: the error says what is missing.
-            return encode(self.method, &self.text).map(Some);
+            return self.convert(self.text.len()).map(Some);
         }
         // An empty body is an empty request.
         Ok((is_first && !self.method.takes_stream).then(|| Bytes::from_static(&[0; PREFIX])))
@@ -116,7 +144,7 @@ impl http_body::Body for Requests {
             if let Some(message) = this.take()? {
                 return Poll::Ready(Some(Ok(Frame::data(message))));
             }
-            this.partial.hold(this.text.capacity())?;
+            this.partial.hold(this.in_blocks + this.text.capacity())?;
             match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {

@@ -255,6 +255,32 @@ impl Store for NoStore {
 }
 
 #[tokio::test]
+async fn bodies_are_read_however_they_arrive() {
+    let (_publisher, hub) = kvwatch::Builder::new().spawn().unwrap();
+    let mut router = Etcd::builder(hub, Arc::new(NoStore)).build().gateway();
+    let long = format!(r#"{{"key":"YQ==","value":"{}"}}"#, r"AAAA\n".repeat(10_000));
+    for (path, body, expected) in [
+        ("kv/put", &long[..], StatusCode::NOT_IMPLEMENTED),
+        ("kv/put", &long[..long.len() - 1], StatusCode::BAD_REQUEST),
+        (
+            "maintenance/defragment",
+            " null",
+            StatusCode::NOT_IMPLEMENTED,
+        ),
+        ("maintenance/defragment", "nul", StatusCode::BAD_REQUEST),
+    ] {
+        for size in [1, 3, 20_000] {
+            let parts = body.as_bytes().chunks(size);
+            let parts: Vec<std::io::Result<_>> = parts.map(|part| Ok(part.to_vec())).collect();
+            let body = Body::from_stream(stream::iter(parts));
+            let request = Request::post(format!("/v3/{path}")).body(body).unwrap();
+            let response = router.call(request).await.unwrap();
+            assert_eq!(response.status(), expected, "{path} in parts of {size}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn requests_that_arrive_in_part_share_the_limit() {
     let (_publisher, hub) = kvwatch::Builder::new().spawn().unwrap();
     let limits = Limits {

@@ -8,13 +8,13 @@ mod kind;
 mod messages;
 mod operations;
 mod parts;
+mod receipt;
 mod request;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::codegen::http::{Extensions, Request, Response};
 use tonic::codegen::{BoxFuture, Service};
@@ -26,6 +26,7 @@ pub(crate) use self::answer::LargeAnswer;
 #[cfg(feature = "gateway")]
 pub(crate) use self::deadline::Deadline;
 use self::kind::Kind;
+use self::receipt::Receipt;
 use self::request::RequestBody;
 use super::context::Bounds;
 use super::etcd::Etcd;
@@ -71,8 +72,7 @@ impl BoundsLayer {
         }
     }
 
-    /// Counts what has arrived of a request that becomes a message later.
-    #[cfg(feature = "gateway")]
+    /// Counts the bytes that a request holds.
     pub(crate) fn partial_request(&self, peer: Option<SocketAddr>) -> PartialRequest {
         PartialRequest::new(&self.partial_requests, &self.limits, peer)
     }
@@ -156,36 +156,44 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let BoundsLayer {
-            partial_requests,
-            limits,
-            decodes,
-        } = &self.layer;
-        let kind = if *decodes {
-            Kind::of(request.uri().path())
-        } else {
-            Kind::Stream
-        };
-        // tonic starts its own timer when this function returns.
-        #[cfg(feature = "gateway")]
-        if kind == Kind::Stream
-            && let Ok(Some(deadline)) = Deadline::of(request.headers())
-        {
-            request.extensions_mut().insert(deadline);
-        }
         member_urls::keep_uri(&mut request);
         users::log_in(&mut request);
-        let peer = peer(request.extensions_mut());
-        let partial = Arc::new(Mutex::new(PartialRequest::new(
-            partial_requests,
-            limits,
-            peer,
-        )));
-        if kind != Kind::Stream {
-            // A handler that keeps its request, such as an observer's, keeps the count with the extensions.
-            request.extensions_mut().insert(Arc::clone(&partial));
+        #[cfg(feature = "gateway")]
+        if kind::is_json(request.uri().path()) {
+            // tonic starts its own timer when this function returns.
+            if let Ok(Some(deadline)) = Deadline::of(request.headers()) {
+                request.extensions_mut().insert(deadline);
+            }
+            // The gateway counts the text, and passes the messages through this layer.
+            return Box::pin(self.inner.call(request));
         }
-        let counted = (kind == Kind::Single).then(|| Arc::clone(&partial));
+        let (request, kept) = self.layer.bound(request);
+        let response = self.inner.call(request);
+        Box::pin(async move {
+            let response = response.await?;
+            if let Some(refusal) = kept.and_then(|receipt| receipt.take_refusal()) {
+                return Ok(refusal.into_http());
+            }
+            Ok(bound_response(response).await)
+        })
+    }
+}
+
+impl BoundsLayer {
+    /// Wraps the body of a request. Returns its receipt too, if that must live until the response begins.
+    fn bound(&self, mut request: Request<Body>) -> (Request<Body>, Option<Arc<Receipt>>) {
+        let kind = if self.decodes {
+            Kind::of(request.uri().path())
+        } else {
+            Kind::Forwarded
+        };
+        let peer = peer(request.extensions_mut());
+        let receipt = Arc::new(Receipt::new(self.partial_request(peer)));
+        if kind.has_one_message() {
+            // A handler that keeps its request, such as an observer's, keeps the count with the extensions.
+            request.extensions_mut().insert(Arc::clone(&receipt));
+        }
+        let kept = matches!(kind, Kind::Single | Kind::Forwarded).then(|| Arc::clone(&receipt));
         // Removed, since the services get what is decompressed. They refuse every other encoding.
         let gzip = request
             .headers()
@@ -194,31 +202,27 @@ where
         if gzip {
             request.headers_mut().remove(ENCODING);
         }
-        let request =
-            request.map(|body| Body::new(RequestBody::new(body, kind, gzip, limits, partial)));
-        let response = self.inner.call(request);
-        Box::pin(async move {
-            let mut response = response.await?;
-            drop(counted);
-            let Some(permit) = response.extensions_mut().remove::<Arc<AnswerPermit>>() else {
-                return Ok(response);
-            };
-            let is_large = response.extensions_mut().remove::<LargeAnswer>().is_some();
-            let (head, body) = response.into_parts();
-            let body = if is_large {
-                match answer::encode(body).await {
-                    Ok(body) => body,
-                    Err(status) => return Ok(status.into_http()),
-                }
-            } else {
-                AnswerBody::new(body)
-            };
-            Ok(Response::from_parts(
-                head,
-                Body::new(body.with_permit(permit)),
-            ))
-        })
+        let wrap = |body| Body::new(RequestBody::new(body, kind, gzip, &self.limits, receipt));
+        (request.map(wrap), kept)
     }
+}
+
+/// Moves the permit of a response into its body.
+async fn bound_response(mut response: Response<Body>) -> Response<Body> {
+    let Some(permit) = response.extensions_mut().remove::<Arc<AnswerPermit>>() else {
+        return response;
+    };
+    let is_large = response.extensions_mut().remove::<LargeAnswer>().is_some();
+    let (head, body) = response.into_parts();
+    let body = if is_large {
+        match answer::encode(body).await {
+            Ok(body) => body,
+            Err(status) => return status.into_http(),
+        }
+    } else {
+        AnswerBody::new(body)
+    };
+    Response::from_parts(head, Body::new(body.with_permit(permit)))
 }
 
 /// The address of the client, however tonic names the connection.

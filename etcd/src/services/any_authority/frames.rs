@@ -35,11 +35,16 @@ const MAX_PADDING: usize = 255;
 const MAX_BYTES: usize = 32 * 1024;
 const MAX_FRAMES: usize = 8;
 
+/// The most bytes of another protocol per read. hyper doubles the buffer of an HTTP/1.1 connection whenever a read
+/// fills it, up to 400 KiB that no limit counts.
+const MAX_READ: usize = 30 * 1024;
+
 /// Reads what a client sends, with each `:authority` replaced by a valid one.
 #[derive(Debug, Default)]
 pub(super) struct FrameReader {
     /// How many bytes of the preface have passed. The frames begin behind it.
     preface: usize,
+    is_other_protocol: bool,
     /// How many of the next bytes belong to a frame that passes.
     passing: usize,
     /// The start of a frame that cannot pass before `missing` more bytes have arrived.
@@ -66,6 +71,13 @@ impl FrameReader {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.is_other_protocol {
+            let mut part = ReadBuf::new(buf.initialize_unfilled_to(buf.remaining().min(MAX_READ)));
+            ready!(Pin::new(io).poll_read(cx, &mut part))?;
+            let length = part.filled().len();
+            buf.advance(length);
+            return Poll::Ready(Ok(()));
+        }
         while self.released.is_empty() {
             if !self.held.is_empty() {
                 ready!(self.poll_held(io, cx))?;
@@ -150,6 +162,7 @@ impl FrameReader {
         }
         self.preface = PREFACE.len();
         self.passing = usize::MAX;
+        self.is_other_protocol = true;
         0
     }
 }

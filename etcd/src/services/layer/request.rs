@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http_body::Frame;
-use parking_lot::Mutex;
+use http_body::{Body as _, Frame};
 use tonic::Status;
 use tonic::body::Body;
 
@@ -16,9 +15,9 @@ use super::kind::Kind;
 use super::messages::{Messages, Taken};
 use super::operations;
 use super::parts::Parts;
+use super::receipt::Receipt;
 use crate::error::RequestError;
 use crate::limits::Limits;
-use crate::services::partial_requests::PartialRequest;
 use crate::wire::etcdserverpb::RequestOp;
 
 /// Bytes from which on a message is long. Most are shorter, arrive whole, and are not counted.
@@ -50,7 +49,7 @@ pub(super) struct RequestBody {
     /// The bytes of the longest message so far. The decoder's buffer keeps that length for as long as the
     /// body lives: that of a stream, for hours.
     longest: usize,
-    partial: Arc<Mutex<PartialRequest>>,
+    receipt: Arc<Receipt>,
 }
 
 impl RequestBody {
@@ -59,7 +58,7 @@ impl RequestBody {
         kind: Kind,
         gzip: bool,
         limits: &Limits,
-        partial: Arc<Mutex<PartialRequest>>,
+        receipt: Arc<Receipt>,
     ) -> Self {
         let most = limits.decoded_bytes();
         Self {
@@ -75,7 +74,7 @@ impl RequestBody {
             ready: VecDeque::new(),
             ended: false,
             longest: 0,
-            partial,
+            receipt,
         }
     }
 
@@ -100,10 +99,10 @@ impl RequestBody {
         if length >= LONG_MESSAGE {
             self.longest = self.longest.max(length);
         }
-        if self.kind == Kind::Stream {
-            self.ready = message;
-        } else {
+        if self.kind.has_one_message() {
             self.single = Some(message);
+        } else {
+            self.ready = message;
         }
         Ok(())
     }
@@ -119,7 +118,58 @@ impl RequestBody {
     fn count(&mut self) -> Result<(), Status> {
         let unpacked = self.unpacking.as_ref().map_or(0, Unpacking::held);
         let held = self.messages.held().max(unpacked).max(self.longest);
-        Ok(self.partial.lock().hold(held)?)
+        Ok(self.receipt.hold(held)?)
+    }
+
+    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        loop {
+            if let Some(part) = self.ready.pop_front() {
+                return Poll::Ready(Some(Ok(Frame::data(part))));
+            }
+            if let Some(unpacking) = &mut self.unpacking {
+                let unpacked = unpacking.step()?;
+                if let Some(message) = unpacked {
+                    self.unpacking = None;
+                    self.pass([message].into())?;
+                } else {
+                    cx.waker().wake_by_ref();
+                }
+                self.count()?;
+                if self.unpacking.is_some() {
+                    return Poll::Pending;
+                }
+                continue;
+            }
+            if !self.arrived.is_empty() {
+                if self.single.is_some() {
+                    return Poll::Ready(Some(Err(Status::internal(
+                        "More than one request message.",
+                    ))));
+                }
+                match self.messages.take(&mut self.arrived) {
+                    Taken::Whole(message) => self.take_whole(message)?,
+                    Taken::TooLong(_) if self.gzip && self.messages.is_compressed() => {
+                        return Poll::Ready(Some(Err(RequestError::RequestTooLarge.into())));
+                    }
+                    Taken::TooLong(part) => self.ready = part,
+                    Taken::Part => {}
+                }
+                self.count()?;
+                continue;
+            }
+            if self.ended {
+                return Poll::Ready(None);
+            }
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => self.arrived = data,
+                    Err(_) if self.single.is_some() => self.end(),
+                    Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+                },
+                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
+                None => self.end(),
+            }
+        }
     }
 }
 
@@ -131,59 +181,26 @@ impl http_body::Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = &mut *self;
-        loop {
-            if let Some(part) = this.ready.pop_front() {
-                return Poll::Ready(Some(Ok(Frame::data(part))));
-            }
-            if let Some(unpacking) = &mut this.unpacking {
-                let unpacked = unpacking.step()?;
-                if let Some(message) = unpacked {
-                    this.unpacking = None;
-                    this.pass([message].into())?;
-                } else {
-                    cx.waker().wake_by_ref();
-                }
-                this.count()?;
-                if this.unpacking.is_some() {
-                    return Poll::Pending;
-                }
-                continue;
-            }
-            if !this.arrived.is_empty() {
-                if this.single.is_some() {
-                    return Poll::Ready(Some(Err(Status::internal(
-                        "More than one request message.",
-                    ))));
-                }
-                match this.messages.take(&mut this.arrived) {
-                    Taken::Whole(message) => this.take_whole(message)?,
-                    Taken::TooLong(_) if this.gzip && this.messages.is_compressed() => {
-                        return Poll::Ready(Some(Err(RequestError::RequestTooLarge.into())));
-                    }
-                    Taken::TooLong(part) => this.ready = part,
-                    Taken::Part => {}
-                }
-                this.count()?;
-                continue;
-            }
-            if this.ended {
-                return Poll::Ready(None);
-            }
-            match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.arrived = data,
-                    Err(_) if this.single.is_some() => this.end(),
-                    Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
-                },
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => this.end(),
-            }
+        let next = self.poll_part(cx);
+        if let Poll::Ready(Some(Err(status))) = &next
+            && self.kind == Kind::Forwarded
+        {
+            self.receipt.refuse(status);
         }
+        next
     }
 
     fn is_end_stream(&self) -> bool {
         let is_read = self.ready.is_empty() && self.arrived.is_empty() && self.unpacking.is_none();
         is_read && self.single.is_none() && self.messages.held() == 0 && self.body.is_end_stream()
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        // A request that was forwarded is no longer in memory, however long its response takes.
+        if self.kind == Kind::Forwarded {
+            self.receipt.hold(0).expect("less is never refused");
+        }
     }
 }
