@@ -10,11 +10,13 @@ use futures::future::join_all;
 use kvwatch_etcd::wire::etcdserverpb::request_op::Request;
 use kvwatch_etcd::wire::etcdserverpb::watch_request::RequestUnion;
 use kvwatch_etcd::wire::etcdserverpb::{
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchRequest,
+    AuthenticateRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+    RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use kvwatch_tests::HANG;
-use kvwatch_tests::etcd::{Client, HalfSent, ServerProcess, UnreadWatch, WatchStream};
+use kvwatch_tests::etcd::{
+    Client, Entrances, Etcdctl, Exchange, HalfSent, ServerProcess, UnreadWatch, WatchStream,
+};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Code;
@@ -245,6 +247,134 @@ async fn bounded_server_holds_its_limit_of_half_sent_requests() {
         let accepted = tokio::time::timeout(HANG, accepted).await;
         accepted.expect("the limit is free again");
     }
+}
+
+/// Multiplies the number of requests in the tests of clients without a login.
+fn scale() -> usize {
+    let scale = std::env::var("MEMORY_SCALE");
+    scale.map_or(1, |scale| scale.parse().expect("MEMORY_SCALE is a number"))
+}
+
+/// The MiB that open requests or connections may take beyond the limits, with 64 KiB each.
+fn buffers(open: usize) -> u64 {
+    open as u64 * 64 * 1024 / MIB
+}
+
+/// The server, or the proxy in front of it. Both require a login.
+async fn guarded(through_proxy: bool) -> (Measured, Option<ServerProcess>) {
+    let Entrances { server, proxy, .. } = Entrances::start(env!("CARGO_BIN_EXE_server"), &[]);
+    let ready = Exchange::send(proxy.address(), "GET /version", &[], "").await;
+    assert_eq!(ready.response().await.0, 200);
+    let (server, behind) = if through_proxy {
+        (proxy, Some(server))
+    } else {
+        (server, None)
+    };
+    let report = format!("through a proxy: {through_proxy}\n");
+    (Measured { server, report }, behind)
+}
+
+#[tokio::test]
+async fn open_requests_are_not_decoded() {
+    // Operations and URLs without content: two bytes each, and many more once decoded.
+    let requests = [
+        ("KV/Txn", b"\x12\0".repeat(750_000), 10),
+        ("KV/Txn", b"\x12\0".repeat(8000), 300),
+        ("Cluster/MemberAdd", b"\x0a\0".repeat(750_000), 10),
+    ];
+    for through_proxy in [false, true] {
+        let (mut measured, _behind) = guarded(through_proxy).await;
+        let (_, idle) = measured.note("idle");
+        let (mut open, mut open_calls) = (Vec::new(), 0);
+        for (method, message, calls) in &requests {
+            let (path, calls) = (format!("/etcdserverpb.{method}"), calls * scale());
+            let address = measured.server.address();
+            open.push(HalfSent::without_end(address, &path, calls, message).await);
+            open_calls += calls;
+            measured.settle().await;
+            let (peak, _) = measured.note(&format!("{calls} more {method}, left open"));
+            assert!(peak < idle + HALF_SENT + buffers(open_calls), "{peak}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn json_transactions_are_counted_before_decoding() {
+    let (mut measured, _) = guarded(false).await;
+    let (_, idle) = measured.note("idle");
+    let body = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(750_000));
+    let address = measured.server.address();
+    let refused = Exchange::send(address, "POST /v3/kv/txn", &[], &body).await;
+    assert_eq!(refused.response().await.0, 400);
+    let (peak, _) = measured.note("a JSON transaction of 750,000 empty operations");
+    assert!(peak < idle + 32, "{peak}");
+}
+
+#[tokio::test]
+async fn waiting_logins_do_not_keep_long_passwords() {
+    let mut measured = Measured::start();
+    let etcdctl = Etcdctl::new(measured.server.address());
+    drop(etcdctl.run(&["user", "add", "root:secret"]));
+    drop(etcdctl.run(&["auth", "enable"]));
+    let (_, idle) = measured.note("idle");
+    let login = AuthenticateRequest {
+        name: "root".to_owned(),
+        password: "p".repeat(1_400_000),
+    };
+    let login = login.encode_to_vec();
+    let mut waiting = Vec::new();
+    // A few at a time, so that the limit on half-sent requests refuses none.
+    for _ in 0..25 * scale() {
+        let path = "/etcdserverpb.Auth/Authenticate";
+        let mut logins = HalfSent::without_end(measured.server.address(), path, 20, &login).await;
+        logins.end().await;
+        waiting.push(logins);
+    }
+    measured.settle().await;
+    let (peak, _) = measured.note("logins with passwords of 1.4 MB");
+    assert!(peak < idle + HALF_SENT, "{peak}");
+}
+
+#[tokio::test]
+async fn half_sent_json_shares_the_limit() {
+    let value = vec![b'A'; 1_400_000];
+    for through_proxy in [false, true] {
+        let (mut measured, _behind) = guarded(through_proxy).await;
+        let (_, idle) = measured.note("idle");
+        let address = measured.server.address();
+        let head = format!(
+            "POST /v3/auth/authenticate HTTP/1.1\r\nHost: {address}\r\nContent-Length: 2000000\r\n\r\n{{\"password\":\""
+        );
+        let mut open = Vec::new();
+        for _ in 0..200 * scale() {
+            open.push(Exchange::raw(address, &[head.as_bytes(), &value]).await);
+        }
+        measured.settle().await;
+        let (peak, _) = measured.note("half-sent JSON logins of 1.4 MB, a connection each");
+        // Each has a request and a connection.
+        assert!(peak < idle + HALF_SENT + buffers(2 * open.len()), "{peak}");
+    }
+}
+
+#[tokio::test]
+async fn unread_json_watches_share_a_budget() {
+    let mut measured = Measured::start();
+    let client = measured.client().await;
+    let mut watches = Vec::new();
+    for _ in 0..200 {
+        let watch = r#"{"create_request":{"key":"aw=="}}"#;
+        let mut watch =
+            Exchange::send(measured.server.address(), "POST /v3/watch", &[], watch).await;
+        assert_eq!(watch.status().await, Some(200));
+        watches.push(watch);
+    }
+    let (_, idle) = measured.note("200 JSON watches");
+    for _ in 0..4 {
+        put(&client, "k".to_owned(), 1_400_000).await;
+    }
+    measured.settle().await;
+    let (peak, _) = measured.note("4 puts of 1.4 MB, nobody reads");
+    assert!(peak < idle + ATTACK, "{peak}");
 }
 
 #[tokio::test]

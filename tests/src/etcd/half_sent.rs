@@ -1,5 +1,7 @@
 //! Calls whose requests never end, on one connection.
 
+use std::future::poll_fn;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::SendStream;
 use h2::client::ResponseFuture;
@@ -11,7 +13,7 @@ use tokio::task::JoinHandle;
 #[derive(Debug)]
 pub struct HalfSent {
     /// Dropping one would reset its call.
-    _requests: Vec<SendStream<Bytes>>,
+    requests: Vec<SendStream<Bytes>>,
     answers: Vec<ResponseFuture>,
     connection: JoinHandle<()>,
 }
@@ -23,14 +25,24 @@ impl HalfSent {
     /// # Panics
     /// If the server does not accept the connection or the calls.
     pub async fn start(address: &str, path: &str, calls: usize, bytes: u32) -> Self {
-        let tcp = TcpStream::connect(address).await.expect("a connection");
-        let (mut client, connection) = h2::client::handshake(tcp).await.expect("a handshake");
-        let connection = tokio::spawn(async move { drop(connection.await) });
         let mut request = BytesMut::new();
         request.put_u8(0);
         request.put_u32(bytes);
         request.put_bytes(0, bytes as usize - 1);
-        let request = request.freeze();
+        Self::send(address, path, calls, request.freeze()).await
+    }
+
+    /// Starts calls that each send a whole message, and leave their streams open.
+    pub async fn without_end(address: &str, path: &str, calls: usize, message: &[u8]) -> Self {
+        let length = (message.len() as u32).to_be_bytes();
+        let request = [&[0], &length[..], message].concat();
+        Self::send(address, path, calls, request.into()).await
+    }
+
+    async fn send(address: &str, path: &str, calls: usize, request: Bytes) -> Self {
+        let tcp = TcpStream::connect(address).await.expect("a connection");
+        let (mut client, connection) = h2::client::handshake(tcp).await.expect("a handshake");
+        let connection = tokio::spawn(async move { drop(connection.await) });
         let (mut requests, mut answers) = (Vec::new(), Vec::new());
         for _ in 0..calls {
             let head = Request::post(format!("http://{address}{path}"))
@@ -45,9 +57,22 @@ impl HalfSent {
             answers.push(answer);
         }
         Self {
-            _requests: requests,
+            requests,
             answers,
             connection,
+        }
+    }
+
+    /// Ends the requests, and waits until all their bytes are sent.
+    pub async fn end(&mut self) {
+        for request in &mut self.requests {
+            // Capacity for more is granted once the bytes before have left. A refused call gets none.
+            request.reserve_capacity(1);
+            while request.capacity() == 0
+                && matches!(poll_fn(|cx| request.poll_capacity(cx)).await, Some(Ok(_)))
+            {
+            }
+            drop(request.send_data(Bytes::new(), true));
         }
     }
 

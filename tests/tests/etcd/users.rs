@@ -4,6 +4,7 @@
 //! tells everybody that this user exists.
 
 mod certificates;
+mod passwords;
 mod random;
 mod sessions;
 mod tokens;
