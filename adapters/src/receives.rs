@@ -145,7 +145,8 @@ macro_rules! impl_receives {
 
             /// The position from which a later watch resumes. Every change up to it was received, or
             /// reported as missed. In the middle of a transaction it stays before the transaction,
-            /// whose first part then comes again.
+            /// whose first part then comes again. Store a copy of the data together with its bookmark
+            /// only right after the bookmark has moved: a restore may remove a half-applied transaction.
             ///
             /// If the receiver starts with a state and has not delivered that yet, every hub refuses
             /// this bookmark.

@@ -92,10 +92,7 @@ fn check_yields(receiver: &mut impl Receiver, form: Form, keys: Range<u64>) {
 }
 
 /// Checks a receiver that wraps a watcher.
-fn check_plain<R: Receiver>(wrap: fn(kvwatch::Watcher) -> R)
-where
-    R: 'static,
-{
+fn check_plain<R: Receiver + 'static>(wrap: fn(kvwatch::Watcher) -> R) {
     in_time(move || {
         let store = stores::plain();
         let receiver = wrap(store.hub.watch(Selector::all()).unwrap());

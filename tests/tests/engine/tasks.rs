@@ -329,14 +329,14 @@ fn closed_publisher_refuses_everything() {
         let reserving = publisher.reserve_async().now_or_never().unwrap();
         assert_eq!(reserving.unwrap_err().reason(), EndReason::ShutDown);
         // A wait for room must not reopen the publisher, for any later call.
-        let (one, none) = (|| [put("k")], || [(9, [put("k")]); 0]);
+        let (one, none) = (|| [put("k")], Vec::<(u64, Vec<kvwatch::Change>)>::new());
         let refusals = futures::executor::block_on(async {
             [
                 kind(publisher.publish_async(put("k")).await),
                 kind(publisher.publish_transaction_async(one()).await),
                 kind(publisher.publish_transactions_async([(9, one())]).await),
                 kind(publisher.resync_async(9, one()).await),
-                kind(publisher.publish_transactions(none())),
+                kind(publisher.publish_transactions(none)),
                 kind(publisher.publish_lossy(put("k"))),
                 kind(publisher.publish(put("k"))),
             ]
