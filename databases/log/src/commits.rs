@@ -114,6 +114,10 @@ impl<D: LogDatabase> Core<D> {
         })
     }
 
+    pub(crate) fn reset(&self) {
+        self.publishing.lock().reset();
+    }
+
     pub(crate) fn is_reset(&self) -> bool {
         self.publishing.lock().is_reset()
     }

@@ -16,7 +16,7 @@ use crate::source::Slot;
 type Encoded = (Revision, Vec<Bytes>);
 
 pub(crate) struct Publishing {
-    /// `None` once another process has restored the database.
+    /// `None` once another process has restored the database, or the log stays unreadable.
     publisher: Option<Publisher>,
     needs_values: bool,
     /// The newest record that this process has written or read.
@@ -41,6 +41,13 @@ impl Publishing {
     /// The last published revision, or 0 after a reset.
     pub(crate) fn revision(&self) -> Revision {
         self.publisher.as_ref().map_or(0, Publisher::revision)
+    }
+
+    /// Ends the engine with [`EndReason::SourceReset`].
+    pub(crate) fn reset(&mut self) {
+        if let Some(publisher) = self.publisher.take() {
+            publisher.start_reset();
+        }
     }
 
     pub(crate) fn is_reset(&self) -> bool {
@@ -73,10 +80,10 @@ impl Publishing {
         let is_shared = slot.shared_epoch.get().is_some();
         if is_shared
             && (slot.has_other_epoch(log)? || last != self.seen && !has_record(log, self.seen)?)
-            && let Some(publisher) = self.publisher.take()
+            && !self.is_reset()
         {
             tracing::warn!("another process has restored the database: open it again");
-            publisher.start_reset();
+            self.reset();
         }
         self.seen = last;
         Ok(())

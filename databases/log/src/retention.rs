@@ -12,6 +12,8 @@ const BYTES: u64 = 256 << 20;
 /// sixteenth, so that many are removed at once. The newest transaction always stays. By default, the log keeps
 /// 1,000,000 events or 256 MiB, whichever is less, of any age.
 ///
+/// In SQLite the writers trim the log, and may cut a transaction. Watchers get a lag in its place.
+///
 /// ```
 /// use kvwatch_log::Retention;
 /// use std::time::Duration;

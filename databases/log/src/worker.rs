@@ -7,11 +7,15 @@ use std::time::{Duration, Instant};
 
 use crate::commits::Core;
 use crate::database::LogDatabase;
+use crate::error::CommitError;
 use crate::retain::Removed;
 use crate::retention::Retention;
 
 /// After a failure, which is often a full disk.
 const RETRY: Duration = Duration::from_secs(5);
+
+/// The pauses between the attempts to read the commits of other processes.
+const POLL_RETRIES_MS: [u64; 4] = [50, 200, 750, 2_000];
 
 /// Starts the thread, if there is work for it.
 pub(crate) fn start<D: LogDatabase>(
@@ -37,16 +41,8 @@ fn run<D: LogDatabase>(core: &Core<D>, look_every: Option<Duration>) {
         let Some(is_exceeded) = core.limits.wait(timeout) else {
             return;
         };
-        if look_every.is_some()
-            && let Err(error) = core.publish_committed()
-        {
-            if core.is_reset() {
-                return;
-            }
-            tracing::warn!(%error, "commits of other processes could not be published");
-            if core.limits.pause(RETRY) {
-                return;
-            }
+        if look_every.is_some() && !poll(core) {
+            return;
         }
         let is_expired = expires.is_some_and(|at| at <= Instant::now());
         if is_exceeded || is_expired {
@@ -56,6 +52,31 @@ fn run<D: LogDatabase>(core: &Core<D>, look_every: Option<Duration>) {
             expires = removed
                 .expires_in
                 .and_then(|time| Instant::now().checked_add(time));
+        }
+    }
+}
+
+/// Publishes the commits of other processes. Returns `false` if the thread must end.
+///
+/// If the log stays unreadable, this ends the watchers. They could not tell that from a quiet database.
+fn poll<D: LogDatabase>(core: &Core<D>) -> bool {
+    let mut pauses = POLL_RETRIES_MS.map(Duration::from_millis).into_iter();
+    loop {
+        let error = match core.publish_committed() {
+            Ok(_) => return true,
+            Err(_) if core.is_reset() => return false,
+            // The engine was shut down. Commits and their retention continue.
+            Err(CommitError::Unpublished { .. }) => return !core.limits.pause(RETRY),
+            Err(error) => error,
+        };
+        let Some(pause) = pauses.next() else {
+            tracing::error!(%error, "the change log stays unreadable: open the database again");
+            core.reset();
+            return false;
+        };
+        tracing::warn!(%error, "commits of other processes could not be published");
+        if core.limits.pause(pause) {
+            return false;
         }
     }
 }

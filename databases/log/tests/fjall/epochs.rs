@@ -114,3 +114,14 @@ fn positions_outlive_a_full_lineage() {
     assert_eq!(resume("quiet").unwrap().recv().unwrap().revision(), 3);
     assert!(resume("rolled back").is_err());
 }
+
+#[test]
+fn unreadable_shared_database_ends_its_watchers() {
+    let probe = Probe::new();
+    let (_log, hub) = probe.open(shared().shared(Duration::from_millis(1)));
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    let fails_reads = &probe.0.fails_reads;
+    fails_reads.store(true, std::sync::atomic::Ordering::SeqCst);
+    let ended = RecvTimeoutError::Closed(EndReason::SourceReset);
+    assert_eq!(watcher.recv_timeout(TIMEOUT), Err(ended));
+}

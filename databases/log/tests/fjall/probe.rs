@@ -1,7 +1,7 @@
 //! A log on fjall that reports how it uses its database.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use kvwatch::{Hub, PrevValue, Revision};
 use kvwatch_log::{
@@ -20,6 +20,7 @@ pub(crate) struct Probe(pub(crate) Arc<Probed>);
 pub(crate) struct Probed {
     fjall: Fjall,
     pub(crate) reads: AtomicU64,
+    pub(crate) fails_reads: AtomicBool,
     /// The revision of the last write that changed a row. fjall skips other writes, and their sync.
     pub(crate) synced: AtomicU64,
     /// The first key of each scan.
@@ -38,6 +39,7 @@ impl Probe {
         Self(Arc::new(Probed {
             fjall,
             reads: AtomicU64::default(),
+            fails_reads: AtomicBool::default(),
             synced: AtomicU64::default(),
             scans: Mutex::default(),
             after_read: Mutex::default(),
@@ -93,6 +95,9 @@ impl LogDatabase for Probe {
 
     fn read<T>(&self, work: impl FnOnce(&dyn Rows<Error = fjall::Error>) -> T) -> fjall::Result<T> {
         self.0.reads.fetch_add(1, SeqCst);
+        if self.0.fails_reads.load(SeqCst) {
+            return Err(std::io::Error::other("the disk fails").into());
+        }
         let read = self.0.fjall.read(|rows| work(&Reading(rows, &self.0)));
         let after_read = self.0.after_read.lock().take();
         after_read.into_iter().for_each(|run| run());
