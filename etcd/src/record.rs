@@ -22,8 +22,8 @@ const TRAILER: usize = 4 * 8;
 /// Stands for `create_revision` in a record without revisions, which would look like zeros of padding.
 const NO_REVISIONS: i64 = i64::from_le_bytes(*b"kvwatch\xff");
 
-/// Above every version, and every revision that is counted from 1. Eight bytes of text are above this.
-const MAX_COUNT: i64 = 1 << 48;
+/// Eight bytes of text are above this.
+const MAX_VERSION: i64 = 1 << 48;
 
 /// Encodes a [`KeyValue`], apart from its key, as the value of a [`Change`](kvwatch::Change).
 ///
@@ -106,13 +106,13 @@ fn without_mark(mut numbers: [i64; 4]) -> [i64; 4] {
     numbers
 }
 
-/// Whether a record in an event of this revision can have these numbers. Its own revision may differ: in a
-/// previous value, in the difference of a resync, or if the store counts otherwise than the hub.
+/// Whether a record in an event of this revision can have these numbers. Its own revision is lower in a
+/// previous value and in the difference of a resync. It is one higher if the hub starts at 0, and the store at 1.
 fn is_plausible([created, modified, version, _]: [i64; 4], revision: i64) -> bool {
     (created, modified) == (NO_REVISIONS, 0)
-        || (1..=revision.max(MAX_COUNT)).contains(&modified)
+        || (1..=revision.saturating_add(1)).contains(&modified)
             && (0..=modified).contains(&created)
-            && (0..=MAX_COUNT).contains(&version)
+            && (0..=MAX_VERSION).contains(&version)
 }
 
 /// Converts the event of a record to etcd's event, for `Store::event`. A value that is
@@ -329,6 +329,12 @@ mod tests {
                 assert_eq!(prev.value, value);
             }
         }
+    }
+
+    #[test]
+    fn numbers_beyond_the_revision_are_no_record() {
+        let value = record(b"", [500, 900, 7, 0]);
+        assert_eq!(converted(value.clone()).kv.unwrap().value, value);
     }
 
     #[test]
