@@ -393,7 +393,8 @@ impl<'db> WriteTransaction<'db> {
     }
 
     /// Sets whether [`commit`](Self::commit) waits for the disk. With [`Durability::None`], watchers get the
-    /// events after the next commit or acknowledgement that does wait. No event is delivered that a crash could undo.
+    /// events after the next commit or acknowledgement that does wait. No event is delivered that a crash could undo,
+    /// but a new mirror or table watcher reads such commits.
     ///
     /// ```
     /// # use kvwatch_redb::{Options, WatchedDatabase};
