@@ -42,7 +42,10 @@ impl Line {
     /// Makes space for `more` bytes. Returns `false` if the budget is used up.
     pub(super) fn reserve(&mut self, more: usize, budget: &LineBudget) -> bool {
         let needed = self.text.len() + more;
-        let held = self.share.as_ref().map_or(0, |share| share.num_permits());
+        let held = self
+            .share
+            .as_ref()
+            .map_or(0, OwnedSemaphorePermit::num_permits);
         if needed <= held.max(ALWAYS_WHOLE) {
             return true;
         }
