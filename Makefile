@@ -163,6 +163,15 @@ histories: ## 2,000 random histories of each embedded source (HISTORIES=n, SEED=
 	HISTORIES=$(or $(HISTORIES),2000) $(TEST) --test sources -- --skip etcd_source
 	HISTORIES=$(or $(ETCD_HISTORIES),100) $(TEST) --test sources -- etcd_source
 
+.PHONY: sqlite-twins
+sqlite-twins: ## 5,000 random histories on a watched SQLite file and an unwatched twin (HISTORIES=n, SEED=n)
+	HISTORIES=$(or $(HISTORIES),5000) $(TEST) --test twin -- --nocapture
+
+.PHONY: sqlite-tools
+sqlite-tools: ## real Django and Alembic migrations beside a SQLite follower (RUNS=n); installs them from PyPI
+	@$(MAKE) -s packages DEBIAN_PACKAGES=python3-venv
+	CARGO='$(CARGO)' databases/sqlite/tests/frameworks/run
+
 .PHONY: crashes
 crashes: ## kill -9 the server and writers of watched databases fifty times under load, judged (KILLS=n for more)
 	KILLS=$(or $(KILLS),50) $(TEST) --test etcd -- crash:: --nocapture
