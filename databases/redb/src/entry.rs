@@ -121,10 +121,11 @@ impl<'a, 'k, K: Key + 'static, V: Value + 'static> OccupiedEntry<'a, 'k, K, V> {
         &mut self,
         value: impl Borrow<V::SelfType<'v>>,
     ) -> Result<AccessGuard<'_, V>> {
-        let _changing = self.recorder.all.changing();
-        let old = self.entry.insert(value.borrow())?;
-        self.recorder.push(Some(value.borrow()), Some(&old));
-        Ok(old)
+        self.recorder.all.change(|| {
+            let old = self.entry.insert(value.borrow())?;
+            self.recorder.push(Some(value.borrow()), Some(&old));
+            Ok(old)
+        })
     }
 
     /// Removes the key, and returns its value.
@@ -134,10 +135,11 @@ impl<'a, 'k, K: Key + 'static, V: Value + 'static> OccupiedEntry<'a, 'k, K, V> {
 
     /// Removes the key, and returns it with its value.
     pub fn remove_entry(self) -> Result<(K::SelfType<'k>, AccessGuard<'a, V>)> {
-        let _changing = self.recorder.all.changing();
-        let (key, old) = self.entry.remove_entry()?;
-        self.recorder.push(None, Some(&old));
-        Ok((key, old))
+        self.recorder.all.change(|| {
+            let (key, old) = self.entry.remove_entry()?;
+            self.recorder.push(None, Some(&old));
+            Ok((key, old))
+        })
     }
 }
 
@@ -160,10 +162,11 @@ impl<'a, 'k, K: Key + 'static, V: Value + 'static> VacantEntry<'a, 'k, K, V> {
 
     /// Inserts the key with this value.
     pub fn insert<'v>(self, value: impl Borrow<V::SelfType<'v>>) -> Result<ValueMut<'a, V>> {
-        let _changing = self.recorder.all.changing();
-        let guard = self.entry.insert(value.borrow())?;
-        self.recorder.push::<V>(Some(value.borrow()), None);
-        Ok(ValueMut::new(guard, self.recorder))
+        self.recorder.all.change(|| {
+            let guard = self.entry.insert(value.borrow())?;
+            self.recorder.push::<V>(Some(value.borrow()), None);
+            Ok(ValueMut::new(guard, self.recorder))
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use redb::{AccessGuard, AccessGuardMut, StorageError, Value};
 
 use crate::key::WatchKey;
-use crate::recorder::{KeyRecorder, TableRecorder};
+use crate::recorder::{KeyRecorder, Operation, TableRecorder};
 
 /// A value that can be replaced: from [`WatchedTable::get_mut`](crate::WatchedTable::get_mut).
 pub struct ValueMut<'a, V: Value + 'static> {
@@ -30,12 +30,13 @@ impl<'a, V: Value + 'static> ValueMut<'a, V> {
     /// # Errors
     /// As redb.
     pub fn insert<'v>(&mut self, value: impl Borrow<V::SelfType<'v>>) -> Result<(), StorageError> {
-        let _changing = self.recorder.all.changing();
-        let value = value.borrow();
-        let old = V::as_bytes(&self.guard.value()).as_ref().to_vec();
-        self.guard.insert(value)?;
-        self.recorder.push_after::<V>(Some(value), Some(&old));
-        Ok(())
+        self.recorder.all.change(|| {
+            let value = value.borrow();
+            let old = V::as_bytes(&self.guard.value()).as_ref().to_vec();
+            self.guard.insert(value)?;
+            self.recorder.push_after::<V>(Some(value), Some(&old));
+            Ok(())
+        })
     }
 }
 
@@ -54,6 +55,8 @@ where
 {
     pub(crate) rows: redb::ExtractIf<'a, K, V, F>,
     pub(crate) recorder: TableRecorder<'a>,
+    /// redb removes the last rows only when the iterator is dropped.
+    pub(crate) _operation: Operation<'a>,
 }
 
 type Extracted<'a, K, V> = Result<(AccessGuard<'a, K>, AccessGuard<'a, V>), StorageError>;
@@ -74,13 +77,14 @@ where
         &mut self,
         next: impl FnOnce(&mut redb::ExtractIf<'a, K, V, F>) -> Option<Extracted<'a, K, V>>,
     ) -> Option<Extracted<'a, K, V>> {
-        let _changing = self.recorder.all.changing();
-        let row = next(&mut self.rows)?;
-        match &row {
-            Ok((key, old)) => self.recorder.key::<K>(&key.value()).push(None, Some(old)),
-            Err(_) => self.recorder.all.fail(),
-        }
-        Some(row)
+        self.recorder.all.change(|| {
+            let row = next(&mut self.rows)?;
+            match &row {
+                Ok((key, old)) => self.recorder.key::<K>(&key.value()).push(None, Some(old)),
+                Err(_) => self.recorder.all.fail(),
+            }
+            Some(row)
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The changes of a write transaction, as they are made.
 
-use std::cell::RefCell;
-use std::thread;
+use std::cell::{Cell, RefCell};
+use std::mem::ManuallyDrop;
 
 use kvwatch::PrevValue;
 use kvwatch_log::key::KeyWriter;
@@ -14,17 +14,23 @@ use crate::store::StoreError;
 /// The changes so far.
 pub(crate) struct Recorder {
     changes: RefCell<Result<kvwatch_log::Transaction, CommitError>>,
+    /// The operations that have begun and not ended. Their events may differ from their changes.
+    unfinished: Cell<usize>,
 }
 
 impl Recorder {
     pub(crate) fn new(changes: kvwatch_log::Transaction) -> Self {
         Self {
             changes: RefCell::new(Ok(changes)),
+            unfinished: Cell::new(0),
         }
     }
 
     /// What was recorded, unless something went wrong.
     pub(crate) fn into_changes(self) -> Result<kvwatch_log::Transaction, CommitError> {
+        if self.unfinished.get() > 0 {
+            self.fail();
+        }
         self.changes.into_inner()
     }
 
@@ -46,9 +52,18 @@ impl Recorder {
         }
     }
 
-    /// Lets the commit fail if the thread panics before the result is dropped: in the code of a key or a value.
-    pub(crate) fn changing(&self) -> Changing<'_> {
-        Changing(self)
+    /// Changes a table and records the change. The commit fails if that panics, in the code of a key for example.
+    pub(crate) fn change<T>(&self, change: impl FnOnce() -> T) -> T {
+        let operation = ManuallyDrop::new(self.begin());
+        let changed = change();
+        drop(ManuallyDrop::into_inner(operation));
+        changed
+    }
+
+    /// Lets the commit fail unless the result is dropped first.
+    pub(crate) fn begin(&self) -> Operation<'_> {
+        self.unfinished.set(self.unfinished.get() + 1);
+        Operation(&self.unfinished)
     }
 
     /// Lets the commit fail, because what was recorded may differ from what was changed.
@@ -57,13 +72,12 @@ impl Recorder {
     }
 }
 
-pub(crate) struct Changing<'a>(&'a Recorder);
+/// An operation that ends when this is dropped.
+pub(crate) struct Operation<'a>(&'a Cell<usize>);
 
-impl Drop for Changing<'_> {
+impl Drop for Operation<'_> {
     fn drop(&mut self) {
-        if thread::panicking() {
-            self.0.fail();
-        }
+        self.0.set(self.0.get() - 1);
     }
 }
 

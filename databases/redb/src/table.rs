@@ -56,11 +56,12 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         key: impl Borrow<K::SelfType<'k>>,
         value: impl Borrow<V::SelfType<'v>>,
     ) -> Result<Option<AccessGuard<'_, V>>, StorageError> {
-        let _changing = self.recorder.all.changing();
-        let (key, value) = (key.borrow(), value.borrow());
-        let old = self.table.insert(key, value)?;
-        self.recorder.key::<K>(key).push(Some(value), old.as_ref());
-        Ok(old)
+        self.recorder.all.change(|| {
+            let (key, value) = (key.borrow(), value.borrow());
+            let old = self.table.insert(key, value)?;
+            self.recorder.key::<K>(key).push(Some(value), old.as_ref());
+            Ok(old)
+        })
     }
 
     /// Returns the value of a key, if there is one, so that you can replace it.
@@ -93,13 +94,14 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         &mut self,
         key: impl Borrow<K::SelfType<'k>>,
     ) -> Result<Option<AccessGuard<'_, V>>, StorageError> {
-        let _changing = self.recorder.all.changing();
-        let key = key.borrow();
-        let old = self.table.remove(key)?;
-        if old.is_some() {
-            self.recorder.key::<K>(key).push(None, old.as_ref());
-        }
-        Ok(old)
+        self.recorder.all.change(|| {
+            let key = key.borrow();
+            let old = self.table.remove(key)?;
+            if old.is_some() {
+                self.recorder.key::<K>(key).push(None, old.as_ref());
+            }
+            Ok(old)
+        })
     }
 
     /// Removes the first key, and returns it with its value.
@@ -107,12 +109,13 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
     /// # Errors
     /// As redb.
     pub fn pop_first(&mut self) -> Row<'_, K, V> {
-        let _changing = self.recorder.all.changing();
-        let popped = self.table.pop_first()?;
-        if let Some((key, old)) = &popped {
-            self.recorder.key::<K>(&key.value()).push(None, Some(old));
-        }
-        Ok(popped)
+        self.recorder.all.change(|| {
+            let popped = self.table.pop_first()?;
+            if let Some((key, old)) = &popped {
+                self.recorder.key::<K>(&key.value()).push(None, Some(old));
+            }
+            Ok(popped)
+        })
     }
 
     /// Removes the last key, and returns it with its value.
@@ -120,19 +123,20 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
     /// # Errors
     /// As redb.
     pub fn pop_last(&mut self) -> Row<'_, K, V> {
-        let _changing = self.recorder.all.changing();
-        let popped = self.table.pop_last()?;
-        if let Some((key, old)) = &popped {
-            self.recorder.key::<K>(&key.value()).push(None, Some(old));
-        }
-        Ok(popped)
+        self.recorder.all.change(|| {
+            let popped = self.table.pop_last()?;
+            if let Some((key, old)) = &popped {
+                self.recorder.key::<K>(&key.value()).push(None, Some(old));
+            }
+            Ok(popped)
+        })
     }
 
     /// Returns an iterator that removes and yields the rows of a range for which `predicate` returns `true`. Rows
     /// that it does not reach stay in the table.
     ///
     /// # Errors
-    /// As redb. After the iterator has yielded an error, the transaction cannot be committed.
+    /// As redb. If the iterator yields an error or is leaked, the transaction cannot be committed.
     pub fn extract_if<F: for<'f> FnMut(K::SelfType<'f>, V::SelfType<'f>) -> bool>(
         &mut self,
         range: impl KeyRange<K>,
@@ -141,6 +145,7 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         Ok(ExtractIf {
             rows: self.table.extract_if(range, predicate)?,
             recorder: self.recorder.clone(),
+            _operation: self.recorder.all.begin(),
         })
     }
 
@@ -180,18 +185,19 @@ impl<'txn, K: WatchKey, V: Value + 'static> WatchedTable<'txn, K, V> {
         range: impl KeyRange<K>,
         mut keep: impl for<'f> FnMut(K::SelfType<'f>, V::SelfType<'f>) -> bool,
     ) -> Result<(), StorageError> {
-        let _changing = self.recorder.all.changing();
-        let recorder = self.recorder.all;
-        let removed = self.table.retain_in(range, |key, value| {
-            let watched = self.recorder.key::<K>(&key);
-            let old = V::as_bytes(&value).as_ref().to_vec();
-            let is_kept = keep(key, value);
-            if !is_kept {
-                watched.push_after::<V>(None, Some(&old));
-            }
-            is_kept
-        });
-        removed.inspect_err(|_| recorder.fail())
+        self.recorder.all.change(|| {
+            let recorder = self.recorder.all;
+            let removed = self.table.retain_in(range, |key, value| {
+                let watched = self.recorder.key::<K>(&key);
+                let old = V::as_bytes(&value).as_ref().to_vec();
+                let is_kept = keep(key, value);
+                if !is_kept {
+                    watched.push_after::<V>(None, Some(&old));
+                }
+                is_kept
+            });
+            removed.inspect_err(|_| recorder.fail())
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use kvwatch::{PrevValue, Selector, WatchOptions};
-use kvwatch_redb::{Entry, Options, StoreError, WatchedDatabase, watched_key};
+use kvwatch_redb::{CommitError, Entry, Options, StoreError, WatchedDatabase, watched_key};
 use redb::{MultimapTableDefinition, MultimapTableHandle, ReadableTable, TableDefinition};
 
 use crate::{NUMBERS, TEXTS, in_memory, open, put, receive};
@@ -144,4 +144,49 @@ fn entries_record_their_changes() -> Result<(), redb::Error> {
     ];
     assert_eq!(Vec::from_iter(changes), expected);
     Ok(())
+}
+
+#[test]
+fn leaked_iterator_fails_the_commit() {
+    let (database, hub) = open();
+    put(&database, "a", "1");
+    let revision = put(&database, "b", "2");
+    let write = database.begin_write().unwrap();
+    let mut texts = write.open_watched_table(TEXTS).unwrap();
+    let mut rows = texts.extract_if(.., |_, _| true).unwrap();
+    rows.next().unwrap().unwrap();
+    std::mem::forget(rows);
+    drop(texts);
+    assert!(matches!(
+        write.commit(),
+        Err(CommitError::Database(StoreError::Interrupted))
+    ));
+    assert_eq!(hub.bookmark().revision, revision);
+}
+
+#[test]
+fn destructor_commits_during_a_panic() {
+    struct Lease<'a>(&'a WatchedDatabase);
+
+    impl Drop for Lease<'_> {
+        fn drop(&mut self) {
+            let write = self.0.begin_write().unwrap();
+            let mut texts = write.open_watched_table(TEXTS).unwrap();
+            texts.remove("lease").unwrap();
+            drop(texts);
+            _ = write.commit();
+        }
+    }
+
+    let (database, _hub) = open();
+    put(&database, "lease", "held");
+    std::thread::scope(|scope| {
+        let holder = scope.spawn(|| {
+            let _lease = Lease(&database);
+            panic!("the holder fails");
+        });
+        holder.join().unwrap_err();
+    });
+    let texts = database.begin_read().unwrap().open_table(TEXTS).unwrap();
+    assert!(texts.get("lease").unwrap().is_none());
 }
