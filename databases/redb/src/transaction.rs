@@ -200,11 +200,12 @@ impl<'db> WriteTransaction<'db> {
     /// Opens a multimap table. Its changes are not recorded: use [`record`](Self::record).
     ///
     /// # Errors
-    /// As redb.
+    /// [`Watched`](TableError::Watched) if the name is that of a watched table; otherwise as redb.
     pub fn open_multimap_table<K: Key + 'static, V: Key + 'static>(
         &self,
         definition: MultimapTableDefinition<'_, K, V>,
     ) -> Result<MultimapTable<'_, K, V>, TableError> {
+        self.refuse_watched(definition.name())?;
         Ok(self.inner.open_multimap_table(definition)?)
     }
 

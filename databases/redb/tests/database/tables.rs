@@ -37,6 +37,16 @@ fn failed_open_stores_nothing() {
     assert_eq!(receive(&mut watcher).key(), "texts/a");
 }
 
+#[test]
+fn deleted_table_keeps_its_name() {
+    let (database, _hub) = open();
+    put(&database, "a", "1");
+    let write = database.begin_write().unwrap();
+    write.delete_watched_table(TEXTS).unwrap();
+    let multimap = write.open_multimap_table(MultimapTableDefinition::<u8, u8>::new("texts"));
+    assert!(matches!(multimap, Err(TableError::Watched { .. })));
+}
+
 /// The rows are those that the first release left behind.
 #[test]
 fn repairs_entries_of_failed_opens() {
