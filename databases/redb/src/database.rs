@@ -225,16 +225,15 @@ impl WatchedDatabase {
     /// ```
     ///
     /// # Errors
-    /// As [`watch_table`](Self::watch_table). In a follower, [`NotWatched`](StoreError::NotWatched) if the writer has
-    /// the table and does not watch it.
+    /// As [`watch_table`](Self::watch_table). In a follower, [`NotWatched`](StoreError::NotWatched) until the writer
+    /// watches the table.
     pub fn mirror<K: WatchKey, V: Value + 'static>(
         &self,
         table: TableDefinition<'_, K, V>,
     ) -> Result<(Mirror, MirrorDriver<TableReader<K, V>>), WatchTableError> {
-        // Checked first: the writer may create and watch the table in between.
-        let exists = self.log.database().is_follower() && self.exists(table)?;
         let (reader, since) = self.reader(table)?;
-        if exists && since.is_none() {
+        // A mirror would miss the rows that the writer inserts before it watches the table.
+        if since.is_none() {
             return Err(StoreError::NotWatched.into());
         }
         Ok(Mirror::watch(&self.hub, selector(table), reader)?)
@@ -367,23 +366,14 @@ impl WatchedDatabase {
             return Ok(Some(registered.since));
         }
         if self.log.database().is_follower() {
-            return self.exists(table).map(|_| None);
+            return match self.begin_read()?.open_table(table) {
+                Ok(_) | Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
+                Err(error) => Err(WatchTableError::Table(error.into())),
+            };
         }
         let write = self.begin_write()?;
         drop(write.open_watched_table(table)?);
         Ok(Some(write.commit()?))
-    }
-
-    /// Whether the table exists. Fails if it has other types.
-    fn exists<K: WatchKey, V: Value + 'static>(
-        &self,
-        table: TableDefinition<'_, K, V>,
-    ) -> Result<bool, WatchTableError> {
-        match self.begin_read()?.open_table(table) {
-            Ok(_) => Ok(true),
-            Err(redb::TableError::TableDoesNotExist(_)) => Ok(false),
-            Err(error) => Err(WatchTableError::Table(error.into())),
-        }
     }
 
     /// Declares a table, and returns its reader with the result of [`declare`](Self::declare).

@@ -55,6 +55,9 @@ fn follower_watches_a_table_before_the_writer() {
     let (writer, follower) = writer_and_follower(directory.path());
     let mut texts = follower.watch_table(TEXTS).unwrap();
     assert_eq!(texts.recv().unwrap().changes().count(), 0);
+    // It would miss rows that are inserted before the table is watched.
+    assert!(follower.mirror(TEXTS).is_err());
+    writer.declare_table(TEXTS).unwrap();
     let (mirror, mut driver) = follower.mirror(TEXTS).unwrap();
     let driving = std::thread::spawn(move || driver.run());
 
