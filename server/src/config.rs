@@ -16,6 +16,7 @@ mod command_line;
 mod completion;
 pub(crate) mod duration;
 mod environment;
+mod exposure;
 mod file;
 mod names;
 mod setting;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
+use super::exposure;
 use super::names::{FlagKind, Meaning, Names};
 use super::setting::{Origin, Setting};
 use super::table::{self, Class};
@@ -86,6 +87,14 @@ impl<'n, 'c> Completion<'n, 'c> {
         sources: &mut [Vec<Setting>],
         file: &[Setting],
     ) -> Result<(), String> {
+        let refuse = |Setting { place, .. }: &Setting| {
+            format!(
+                "{place} restricts access, but a file of options replaces it: move it into the file"
+            )
+        };
+        if let Some(setting) = exposure::widened(sources, file) {
+            return Err(refuse(setting));
+        }
         let is_etcds = |setting: &mut Setting| table::class(&setting.name).is_some();
         for source in sources {
             for setting in source.extract_if(.., is_etcds) {
@@ -94,11 +103,8 @@ impl<'n, 'c> Completion<'n, 'c> {
                         setting.is_on().is_some() && other.is_on() == setting.is_on();
                     other.name == setting.name && (other.value == setting.value || is_same_switch)
                 };
-                let place = &setting.place;
                 if restricts(&setting) && !file.iter().any(repeats) {
-                    return Err(format!(
-                        "{place} restricts access, but a file of options replaces it: move it into the file"
-                    ));
+                    return Err(refuse(&setting));
                 }
                 self.has_replaced_data |= setting.name == "data-dir";
                 self.beside_file.push(setting.place);

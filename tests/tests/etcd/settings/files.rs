@@ -78,6 +78,37 @@ fn file_does_not_drop_restrictions() {
 }
 
 #[test]
+fn file_does_not_widen_addresses_or_origins() {
+    let (clients, metrics) = ("listen-client-urls", "listen-metrics-urls");
+    for (name, flag, in_file, is_wider) in [
+        (clients, "http://127.0.0.1:1", "http://0.0.0.0:1", true),
+        (clients, "http://localhost:1", "http://db.invalid:1", true),
+        (clients, "https://127.0.0.1:1", "http://127.0.0.1:1", true),
+        (clients, "unix:///run/kv.sock", "", true),
+        (metrics, "http://127.0.0.1:1", "http://[::]:1", true),
+        ("cors", "https://a.example", "*", true),
+        ("cors", "https://a.example", "https://b.example", true),
+        (clients, "http://0.0.0.0:1", "https://db.invalid:2", false),
+        (clients, "http://db.invalid:1", "http://DB.invalid:2", false),
+        (clients, "http://localhost:1", "http://127.0.0.1:2", false),
+        (clients, "http://db.invalid:1", "", false),
+        (metrics, "http://127.0.0.1:1", "", false),
+        ("cors", "*", "https://a.example", false),
+        ("cors", "http://a.example,http://b", "http://B/", false),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, format!("data-dir: d\n{name}: '{in_file}'")).unwrap();
+        let mut server = Command::new(PROGRAM);
+        server.arg("--config").arg(file.path());
+        // The parser refuses the last flag, and so the server never listens.
+        let output = server.args([&format!("--{name}={flag}"), "--unknown"]);
+        let refused = String::from_utf8(output.output().unwrap().stderr).unwrap();
+        let is_refused = refused.contains("move it into the file");
+        assert_eq!(is_refused, is_wider, "{flag} {in_file}: {refused}");
+    }
+}
+
+#[test]
 fn reads_files_with_any_line_end() {
     for end in ["\n", "\r\n", "\r"] {
         let text = ["# Settings", "data-dir: d", "snapshot-count: 5", ""].join(end);
