@@ -49,7 +49,8 @@ impl ClientCertVerifier for ClientVerifier {
                 return Err(CertificateError::Revoked.into());
             }
             if !revocations.cover(client, chain.iter().chain(&self.trusted)) {
-                let reason = "--client-crl-file has no list that the CA of the client's certificate has signed";
+                let reason = "--client-crl-file has no list that the CA of the client's certificate has signed, \
+                              or only a partial one such as a delta list";
                 return Err(refuse(reason.to_owned()));
             }
         }

@@ -14,6 +14,15 @@ use crate::login::der::{INTEGER, SEQUENCE, Values};
 
 /// The tags of the two types of time.
 const TIMES: [u8; 2] = [0x17, 0x18];
+/// The tag of a list's extensions.
+const EXTENSIONS: u8 = 0xa0;
+/// The flag of a critical extension.
+const CRITICAL: (u8, &[u8]) = (0x01, &[0xff]);
+/// The identifiers of two extensions: `deltaCRLIndicator` and `issuingDistributionPoint`.
+const DELTA: &[u8] = &[0x55, 0x1d, 27];
+const SCOPE: &[u8] = &[0x55, 0x1d, 28];
+/// The fields of a scope that leave no client out: `distributionPoint` and `onlyContainsUserCerts`.
+const CLIENT_SCOPES: [u8; 2] = [0xa0, 0x81];
 
 /// The lists of a file.
 #[derive(Debug)]
@@ -26,6 +35,8 @@ pub(super) struct Revocations {
 struct List {
     issuer: Vec<u8>,
     serials: HashSet<Vec<u8>>,
+    /// Whether a client that it does not name is valid. Other lists can only revoke.
+    is_complete: bool,
     signed: Vec<u8>,
     algorithm: Vec<u8>,
     signature: Vec<u8>,
@@ -56,7 +67,7 @@ impl Revocations {
         })
     }
 
-    /// Whether the issuer of this certificate, which is among `authorities`, has signed a list.
+    /// Whether the issuer of this certificate, which is among `authorities`, has signed a complete list.
     pub(super) fn cover<'a>(
         &self,
         der: &[u8],
@@ -67,7 +78,8 @@ impl Revocations {
         };
         let authorities = authorities.filter_map(|der| Certificate::parse(der));
         let mut issuers = authorities.filter(|ca| ca.subject == issuer);
-        issuers.any(|ca| self.of(issuer).any(|list| self.has_signed(&ca, list)))
+        let complete = || self.of(issuer).filter(|list| list.is_complete);
+        issuers.any(|ca| complete().any(|list| self.has_signed(&ca, list)))
     }
 
     /// Removes the revoked CAs, and the CAs below them. Clients need not present a trusted CA, so a check of
@@ -124,7 +136,16 @@ impl List {
             (INTEGER, serial) => Some(serial.to_vec()),
             _ => None,
         };
+        let extensions = match fields.next_if(|(tag, _)| *tag == EXTENSIONS) {
+            Some((_, extensions)) => all_values(Values(extensions).next()?.1)?,
+            None => Vec::new(),
+        };
+        let mut is_complete = true;
+        for (_, extension) in extensions {
+            is_complete &= !narrows(extension)?;
+        }
         Some(Self {
+            is_complete,
             issuer: issuer.to_vec(),
             serials: entries.into_iter().map(serial).collect::<Option<_>>()?,
             signed: signed.to_vec(),
@@ -133,6 +154,19 @@ impl List {
             signature: parts.next()?.1.get(1..)?.to_vec(),
         })
     }
+}
+
+/// Whether a list with this extension may leave revoked clients out (RFC 5280, section 5.2).
+fn narrows(extension: &[u8]) -> Option<bool> {
+    let fields = all_values(extension)?;
+    Some(match fields.first()?.1 {
+        DELTA => true,
+        SCOPE => {
+            let scope = all_values(Values(fields.last()?.1).next()?.1)?;
+            scope.iter().any(|(tag, _)| !CLIENT_SCOPES.contains(tag))
+        }
+        _ => fields.contains(&CRITICAL),
+    })
 }
 
 /// The values of a sequence. `None` if bytes are left over.

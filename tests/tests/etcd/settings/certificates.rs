@@ -157,6 +157,34 @@ fn refuses_clients_of_a_revoked_intermediate() {
 }
 
 #[test]
+fn partial_lists_do_not_vouch_for_clients() {
+    let pki = Pki::new();
+    let point = |scope| format!("issuingDistributionPoint = critical,@point\n[point]\n{scope}");
+    for (extension, is_complete) in [
+        ("2.5.29.27 = critical,ASN1:INTEGER:1".to_owned(), false),
+        ("1.2.3.4 = critical,ASN1:NULL".to_owned(), false),
+        (point("onlyCA = TRUE"), false),
+        (point("onlysomereasons = keyCompromise"), false),
+        (point("indirectCRL = TRUE"), false),
+        ("1.2.3.4 = ASN1:NULL".to_owned(), true),
+        (point("fullname = URI:file:///list\nonlyuser = TRUE"), true),
+    ] {
+        pki.revoke("root", &[], 2);
+        let section = format!("[more]\n{extension}\n");
+        pki.write("more.conf", section.as_bytes());
+        pki.join("ca.conf", &["ca.conf", "more.conf"]);
+        pki.openssl(
+            "ca -config ca.conf -cert root.pem -keyfile root.key -gencrl -crldays 1 -crlexts more -out part.crl",
+        );
+        let (server, _log) = pki.server("root.pem", Some("part.crl"));
+        let is_served = || pki.is_served(server.address(), "client");
+        assert_eq!(is_served(), is_complete, "{extension}");
+        pki.join("part.crl", &["part.crl", "root.crl"]);
+        eventually("the complete list counts", is_served);
+    }
+}
+
+#[test]
 fn version_1_lists_revoke_on_every_address() {
     let (pki, etcd) = (Pki::new(), EtcdProcess::start());
     pki.issue("other", "root", LEAF);
