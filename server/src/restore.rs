@@ -7,12 +7,14 @@
 //!   check   what is in a snapshot or a store
 //!     input     the file of a snapshot, and its hash
 //!       wal       writes that the file lacks
+//!         effect    whether they changed anything
 //!       contents  what etcd keeps in its buckets
 //! ```
 
 mod args;
 mod check;
 mod contents;
+mod effect;
 mod input;
 mod make;
 mod site;

@@ -99,7 +99,7 @@ impl<'i> Input<'i> {
         if !self.is_trusted && contents.has_foreign_tail()? {
             return Err("it has extra bytes after its hash".into());
         }
-        let warning = match wal::writes_after(self.path, contents.applied)? {
+        let warning = match wal::writes_after(self.path, &contents)? {
             0 => "the snapshot has no hash, so damage within its values would not be noticed. If it is \
                   member/snap/db of an etcd that was killed or still runs, the last writes are only in \
                   that etcd's WAL, and are missing here"

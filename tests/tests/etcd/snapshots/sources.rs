@@ -110,6 +110,44 @@ async fn writes_left_in_etcds_wal_are_reported() {
     assert!(run(&["check", text(&db)]).contains("30 keys"));
 }
 
+#[test]
+fn ignores_wal_entries_that_changed_nothing() {
+    let create = |key| format!("create(\"{key}\") = \"0\"\n\nput {key} v\n\nget {key}\n\n");
+    let swap = |old| format!("value(\"a\") = \"{old}\"\n\ndel a\n\n\n");
+    for (last, input, is_lost) in [
+        (&["del", "b", "--prefix"][..], String::new(), false),
+        (&["del", "a", "--prefix"], String::new(), true),
+        (&["txn"], create("gone"), true),
+        (&["txn"], swap("new"), true),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let [data, saved] = ["etcd", "saved"].map(|name| folder.path().join(name));
+        let flags = ["--data-dir", text(&data), "--backend-batch-interval=1h"];
+        let etcd = EtcdProcess::start_with("http", &flags);
+        let etcdctl = Etcdctl::new(etcd.address());
+        for line in ["put a old", "put a new", "put gone v", "del gone"] {
+            let _output = etcdctl.run(&line.split(' ').collect::<Vec<_>>());
+        }
+        let _log = etcdctl.run(&["snapshot", "save", text(&saved)]);
+        // etcd 3.4 does not record in `db` that it has applied these, even when it shuts down.
+        let _output = etcdctl.run(&["del", "gone"]);
+        let _output = etcdctl.fail(&["put", "a", "v", "--lease=7"]);
+        let _output = etcdctl.feed(&["txn"], &create("a"));
+        let _output = etcdctl.feed(&["txn"], &swap("old"));
+        // A later release writes `db` after a delete, so copy it before.
+        let db = data.join("member/snap/db");
+        fs::copy(&db, &saved).unwrap();
+        let _output = etcdctl.feed(last, &input);
+        drop(etcd);
+        fs::copy(&saved, &db).unwrap();
+        if is_lost {
+            assert_refused(&db, "only in etcd's WAL");
+        } else {
+            assert!(run(&["check", text(&db)]).contains("1 key"));
+        }
+    }
+}
+
 #[tokio::test]
 async fn saved_lease_times_are_carried_both_ways() {
     let mut server = ServerProcess::start(SERVER, &[]);
