@@ -3,9 +3,9 @@
 //! redb and the journal reach their files through redb's [`StorageBackend`], so that the tests can
 //! put a disk that fails, or a loss of power, below both.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use redb5::StorageBackend;
@@ -100,6 +100,11 @@ pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
         // Whoever may create a name there may still not read the directory.
         Err(_) => Ok(()),
     }
+}
+
+/// Whether both describe one file, under whatever names.
+pub(crate) fn is_same(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
 /// Locks a file until it is closed. Returns false if another process has locked it, and true on a file system

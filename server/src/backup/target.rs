@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
-use crate::disk::{COPY, DATA, JOURNAL, RESTORING, lock_alone, sync_name};
+use crate::disk::{COPY, DATA, JOURNAL, RESTORING, is_same, lock_alone, sync_name};
 
 /// An open destination of a snapshot.
 pub(super) struct Target {
@@ -118,8 +118,4 @@ fn belongs_to_store(path: &Path, found: Option<&Metadata>, folder: &Path) -> boo
         files.is_some_and(|(found, own)| is_same(found, &own))
             || (name.eq_ignore_ascii_case(own) && is_beside_store())
     })
-}
-
-fn is_same(one: &Metadata, other: &Metadata) -> bool {
-    (one.dev(), one.ino()) == (other.dev(), other.ino())
 }

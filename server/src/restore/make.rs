@@ -53,7 +53,7 @@ pub(crate) fn restore(
 ) -> Result<Restored, AnyError> {
     let of_snapshot = |error: AnyError| -> AnyError { unreadable(snapshot, &*error).into() };
     let of_folder = |error| format!("{} cannot be used: {error}", folder.display());
-    let (site, file) = Site::claim(folder).map_err(of_folder)?;
+    let (site, file) = Site::claim(folder, snapshot).map_err(of_folder)?;
     let input = Input::open(snapshot, options.skip_hash_check, progress).map_err(of_snapshot)?;
     let (contents, warning) = input.contents().map_err(of_snapshot)?;
     let logins = contents.logins().map_err(of_snapshot)?.warning();

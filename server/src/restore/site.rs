@@ -10,7 +10,7 @@ use std::path::Path;
 use redb5::StorageBackend;
 use redb5::backends::FileBackend;
 
-use crate::disk::{DATA, Disk, Folder, JOURNAL, RESTORING, lock_alone};
+use crate::disk::{DATA, Disk, Folder, JOURNAL, RESTORING, is_same, lock_alone};
 
 /// A directory that this process restores into. Dropping it before [`finish`](Self::finish) leaves the directory
 /// as it was found.
@@ -27,8 +27,8 @@ impl<'s> Site<'s> {
     /// Creates the directory if it is missing, and returns its empty data file.
     ///
     /// # Errors
-    /// If it has a store, or another restore uses it.
-    pub(super) fn claim(path: &'s Path) -> io::Result<(Self, FileBackend)> {
+    /// If it has a store, if another restore uses it, or if that file is the `snapshot` itself.
+    pub(super) fn claim(path: &'s Path, snapshot: &Path) -> io::Result<(Self, FileBackend)> {
         let is_new = !path.exists();
         let disk = Folder::create(path)?;
         let lock = File::open(path)?;
@@ -36,6 +36,12 @@ impl<'s> Site<'s> {
             return Err(io::Error::other("another restore is writing to it"));
         }
         require_no_store(path)?;
+        if let (Ok(input), Ok(output)) = (snapshot.metadata(), path.join(RESTORING).metadata())
+            && is_same(&input, &output)
+        {
+            let taken = format!("a restore overwrites {RESTORING}: move the snapshot");
+            return Err(io::Error::other(taken));
+        }
         let site = Self {
             path,
             disk,

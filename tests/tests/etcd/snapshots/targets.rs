@@ -67,6 +67,17 @@ async fn backups_write_into_pipes() {
 }
 
 #[tokio::test]
+async fn restore_never_overwrites_its_snapshot() {
+    let server = stopped_store(3).await;
+    let (store, new) = (server.store(), tempfile::tempdir().unwrap());
+    let file = new.path().join("kvwatch.redb.part");
+    run(&["backup", "--data", text(&store), text(&file)]);
+    let refused = fail(&["restore", text(&file), "--data", text(new.path())]);
+    assert!(run(&["check", text(&file)]).contains("3 keys"));
+    assert!(refused.contains("move the snapshot"), "{refused}");
+}
+
+#[tokio::test]
 async fn two_commands_never_write_one_file() {
     let server = stopped_store(3).await;
     let store = server.store();
