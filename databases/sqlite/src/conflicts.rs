@@ -43,6 +43,8 @@ pub(crate) struct Conflicts {
     pub(crate) nests: bool,
     /// A `BEFORE` trigger of the user may put rows in the way after the lookups have run.
     pub(crate) writes_before: bool,
+    /// A trigger in the action of a foreign key may `FAIL`. SQLite then keeps the change, and skips its `AFTER` triggers.
+    pub(crate) cascade_may_fail: bool,
 }
 
 impl Conflicts {
@@ -75,12 +77,14 @@ impl Conflicts {
             });
         }
         let own = writing_triggers(connection, &table.name)?;
-        let mut nests = !own.is_empty();
+        let (mut nests, mut reaches_triggers) = (!own.is_empty(), false);
         for reached in query(connection, REACHED, [&table.name], |row| row.get(0))? {
             let reached: String = reached;
             nests |= reached == table.name || !writing_triggers(connection, &reached)?.is_empty();
+            reaches_triggers |= !user_triggers(connection, &reached)?.is_empty();
         }
         Ok(Self {
+            cascade_may_fail: reaches_triggers && mentions_fail(connection)?,
             writes_before: !lookups.is_empty() && own.contains(&true),
             lookups,
             nests,
@@ -88,11 +92,24 @@ impl Conflicts {
     }
 }
 
-/// For each trigger of the user that writes, whether it runs before the change.
-fn writing_triggers(connection: &Connection, table: &str) -> rusqlite::Result<Vec<bool>> {
+/// The SQL of the user's triggers on a table.
+fn user_triggers(connection: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
     let sql = "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
                AND name NOT LIKE 'kvwatch\\_%' ESCAPE '\\'";
-    let triggers: Vec<String> = query(connection, sql, [table], |row| row.get(0))?;
+    query(connection, sql, [table], |row| row.get(0))
+}
+
+/// Whether the user's schema has `RAISE(FAIL)`, `OR FAIL` or `ON CONFLICT FAIL`.
+fn mentions_fail(connection: &Connection) -> rusqlite::Result<bool> {
+    let sql = "SELECT sql FROM sqlite_master WHERE sql LIKE '%fail%' AND name NOT GLOB 'kvwatch_*'";
+    let found: Vec<String> = query(connection, sql, [], |row| row.get(0))?;
+    let has_word = |sql: &String| tokenize(sql).iter().any(|word| word.is("FAIL"));
+    Ok(found.iter().any(has_word))
+}
+
+/// For each trigger of the user that writes, whether it runs before the change.
+fn writing_triggers(connection: &Connection, table: &str) -> rusqlite::Result<Vec<bool>> {
+    let triggers = user_triggers(connection, table)?;
     let writes = |word: &Token<'_>| {
         let verbs = ["INSERT", "UPDATE", "DELETE", "REPLACE"];
         verbs.iter().any(|verb| word.is(verb))
@@ -110,8 +127,8 @@ fn writing_triggers(connection: &Connection, table: &str) -> rusqlite::Result<Ve
 struct NewRow<'a> {
     table: &'a Table,
     columns: Vec<Column>,
-    /// For each column, the expression that generates it.
-    generated: Vec<Option<&'a [Token<'a>]>>,
+    /// The definition of each column.
+    definitions: Vec<&'a [Token<'a>]>,
     /// The rowid that an insert gets if it names none.
     next_rowid: String,
 }
@@ -137,7 +154,7 @@ impl<'a> NewRow<'a> {
         Ok(Self {
             table,
             columns,
-            generated: list(created).0.into_iter().map(generator).collect(),
+            definitions: list(created).0,
             next_rowid: format!("{last} + 1"),
         })
     }
@@ -204,6 +221,15 @@ impl<'a> NewRow<'a> {
         }
     }
 
+    /// Gives a value the affinity and the collation of a column, which decide how it compares. `NEW` has no affinity,
+    /// and a subquery has that of its last part.
+    fn as_column(&self, nth: usize, value: &str) -> String {
+        let (table, name) = (quote(&self.table.name), quote(&self.columns[nth].name));
+        let collation = self.definitions.get(nth).and_then(|it| collation(it));
+        let collation = collation.unwrap_or("BINARY");
+        format!("(SELECT {value} UNION ALL SELECT {name} FROM {table} WHERE 0) COLLATE {collation}")
+    }
+
     fn key_name(&self) -> String {
         quote(&self.table.columns[self.table.keys[0]].name)
     }
@@ -231,7 +257,7 @@ impl<'a> Values<'a> {
     fn column(&mut self, nth: usize) -> String {
         self.read.insert(nth);
         let (row, column) = (self.row, &self.row.columns[nth]);
-        if let Some(Some(generator)) = row.generated.get(nth)
+        if let Some(generator) = row.definitions.get(nth).and_then(|it| generator(it))
             && !self.open.contains(&nth)
         {
             self.open.push(nth);
@@ -253,7 +279,11 @@ impl<'a> Values<'a> {
         let mut columns = vec!["NULL".to_owned()];
         for nth in &row.mentioned(expression) | &row.mentioned(guard) {
             let name = quote(&row.columns[nth].name);
-            columns.push(format!("{} AS {name}", self.column(nth)));
+            let mut value = self.column(nth);
+            if compares(expression) || compares(guard) {
+                value = row.as_column(nth, &value);
+            }
+            columns.push(format!("{value} AS {name}"));
         }
         let mut value = print(expression);
         if !guard.is_empty() {
@@ -272,6 +302,24 @@ fn generator<'a>(definition: &'a [Token<'a>]) -> Option<&'a [Token<'a>]> {
     let is_start = |pair: &[Token<'_>]| pair[0].is("AS") && pair[1].is("(");
     let start = definition.windows(2).position(is_start)?;
     list(&definition[start..]).0.first().copied()
+}
+
+/// The collation in the definition of a column, as it is written there.
+fn collation<'a>(definition: &[Token<'a>]) -> Option<&'a str> {
+    let (mut depth, mut found) = (0, None);
+    for pair in definition.windows(2) {
+        depth += i32::from(pair[0].is("(")) - i32::from(pair[0].is(")"));
+        if depth == 0 && pair[0].is("COLLATE") {
+            found = Some(pair[1].text);
+        }
+    }
+    found
+}
+
+fn compares(expression: &[Token<'_>]) -> bool {
+    let operators = ["=", "<", ">", "IS", "IN", "BETWEEN", "CASE"];
+    let is_operator = |token: &Token<'_>| operators.iter().any(|it| token.is(it));
+    expression.iter().any(is_operator)
 }
 
 /// A default as an expression. `None` if it needs a function of the application, which other writers lack.

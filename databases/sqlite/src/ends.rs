@@ -10,13 +10,8 @@ use rusqlite::{Connection, OpenFlags, OptionalExtension as _};
 use crate::error::Error;
 use crate::file::{self, PATIENCE};
 use crate::schema::query;
-use crate::state::{self, Health, Position, WHOLE};
-use crate::triggers::size;
+use crate::state::{self, Health, Position};
 
-/// The engine holds a revision in memory. Changes beyond these limits go into the next one, even in the middle of a
-/// transaction: the log does not tell where transactions end.
-const MAX_CHANGES: i64 = 100_000;
-const MAX_BYTES: i64 = 16 << 20;
 /// The most revisions in a [`Span`].
 const MAX_ENDS: usize = 1_024;
 const ENDING: &str = "-kvwatch-ends";
@@ -99,43 +94,24 @@ impl Ends {
                 return Ok(Begun::Diverged);
             }
             if last.0 < position.last {
-                self.extend(log, (last.0 + 1).max(position.floor))?;
+                self.extend(log, (last.0 + 1).max(position.floor), position.last)?;
             }
             Ok(Begun::At(position, self.span(from, position.last)?))
         })
     }
 
-    /// Ends revisions in the rows from this one on: where the log says so, where they grow too large, and at the last.
-    fn extend(&self, log: &Connection, first: i64) -> rusqlite::Result<()> {
+    /// Ends revisions in the rows from `first` on: where the log says so, and at `last`. It does not tell where other
+    /// transactions end.
+    fn extend(&self, log: &Connection, first: i64, last: i64) -> rusqlite::Result<()> {
         let sql = "INSERT INTO revisions VALUES(?1, ?2)";
         let mut insert = self.connection.prepare_cached(sql)?;
-        // Rows of format 1 have no size.
-        let size = match state::get::<i64>(log, "columns")? {
-            Some(_) => format!("ifnull(size, {})", size(&state::values_of_log(log)?)),
-            None => "ifnull(size, 0)".to_owned(),
-        };
         let sql =
-            format!("SELECT seq, mark, ends, {size} FROM kvwatch_log WHERE seq >= ?1 ORDER BY seq");
-        let mut rows = log.prepare_cached(&sql)?;
-        let (mut splits, mut open, mut changes, mut bytes) = (Vec::new(), None, 0, 0);
-        for row in rows.query_map([first], |row| row.try_into())? {
-            let (seq, mark, ends, size): (i64, i64, Option<i64>, i64) = row?;
-            (open, changes, bytes) = (Some((seq, mark)), changes + 1, bytes + size);
-            if ends == Some(WHOLE) {
-                splits.clear();
-            }
-            if ends.is_some() || changes >= MAX_CHANGES || bytes >= MAX_BYTES {
-                splits.extend(open.take());
-                (changes, bytes) = (0, 0);
-            }
-            if ends.is_some() {
-                splits
-                    .drain(..)
-                    .try_for_each(|end| insert.execute(end).map(drop))?;
-            }
+            "SELECT seq, mark FROM kvwatch_log WHERE seq >= ?1 AND (ends NOTNULL OR seq = ?2)";
+        let mut ends = log.prepare_cached(sql)?;
+        for end in ends.query_map([first, last], |row| <(i64, i64)>::try_from(row))? {
+            insert.execute(end?)?;
         }
-        let mut ends = splits.into_iter().chain(open);
-        ends.try_for_each(|end| insert.execute(end).map(drop))
+        Ok(())
     }
 
     /// The first revisions in `from..=to`. Read them before the log, so that none is older than its floor.
@@ -155,6 +131,12 @@ impl Ends {
     /// The end of the revision that has this row. If that is still open, the row itself.
     pub(crate) fn at_or_after(&self, seq: i64) -> rusqlite::Result<i64> {
         let sql = "SELECT ifnull(min(revision), ?1) FROM revisions WHERE revision >= ?1 AND ?1 > 0";
+        self.connection.query_row(sql, [seq], |row| row.get(0))
+    }
+
+    /// The last end up to this row, or 0.
+    pub(crate) fn at_or_before(&self, seq: i64) -> rusqlite::Result<i64> {
+        let sql = "SELECT ifnull(max(revision), 0) FROM revisions WHERE revision <= ?1";
         self.connection.query_row(sql, [seq], |row| row.get(0))
     }
 
@@ -272,10 +254,10 @@ mod tests {
             }
         }
 
-        fn append(&self, rows: usize, size: i64) {
+        fn append(&self, rows: usize) {
             for _ in 0..rows {
-                let append = "INSERT INTO kvwatch_log(tag, size) VALUES(5, ?1)";
-                self.log.execute(append, [size]).unwrap();
+                let append = "INSERT INTO kvwatch_log(tag) VALUES(5)";
+                self.log.execute(append, []).unwrap();
             }
         }
 
@@ -290,27 +272,16 @@ mod tests {
     }
 
     #[test]
-    fn splits_large_revisions_unless_they_are_whole() {
-        let log = Log::new();
-        log.append(5, MAX_BYTES / 2);
-        state::seal(&log.log).unwrap();
-        log.append(5, MAX_BYTES / 2);
-        state::seal_whole(&log.log).unwrap();
-        log.append(3, MAX_BYTES / 2);
-        assert_eq!(log.poll().unwrap(), [2, 4, 5, 10, 12, 13]);
-    }
-
-    #[test]
     fn ends_of_lost_rows_are_forgotten() {
         let log = Log::new();
         for _ in 0..3 {
-            log.append(1, 0);
+            log.append(1);
             log.poll();
         }
         // The disk has forgotten two rows, and others have their numbers.
         let forget = "DELETE FROM kvwatch_log WHERE seq > 1";
         log.log.execute(forget, []).unwrap();
-        log.append(5, 0);
+        log.append(5);
         assert_eq!(log.poll(), None);
         assert_eq!(log.ends.recover(&log.log).unwrap(), 1);
         assert_eq!(log.poll().unwrap(), [1, 6]);

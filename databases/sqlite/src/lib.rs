@@ -38,8 +38,8 @@
 //! # Revisions
 //!
 //! A revision is one or more whole transactions: those that were committed between two polls of a driver. Every
-//! program that follows the file gets the same ones. A commit through [`Driver::begin`] is a revision of its own. Other
-//! revisions are split after 100,000 changes or 16 MiB, even within a transaction, so that memory stays bounded.
+//! program that follows the file gets the same ones. A commit through [`Driver::begin`] is a revision of its own. A
+//! revision above a million changes or 256 MiB becomes a lag, unless [`Watched::retention`] names higher limits.
 //!
 //! # SQLite
 //!

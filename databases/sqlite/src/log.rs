@@ -11,9 +11,10 @@ use rusqlite::{Connection, OptionalExtension as _, params};
 use crate::ends::{Ends, Span};
 use crate::key::{print_column, table_prefix};
 use crate::previous;
+use crate::retention;
 use crate::row::RowWriter;
 use crate::schema::Table;
-use crate::state::{self, GAP, log_for};
+use crate::state::{self, BEGUN, FINISHED, GAP, log_for};
 use crate::triggers::{DELETE, INSERT, MOVE, SHAPE};
 
 /// The values of a row come after its id, its tag and its size.
@@ -149,7 +150,7 @@ pub(crate) struct Limits<'a> {
 pub(crate) enum Read {
     /// Revisions with their changes, and the revision up to which they are complete.
     Changes(Vec<(Revision, Vec<Change>)>, i64),
-    /// The log lacks changes of the revisions up to this one.
+    /// The log lacks changes of the revisions up to this one, or the last of them is too large to deliver.
     Missing(i64),
 }
 
@@ -158,10 +159,12 @@ pub(crate) enum Read {
 pub(crate) struct LogReader {
     pub(crate) connection: Connection,
     pub(crate) ends: Ends,
-    /// The version of the schema for which `select` and `shapes` hold. A rebuilt log has others.
+    /// The version of the schema for which the next fields hold. A rebuilt log has others.
     schema: Option<i64>,
     select: String,
     shapes: HashMap<i64, Shape>,
+    /// The most rows and bytes of one revision.
+    largest: (u64, u64),
 }
 
 impl LogReader {
@@ -172,6 +175,7 @@ impl LogReader {
             schema: None,
             select: String::new(),
             shapes: HashMap::new(),
+            largest: (0, 0),
         }
     }
 
@@ -197,10 +201,15 @@ impl LogReader {
         };
         let (mut transactions, mut upto, mut events, mut bytes) = (Vec::new(), span.after, 0, 0);
         for &end in &span.ends {
+            let (fits, mut logged) = (end.abs_diff(upto) <= self.largest.0, 0);
             for seq in upto + 1..=end {
                 let is_read = match rows.next()? {
-                    Some(row) => row.get::<_, i64>(0)? == seq && decoder.decode(row)?,
-                    None => false,
+                    Some(row) if fits && row.get::<_, i64>(0)? == seq => {
+                        // Rows of format 1 have no size.
+                        logged += row.get::<_, Option<i64>>(2)?.map_or(0, i64::unsigned_abs);
+                        logged <= self.largest.1 && decoder.decode(row)?
+                    }
+                    _ => false,
                 };
                 match is_read {
                     true => {}
@@ -230,6 +239,7 @@ impl LogReader {
                 "SELECT seq, tag, size, {columns} FROM kvwatch_log WHERE seq > ?1 ORDER BY seq"
             );
             self.shapes.clear();
+            self.largest = retention::largest_revision(&self.connection)?;
             self.schema = schema;
         }
         Ok(())
@@ -257,7 +267,8 @@ impl Decoder<'_> {
     /// Adds the changes of a row. `false` for a gap, and if the shape or the values of the row were removed.
     fn decode(&mut self, row: &rusqlite::Row<'_>) -> rusqlite::Result<bool> {
         let decoded = match row.get::<_, i64>(1)? {
-            GAP => return Ok(false),
+            GAP | BEGUN => return Ok(false),
+            FINISHED => return Ok(true),
             tag @ 1.. => self.decode_values(tag, row),
             negated => {
                 let (id, width): (i64, u16) = (row.get(START)?, row.get(START + 1)?);

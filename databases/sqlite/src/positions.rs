@@ -13,7 +13,7 @@ use rusqlite::{Connection, OpenFlags, params};
 use crate::ends::Ends;
 use crate::file;
 use crate::schema::query;
-use crate::state::unless_dropped;
+use crate::state::{self, unless_dropped};
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS kvwatch_positions(\
     name TEXT PRIMARY KEY, epoch INTEGER NOT NULL, revision INTEGER NOT NULL) WITHOUT ROWID";
@@ -27,8 +27,8 @@ const BUSY: Duration = Duration::from_secs(60);
 /// database: that of the consumer, which may be the watched one.
 ///
 /// If the database is watched, acknowledgements go into the file `-kvwatch-ends` beside it, because a write to the
-/// database could make transactions of its application fail. There they also count inside a revision. Include that
-/// file in backups.
+/// database could make transactions of its application fail. There they also count inside a revision. Only the first
+/// position of a name is written to the database too: a copy without that file resumes there, and skips nothing.
 ///
 /// A consumer that writes to this database commits the position [with its effect](Self::store_in), and so handles
 /// each event exactly once.
@@ -101,15 +101,7 @@ impl SqlitePositions {
         name: &str,
         position: Bookmark,
     ) -> rusqlite::Result<()> {
-        transaction.execute_batch(CREATE)?;
-        let (epoch, revision) = (
-            position.epoch.cast_signed(),
-            position.revision.cast_signed(),
-        );
-        transaction
-            .prepare_cached("INSERT OR REPLACE INTO kvwatch_positions VALUES(?1, ?2, ?3)")?
-            .execute(params![name, epoch, revision])?;
-        Ok(())
+        insert(transaction, "REPLACE", name, position)
     }
 
     /// Where positions are written now. The database may have become watched since the last call.
@@ -138,6 +130,42 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     file::wait_for_locks(&connection, BUSY)?;
     connection.execute_batch(DURABLE)?;
     Ok(connection)
+}
+
+/// Stores a position in a database, with this conflict clause.
+fn insert(
+    connection: &Connection,
+    or: &str,
+    name: &str,
+    position: Bookmark,
+) -> rusqlite::Result<()> {
+    connection.execute_batch(CREATE)?;
+    let sql = format!("INSERT OR {or} INTO kvwatch_positions VALUES(?1, ?2, ?3)");
+    let (epoch, revision) = (
+        position.epoch.cast_signed(),
+        position.revision.cast_signed(),
+    );
+    let mut insert = connection.prepare_cached(&sql)?;
+    insert.execute(params![name, epoch, revision]).map(drop)
+}
+
+/// Ensures that a watched database has a position of this name, and returns it. Otherwise a copy without the file
+/// beside it would take the subscription for a new one.
+fn store_first(
+    path: &Path,
+    ends: &Ends,
+    name: &str,
+    mut position: Bookmark,
+) -> rusqlite::Result<Option<Bookmark>> {
+    let log = connect(path)?;
+    let epoch = unless_dropped(state::get(&log, "epoch"))?.flatten();
+    if epoch == Some(position.epoch.cast_signed()) {
+        // A start takes it for the end of a revision, but a watch may begin in the middle of one.
+        let end = ends.at_or_before(position.revision.cast_signed())?;
+        position.revision = end.unsigned_abs();
+    }
+    insert(&log, "IGNORE", name, position)?;
+    Ok(inside(&log)?.remove(name))
 }
 
 /// The positions in a database, by their names.
@@ -207,7 +235,12 @@ impl Positions for SqlitePositions {
             // A position that cannot be read is replaced all the same.
             _ = self.load(name);
         }
-        let replaces = self.loaded.get(name).copied().flatten();
+        let mut replaces = self.loaded.get(name).copied().flatten();
+        let path = self.path.clone();
+        if let (None, Store::Beside(ends)) = (replaces, self.connected()?) {
+            replaces = store_first(&path, ends, name, position)?;
+            self.loaded.insert(name.to_owned(), replaces);
+        }
         match self.connected()? {
             Store::Inside(connection) => Self::store_in(connection, name, position),
             Store::Beside(ends) => ends.write(|| {

@@ -43,6 +43,17 @@ pub(crate) fn load(connection: &Connection) -> rusqlite::Result<Option<Retention
     Ok(state::get_json(connection, "retention")?.map(retention))
 }
 
+/// The most rows and bytes of a revision that is delivered. The engine holds it in memory, and a part of it could be
+/// half a transaction. Only an explicit limit raises the default.
+pub(crate) fn largest_revision(connection: &Connection) -> rusqlite::Result<(u64, u64)> {
+    let (set, default) = (load(connection)?.unwrap_or_default(), Retention::new());
+    let larger = |limit: fn(&Retention) -> Option<u64>| limit(&set).max(limit(&default));
+    Ok((
+        larger(|it| it.max_events()).unwrap_or(u64::MAX),
+        larger(|it| it.max_bytes()).unwrap_or(u64::MAX),
+    ))
+}
+
 /// The rows after which a segment is complete, and the size of a row that completes it at once.
 pub(crate) fn segment(retention: Retention) -> (u64, u64) {
     let part = |limit: Option<u64>, max| limit.map_or(max, |limit| (limit / PARTS).clamp(1, max));

@@ -18,10 +18,12 @@ use crate::schema::{MAX_COLUMNS, query, quote};
 pub(crate) const FORMAT: i64 = 2;
 /// The columns for values in the log itself.
 pub(crate) const COLUMNS: usize = 16;
-/// In the column `ends`: the revision that ends here is one transaction, and is never split.
-pub(crate) const WHOLE: i64 = 2;
 /// The tag of a row that stands for changes that may be missing.
 pub(crate) const GAP: i64 = 0;
+/// The tag of a row that announces a change. It is a gap, unless the change reaches its triggers.
+pub(crate) const BEGUN: i64 = 1;
+/// The tag that such a row gets then.
+pub(crate) const FINISHED: i64 = 2;
 
 const CREATE: &str = "
 CREATE TABLE kvwatch_state(name TEXT PRIMARY KEY, value) WITHOUT ROWID;
@@ -41,7 +43,7 @@ const TABLES: [&str; 6] = [
 // Each commit runs these, so they may read the last row at most.
 const POSITION: &str = "SELECT value, ifnull((SELECT max(seq) FROM kvwatch_log), 0) \
     FROM kvwatch_state WHERE name = 'floor'";
-const SEAL: &str = "UPDATE kvwatch_log SET ends = ?1 \
+const SEAL: &str = "UPDATE kvwatch_log SET ends = 1 \
     WHERE seq = (SELECT max(seq) FROM kvwatch_log) AND ends IS NULL";
 const IS_FILLED: &str = "SELECT EXISTS (SELECT 1 FROM kvwatch_tables) AND EXISTS (SELECT 1 FROM kvwatch_shapes) \
     AND EXISTS (SELECT 1 FROM kvwatch_state WHERE name = 'floor' \
@@ -132,12 +134,7 @@ pub(crate) fn mark(connection: &Connection, seq: i64) -> rusqlite::Result<Option
 ///
 /// It marks the last row, which costs a user's transaction no further page, and leaves its `last_insert_rowid`.
 pub(crate) fn seal(connection: &Connection) -> rusqlite::Result<()> {
-    connection.prepare_cached(SEAL)?.execute([1]).map(drop)
-}
-
-/// Like [`seal`], for a revision that the caller's transaction has written alone.
-pub(crate) fn seal_whole(connection: &Connection) -> rusqlite::Result<()> {
-    connection.prepare_cached(SEAL)?.execute([WHOLE]).map(drop)
+    connection.prepare_cached(SEAL)?.execute([]).map(drop)
 }
 
 /// Replaces what is left of a log with an empty one, whose rows come after `floor`.

@@ -75,7 +75,7 @@ impl<'a> Transaction<'a> {
     /// [`Sqlite`](Error::Sqlite). The transaction is rolled back then.
     pub fn commit(self) -> Result<Revision, Error> {
         let doing = "commit";
-        state::seal_whole(&self.transaction).doing(doing)?;
+        state::seal(&self.transaction).doing(doing)?;
         let revision = Position::read(&self.transaction).doing(doing)?.last;
         self.transaction.commit().doing(doing)?;
         self.driver.notify();

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use crate::conflicts::{Conflicts, Lookup};
 use crate::schema::{ROWID_NAMES, Table, quote};
-use crate::state::{log_columns, log_for};
+use crate::state::{BEGUN, FINISHED, log_columns, log_for};
 
 /// What a log row records, in the lowest bits of its tag. The other bits are the shape of the table.
 ///
@@ -70,7 +70,8 @@ pub(crate) fn triggers(
         .keys
         .iter()
         .map(|key| quote(&table.columns[*key].name));
-    let rekey = update_of(&keys.chain(ROWID_NAMES.map(quote)).collect());
+    let mut unique = keys.chain(ROWID_NAMES.map(quote)).collect();
+    let rekey = update_of(&unique);
     let update = writer.log_written(UPDATE, &old);
     let mut triggers = vec![
         writer.trigger("insert", "AFTER INSERT", "", &insert),
@@ -81,6 +82,11 @@ pub(crate) fn triggers(
     if !conflicts.lookups.is_empty() {
         triggers.extend(writer.note_conflicts());
         triggers.extend(writer.log_replaced());
+    }
+    if conflicts.cascade_may_fail {
+        unique.extend(conflicts.lookups.iter().flat_map(|it| it.columns.clone()));
+        triggers.extend(writer.bracket("delete", "DELETE"));
+        triggers.extend(writer.bracket("update", &update_of(&unique)));
     }
     triggers
 }
@@ -213,6 +219,23 @@ impl Triggers<'_> {
             body.extend(self.note(&[is_new]));
         }
         body
+    }
+
+    /// The triggers that leave a gap in the log if a change begins and never reaches its `AFTER` triggers.
+    fn bracket(&self, what: &str, event: &str) -> [Trigger; 2] {
+        let begin = format!("INSERT INTO kvwatch_log(tag) VALUES({BEGUN})");
+        let finish = format!(
+            "UPDATE kvwatch_log SET tag = {FINISHED} \
+             WHERE seq = (SELECT seq FROM kvwatch_log WHERE tag = {BEGUN} ORDER BY seq DESC LIMIT 1)"
+        );
+        [("begin", "BEFORE", begin), ("finish", "AFTER", finish)].map(|(step, time, sql)| {
+            self.trigger(
+                &format!("{step}_{what}"),
+                &format!("{time} {event}"),
+                "",
+                &[sql],
+            )
+        })
     }
 
     /// Notes the rows that meet one of these conditions.

@@ -142,6 +142,9 @@ impl Watched {
     /// How much of the log is kept, for watchers that start in the past. Writers remove the rest as they write, with
     /// or without a follower. A transaction that alone exceeds a limit becomes a lag.
     ///
+    /// A revision is held in memory, and a backlog that was written without a follower is one revision. Above a million
+    /// changes or 256 MiB it becomes a lag, also with [`Retention::unlimited`]. Higher limits here raise these too.
+    ///
     /// The setting stays in the file until a program gives another one. Default: [`Retention::new`].
     pub fn retention(mut self, retention: Retention) -> Self {
         self.request.retention = Some(retention);

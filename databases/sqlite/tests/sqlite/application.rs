@@ -14,7 +14,7 @@ const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t V
 const UPDATE: &str = "UPDATE t SET v = v + 1";
 
 #[test]
-fn followers_and_subscriptions_never_write() {
+fn followers_and_acknowledgements_never_write() {
     let database = Database::new(SCHEMA);
     let watched = database.open().table("t").unwrap();
     let (hub, driver) = watched
@@ -22,10 +22,10 @@ fn followers_and_subscriptions_never_write() {
         .spawn()
         .unwrap();
     let writer = database.connect();
-    let version = number(&writer, "PRAGMA data_version");
     let positions = SqlitePositions::open(&database.path).unwrap();
     let mut worker =
         Subscription::open(&hub, "worker", table("t"), WatchOptions::new(), positions).unwrap();
+    let version = number(&writer, "PRAGMA data_version");
     for _ in 0..200 {
         writer.execute(UPDATE, []).unwrap();
         worker.recv_timeout(HANG).unwrap();
@@ -61,6 +61,28 @@ fn repairs_wait_for_open_transactions() {
         watcher.recv_timeout(HANG).unwrap();
         assert_lag(&mut watcher);
     }
+}
+
+/// With a rollback journal, a commit that waits for one reader shuts all new readers out.
+#[test]
+fn overdue_repairs_keep_no_reader_out() {
+    let database = Database::new(SCHEMA);
+    let (writer, reader) = (database.connect(), database.connect());
+    writer
+        .execute_batch("PRAGMA journal_mode = DELETE")
+        .unwrap();
+    reader.busy_timeout(Duration::from_secs(10)).unwrap();
+    let (hub, _driver) = database.watch(&["t"]);
+    let mut watcher = hub.watch(table("t")).unwrap();
+    let migrate = "ALTER TABLE t ADD COLUMN x; BEGIN; SELECT * FROM t";
+    writer.execute_batch(migrate).unwrap();
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_millis(500) {
+        assert_eq!(number(&reader, "SELECT count(*) FROM t"), 1);
+        thread::sleep(Duration::from_millis(10));
+    }
+    writer.execute_batch("COMMIT").unwrap();
+    assert_lag(&mut watcher);
 }
 
 #[test]
@@ -109,6 +131,33 @@ fn positions_inside_continue_in_a_bare_backup() {
         Subscription::open(&hub, "a", table("t"), WatchOptions::new(), positions).unwrap();
     let next = worker.recv_timeout(HANG).unwrap();
     assert_eq!(next.value().unwrap(), r#"{"id":1,"v":2}"#);
+}
+
+#[test]
+fn subscriptions_skip_nothing_in_a_bare_backup() {
+    // The first transaction is revision 2, so the last start is in the middle of it.
+    for start in [None, Some(1), Some(2)] {
+        let (database, restored) = (Database::new(SCHEMA), Database::new(""));
+        let open = |database: &Database, hub: &Hub, options| {
+            let positions = SqlitePositions::open(&database.path).unwrap();
+            Subscription::open(hub, "a", table("t"), options, positions).unwrap()
+        };
+        let (hub, _driver) = database.watch(&["t"]);
+        let options = start.map_or(WatchOptions::new(), |it| {
+            WatchOptions::new().start_revision(it)
+        });
+        let (writer, mut worker) = (database.connect(), open(&database, &hub, options));
+        writer.execute_batch(&fill("t", 2, "n + 1, 0")).unwrap();
+        assert_eq!(worker.recv_timeout(HANG).unwrap().key(), "t/2");
+        fs::remove_file(&restored.path).unwrap();
+        let backup = [restored.path.to_str().unwrap()];
+        writer.execute("VACUUM INTO ?1", backup).unwrap();
+
+        let (hub, _driver) = restored.watch(&[]);
+        let mut worker = open(&restored, &hub, WatchOptions::new());
+        restored.connect().execute(UPDATE, []).unwrap();
+        assert_eq!(worker.recv_timeout(HANG).unwrap().key(), "t/2", "{start:?}");
+    }
 }
 
 /// Removes the tables of the crate in the ways of migration tools and test fixtures.

@@ -147,6 +147,46 @@ fn replace_of_rows_that_triggers_put_in_the_way() {
 }
 
 #[test]
+fn replace_through_comparisons_that_convert_types() {
+    for schema in [
+        "CREATE TABLE t(k INTEGER PRIMARY KEY, a TEXT, b INT); CREATE UNIQUE INDEX i ON t(a = 1, b IN ('2'))",
+        "CREATE TABLE t(k INTEGER PRIMARY KEY, a TEXT, b INT, g AS (CASE b WHEN '2' THEN a END) UNIQUE)",
+        "CREATE TABLE t(k INTEGER PRIMARY KEY, a TEXT CHECK(a COLLATE BINARY <> '') COLLATE RTRIM, b INT); \
+         CREATE UNIQUE INDEX i ON t(a = '1 ' AND b < '3')",
+    ] {
+        let schema = format!("{schema}; INSERT INTO t VALUES(1, 1, 2), (3, 5, 5)");
+        let statements = [
+            "REPLACE INTO t VALUES(2, 1, 2)",
+            "UPDATE OR REPLACE t SET a = 1, b = 2 WHERE k = 3",
+        ];
+        check(&schema, "t", &["k"], &statements);
+    }
+}
+
+#[test]
+fn a_failure_in_a_cascade_brings_a_lag() {
+    let database = Database::new(&format!(
+        "{SCHEMA}, (3, 'c'), (4, 'd'); CREATE TABLE child(t REFERENCES t ON DELETE CASCADE ON UPDATE CASCADE); \
+         INSERT INTO child VALUES(1), (2); \
+         CREATE TRIGGER deleted AFTER DELETE ON child BEGIN SELECT RAISE(FAIL, 'no'); END; \
+         CREATE TRIGGER updated AFTER UPDATE ON child BEGIN SELECT RAISE(FAIL, 'no'); END"
+    ));
+    let (hub, _driver) = database.watch(&["t"]);
+    let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+    writer.execute_batch("PRAGMA foreign_keys = ON").unwrap();
+    for (change, failing, working) in [("DELETE FROM t", 1, 3), ("UPDATE t SET id = -id", 2, 4)] {
+        let run = |id| writer.execute(&format!("{change} WHERE id = {id}"), []);
+        run(failing).unwrap_err();
+        let left = format!("SELECT count(*) FROM t WHERE id = {failing}");
+        assert_eq!(number(&writer, &left), 0);
+        assert_lag(&mut watcher);
+        run(working).unwrap();
+        let batch = watcher.recv_batch_timeout(HANG).unwrap();
+        assert!(batch.iter().any(|it| it.key() == format!("t/{working}")));
+    }
+}
+
+#[test]
 fn notices_a_diverged_copy_before_the_first_event() {
     let database = Database::new(SCHEMA);
     drop(database.watch(&["t"]));

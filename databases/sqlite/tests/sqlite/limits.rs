@@ -78,18 +78,34 @@ fn a_cut_transaction_becomes_a_lag() {
 }
 
 #[test]
-fn a_large_backlog_comes_in_bounded_revisions() {
+fn a_bulk_transaction_stays_whole() {
     let database = Database::new(SCHEMA);
-    let before = database.watch(&["t"]).0.bookmark();
-    let backlog = fill("t", 20, "n, zeroblob(1 << 20)");
-    database.connect().execute_batch(&backlog).unwrap();
-    let (hub, _driver) = database.watch(&[]);
-    let options = WatchOptions::new().after(before);
-    let mut watcher = hub.watch_with(table("t"), options).unwrap();
-    for id in 1..=20 {
-        let event = watcher.recv_timeout(HANG).unwrap();
-        assert_eq!(event.key(), format!("t/{id}"));
-        assert_eq!(event.revision(), if id <= 16 { 16 } else { 20 });
+    let (hub, _driver) = database.watch(&["t"]);
+    let mut watcher = hub.watch(table("t")).unwrap();
+    let bulk = fill("t", 20, "n, printf('%.*c', 1 << 20, 'x')");
+    database.connect().execute_batch(&bulk).unwrap();
+    for _ in 1..=20 {
+        assert_eq!(watcher.recv_timeout(HANG).unwrap().revision(), 20);
+    }
+}
+
+#[test]
+fn an_oversized_revision_becomes_a_lag() {
+    let raised = Retention::unlimited().bytes(1 << 30);
+    for (retention, is_lag) in [(Retention::unlimited(), true), (raised, false)] {
+        let database = Database::new(SCHEMA);
+        let (hub, _driver) = watch(&database, retention);
+        let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+        // Each row counts as 100 MiB.
+        let rows = fill("t", 3, "n, 0");
+        let huge = format!("BEGIN; {rows} UPDATE kvwatch_log SET size = 100 << 20; COMMIT");
+        writer.execute_batch(&huge).unwrap();
+        match is_lag {
+            true => assert_lag(&mut watcher),
+            false => assert_eq!(watcher.recv_batch_timeout(HANG).unwrap().len(), 3),
+        }
+        writer.execute("INSERT INTO t VALUES(4, 0)", []).unwrap();
+        assert_eq!(watcher.recv_timeout(HANG).unwrap().key(), "t/4");
     }
 }
 

@@ -91,6 +91,8 @@ struct Run {
     /// The watched tables. Empty before the first start.
     tables: Vec<&'static str>,
     is_migrated: bool,
+    /// The schema has `FAIL`, with which a change that was cut short is a lag.
+    may_fail: bool,
     patience: Duration,
     tally: Tally,
 }
@@ -105,6 +107,7 @@ pub(crate) fn run(steps: &[Step], patience: Duration) -> Result<Tally, Failure> 
         twin: Application::new(directory.path().join("twin.db")),
         tables: Vec::new(),
         is_migrated: false,
+        may_fail: false,
         patience,
         tally: Tally::default(),
     };
@@ -128,6 +131,7 @@ impl Run {
             Step::Start(tables) => !self.tables.is_empty() && *tables != self.tables,
             _ => false,
         };
+        self.may_fail |= matches!(step, Step::Migrate(sql) if sql.contains("FAIL"));
         match step {
             Step::Sql(sql) | Step::Migrate(sql) => {
                 compare(&self.watched, &self.twin, sql, &mut self.tally)?;
@@ -202,7 +206,9 @@ impl Run {
             return Err(Failure::new(Kind::Mirror, details));
         }
         match self.consumer.lags.first() {
-            Some(lag) if !self.is_migrated => Err(Failure::new(Kind::Lag, lag.clone())),
+            Some(lag) if !self.is_migrated && !self.may_fail => {
+                Err(Failure::new(Kind::Lag, lag.clone()))
+            }
             _ => Ok(()),
         }
     }
