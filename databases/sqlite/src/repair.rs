@@ -18,7 +18,7 @@ use crate::state::{self, Health};
 
 /// After so many delays without a change of the schema, commits no longer put a repair off.
 const DESPITE_COMMITS: u32 = 10;
-/// After so many, open transactions do not either.
+/// After so many, open transactions do not either: with a WAL, a reader may stay for ever.
 const DESPITE_READERS: u32 = 60;
 /// Writers fail while the log is missing, so that repair waits only for this part of the delay.
 const URGENT: u32 = 10;
@@ -117,7 +117,8 @@ impl Repairer {
             }
             _ => return Ok(false),
         };
-        if !spares_readers {
+        // With a rollback journal, the commit would wait for the readers anyway, and keep new ones out meanwhile.
+        if !spares_readers && has_wal(log) {
             file::in_transaction(log, |log| self.repair(log, ends))?;
         } else if begin_alone(log).doing(doing)? {
             file::commit_after(log, |log| self.repair(log, ends))?;
@@ -142,6 +143,10 @@ impl Repairer {
             }
         }
     }
+}
+
+fn has_wal(log: &Connection) -> bool {
+    file::location(log).is_some_and(|path| file::beside(path, "-wal").exists())
 }
 
 /// Begins a write transaction, unless another connection is seen to have a transaction open.

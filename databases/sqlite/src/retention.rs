@@ -49,8 +49,8 @@ pub(crate) fn largest_revision(connection: &Connection) -> rusqlite::Result<(u64
     let (set, default) = (load(connection)?.unwrap_or_default(), Retention::new());
     let larger = |limit: fn(&Retention) -> Option<u64>| limit(&set).max(limit(&default));
     Ok((
-        larger(|it| it.max_events()).unwrap_or(u64::MAX),
-        larger(|it| it.max_bytes()).unwrap_or(u64::MAX),
+        larger(Retention::max_events).unwrap_or(u64::MAX),
+        larger(Retention::max_bytes).unwrap_or(u64::MAX),
     ))
 }
 

@@ -161,8 +161,8 @@ impl Watched {
     /// How long the database must be at rest after a migration before the driver repairs the triggers. The repair is a
     /// write, which could make the next step of the migration fail. Watchers get their lag after it. Default: 1 s.
     ///
-    /// A database that never rests is repaired between two transactions after 10 times this delay, and in any case after
-    /// 60 times.
+    /// A database that never rests is repaired between two transactions after 10 times this delay. With a WAL, an open
+    /// read transaction puts the repair off for at most 60 times the delay.
     pub fn repair_delay(mut self, delay: Duration) -> Self {
         self.repair_delay = delay;
         self

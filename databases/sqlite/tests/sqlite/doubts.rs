@@ -164,6 +164,17 @@ fn replace_through_comparisons_that_convert_types() {
 }
 
 #[test]
+fn dropping_a_parent_logs_its_cascade() {
+    check(
+        "CREATE TABLE parent(id INTEGER PRIMARY KEY); INSERT INTO parent VALUES(1); \
+         CREATE TABLE t(k INTEGER PRIMARY KEY REFERENCES parent ON DELETE CASCADE); INSERT INTO t VALUES(1)",
+        "t",
+        &["k"],
+        &["DROP TABLE parent"],
+    );
+}
+
+#[test]
 fn a_failure_in_a_cascade_brings_a_lag() {
     let database = Database::new(&format!(
         "{SCHEMA}, (3, 'c'), (4, 'd'); CREATE TABLE child(t REFERENCES t ON DELETE CASCADE ON UPDATE CASCADE); \
@@ -184,6 +195,9 @@ fn a_failure_in_a_cascade_brings_a_lag() {
         let batch = watcher.recv_batch_timeout(HANG).unwrap();
         assert!(batch.iter().any(|it| it.key() == format!("t/{working}")));
     }
+    let replace = "PRAGMA recursive_triggers = ON; INSERT INTO child VALUES(-4); REPLACE INTO t VALUES(-4, 'e', 0)";
+    writer.execute_batch(replace).unwrap_err();
+    assert_lag(&mut watcher);
 }
 
 #[test]
