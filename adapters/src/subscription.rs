@@ -185,11 +185,14 @@ impl<P: Positions> Subscription<P> {
             .load_partial(&name)
             .map_err(SubscribeError::Position)?;
         let mut opened = Self::watch(hub, name, selector, options, positions, known)?;
-        opened.renew_position(hub);
-        if let Some(partial) = known.and(partial.as_deref().and_then(Partial::parse)) {
+        // A part in another epoch than the position belongs to an earlier position.
+        if let Some(partial) = partial.as_deref().and_then(Partial::parse)
+            && known.is_some_and(|position| position.epoch == partial.revision.epoch)
+        {
             let skipped = partial.skip(hub, &mut opened.watcher);
             opened.received = skipped.map_err(SubscribeError::Watch)?;
         }
+        opened.renew_position(hub);
         Ok(opened)
     }
 
@@ -242,7 +245,10 @@ impl<P: Positions> Subscription<P> {
         let name = name.into();
         // One that cannot be read is of no use to anybody.
         let known = positions.load(&name).ok().flatten();
-        Self::watch(hub, name, selector, options, positions, known)
+        let partial = positions.load_partial(&name).ok().flatten();
+        let mut begun = Self::watch(hub, name, selector, options, positions, known)?;
+        begun.partial = partial.as_deref().and_then(Partial::parse);
+        Ok(begun)
     }
 
     fn watch(
@@ -308,17 +314,19 @@ impl<P: Positions> Subscription<P> {
     /// If the position cannot be written. The next call tries again.
     pub fn ack(&mut self) -> Result<(), P::Error> {
         let position = self.watcher.bookmark();
-        if position != self.acknowledged {
+        let received = self.received;
+        let received = received.filter(|it| it.revision.revision > position.revision);
+        // Storing the position also discards the stored part, which may be that of an earlier subscription.
+        if position != self.acknowledged || received.is_none() && self.partial.is_some() {
             self.positions.store(&self.name, position)?;
-            self.acknowledged = position;
+            (self.acknowledged, self.partial) = (position, None);
         }
-        if let Some(partial) = self.received
-            && partial.revision.revision > position.revision
-            && self.partial != self.received
+        if let Some(partial) = received
+            && self.partial != received
         {
             self.positions
                 .store_partial(&self.name, &partial.to_string())?;
-            self.partial = self.received;
+            self.partial = received;
         }
         Ok(())
     }
