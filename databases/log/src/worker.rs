@@ -46,7 +46,7 @@ fn run<D: LogDatabase>(core: &Core<D>, look_every: Option<Duration>) {
         }
         let is_expired = expires.is_some_and(|at| at <= Instant::now());
         if is_exceeded || is_expired {
-            let Some(removed) = remove(core) else {
+            let Some(removed) = remove(core, look_every) else {
                 return;
             };
             expires = removed
@@ -83,7 +83,7 @@ fn poll<D: LogDatabase>(core: &Core<D>) -> bool {
 
 /// Removes what exceeds the retention, with a pause after each step, in which others can write. Returns `None`
 /// if the thread must end.
-fn remove<D: LogDatabase>(core: &Core<D>) -> Option<Removed> {
+fn remove<D: LogDatabase>(core: &Core<D>, look_every: Option<Duration>) -> Option<Removed> {
     loop {
         let start = Instant::now();
         let pause = match core.remove_step() {
@@ -97,8 +97,25 @@ fn remove<D: LogDatabase>(core: &Core<D>) -> Option<Removed> {
                 RETRY
             }
         };
-        if core.limits.pause(pause) {
+        if !poll_for(core, pause, look_every) {
             return None;
+        }
+    }
+}
+
+/// Waits for this time, and keeps polling a shared database. Returns `false` if the thread must end.
+fn poll_for<D: LogDatabase>(core: &Core<D>, time: Duration, look_every: Option<Duration>) -> bool {
+    let Some(look_every) = look_every else {
+        return !core.limits.pause(time);
+    };
+    let start = Instant::now();
+    loop {
+        let left = time.saturating_sub(start.elapsed());
+        if core.limits.pause(left.min(look_every)) || !poll(core) {
+            return false;
+        }
+        if left <= look_every {
+            return true;
         }
     }
 }

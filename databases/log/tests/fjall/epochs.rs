@@ -1,5 +1,6 @@
 //! Restarts, restored backups, and processes that share a database.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use kvwatch::{Bookmark, EndReason, RecvTimeoutError, Selector, WatchError, Watch
 use kvwatch_log::{ChangeLog, CommitError, LogDatabase, Options};
 
 use crate::probe::{Probe, commit, puts};
-use crate::{TIMEOUT, watch_all};
+use crate::{TIMEOUT, wait_until, watch_all};
 
 /// Polls only when a test says so.
 fn shared() -> Options {
@@ -121,7 +122,19 @@ fn unreadable_shared_database_ends_its_watchers() {
     let (_log, hub) = probe.open(shared().shared(Duration::from_millis(1)));
     let mut watcher = hub.watch(Selector::all()).unwrap();
     let fails_reads = &probe.0.fails_reads;
-    fails_reads.store(true, std::sync::atomic::Ordering::SeqCst);
+    fails_reads.store(true, SeqCst);
     let ended = RecvTimeoutError::Closed(EndReason::SourceReset);
     assert_eq!(watcher.recv_timeout(TIMEOUT), Err(ended));
+}
+
+#[test]
+fn failing_retention_does_not_stop_polling() {
+    let (probe, writer, _) = with_three_commits(shared());
+    probe.0.fails_removals.store(true, SeqCst);
+    let short = kvwatch_log::Retention::unlimited().events(1);
+    let (_log, hub) = probe.open(shared().shared(Duration::from_millis(1)).retention(short));
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    wait_until(|| probe.0.failed_removals.load(SeqCst) > 0);
+    commit(&writer, puts(&writer, 1));
+    assert_eq!(watcher.recv_timeout(TIMEOUT).unwrap().revision(), 4);
 }

@@ -21,6 +21,8 @@ pub(crate) struct Probed {
     fjall: Fjall,
     pub(crate) reads: AtomicU64,
     pub(crate) fails_reads: AtomicBool,
+    pub(crate) fails_removals: AtomicBool,
+    pub(crate) failed_removals: AtomicU64,
     /// The revision of the last write that changed a row. fjall skips other writes, and their sync.
     pub(crate) synced: AtomicU64,
     /// The first key of each scan.
@@ -40,6 +42,8 @@ impl Probe {
             fjall,
             reads: AtomicU64::default(),
             fails_reads: AtomicBool::default(),
+            fails_removals: AtomicBool::default(),
+            failed_removals: AtomicU64::default(),
             synced: AtomicU64::default(),
             scans: Mutex::default(),
             after_read: Mutex::default(),
@@ -146,6 +150,10 @@ impl RowsMut for Writing<'_> {
     }
 
     fn remove(&mut self, key: &[u8]) -> fjall::Result<()> {
+        if self.1.fails_removals.load(SeqCst) {
+            self.1.failed_removals.fetch_add(1, SeqCst);
+            return Err(std::io::Error::other("the disk is full").into());
+        }
         self.0.remove(key)
     }
 }
