@@ -39,7 +39,7 @@ impl<K: WatchKey, V: Value + 'static> TableReader<K, V> {
         &self.prefix
     }
 
-    /// Whether the table was watched at the last read. Otherwise its events may have any type.
+    /// Whether the table was watched at the last successful read. Otherwise its events may have any type.
     pub(crate) fn is_watched(&self) -> bool {
         self.is_watched.load(Relaxed)
     }
@@ -53,24 +53,27 @@ impl<K: WatchKey, V: Value + 'static> TableReader<K, V> {
         let transaction = database.begin_read()?;
         drop(database);
         let revision = revision(&transaction)?;
-        match read_log(&transaction, |log| {
+        let is_watched = match read_log(&transaction, |log| {
             Registered::read_as::<K, V>(log, &self.name)
         })? {
-            Ok(Some(_)) => self.is_watched.store(true, Relaxed),
-            Ok(None) if !self.is_watched() => {}
+            Ok(Some(_)) => true,
+            Ok(None) if !self.is_watched() => false,
             Err(crate::error::TableError::Database(error)) => return Err(error),
             Ok(None) | Err(_) => return Err(StoreError::NotWatched),
-        }
-        let table: TableDefinition<'_, K, V> = TableDefinition::new(&self.name);
-        let table = match transaction.open_table(table) {
-            Ok(table) => table,
-            Err(TableError::TableDoesNotExist(_)) => return Ok(revision),
-            Err(error) => return Err(error.into()),
         };
-        for row in table.iter()? {
-            let (key, value) = row?;
-            visit(key.value(), value.value());
+        let table: TableDefinition<'_, K, V> = TableDefinition::new(&self.name);
+        match transaction.open_table(table) {
+            Ok(table) => {
+                for row in table.iter()? {
+                    let (key, value) = row?;
+                    visit(key.value(), value.value());
+                }
+            }
+            Err(TableError::TableDoesNotExist(_)) => {}
+            Err(error) => return Err(error.into()),
         }
+        // Set last: after a failed read, the consumer still has the content from before the table was watched.
+        self.is_watched.store(is_watched, Relaxed);
         Ok(revision)
     }
 }

@@ -1,11 +1,14 @@
 //! Files that processes share. Here the processes are handles of one process.
 
+use std::ops::Bound;
 use std::path::Path;
-use std::sync::Barrier;
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use kvwatch_redb::{Options, TableEvent, WatchedDatabase};
-use redb::{Builder, ConcurrencyMode, TableDefinition};
+use redb::backends::FileBackend;
+use redb::{BackendError, Builder, ConcurrencyMode, StorageBackend, TableDefinition};
 
 use crate::{NUMBERS, PLAIN, TEXTS, TIMEOUT, put};
 
@@ -107,4 +110,69 @@ fn early_follower_relies_on_no_guess() {
     assert_eq!(plain.recv().unwrap().changes().count(), 2);
     let mut resumed = follower.watch_table_after(PLAIN, bookmark).unwrap();
     assert_eq!(resumed.recv().unwrap().changes().count(), 2);
+}
+
+/// A file that fails after a number of reads.
+#[derive(Debug)]
+struct Failing(FileBackend, Arc<AtomicI64>);
+
+macro_rules! forward {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => { $(
+        fn $name(&self, $($argument: $type),*) -> Result<$result, BackendError> {
+            self.0.$name($($argument),*)
+        }
+    )* };
+}
+
+impl StorageBackend for Failing {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        if self.1.fetch_sub(1, SeqCst) <= 0 {
+            return Err(std::io::Error::other("the disk fails").into());
+        }
+        self.0.read(offset, out)
+    }
+
+    forward! {
+        len() -> u64;
+        set_len(length: u64) -> ();
+        sync_data() -> ();
+        write(offset: u64, data: &[u8]) -> ();
+        close() -> ();
+        try_lock_range(start: Bound<u64>, end: Bound<u64>) -> bool;
+        try_lock_shared_range(start: Bound<u64>, end: Bound<u64>) -> bool;
+        query_lock_range(start: Bound<u64>, end: Bound<u64>) -> bool;
+        lock_range(start: Bound<u64>, end: Bound<u64>) -> ();
+        lock_shared_range(start: Bound<u64>, end: Bound<u64>) -> ();
+        unlock_range(start: Bound<u64>, end: Bound<u64>) -> ();
+    }
+}
+
+#[test]
+fn early_follower_resumes_after_a_failed_read() {
+    for reads in 0.. {
+        let directory = tempfile::tempdir().unwrap();
+        let (writer, healthy) = writer_and_follower(directory.path());
+        let file = std::fs::File::open(directory.path().join("app.redb")).unwrap();
+        let reads_left = Arc::new(AtomicI64::new(i64::MAX));
+        let file = Failing(FileBackend::new(file), Arc::clone(&reads_left));
+        let file = builder(ConcurrencyMode::SingleWriter).open_read_only_with_backend(file);
+        let no_polls = Options::new().shared(Duration::MAX);
+        let (follower, _) = WatchedDatabase::follow(file.unwrap(), no_polls).unwrap();
+        let mut early = follower.watch_table(TEXTS).unwrap();
+        early.recv().unwrap();
+
+        let write = writer.begin_write().unwrap();
+        let mut texts = write.open_table(TEXTS).unwrap();
+        texts.insert("without event", "").unwrap();
+        drop(texts);
+        write.commit().unwrap();
+        put(&writer, "a", "");
+        follower.publish_committed().unwrap();
+        reads_left.store(reads, SeqCst);
+        if early.recv().is_ok() {
+            return assert!(reads > 0, "no read has failed");
+        }
+        let mut resumed = healthy.watch_table_after(TEXTS, early.bookmark()).unwrap();
+        assert_eq!(resumed.recv().unwrap().changes().count(), 2);
+    }
 }
