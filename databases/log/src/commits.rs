@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvwatch::{Revision, WaitError};
+use kvwatch::{Bookmark, Revision, WaitError};
 use parking_lot::Mutex;
 
 use crate::database::{LogDatabase, RowsMut, force_commit};
+use crate::epochs;
 use crate::error::{CommitError, ReadError};
 use crate::limits::Limits;
 use crate::publishing::Publishing;
@@ -55,6 +56,7 @@ impl<D: LogDatabase> Core<D> {
                 // Not through the caller's transaction, which may see an older state.
                 last: publishing.last(&self.slot)?,
                 must_sync: is_durable && publishing.revision() < publishing.seen.0,
+                restored_to: publishing.restored_to,
             };
             // If `commit` fails or panics, its record may be in the log nevertheless.
             publishing.knows_last = false;
@@ -114,6 +116,19 @@ impl<D: LogDatabase> Core<D> {
         })
     }
 
+    /// Ends the shared epoch if another process has restored the database and not opened it again yet. Otherwise
+    /// the next start would use the undone revisions again, in the same epoch.
+    pub(crate) fn close_rolled_back_epoch(&self) {
+        let restored_to = self.publishing(|publishing| {
+            _ = publishing.last(&self.slot);
+            publishing.restored_to
+        });
+        if let (Some(last), Some(database)) = (restored_to, self.slot.get()) {
+            // A follower cannot write, and uses no revision again.
+            _ = database.write(|log| epochs::close(log, last));
+        }
+    }
+
     pub(crate) fn reset(&self) {
         self.publishing.lock().reset();
     }
@@ -157,6 +172,8 @@ pub struct Entry<'a> {
     last: Last,
     /// Whether unpublished commits wait for the sync of this one.
     must_sync: bool,
+    /// Where the epoch ends, if a restore has undone revisions that this commit may use again.
+    restored_to: Option<Bookmark>,
 }
 
 /// The proof that an [`Entry`] was appended.
@@ -169,6 +186,9 @@ impl Entry<'_> {
     /// # Errors
     /// If the log cannot be written. The transaction must not be committed then.
     pub fn append<E>(self, log: &mut dyn RowsMut<Error = E>) -> Result<Appended, CommitError<E>> {
+        if let Some(last) = self.restored_to {
+            epochs::close(log, last).map_err(CommitError::Database)?;
+        }
         let appended = if !self.transaction.is_empty() {
             rows::append(log, self.last, self.transaction)
         } else if self.must_sync {

@@ -1,6 +1,6 @@
 //! The start of an engine: in a new epoch, or in the one that other processes use.
 
-use kvwatch::{Bookmark, Builder, Hub, Lineage, LineageError, Publisher};
+use kvwatch::{Bookmark, Builder, Hub, Lineage, LineageError, MAX_REVISION, Publisher};
 
 use crate::database::{LogDatabase, Rows, RowsMut};
 use crate::error::OpenError;
@@ -11,30 +11,65 @@ use crate::source::Slot;
 /// An engine, and the end of the log at its start.
 type Started = (Publisher, Hub, Last);
 
-/// Starts the engine. If it `joins`, it takes the newest epoch of the log, and begins one only if there is none.
+/// Starts the engine. A shared one joins the newest epoch of the log if it can, unless the database was restored.
 pub(crate) fn start<D: LogDatabase>(
     slot: &Slot<D>,
     engine: Builder,
-    joins: bool,
+    is_shared: bool,
+    is_restored: bool,
 ) -> Result<Started, OpenError<D::Error>> {
     let database = slot.get().expect("it was just put there");
+    let joins = is_shared && !is_restored;
+    let read = || {
+        database
+            .read(|log| State::read(log))
+            .map_err(OpenError::Database)?
+    };
     if joins {
-        // A follower cannot write.
-        let read = database.read(|log| State::read(log));
-        let state = read.map_err(OpenError::Database)??;
-        if !state.epochs.is_empty() {
+        let state = read()?;
+        if state.is_open {
             return state.join(engine);
         }
     }
+    let mut engine = Some(engine);
     let started = database.write(|log| {
         let state = State::read(log)?;
-        // Another process may have begun the first epoch since the read.
-        if joins && !state.epochs.is_empty() {
+        let engine = engine.take().expect("a write runs once");
+        // Another process may have begun an epoch since the read.
+        if joins && state.is_open {
             return state.join(engine);
         }
-        state.begin(engine, log)
+        let started = state.begin(engine, log)?;
+        if !is_shared {
+            // A crash may undo commits that its consumers have read.
+            let (epoch, revision) = (started.1.epoch(), MAX_REVISION);
+            close(log, Bookmark { epoch, revision }).map_err(OpenError::Database)?;
+        }
+        Ok(started)
     });
-    started.map_err(OpenError::Database)?
+    match (started, engine) {
+        // A follower cannot write. The next writer begins an epoch, which resets it.
+        (Err(refused), Some(engine)) if joins => match read()? {
+            state if state.epochs.is_empty() => Err(OpenError::Database(refused)),
+            state => state.join(engine),
+        },
+        (started, _) => started.map_err(OpenError::Database)?,
+    }
+}
+
+/// Ends the epoch of this bookmark there, if it is the newest one. The next start begins another.
+pub(crate) fn close<E>(log: &mut dyn RowsMut<Error = E>, last: Bookmark) -> Result<(), E> {
+    let lineage = bookmarks(log, rows::LINEAGE)?.unwrap_or_default();
+    let is_newest = lineage.last().is_some_and(|it| it.epoch == last.epoch);
+    if is_newest && closed(log, last.epoch)?.is_none_or(|it| it.revision > last.revision) {
+        log.put(rows::CLOSED_EPOCH, last.to_string().as_bytes())?;
+    }
+    Ok(())
+}
+
+fn closed<E>(log: &dyn Rows<Error = E>, epoch: u64) -> Result<Option<Bookmark>, E> {
+    let closed = bookmarks(log, rows::CLOSED_EPOCH)?.unwrap_or_default();
+    Ok(closed.into_iter().find(|it| it.epoch == epoch))
 }
 
 /// The end of a log, and its lineage.
@@ -42,16 +77,27 @@ struct State {
     last: Last,
     /// The last valid bookmark of each epoch, oldest first.
     epochs: Vec<Bookmark>,
+    /// Whether there is an epoch that a process may join.
+    is_open: bool,
 }
 
 impl State {
     fn read<E>(log: &dyn Rows<Error = E>) -> Result<Self, OpenError<E>> {
         let last = rows::last(log)?;
-        let stored = log.get(rows::LINEAGE).map_err(OpenError::Database)?;
-        let text = String::from_utf8(stored.unwrap_or_default()).ok();
-        let epochs = text.as_deref().and_then(parse);
-        let epochs = epochs.ok_or(OpenError::Lineage(LineageError))?;
-        Ok(Self { last, epochs })
+        let epochs = bookmarks(log, rows::LINEAGE).map_err(OpenError::Database)?;
+        let mut epochs = epochs.ok_or(OpenError::Lineage(LineageError))?;
+        let mut is_open = false;
+        if let Some(newest) = epochs.last_mut() {
+            match closed(log, newest.epoch).map_err(OpenError::Database)? {
+                Some(closed) => newest.revision = newest.revision.min(closed.revision),
+                None => is_open = true,
+            }
+        }
+        Ok(Self {
+            last,
+            epochs,
+            is_open,
+        })
     }
 
     fn spawn<E>(&self, engine: Builder) -> Result<Started, OpenError<E>> {
@@ -92,7 +138,13 @@ impl State {
     }
 }
 
-fn parse(lineage: &str) -> Option<Vec<Bookmark>> {
-    let epochs = lineage.split_ascii_whitespace();
-    epochs.map(|epoch| epoch.parse().ok()).collect()
+/// Reads a row of bookmarks. Returns `None` if it is damaged.
+fn bookmarks<E>(log: &dyn Rows<Error = E>, row: &[u8]) -> Result<Option<Vec<Bookmark>>, E> {
+    let text = String::from_utf8(log.get(row)?.unwrap_or_default()).ok();
+    let parse = |text: String| {
+        text.split_ascii_whitespace()
+            .map(|it| it.parse().ok())
+            .collect()
+    };
+    Ok(text.and_then(parse))
 }

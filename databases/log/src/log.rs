@@ -49,8 +49,9 @@ impl<D: LogDatabase> ChangeLog<D> {
         let slot = Slot::new(database);
         let Options { keeps, shared, .. } = options;
         let source = Source::new(Arc::clone(&slot), keeps.values);
-        let joins = shared.is_some() && !options.restored;
-        let (publisher, hub, last) = epochs::start(&slot, options.engine.replay(source), joins)?;
+        let engine = options.engine.replay(source);
+        let (publisher, hub, last) =
+            epochs::start(&slot, engine, shared.is_some(), options.restored)?;
         if shared.is_some() {
             slot.shared_epoch.get_or_init(|| hub.epoch());
         }
@@ -202,6 +203,7 @@ impl<D: LogDatabase> ChangeLog<D> {
         }
         // A panic is the engine's reason to end: it learns of it when the publisher is dropped.
         if !thread::panicking() {
+            self.core.close_rolled_back_epoch();
             // After the timeout, the engine ends in the background.
             _ = self.shutdown(CLOSE_TIMEOUT);
         }

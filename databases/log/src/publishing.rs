@@ -4,7 +4,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvwatch::{EndReason, PublishErrorKind, Publisher, Revision, WaitError};
+use kvwatch::{Bookmark, EndReason, PublishErrorKind, Publisher, Revision, WaitError};
 
 use crate::database::{LogDatabase, Rows};
 use crate::error::{CommitError, ReadError};
@@ -25,6 +25,8 @@ pub(crate) struct Publishing {
     pub(crate) knows_last: bool,
     /// The first revision that is committed, but perhaps not on disk.
     pub(crate) deferred: Option<Revision>,
+    /// The last valid bookmark of this epoch, once another process has restored the database.
+    pub(crate) restored_to: Option<Bookmark>,
 }
 
 impl Publishing {
@@ -35,6 +37,7 @@ impl Publishing {
             seen,
             knows_last: false,
             deferred: None,
+            restored_to: None,
         }
     }
 
@@ -77,12 +80,13 @@ impl Publishing {
         log: &dyn Rows<Error = D::Error>,
     ) -> Result<(), ReadError<D::Error>> {
         let last = rows::last(log)?;
-        let is_shared = slot.shared_epoch.get().is_some();
-        if is_shared
+        if let Some(&epoch) = slot.shared_epoch.get()
             && (slot.has_other_epoch(log)? || last != self.seen && !has_record(log, self.seen)?)
             && !self.is_reset()
         {
             tracing::warn!("another process has restored the database: open it again");
+            let revision = last.0.min(self.seen.0.saturating_sub(1));
+            self.restored_to = Some(Bookmark { epoch, revision });
             self.reset();
         }
         self.seen = last;

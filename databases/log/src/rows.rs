@@ -14,6 +14,8 @@ use crate::transaction::Transaction;
 const RECORD: u8 = 255;
 
 pub(crate) const LINEAGE: &[u8] = b"lineage";
+/// The last valid bookmark of an epoch that no process may join: one that was not shared, or was rolled back.
+pub(crate) const CLOSED_EPOCH: &[u8] = b"closed epoch";
 
 /// The revision below which all records were removed. Scans start there, because an LSM tree would otherwise step
 /// over the tombstone of each removed record.

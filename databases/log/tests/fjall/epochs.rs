@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvwatch::subscription::Positions;
 use kvwatch::{Bookmark, EndReason, RecvTimeoutError, Selector, WatchError, WatchOptions};
-use kvwatch_log::{ChangeLog, CommitError, LogDatabase, Options};
+use kvwatch_log::{ChangeLog, CommitError, Entry, LogDatabase, Options};
 
 use crate::probe::{Probe, commit, puts};
 use crate::{TIMEOUT, wait_until, watch_all};
@@ -137,4 +137,40 @@ fn failing_retention_does_not_stop_polling() {
     wait_until(|| probe.0.failed_removals.load(SeqCst) > 0);
     commit(&writer, puts(&writer, 1));
     assert_eq!(watcher.recv_timeout(TIMEOUT).unwrap().revision(), 4);
+}
+
+#[test]
+fn first_shared_start_begins_an_epoch() {
+    let (probe, log, hub) = with_three_commits(Options::new());
+    let lost = hub.bookmark();
+    drop(log);
+    // As a crash does to commits that were not synced.
+    restore(&probe);
+    let (log, hub) = probe.open(shared());
+    (0..2).for_each(|_| _ = commit(&log, puts(&log, 2)));
+    assert!(hub.watch_with(Selector::all(), after(lost)).is_err());
+    assert_eq!(probe.open(shared()).1.epoch(), hub.epoch());
+}
+
+#[test]
+fn unannounced_restore_ends_the_shared_epoch() {
+    for commits_before_reopening in [0, 2] {
+        let (probe, log, hub) = with_three_commits(shared());
+        let lost = hub.bookmark();
+        restore(&probe);
+        for _ in 0..commits_before_reopening {
+            let append = |entry: Entry<'_>| probe.write(|rows| entry.append(rows)).unwrap();
+            log.commit(puts(&log, 2), append).unwrap_err();
+        }
+        drop(log);
+        let (log, hub) = probe.open(shared());
+        (0..2).for_each(|_| _ = commit(&log, puts(&log, 2)));
+        let resume = |revision| hub.watch_with("k", after(Bookmark { revision, ..lost }));
+        let (requested, kept) = (2, 1);
+        assert_eq!(
+            resume(2).unwrap_err(),
+            WatchError::RolledBack { requested, kept }
+        );
+        assert!(resume(1).is_ok());
+    }
 }
