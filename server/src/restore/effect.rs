@@ -1,9 +1,9 @@
-//! The effect of logged requests on the keys of a snapshot.
+//! The effect of logged requests on a snapshot.
 //!
-//! etcd 3.4 records a request as applied only if it changed a key. After a graceful shutdown, its log can therefore
-//! end with failed transactions and deletes of missing keys, although its file is complete.
+//! etcd 3.4 records a request as applied only if it changed a key, a user or a role. After a graceful shutdown, its
+//! log can end with leases, failed transactions and deletes of missing keys, although its file is complete.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use kvwatch_etcd::wire::etcdserverpb::Compare;
@@ -15,13 +15,90 @@ use kvwatch_etcd::{End, KeyRange};
 use super::contents::Contents;
 use crate::error::AnyError;
 
+/// The most bytes of distinct requests whose effect is checked. More count as a change.
+const CHECKED_BYTES: usize = 1024 * 1024;
+
+/// A request in the log that may change the store.
+pub(super) enum Write {
+    Keys(Request),
+    Grant(i64),
+    Revoke(i64),
+    /// A change of a user or a role.
+    Auth,
+}
+
+/// The requests that a log has after a snapshot.
+#[derive(Default)]
+pub(super) struct Writes {
+    /// The distinct requests for keys, by their encoding.
+    requests: HashMap<Vec<u8>, Request>,
+    bytes: usize,
+    granted: HashSet<i64>,
+    revoked: HashSet<i64>,
+    /// The leases that were granted, and not revoked afterwards.
+    alive: HashSet<i64>,
+    changes_auth: bool,
+}
+
+impl Writes {
+    /// Adds the next request of the log.
+    pub(super) fn add(&mut self, write: Write) {
+        match write {
+            Write::Keys(_) if self.bytes > CHECKED_BYTES => {}
+            Write::Keys(request) => {
+                let mut encoded = Vec::new();
+                request.encode(&mut encoded);
+                self.requests.entry(encoded).or_insert_with_key(|encoded| {
+                    self.bytes += encoded.len();
+                    request
+                });
+            }
+            Write::Grant(lease) => {
+                self.granted.insert(lease);
+                self.alive.insert(lease);
+            }
+            Write::Revoke(lease) => {
+                self.revoked.insert(lease);
+                self.alive.remove(&lease);
+            }
+            Write::Auth => self.changes_auth = true,
+        }
+    }
+
+    /// Whether `contents` may lack the effect of any request.
+    pub(super) fn may_change(self, contents: &Contents<'_>) -> Result<bool, AnyError> {
+        if self.changes_auth || self.bytes > CHECKED_BYTES {
+            return Ok(true);
+        }
+        let mut leases = HashSet::new();
+        contents.leases(&mut |lease| {
+            leases.insert(lease.id);
+            Ok(())
+        })?;
+        if !self.alive.is_subset(&leases) || !self.revoked.is_disjoint(&leases) {
+            return Ok(true);
+        }
+        // A put can use a lease between its grant and its revocation.
+        leases.extend(self.granted);
+        let requests: Vec<_> = self.requests.into_values().collect();
+        Ok(!requests.is_empty() && change_keys(&requests, leases, contents)?)
+    }
+}
+
 /// Whether any of these requests may change the newest state of `contents`. Their order does not matter: the first
 /// one that changes anything sees that state.
-pub(super) fn any_changes(requests: &[Request], contents: &Contents<'_>) -> Result<bool, AnyError> {
+fn change_keys(
+    requests: &[Request],
+    leases: HashSet<i64>,
+    contents: &Contents<'_>,
+) -> Result<bool, AnyError> {
     let mut read = HashSet::new();
     requests.iter().for_each(|it| add_ranges(it, &mut read));
     let wide: Vec<_> = read.iter().filter(|it| *it.end() != End::Key).collect();
-    let mut state = State::default();
+    let mut state = State {
+        keys: BTreeMap::new(),
+        leases,
+    };
     contents.changes(&mut |change| {
         let key = change.kv.key.clone();
         if change.is_delete {
@@ -38,10 +115,6 @@ pub(super) fn any_changes(requests: &[Request], contents: &Contents<'_>) -> Resu
             };
             state.keys.insert(key, kv);
         }
-        Ok(())
-    })?;
-    contents.leases(&mut |lease| {
-        state.leases.insert(lease.id);
         Ok(())
     })?;
     Ok(requests.iter().any(|request| state.may_change(request)))
@@ -67,8 +140,7 @@ fn range(key: &Bytes, end: &Bytes) -> KeyRange {
     KeyRange::from_wire(key.clone(), end.clone())
 }
 
-/// The keys that the requests read, and all leases.
-#[derive(Default)]
+/// The keys that the requests read, and the leases that they can use.
 struct State {
     keys: BTreeMap<Bytes, KeyValue>,
     leases: HashSet<i64>,

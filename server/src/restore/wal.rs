@@ -2,26 +2,25 @@
 //!
 //! etcd answers a write once it is in this log, and adds it to `db` later. After a kill, `db` lacks the last ones.
 
-use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kvwatch_etcd::wire::etcdserverpb::request_op::Request as Write;
-use kvwatch_etcd::wire::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+use kvwatch_etcd::wire::etcdserverpb::request_op::Request as KeyRequest;
+use kvwatch_etcd::wire::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
+};
 use prost::Message;
 
 use super::contents::Contents;
-use super::effect::any_changes;
+use super::effect::{Write, Writes};
 use crate::error::AnyError;
 
 /// The kind of record that holds an entry of Raft.
 const ENTRY: i64 = 2;
 /// More bytes than a record has.
 const LONGEST: u64 = 64 * 1024 * 1024;
-/// The most bytes of distinct writes whose effect is checked. More count as a change.
-const CHECKED_BYTES: usize = 1024 * 1024;
 
 /// `walpb.Record`
 #[derive(Message)]
@@ -44,7 +43,9 @@ struct Entry {
     data: Bytes,
 }
 
-/// The fields of `etcdserverpb.InternalRaftRequest` that change keys.
+/// The fields of `etcdserverpb.InternalRaftRequest` that change keys, leases, users or roles.
+///
+/// etcd writes `db` before it answers `auth enable` and `auth disable`.
 #[derive(Message)]
 struct Request {
     #[prost(message, optional, tag = "4")]
@@ -53,9 +54,41 @@ struct Request {
     delete_range: Option<DeleteRangeRequest>,
     #[prost(message, optional, tag = "6")]
     txn: Option<TxnRequest>,
+    #[prost(message, optional, tag = "8")]
+    lease_grant: Option<LeaseGrantRequest>,
+    #[prost(message, optional, tag = "9")]
+    lease_revoke: Option<LeaseRevokeRequest>,
+    #[prost(
+        oneof = "AuthChange",
+        tags = "1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204"
+    )]
+    auth: Option<AuthChange>,
 }
 
-/// Counts the writes of keys that the log of `db` has after its `contents`. Returns 0 if none of them changed
+/// A change of a user or a role, without its arguments.
+#[derive(prost::Oneof)]
+enum AuthChange {
+    #[prost(message, tag = "1100")]
+    AddUser(()),
+    #[prost(message, tag = "1101")]
+    DeleteUser(()),
+    #[prost(message, tag = "1103")]
+    ChangePassword(()),
+    #[prost(message, tag = "1104")]
+    GrantRole(()),
+    #[prost(message, tag = "1105")]
+    RevokeRole(()),
+    #[prost(message, tag = "1200")]
+    AddRole(()),
+    #[prost(message, tag = "1201")]
+    DeleteRole(()),
+    #[prost(message, tag = "1203")]
+    GrantPermission(()),
+    #[prost(message, tag = "1204")]
+    RevokePermission(()),
+}
+
+/// Counts the writes that the log of `db` has after its `contents`. Returns 0 if none of them changed
 /// anything, or if there is no log where etcd keeps it by default.
 pub(super) fn writes_after(db: &Path, contents: &Contents<'_>) -> Result<u64, AnyError> {
     let db = db.canonicalize()?;
@@ -64,30 +97,22 @@ pub(super) fn writes_after(db: &Path, contents: &Contents<'_>) -> Result<u64, An
         return Ok(0);
     };
     let paths = files.map(|file| Ok(file?.path()));
-    let paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
-    let (mut count, mut bytes) = (0, 0);
-    let mut distinct = HashMap::new();
+    let mut paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
+    // The names start with a sequence number.
+    paths.sort();
+    let (mut count, mut writes) = (0, Writes::default());
     for path in paths {
         if path.extension().is_some_and(|it| it == "wal") && path.is_file() {
             let mut file = BufReader::new(File::open(path)?);
             while let Some(record) = next_record(&mut file)? {
-                let Some(write) = write_after(record, contents.applied) else {
-                    continue;
-                };
-                count += 1;
-                if bytes <= CHECKED_BYTES {
-                    let mut encoded = Vec::new();
-                    write.encode(&mut encoded);
-                    distinct.entry(encoded).or_insert_with_key(|encoded| {
-                        bytes += encoded.len();
-                        write
-                    });
+                if let Some(write) = write_after(record, contents.applied) {
+                    count += 1;
+                    writes.add(write);
                 }
             }
         }
     }
-    let writes: Vec<_> = distinct.into_values().collect();
-    let is_behind = bytes > CHECKED_BYTES || count > 0 && any_changes(&writes, contents)?;
+    let is_behind = count > 0 && writes.may_change(contents)?;
     Ok(if is_behind { count } else { 0 })
 }
 
@@ -111,12 +136,16 @@ fn next_record(file: &mut impl Read) -> io::Result<Option<Record>> {
     Ok(Record::decode(record).ok())
 }
 
-/// The request in a record, if it comes after the entry `applied` and may change keys.
+/// The request in a record, if it comes after the entry `applied` and may change the store.
 fn write_after(record: Record, applied: u64) -> Option<Write> {
     let entry = (record.kind == ENTRY).then(|| Entry::decode(record.data).ok())??;
     let is_later = entry.kind == 0 && entry.index > applied;
     let request = is_later.then(|| Request::decode(entry.data).ok())??;
-    let put = request.put.map(Write::RequestPut);
-    put.or(request.delete_range.map(Write::RequestDeleteRange))
-        .or(request.txn.map(Write::RequestTxn))
+    let keys = (request.put.map(KeyRequest::RequestPut))
+        .or(request.delete_range.map(KeyRequest::RequestDeleteRange))
+        .or(request.txn.map(KeyRequest::RequestTxn));
+    keys.map(Write::Keys)
+        .or(request.lease_grant.map(|lease| Write::Grant(lease.id)))
+        .or(request.lease_revoke.map(|lease| Write::Revoke(lease.id)))
+        .or(request.auth.map(|_| Write::Auth))
 }

@@ -149,6 +149,53 @@ fn ignores_wal_entries_that_changed_nothing() {
 }
 
 #[tokio::test]
+async fn leases_and_users_left_in_the_wal_count() {
+    // The snapshot has lease 1.
+    for (lines, is_lost) in [
+        (&["grant 2"][..], true),
+        (&["lease revoke 1"], true),
+        (&["lease revoke 1", "grant 1"], true),
+        (&["grant 2", "put b v --lease=2", "lease revoke 2"], true),
+        (&["user add name:password"], true),
+        (&["grant 2", "lease revoke 2", "user list"], false),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let [data, saved] = ["etcd", "saved"].map(|name| folder.path().join(name));
+        let flags = ["--data-dir", text(&data), "--backend-batch-interval=1h"];
+        let etcd = EtcdProcess::start_with("http", &flags);
+        let (etcdctl, client) = (
+            Etcdctl::new(etcd.address()),
+            Client::connect(etcd.address()).await,
+        );
+        let send = async |line: &str| match line.strip_prefix("grant ") {
+            Some(id) => {
+                let grant = LeaseGrantRequest {
+                    id: id.parse().unwrap(),
+                    ttl: 3600,
+                };
+                client.lease().lease_grant(grant).await.unwrap();
+            }
+            None => drop(etcdctl.run(&line.split(' ').collect::<Vec<_>>())),
+        };
+        send("grant 1").await;
+        send("put a v --lease=1").await;
+        let _log = etcdctl.run(&["snapshot", "save", text(&saved)]);
+        let db = data.join("member/snap/db");
+        fs::copy(&db, &saved).unwrap();
+        for line in lines {
+            send(line).await;
+        }
+        drop(etcd);
+        fs::copy(&saved, &db).unwrap();
+        if is_lost {
+            assert_refused(&db, "only in etcd's WAL");
+        } else {
+            assert!(run(&["check", text(&db)]).contains("1 key"));
+        }
+    }
+}
+
+#[tokio::test]
 async fn saved_lease_times_are_carried_both_ways() {
     let mut server = ServerProcess::start(SERVER, &[]);
     let mut lease = Client::connect(server.address()).await.lease();
