@@ -173,7 +173,7 @@ fn refuses_what_the_server_would_not_do() {
 }
 
 #[test]
-fn durations_in_etcds_files_count_nanoseconds() {
+fn large_durations_in_files_count_nanoseconds() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let millis = |line: &CommandLine| line.serve.progress_interval().as_millis();
     for (text, expected) in [
@@ -183,7 +183,9 @@ fn durations_in_etcds_files_count_nanoseconds() {
         ),
         ("watch-progress-notify-interval: 5e+09", 5000),
         ("watch-progress-notify-interval: 5s", 5000),
-        ("watch-progress-notify-interval: 5", 100),
+        ("watch-progress-notify-interval: 5", 5000),
+        ("watch-progress-notify-interval: 999999", 999_999_000),
+        ("watch-progress-notify-interval: 1000000", 100),
         ("watch-progress-notify-interval: 0", 600_000),
         ("watch-progress-notify-interval: -1", 600_000),
         ("progress-interval: 5", 5000),
@@ -202,6 +204,21 @@ fn durations_in_etcds_files_count_nanoseconds() {
         let (line, _) = complete(&["--data=d", flag], &[]).unwrap();
         assert_eq!(millis(&line), expected, "{flag}");
     }
+}
+
+#[test]
+fn notes_name_the_unused_settings_of_a_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "data-dir: file\npeer-transport-security:\n  cert-file: c";
+    std::fs::write(&file, text).unwrap();
+    let words = ["--data=line", "--config", file.path().to_str().unwrap()];
+    let (line, notes) = complete(&words, &[]).unwrap();
+    assert_eq!(data(&line), "line");
+    let names = notes.iter().map(|note| note.split(' ').next().unwrap());
+    assert_eq!(
+        names.collect::<Vec<_>>(),
+        ["peer-transport-security.cert-file", "data-dir"]
+    );
 }
 
 #[test]

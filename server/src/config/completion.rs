@@ -59,6 +59,8 @@ pub(super) struct Completion<'n, 'c> {
     has_replaced_data: bool,
     without_effect: Vec<String>,
     beside_file: Vec<String>,
+    /// The settings of a file for which a flag or a variable counts.
+    overridden: Vec<String>,
     unknown: Vec<String>,
 }
 
@@ -74,6 +76,7 @@ impl<'n, 'c> Completion<'n, 'c> {
             has_replaced_data: false,
             without_effect: Vec::new(),
             beside_file: Vec::new(),
+            overridden: Vec::new(),
             unknown: Vec::new(),
         }
     }
@@ -191,6 +194,9 @@ impl<'n, 'c> Completion<'n, 'c> {
 
     fn push(&mut self, flag: &str, setting: Setting) -> Result<Option<String>, String> {
         if self.set.contains(flag) {
+            if setting.origin == Origin::File {
+                self.overridden.push(setting.place);
+            }
             return Ok(None);
         }
         let mut word = OsString::from(format!("--{flag}"));
@@ -242,6 +248,10 @@ impl<'n, 'c> Completion<'n, 'c> {
             (
                 self.without_effect,
                 "have no effect: the server is a cluster of one member, and no etcd inside",
+            ),
+            (
+                self.overridden,
+                "have no effect: a flag or a variable sets the same",
             ),
             (self.unknown, "are no options of the server"),
         ] {

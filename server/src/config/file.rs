@@ -45,9 +45,9 @@ pub(super) fn read(path: &Path) -> Result<Vec<Setting>, String> {
     for (name, value) in options {
         let part = PARTS.iter().find(|(part, _)| *part == name);
         match (part, value) {
-            (Some((_, prefix)), Value::Object(options)) => {
+            (Some((part, prefix)), Value::Object(options)) => {
                 for (name, value) in options {
-                    let place = format!("{name} in {file}");
+                    let place = format!("{part}.{name} in {file}");
                     settings.push(setting(format!("{prefix}{name}"), &value, place)?);
                 }
             }

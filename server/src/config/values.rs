@@ -7,6 +7,9 @@ use super::setting::{Origin, Setting};
 /// etcd raises shorter progress intervals to this one.
 const SHORTEST_PROGRESS: Duration = Duration::from_millis(100);
 
+/// A smaller number in a file counts seconds. As nanoseconds, it would be less than a millisecond.
+const LEAST_NANOSECONDS: i64 = 1_000_000;
+
 /// Rewrites the value of one of etcd's settings for the server's flag. Returns a note for the log if the result
 /// may surprise.
 pub(super) fn translate(setting: &mut Setting) -> Option<String> {
@@ -18,7 +21,9 @@ pub(super) fn translate(setting: &mut Setting) -> Option<String> {
         "auth-token-ttl" if number == 0 => "300".to_owned(),
         "watch-progress-notify-interval" if number <= 0 => "0".to_owned(),
         // Go reads a duration in a file as an integer.
-        "watch-progress-notify-interval" if setting.origin == Origin::File => {
+        "watch-progress-notify-interval"
+            if setting.origin == Origin::File && number >= LEAST_NANOSECONDS =>
+        {
             let interval = Duration::from_nanos(number.unsigned_abs());
             if interval < SHORTEST_PROGRESS {
                 note = Some(format!(
