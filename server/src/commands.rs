@@ -26,7 +26,7 @@ pub(crate) enum Command {
         /// The folder of the store
         #[arg(long, alias = "data-dir", value_name = "DIR")]
         data: PathBuf,
-        /// The snapshot, which is replaced if it exists. It may be a pipe, or /dev/stdout
+        /// The snapshot, which is replaced if it exists. It may be a pipe, or - for the standard output
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
@@ -44,6 +44,9 @@ impl Command {
     pub(crate) fn run(self) -> Result<(), AnyError> {
         match self {
             Self::Scrub { data } => print_scrubbed(&data),
+            Self::Backup { data, file } if file.as_os_str() == "-" => {
+                back_up(&data, Path::new("/dev/stdout"))
+            }
             Self::Backup { data, file } => back_up(&data, &file),
             Self::Restore(args) => restore::run(&args),
             Self::Check { path } => {

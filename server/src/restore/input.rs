@@ -39,8 +39,12 @@ impl<'i> Input<'i> {
         progress: &'i Progress,
     ) -> Result<Self, AnyError> {
         let found = fs::metadata(path)?;
-        if !found.is_file() {
+        if found.is_dir() {
             return Err("it is not a regular file".into());
+        }
+        if !found.is_file() {
+            let remedy = "it is not a regular file: save the snapshot to a file first";
+            return Err(io::Error::other(remedy).into());
         }
         let (length, has_hash) = match found.len() % SECTOR {
             rest if rest == HASH as u64 => (found.len() - rest, true),

@@ -59,6 +59,8 @@ async fn backups_write_into_pipes() {
 
     symlink("/dev/stdout", &link).unwrap();
     assert!(back_up(&link).stdout == snapshot);
+    assert!(back_up("-".as_ref()).stdout == snapshot);
+    assert!(fail(&["check", text(&pipe)]).contains("to a file first"));
     let mut redirected = Command::new(SERVER);
     redirected.args(["backup", "--data", text(&store), text(&link)]);
     let output = redirected.stdout(File::create(&file).unwrap()).output();
