@@ -23,6 +23,6 @@ pub(crate) use self::gate::{Gate, Rules};
 pub(crate) use self::hints::log_hint;
 pub(crate) use self::kind::is_grpc_health;
 pub(crate) use self::pages::{pages, release_of};
-pub(crate) use self::probes::{Health, Problem, Severity, probes};
+pub(crate) use self::probes::{Health, Problem, Severity, WithTls, probes};
 pub(crate) use self::split::HttpOrGrpc;
 pub(crate) use self::starting::Starting;

@@ -76,6 +76,7 @@ pub(crate) struct Listener {
     incoming: Vec<(Incoming, Handshake)>,
     addresses: Vec<(ListenAddress, Serves)>,
     rules: Arc<Rules>,
+    pub(crate) tls: Option<Arc<Tls>>,
     max_concurrent_streams: u32,
     pub(crate) traffic: Arc<Traffic>,
 }
@@ -91,6 +92,7 @@ impl Listener {
             incoming: Vec::new(),
             addresses: Vec::new(),
             rules: Arc::clone(&guards.rules),
+            tls: guards.tls.clone(),
             max_concurrent_streams: args.max_concurrent_streams,
             traffic: Arc::default(),
         };
@@ -109,6 +111,11 @@ impl Listener {
                     _ => Arc::clone(&listener.traffic),
                 },
             };
+            if args.client_ca.is_some() && handshake.tls.is_none() && serves != Serves::Metrics {
+                tracing::warn!(
+                    "{address} has no TLS: it serves clients without a certificate, despite --client-ca"
+                );
+            }
             listener.incoming.push((socket.listen()?, handshake));
             listener.addresses.push((address, serves));
         }

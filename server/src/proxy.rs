@@ -25,7 +25,7 @@ use tower_layer::Layer as _;
 use crate::args::{ProxyArgs, ServerOptions};
 use crate::error::AnyError;
 use crate::figures::Figures;
-use crate::http::{self, Health, HttpOrGrpc, Problem, Severity, Starting};
+use crate::http::{self, Health, HttpOrGrpc, Problem, Severity, Starting, WithTls};
 use crate::listener::Listener;
 use crate::users;
 
@@ -55,7 +55,7 @@ pub(crate) async fn serve(
         },
         service,
     };
-    let traffic = Arc::clone(&listener.traffic);
+    let (traffic, tls) = (Arc::clone(&listener.traffic), listener.tls.clone());
     let connected = OnceLock::new();
     let follow = async {
         let (proxy, driver) = connect(options).await?;
@@ -67,7 +67,8 @@ pub(crate) async fn serve(
             proxy: proxy.service(),
             health: health_service,
         });
-        let pages = http::pages(&version, Arc::clone(&is_ready) as _, move || figures.text());
+        let checked = WithTls(Arc::clone(&is_ready) as _, tls);
+        let pages = http::pages(&version, Arc::new(checked), move || figures.text());
         let calls = gateway::routes(grpc.clone(), &proxy.layer());
         let http = calls.merge(pages);
         started.send_replace(Some(proxy.layer().layer(HttpOrGrpc { grpc, http })));

@@ -17,7 +17,7 @@ use crate::args::{Args, ServerOptions};
 use crate::connection::{Serves, Tls};
 use crate::error::AnyError;
 use crate::figures::Figures;
-use crate::http::{self, HttpOrGrpc, Rules};
+use crate::http::{self, HttpOrGrpc, Rules, WithTls};
 use crate::listen_address::ListenAddress;
 use crate::listener::{Guards, Listener};
 use crate::options::StoreOptions;
@@ -187,7 +187,8 @@ async fn serve_store(
     let figures = Arc::new(figures.with_store(Arc::clone(store), quota));
     let grpc = figures.count(NameUnknownMethods(routes.prepare()));
     let text = move || figures.text();
-    let pages = http::pages(&version, Arc::clone(store) as _, text);
+    let checked = WithTls(Arc::clone(store) as _, listener.tls.clone());
+    let pages = http::pages(&version, Arc::new(checked), text);
     let calls = gateway::routes(grpc.clone(), &bounds);
     let service = HttpOrGrpc {
         http: calls.merge(pages),

@@ -4,6 +4,7 @@
 //! no CA of the trusted file, and only the first list of each CA.
 
 use std::collections::HashSet;
+use std::time::UNIX_EPOCH;
 
 use tokio_rustls::rustls::crypto::WebPkiSupportedAlgorithms;
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
@@ -37,6 +38,8 @@ struct List {
     serials: HashSet<Vec<u8>>,
     /// Whether a client that it does not name is valid. Other lists can only revoke.
     is_complete: bool,
+    /// As `YYYYMMDDHHMMSSZ`.
+    next_update: Option<Vec<u8>>,
     signed: Vec<u8>,
     algorithm: Vec<u8>,
     signature: Vec<u8>,
@@ -57,6 +60,19 @@ impl Revocations {
         let remedy = "it is no certificate revocation list: write one with `openssl ca -gencrl`";
         let lists = lists.ok_or_else(|| file.unreadable(&remedy))?;
         Ok(Self { lists, algorithms })
+    }
+
+    /// Whether the CA of a list has promised a newer one by now.
+    pub(super) fn has_expired_list(&self) -> bool {
+        let now = rcgen::date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (year, month, day) = (now.year(), u8::from(now.month()), now.day());
+        let (hour, minute, second) = now.to_hms();
+        let now = format!("{year:04}{month:02}{day:02}{hour:02}{minute:02}{second:02}Z");
+        let mut ends = self
+            .lists
+            .iter()
+            .filter_map(|list| list.next_update.as_deref());
+        ends.any(|end| end < now.as_bytes())
     }
 
     /// Whether a list revokes this certificate.
@@ -129,7 +145,7 @@ impl List {
         // After the algorithm of the signature.
         let (_, issuer) = fields.nth(1)?;
         let _this_update = fields.next_if(|(tag, _)| TIMES.contains(tag))?;
-        let _next_update = fields.next_if(|(tag, _)| TIMES.contains(tag));
+        let next_update = fields.next_if(|(tag, _)| TIMES.contains(tag));
         let entries = fields.next_if(|(tag, _)| *tag == SEQUENCE);
         let entries = all_values(entries.unwrap_or_default().1)?;
         let serial = |(_, entry)| match Values(entry).next()? {
@@ -146,6 +162,7 @@ impl List {
         }
         Some(Self {
             is_complete,
+            next_update: next_update.map(|(_, time)| with_century(time)),
             issuer: issuer.to_vec(),
             serials: entries.into_iter().map(serial).collect::<Option<_>>()?,
             signed: signed.to_vec(),
@@ -154,6 +171,16 @@ impl List {
             signature: parts.next()?.1.get(1..)?.to_vec(),
         })
     }
+}
+
+/// Completes a year of two digits, which lies between 1950 and 2049.
+fn with_century(time: &[u8]) -> Vec<u8> {
+    let century: &[u8] = match time {
+        _ if time.len() != "YYMMDDHHMMSSZ".len() => b"",
+        [b'5'..=b'9', ..] => b"19",
+        _ => b"20",
+    };
+    [century, time].concat()
 }
 
 /// Whether a list with this extension may leave revoked clients out (RFC 5280, section 5.2).

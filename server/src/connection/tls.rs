@@ -119,6 +119,11 @@ impl Tls {
         })
     }
 
+    /// Whether an unusable revocation file refuses every new connection.
+    pub(crate) fn refuses_all(&self) -> bool {
+        self.loaded.lock().current().is_err()
+    }
+
     /// A client with the name in its certificate, which was verified.
     pub(super) fn client(
         &self,
@@ -140,12 +145,14 @@ impl Loaded {
     fn current(&mut self) -> Result<ServerConfig, String> {
         if self.checked.elapsed() >= CHECK_INTERVAL {
             if self.sources.read_again() {
-                match self.sources.update() {
-                    Ok(()) => tracing::info!("new certificates"),
+                let updated = self.sources.update();
+                self.config = self.sources.config().map_err(|error| error.to_string());
+                match updated {
+                    Ok(()) if self.config.is_ok() => tracing::info!("new certificates"),
+                    Ok(()) => {}
                     // They may be half written. They are loaded when they change again.
                     Err(error) => tracing::warn!(%error, "the old certificates are still used"),
                 }
-                self.config = self.sources.config().map_err(|error| error.to_string());
             }
             self.checked = Instant::now();
         }
@@ -205,6 +212,11 @@ impl Sources {
         let revocations = self.client_crl.as_ref().map(read).transpose()?;
         if let Some(revocations) = &revocations {
             revocations.remove_from(&mut trusted);
+            if revocations.has_expired_list() {
+                tracing::warn!(
+                    "--client-crl-file has an expired list, which still counts: get a newer one from its CA"
+                );
+            }
         }
         if trusted.is_empty() {
             return Err("--client-crl-file revokes every CA of --client-ca".into());

@@ -9,9 +9,29 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::json;
 
+use crate::connection::Tls;
+
 /// Tells why a server does not serve.
 pub(crate) trait Health: Send + Sync + 'static {
     fn problems(&self) -> Vec<Problem>;
+}
+
+/// A server whose new connections may be refused by its TLS configuration.
+pub(crate) struct WithTls(pub(crate) Arc<dyn Health>, pub(crate) Option<Arc<Tls>>);
+
+impl Health for WithTls {
+    fn problems(&self) -> Vec<Problem> {
+        let Self(server, tls) = self;
+        let mut problems = server.problems();
+        if tls.as_ref().is_some_and(|tls| tls.refuses_all()) {
+            problems.push(Problem {
+                severity: Severity::Unreachable,
+                names: &[],
+                reason: "every new TLS connection is refused: the log says why".to_owned(),
+            });
+        }
+        problems
+    }
 }
 
 /// A reason for a health check to fail.
@@ -32,6 +52,17 @@ pub(crate) enum Severity {
     Unready,
     /// `/livez`: only a restart helps.
     Failed,
+    /// Fails only `/readyz`. Some liveness probes use `/health`, and a restart would end the open connections.
+    Unreachable,
+}
+
+impl Severity {
+    fn fails(self, check: Self) -> bool {
+        match self {
+            Self::Unreachable => check == Self::Unready,
+            _ => self >= check,
+        }
+    }
 }
 
 type Parameters = Query<Vec<(String, String)>>;
@@ -50,7 +81,7 @@ pub(crate) fn probes(server: Arc<dyn Health>) -> Router {
 fn failure(State(server): Server, Query(query): Parameters, least: Severity) -> Option<String> {
     let counts = |problem: &Problem| {
         let mut excluded = query.iter().filter(|(name, _)| name == "exclude");
-        problem.severity >= least && !excluded.any(|(_, name)| problem.names.contains(&&**name))
+        problem.severity.fails(least) && !excluded.any(|(_, name)| problem.names.contains(&&**name))
     };
     let problems = server.problems().into_iter().filter(counts);
     let reasons: Vec<_> = problems.map(|problem| problem.reason).collect();

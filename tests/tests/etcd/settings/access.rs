@@ -319,3 +319,16 @@ async fn unfinished_headers_time_out_on_every_address() {
     }
     server.abort();
 }
+
+#[test]
+fn log_names_the_limit_on_responses() {
+    let (server, log) = Log::of_server(&["--max-answer-bytes=30000"]);
+    let post = |path: &str, body: &str| {
+        let url = format!("http://{}/v3/kv/{path}", server.address());
+        curl(&url, &["-d", body]).1
+    };
+    let value = "A".repeat(80_000);
+    post("put", &format!(r#"{{"key":"YQ==","value":"{value}"}}"#));
+    assert!(post("range", r#"{"key":"YQ=="}"#).contains("too many requests"));
+    log.wait_for("--max-answer-bytes");
+}

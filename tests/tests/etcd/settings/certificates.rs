@@ -243,6 +243,41 @@ fn unusable_lists_refuse_everybody_until_repaired() {
 }
 
 #[test]
+fn unusable_lists_fail_only_the_readiness_check() {
+    let (pki, metrics) = (Pki::new(), free_address());
+    pki.revoke("root", &[], 2);
+    let mut arguments = pki.arguments("root.pem", Some("root.crl"));
+    arguments.push(format!("--listen-metrics-urls=http://{metrics}"));
+    let (_server, log) = Log::of_server(&words(&arguments));
+    let status = |path| curl(&format!("http://{metrics}/{path}"), &[]).0;
+    assert_eq!(status("readyz"), 200);
+    pki.write("root.crl", b"");
+    eventually("it is not ready", || status("readyz") == 503);
+    assert_eq!(["health", "livez"].map(status), [200; 2]);
+    let log = fs::read_to_string(&log.0).unwrap();
+    for unsaid in ["new certificates", "expired", "has no TLS"] {
+        assert!(!log.contains(unsaid), "{log}");
+    }
+    pki.revoke("root", &[], 2);
+    eventually("it is ready again", || status("readyz") == 200);
+}
+
+#[test]
+fn warns_of_expired_lists_and_plain_addresses() {
+    let (pki, plain) = (Pki::new(), format!("http://{}", free_address()));
+    pki.revoke("root", &[], 2);
+    pki.openssl(
+        "ca -config ca.conf -cert root.pem -keyfile root.key -gencrl -out old.crl \
+         -crl_lastupdate 200101000000Z -crl_nextupdate 200201000000Z",
+    );
+    let mut arguments = pki.arguments("root.pem", Some("old.crl"));
+    arguments.push(format!("--listen={plain}"));
+    let log = start(&words(&arguments), &[("KVWATCH_DATA", "d")]).unwrap();
+    assert!(log.contains("has an expired list"), "{log}");
+    assert!(log.contains(&format!("{plain} has no TLS")), "{log}");
+}
+
+#[test]
 fn revokes_while_the_key_is_half_rotated() {
     let pki = Pki::new();
     pki.issue("other", "root", LEAF);
