@@ -141,7 +141,10 @@ fn host_whitelist_holds_on_every_address() {
     // Probes reach the metrics port by its IP address.
     assert_eq!(entrances.statuses(&[]), [421, 421, 200, 200, 200]);
     let http2 = ["--http2-prior-knowledge", "-H", "Host: other.example"];
-    assert_eq!(entrances.statuses(&http2), [421; 5]);
+    // Without a body: the server resets a stream whose body is still due, and curl may then drop the response.
+    for url in entrances.json.iter().chain(&entrances.others) {
+        assert_eq!(curl(url, &http2).0, 421, "{url}");
+    }
     entrances.assert_grpc_works();
 }
 
