@@ -429,7 +429,9 @@ mod tests {
             options.addresses(),
             [([127, 0, 0, 1], 7).into()].map(SocketAddr::into)
         );
-        assert_eq!(options.limits(), Limits::default());
+        let mut limits = Limits::default();
+        limits.json_calls_per_address = limits.streams_per_connection;
+        assert_eq!(options.limits(), limits);
     }
 
     #[test]
