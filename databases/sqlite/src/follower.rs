@@ -63,11 +63,13 @@ impl Follower {
         place: Place,
         mark: i64,
     ) -> Self {
+        let published = (publisher.revision().cast_signed(), mark);
+        replay.reach(published);
         Self {
             log,
             replay,
             epoch: publisher.hub().epoch().cast_signed(),
-            published: (publisher.revision().cast_signed(), mark),
+            published,
             publisher,
             repairer,
             stamps: Stamps::new(place.path()),
@@ -181,8 +183,10 @@ impl Follower {
         let mark = state::mark(&self.log.connection, upto).doing(doing)?;
         // Publishing may wait for the dispatcher, and writers must not.
         file::roll_back(&self.log.connection).doing(doing)?;
+        let published = (upto, mark.unwrap_or_default());
+        self.replay.reach(published);
         self.publish(read)?;
-        (self.published, self.floor) = ((upto, mark.unwrap_or_default()), position.floor);
+        (self.published, self.floor) = (published, position.floor);
         let now = Instant::now();
         self.unsynced = Some((self.unsynced.map_or(now, |(first, _)| first), now));
         Ok(match upto < position.last {

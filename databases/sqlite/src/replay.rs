@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kvwatch::{Replay, ReplayError, ReplayRequest, Replayed, Revision};
 use parking_lot::Mutex;
 
-use crate::ends::Ends;
+use crate::ends::{self, Ends};
 use crate::error::{Doing as _, Error};
 use crate::file;
 use crate::log::{Limits, LogReader, Read};
@@ -20,12 +20,24 @@ pub(crate) struct LogReplay {
     path: PathBuf,
     /// `None` once the driver has stopped. Watchers may outlive it, and must not keep the file open.
     idle: Arc<Mutex<Option<Vec<LogReader>>>>,
+    /// The last published revision, and the mark of its row. A log without that row was restored.
+    published: Arc<Mutex<(i64, i64)>>,
 }
 
 impl LogReplay {
     pub(crate) fn new(path: PathBuf) -> Self {
         let idle = Arc::new(Mutex::new(Some(Vec::new())));
-        Self { path, idle }
+        let published = Arc::default();
+        Self {
+            path,
+            idle,
+            published,
+        }
+    }
+
+    /// Notes a revision and its mark, before watchers can ask for it.
+    pub(crate) fn reach(&self, published: (i64, i64)) {
+        *self.published.lock() = published;
     }
 
     /// Closes the idle connections, and keeps none from now on.
@@ -77,10 +89,14 @@ impl Replay for LogReplay {
         };
         let (from, to) = (request.from.cast_signed(), request.to.cast_signed());
         let read = self.with_reader(|reader| {
+            let published = *self.published.lock();
             let span = reader.ends.span(from, to)?;
             file::begin_read(&reader.connection)?;
-            let floor = Position::read(&reader.connection)?.floor;
-            reader.read(&span, floor, &limits)
+            let position = Position::read(&reader.connection)?;
+            if !ends::is_in(&reader.connection, position, published)? {
+                return Ok(Read::Missing(to));
+            }
+            reader.read(&span, position.floor, &limits)
         });
         match read.map_err(|error| ReplayError::Failed(error.into()))? {
             Read::Changes(transactions, upto) => {

@@ -253,3 +253,28 @@ fn the_backlog_comes_before_the_lag() {
         assert_eq!(watcher.recv_timeout(HANG).unwrap().key(), format!("t/{id}"));
     }
 }
+
+#[test]
+fn replays_no_rows_of_an_unnoticed_restore() {
+    let database = Database::new("CREATE TABLE t(id INTEGER PRIMARY KEY)");
+    let (hub, driver) = database.watch(&["t"]);
+    let (before, mut writer) = (hub.bookmark(), database.connect());
+    drop(driver);
+    let mut backup = Connection::open_in_memory().unwrap();
+    copy(&writer, &mut backup);
+    backup.execute("INSERT INTO t VALUES(2)", []).unwrap();
+    writer.execute("INSERT INTO t VALUES(1)", []).unwrap();
+    let (hub, driver) = database.open().poll_interval(HANG).spawn().unwrap();
+    // The driver sleeps after this poll.
+    let mut watcher = hub.watch(kvwatch_sqlite::table("t")).unwrap();
+    writer.execute("INSERT INTO t VALUES(3)", []).unwrap();
+    driver.notify();
+    watcher.recv_timeout(HANG).unwrap();
+    copy(&backup, &mut writer);
+    let options = kvwatch::WatchOptions::new().after(before);
+    // A driver that has noticed the restore refuses the watch.
+    if let Ok(mut late) = hub.watch_with(Selector::all(), options) {
+        let received = late.recv_timeout(HANG);
+        assert!(received.is_err(), "{received:?}");
+    }
+}
