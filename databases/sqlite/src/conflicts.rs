@@ -39,6 +39,8 @@ pub(crate) struct Lookup {
 #[derive(Debug)]
 pub(crate) struct Conflicts {
     pub(crate) lookups: Vec<Lookup>,
+    /// The quoted names of the columns that lookups read, and that are not watched. Migrations may drop them.
+    pub(crate) unwatched: Vec<String>,
     /// Triggers or foreign keys may change the table in the middle of a change of it.
     pub(crate) nests: bool,
     /// A `BEFORE` trigger of the user may put rows in the way after the lookups have run.
@@ -83,7 +85,13 @@ impl Conflicts {
             nests |= reached == table.name || !writing_triggers(connection, &reached)?.is_empty();
             reaches_triggers |= !user_triggers(connection, &reached)?.is_empty();
         }
+        let unwatched = new.columns.iter().filter(|it| !table.watches(&it.name));
+        let is_read = |name: &String| lookups.iter().any(|it| it.columns.contains(name));
         Ok(Self {
+            unwatched: unwatched
+                .map(|it| quote(&it.name))
+                .filter(is_read)
+                .collect(),
             cascade_may_fail: reaches_triggers && mentions_fail(connection)?,
             writes_before: !lookups.is_empty() && own.contains(&true),
             lookups,
@@ -265,7 +273,12 @@ impl<'a> Values<'a> {
             self.open.pop();
             return value;
         }
-        let new = format!("NEW.{}", quote(&column.name));
+        let name = quote(&column.name);
+        let new = match row.table.watches(&column.name) {
+            true => format!("NEW.{name}"),
+            // Once the column is dropped, SQLite finds the name in the outer query.
+            false => format!("(SELECT (SELECT NEW.{name}) FROM (SELECT NULL AS {name}) AS NEW)"),
+        };
         match &column.default {
             _ if self.has_automatic_rowid && row.is_rowid(nth) => format!("({})", row.next_rowid),
             Some(default) => format!("ifnull({new}, {default})"),

@@ -102,6 +102,21 @@ pub enum Error {
         /// The name that was asked for.
         column: String,
     },
+    /// A table with [chosen columns](crate::Watched::table_columns) is missing, and all columns of a new table were
+    /// asked for. If it is the same table under a new name, the columns that were left out would reach the log.
+    MaybeRenamed {
+        /// The missing table.
+        missing: String,
+        /// The new table.
+        table: String,
+    },
+    /// Reading the column needs a function or a collation that only the application has.
+    Unreadable {
+        /// The table.
+        table: String,
+        /// A column of the primary key, or one that was asked for.
+        column: String,
+    },
 }
 
 impl Error {
@@ -127,6 +142,16 @@ impl fmt::Display for Error {
             Self::NoSuchColumn { table, column } => write!(
                 f,
                 "table `{table}` has no column `{column}`: create it, or leave it out"
+            ),
+            Self::MaybeRenamed { missing, table } => write!(
+                f,
+                "table `{missing}` has chosen columns and is missing, so `{table}` may be its new name: choose the \
+                 columns with Watched::table_columns, or give the choice up with Watched::unwatch_table"
+            ),
+            Self::Unreadable { table, column } => write!(
+                f,
+                "column `{column}` of table `{table}` needs a function or a collation of the application: leave it \
+                 out or make it STORED, or if it is the key, give the table a rowid"
             ),
             Self::NotATable { table, kind } => write!(
                 f,

@@ -122,6 +122,10 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
         for Found { choice, table } in &found {
             let shape = match table {
                 Some(table) => {
+                    let chosen = choice.columns.iter().flatten();
+                    for column in chosen.filter(|it| !table.watches(it)) {
+                        tracing::warn!(table = table.name, column, "a chosen column is missing");
+                    }
                     let width = image(table).len();
                     widest = widest.max(width);
                     state::widen(connection, width)?;

@@ -75,6 +75,7 @@ impl Table {
         if let Some(chosen) = chosen {
             columns.retain(|column| column.key > 0 || chosen.iter().any(|it| column.is_called(it)));
         }
+        let columns = readable(connection, &name, columns)?;
         let mut keys: Vec<usize> = (0..columns.len()).collect();
         keys.retain(|nth| columns[*nth].key > 0);
         keys.sort_unstable_by_key(|nth| columns[*nth].key);
@@ -107,6 +108,10 @@ impl Table {
             Err(error @ Error::Sqlite { .. }) => Err(error),
             table => Ok(table.ok()),
         }
+    }
+
+    pub(crate) fn watches(&self, column: &str) -> bool {
+        self.columns.iter().any(|it| it.is_called(column))
     }
 
     /// Whether the primary key is another name of the rowid.
@@ -169,6 +174,39 @@ fn find(connection: &Connection, name: &str) -> Result<String, Error> {
         return Ok(found);
     };
     Err(Error::NotATable { table: found, kind })
+}
+
+/// Leaves out the columns that only the application can read. Other writers would fail in a trigger that names them.
+fn readable(
+    connection: &Connection,
+    table: &str,
+    columns: Vec<Column>,
+) -> Result<Vec<Column>, Error> {
+    let can_read = |what: &str| {
+        let lacks = [
+            "unknown function",
+            "no such function",
+            "no such collation",
+            "no query solution",
+        ];
+        match connection.prepare(&format!("SELECT {what} FROM {}", quote(table))) {
+            Err(error) if lacks.iter().any(|it| error.to_string().starts_with(it)) => Ok(false),
+            prepared => prepared.map(|_| true).doing("read the columns of a table"),
+        }
+    };
+    if can_read("*")? {
+        return Ok(columns);
+    }
+    let mut kept = Vec::new();
+    for column in columns {
+        if can_read(&quote(&column.name))? {
+            kept.push(column);
+        } else if column.key > 0 {
+            let (table, column) = (table.to_owned(), column.name);
+            return Err(Error::Unreadable { table, column });
+        }
+    }
+    Ok(kept)
 }
 
 /// Whether SQLite stores equal values of this type alike, by its rules for type names.

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use crate::retention;
 use crate::schema::query;
 use crate::state::unless_dropped;
-use crate::triggers::chosen_in;
+use crate::triggers::{chosen_in, logged_in};
 
 /// A watched table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,33 @@ pub(crate) struct Choice {
     pub(crate) table: String,
     /// The columns beside the primary key. `None` for all.
     pub(crate) columns: Option<Vec<String>>,
+}
+
+impl Choice {
+    /// Gives renamed columns their new names, which SQLite has written into the triggers.
+    fn follow_renames(&mut self, connection: &Connection) -> rusqlite::Result<()> {
+        let Some(chosen) = &mut self.columns else {
+            return Ok(());
+        };
+        let sql = "SELECT shapes.columns, own.sql FROM kvwatch_tables AS tables, kvwatch_shapes AS shapes, \
+                   sqlite_master AS own WHERE tables.name = ?1 AND shapes.id = tables.shape \
+                   AND own.name = 'kvwatch_insert_' || ?1 AND own.tbl_name = ?1";
+        let found = query::<(String, String)>(connection, sql, [&self.table], |row| row.try_into());
+        let Some((installed, trigger)) = unless_dropped(found)?.and_then(|mut it| it.pop()) else {
+            return Ok(());
+        };
+        let installed: Vec<String> = serde_json::from_str(&installed).unwrap_or_default();
+        let logged = logged_in(&trigger);
+        for name in chosen
+            .iter_mut()
+            .filter(|_| logged.len() == installed.len())
+        {
+            if let Some(nth) = installed.iter().position(|it| it == name) {
+                name.clone_from(&logged[nth]);
+            }
+        }
+        Ok(())
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,13 +52,16 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) fn load(connection: &Connection) -> rusqlite::Result<Self> {
         let sql = "SELECT name, chosen FROM kvwatch_tables ORDER BY name";
-        let tables = query(connection, sql, [], |row| {
+        let mut tables = query(connection, sql, [], |row| {
             let chosen: Option<String> = row.get(1)?;
             Ok(Choice {
                 table: row.get(0)?,
                 columns: chosen.map(|json| serde_json::from_str(&json).unwrap_or_default()),
             })
         })?;
+        for choice in &mut tables {
+            choice.follow_renames(connection)?;
+        }
         let retention = retention::load(connection)?.unwrap_or_default();
         Ok(Self { tables, retention })
     }

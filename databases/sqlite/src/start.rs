@@ -14,6 +14,7 @@ use crate::follower::Follower;
 use crate::log::LogReader;
 use crate::repair::Repairer;
 use crate::replay::LogReplay;
+use crate::schema::Table;
 use crate::settings::{Choice, Settings};
 use crate::state::{self, FORMAT, Health, Position};
 use crate::{install, migrate, positions};
@@ -133,6 +134,7 @@ fn apply(
     if settings.tables.is_empty() {
         return Err(Error::NothingWatched);
     }
+    refuse_renamed(log, known, &settings)?;
     if triggers == Triggers::Current && settings == *known {
         // A backup then has the checks of followers too.
         let stored = Catalog::read(log).and_then(|catalog| catalog.store(log));
@@ -157,6 +159,21 @@ fn apply(
         new.try_for_each(|choice| install::announce_rows(log, choice))?;
     }
     Ok(settings)
+}
+
+/// Refuses a new table with all its columns while a table with chosen columns is missing.
+fn refuse_renamed(log: &Connection, known: &Settings, settings: &Settings) -> Result<(), Error> {
+    let is_new = |it: &&Choice| it.columns.is_none() && known.find(&it.table).is_none();
+    let Some(new) = settings.tables.iter().find(is_new) else {
+        return Ok(());
+    };
+    for choice in settings.tables.iter().filter(|it| it.columns.is_some()) {
+        if Table::if_watchable(log, &choice.table, choice.columns.as_deref())?.is_none() {
+            let (missing, table) = (choice.table.clone(), new.table.clone());
+            return Err(Error::MaybeRenamed { missing, table });
+        }
+    }
+    Ok(())
 }
 
 /// The last revision of earlier followers that the log still has, with the ends of those before it.

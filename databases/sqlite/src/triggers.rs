@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use crate::conflicts::{Conflicts, Lookup};
 use crate::schema::{ROWID_NAMES, Table, quote};
 use crate::state::{BEGUN, FINISHED, log_columns, log_for};
+use crate::tokens::{Token, tokenize};
 
 /// What a log row records, in the lowest bits of its tag. The other bits are the shape of the table.
 ///
@@ -95,6 +96,18 @@ pub(crate) fn triggers(
 pub(crate) fn chosen_in(sql: &str) -> Option<Vec<String>> {
     let (names, _) = sql.rsplit_once(CHOSEN)?.1.split_once(" */")?;
     serde_json::from_str(names).ok()
+}
+
+/// The columns that this trigger for inserts logs, under the names that they have now.
+pub(crate) fn logged_in(sql: &str) -> Vec<String> {
+    let tokens = tokenize(sql);
+    let head = tokens.split(|it| it.is("FROM")).next().unwrap_or_default();
+    // Only the rowid has no quotes.
+    let is_value = |it: &&[Token<'_>]| {
+        it[0].is(",") && it[1].is("o") && it[2].is(".") && it[3].text.starts_with('"')
+    };
+    let values = head.windows(4).filter(is_value);
+    values.filter_map(|it| it[3].name()).collect()
 }
 
 /// The columns of a row as the log has them: those of the table, and the rowid if only that tells rows with a
@@ -247,20 +260,30 @@ impl Triggers<'_> {
             SPARE_NOTES + self.conflicts.lookups.len(),
             self.exists(&self.noted())
         );
-        let (columns, row) = (log_columns(row.len()).join(", "), row.join(", "));
+        let columns = log_columns(row.len());
+        let values = row.iter().zip(&columns);
+        let values: Vec<String> = values.map(|(it, name)| format!("{it} AS {name}")).collect();
+        let (columns, values) = (columns.join(", "), values.join(", "));
         let notes = conditions.iter().map(|condition| {
             format!(
-                "INSERT INTO kvwatch_notes(tag, time, {columns}) SELECT {shape}, {NOW}, {row} {} WHERE {condition}",
-                self.from
+                "INSERT INTO kvwatch_notes(tag, time, {columns}) SELECT {shape}, {NOW}, {columns} FROM ({})",
+                self.look_up(&values, condition)
             )
         });
         [forget].into_iter().chain(notes).collect()
     }
 
+    /// Selects from the rows that meet a condition. Once an unwatched column is dropped, its name finds an alias.
+    fn look_up(&self, values: &str, condition: &str) -> String {
+        let alias = |name: &String| format!(", NULL AS {name}");
+        let aliases: String = self.conflicts.unwatched.iter().map(alias).collect();
+        format!("SELECT {values}{aliases} {} WHERE {condition}", self.from)
+    }
+
     /// The triggers that note the rows in the way of a change.
     fn note_conflicts(&self) -> Vec<Trigger> {
         let trigger = |what: &str, event: &str, conditions: &[String]| {
-            let exists = |condition| format!("EXISTS (SELECT 1 {} WHERE {condition})", self.from);
+            let exists = |condition: &String| format!("EXISTS ({})", self.look_up("1", condition));
             let any: Vec<String> = conditions.iter().map(exists).collect();
             self.trigger(what, event, &any.join(" OR "), &self.note(conditions))
         };

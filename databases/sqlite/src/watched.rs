@@ -11,7 +11,7 @@ use crate::driver::Driver;
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, Place};
-use crate::schema::Table;
+use crate::schema::{Column, Table};
 use crate::settings::Choice;
 use crate::start::{self, Request};
 use crate::{install, positions, state};
@@ -73,11 +73,13 @@ impl Watched {
     /// [`RowKey`](crate::RowKey).
     ///
     /// If others follow the database already, they get the rows of the new table as changes, or a lag if it has
-    /// more than 10,000. If a program has [chosen columns](Self::table_columns) of it, that choice stays.
+    /// more than 10,000. If a program has [chosen columns](Self::table_columns) of it, that choice stays. A virtual
+    /// column that needs a function of the application is left out.
     ///
     /// # Errors
     /// [`NoSuchTable`](Error::NoSuchTable), [`NotATable`](Error::NotATable),
-    /// [`NoPrimaryKey`](Error::NoPrimaryKey) and [`TooManyColumns`](Error::TooManyColumns).
+    /// [`NoPrimaryKey`](Error::NoPrimaryKey), [`TooManyColumns`](Error::TooManyColumns) and
+    /// [`Unreadable`](Error::Unreadable).
     pub fn table(mut self, name: &str) -> Result<Self, Error> {
         let (table, columns) = (Table::inspect(&self.connection, name)?.name, None);
         self.request.watch.push(Choice { table, columns });
@@ -108,10 +110,13 @@ impl Watched {
     pub fn table_columns(mut self, name: &str, columns: &[&str]) -> Result<Self, Error> {
         let chosen: Vec<String> = columns.iter().map(|&it| it.to_owned()).collect();
         let table = Table::inspect_columns(&self.connection, name, Some(&chosen))?;
-        let is_missing = |name: &String| !table.columns.iter().any(|it| it.is_called(name));
-        if let Some(column) = chosen.into_iter().find(is_missing) {
+        if let Some(column) = chosen.into_iter().find(|it| !table.watches(it)) {
             let table = table.name;
-            return Err(Error::NoSuchColumn { table, column });
+            let all = Column::all(&self.connection, &table).doing("read the columns of a table")?;
+            return Err(match all.iter().any(|it| it.is_called(&column)) {
+                true => Error::Unreadable { table, column },
+                false => Error::NoSuchColumn { table, column },
+            });
         }
         let (columns, table) = (Some(table.column_names()), table.name);
         self.request.watch.push(Choice { table, columns });
@@ -183,7 +188,8 @@ impl Watched {
     /// # Errors
     /// [`NothingWatched`](Error::NothingWatched) if neither this program nor an earlier one has named a table;
     /// [`Format`](Error::Format) if a later release has written the log; [`InUse`](Error::InUse) while an earlier release
-    /// follows it; [`Build`](Error::Build) and [`Sqlite`](Error::Sqlite).
+    /// follows it; [`MaybeRenamed`](Error::MaybeRenamed); [`Build`](Error::Build); [`Sqlite`](Error::Sqlite), which is
+    /// [retryable](Error::is_retryable), as when another program holds the write lock for more than 15 s.
     pub fn spawn(self) -> Result<(Hub, Driver), Error> {
         let (path, request) = (self.place.path().to_owned(), &self.request);
         let (follower, followers, hub) = start::start(

@@ -85,3 +85,89 @@ fn a_bookmark_from_before_a_table_was_watched_gets_its_rows() {
     let event = first(database.watch(&["users"]).1);
     assert!(matches!(event, RowEvent::State(rows) if rows.len() == 1));
 }
+
+const USERS: &str = "CREATE TABLE users(id INTEGER PRIMARY KEY, name, pw); \
+                     INSERT INTO users VALUES(1, 'ann', 'hush');";
+
+#[test]
+fn a_renamed_table_needs_a_new_choice() {
+    let database = Database::new(USERS);
+    let (hub, _driver) = watch(&database, &["name"]);
+    let mut watcher = hub.watch(table("users")).unwrap();
+    let rename = "ALTER TABLE users RENAME TO people";
+    database.connect().execute_batch(rename).unwrap();
+    assert_lag(&mut watcher);
+    let all = database.open().table("people").unwrap().spawn();
+    let refused = all.unwrap_err().to_string();
+    assert!(refused.contains("`users`") && refused.contains("table_columns"));
+    let chosen = database.open().table_columns("people", &["name"]);
+    drop(chosen.unwrap().spawn().unwrap());
+    drop(database.watch(&["people"]));
+}
+
+#[test]
+fn the_choice_follows_renamed_columns() {
+    let database = Database::new(USERS);
+    let (hub, driver) = watch(&database, &["name"]);
+    let (writer, mut watcher) = (database.connect(), hub.watch(table("users")).unwrap());
+    let rename = "ALTER TABLE users RENAME name TO nick";
+    writer.execute_batch(rename).unwrap();
+    assert_lag(&mut watcher);
+    assert_eq!(first_row(&driver), ["id", "nick"]);
+    drop(driver);
+    let swap = "ALTER TABLE users RENAME nick TO alias; ALTER TABLE users RENAME pw TO nick";
+    writer.execute_batch(swap).unwrap();
+    assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "alias"]);
+}
+
+#[test]
+fn other_columns_can_be_dropped_after_their_index() {
+    for index in [
+        "(pw)",
+        "(lower(pw), name)",
+        "(pw = 'hush')",
+        "(name) WHERE pw NOTNULL",
+    ] {
+        let database = Database::new(&format!("{USERS} CREATE UNIQUE INDEX u ON users{index}"));
+        let (hub, driver) = watch(&database, &["name"]);
+        let (writer, mut watcher) = (database.connect(), hub.watch(table("users")).unwrap());
+        let replace = "REPLACE INTO users VALUES(2, 'ann', 'hush')";
+        writer.execute_batch(replace).unwrap();
+        assert_eq!(watcher.recv_timeout(HANG).unwrap().key(), "users/1");
+        drop(driver);
+        let migration = "DROP INDEX u; ALTER TABLE users DROP pw; \
+                         INSERT INTO users VALUES(3, 'ann'); UPDATE users SET id = 4 WHERE id = 3";
+        writer.execute_batch(migration).unwrap();
+    }
+}
+
+/// Edits the schema, as if an application with functions and collations of its own had created it.
+fn rewrite_schema(database: &Database, from: &str, to: &str) {
+    let sql = format!(
+        "PRAGMA writable_schema = ON; UPDATE sqlite_master SET sql = replace(sql, '{from}', '{to}')"
+    );
+    database.connect().execute_batch(&sql).unwrap();
+}
+
+#[test]
+fn leaves_out_columns_that_need_the_application() {
+    let columns = "ALTER TABLE users ADD g AS (lower(name)); ALTER TABLE users ADD h AS (upper(name)); \
+                   ALTER TABLE users ADD sorted COLLATE NOCASE";
+    let database = Database::new(&format!("{USERS} {columns}"));
+    rewrite_schema(&database, "lower", "norm");
+    rewrite_schema(&database, "NOCASE", "own");
+    let (_hub, driver) = database.watch(&["users"]);
+    assert_eq!(first_row(&driver), ["id", "name", "pw", "h", "sorted"]);
+    database.connect().execute("DELETE FROM users", []).unwrap();
+    let chosen = database.open().table_columns("users", &["g"]);
+    let refused = chosen.unwrap_err().to_string();
+    assert!(refused.contains("`g`") && refused.contains("function"));
+}
+
+#[test]
+fn refuses_tables_that_need_the_application() {
+    let database = Database::new("CREATE TABLE t(k COLLATE NOCASE PRIMARY KEY, v) WITHOUT ROWID");
+    rewrite_schema(&database, "NOCASE", "own");
+    let refused = database.open().table("t").unwrap_err().to_string();
+    assert!(refused.contains("`t`") && refused.contains("collation"));
+}
