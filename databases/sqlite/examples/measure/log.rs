@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kvwatch::WatchOptions;
+use kvwatch::{RecvTimeoutError, WatchError, WatchOptions};
 use kvwatch_sqlite::{Retention, Watched, table};
 use rusqlite::{Connection, TransactionBehavior};
 
@@ -107,29 +107,25 @@ pub(crate) fn unfollowed(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A retention that keeps every backlog of [`memory`].
-fn keeping_all() -> Retention {
-    Retention::new().events(10_000_000).bytes(4 << 30)
-}
-
 pub(crate) fn memory(directory: &Path) -> Result<()> {
-    println!("\na process that starts a follower, and receives a backlog (Linux)\n");
     println!(
-        "| changes | row, bytes | peak memory, MiB | seconds |\n| ---: | ---: | ---: | ---: |"
+        "\na process that starts a follower, and receives a backlog, with the default settings (Linux)\n"
+    );
+    println!(
+        "| changes | row, bytes | received | peak memory, MiB | seconds |\n| ---: | ---: | --- | ---: | ---: |"
     );
     for (changes, bytes) in [
         (100, 100),
         (200_000, 100),
+        // Just below both limits of a revision.
+        (990_000, 100),
+        (125_000, 1_000),
         (2_000_000, 100),
-        (200_000, 1_000),
     ] {
         let directory = tempfile::tempdir_in(directory)?;
         let (mut connection, path) = create(directory.path().join("app.db"))?;
         connection.execute("INSERT INTO t VALUES(0, ?1, 0)", ["x".repeat(bytes)])?;
-        let (hub, driver) = Watched::open(&path)?
-            .table("t")?
-            .retention(keeping_all())
-            .spawn()?;
+        let (hub, driver) = Watched::open(&path)?.table("t")?.spawn()?;
         let bookmark = hub.bookmark().to_string();
         drop(driver);
         update(&mut connection, changes, |_| Ok(()))?;
@@ -148,14 +144,19 @@ pub(crate) fn memory(directory: &Path) -> Result<()> {
 /// The other process of [`memory`]: receives the changes after a bookmark, and prints the rest of the table's row.
 pub(crate) fn catch_up(path: &Path, bookmark: &str, changes: u64) -> Result<()> {
     let start = Instant::now();
-    let (hub, _driver) = Watched::open(path)?.retention(keeping_all()).spawn()?;
-    let mut watcher = hub.watch_with(
-        table("t"),
-        WatchOptions::new().after(bookmark.parse::<kvwatch::Bookmark>()?),
-    )?;
-    for _ in 0..changes {
-        watcher.recv_timeout(Duration::from_secs(600))?;
-    }
+    let (hub, _driver) = Watched::open(path)?.spawn()?;
+    let options = WatchOptions::new().after(bookmark.parse::<kvwatch::Bookmark>()?);
+    let received = match hub.watch_with(table("t"), options) {
+        Err(WatchError::Compacted { .. }) => "a refusal",
+        watcher => {
+            let mut watcher = watcher?;
+            let receive = |_| watcher.recv_timeout(Duration::from_secs(600)).map(drop);
+            match (0..changes).try_for_each(receive) {
+                Err(RecvTimeoutError::Lagged(_)) => "a lag",
+                received => received.map(|()| "all")?,
+            }
+        }
+    };
     let status = fs::read_to_string("/proc/self/status")?;
     let peak = status
         .lines()
@@ -165,7 +166,7 @@ pub(crate) fn catch_up(path: &Path, bookmark: &str, changes: u64) -> Result<()> 
         .trim()
         .parse()?;
     println!(
-        "{:.0} | {:.1} |",
+        "{received} | {:.0} | {:.1} |",
         peak / 1024.0,
         start.elapsed().as_secs_f64()
     );
