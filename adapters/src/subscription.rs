@@ -28,7 +28,8 @@
 //!
 //! An event is delivered again until it is acknowledged. After a crash, handling an event twice must do
 //! no harm. To handle each event exactly once, keep the consumer's state and the position in one
-//! database: receive whole transactions, and write both in one commit with `RedbPositions::store_in`.
+//! database: receive whole transactions, and write both in one commit with `RedbPositions::store_in`,
+//! `store_position` of `kvwatch-redb`, or `SqlitePositions::store_in`.
 //!
 //! # What the store must offer
 //!

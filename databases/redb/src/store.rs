@@ -301,7 +301,10 @@ impl fmt::Display for StoreError {
                 "this thread already has a write transaction open, and would wait for itself: commit or drop \
                  it first"
             }
-            Self::ReadOnly => "the database was opened to read only: write in the process that writes",
+            Self::ReadOnly => {
+                "the database was opened to read only: write in the process that writes, and start that \
+                 one first if the file was never watched"
+            }
             Self::Shared => {
                 "other processes can write to the database: set Options::shared, or open it in redb's mode \
                  ExclusiveWriter"
