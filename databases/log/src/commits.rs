@@ -123,7 +123,12 @@ impl<D: LogDatabase> Core<D> {
             _ = publishing.last(&self.slot);
             publishing.restored_to
         });
-        if let (Some(last), Some(database)) = (restored_to, self.slot.get()) {
+        let (Some(last), Some(database)) = (restored_to, self.slot.get()) else {
+            return;
+        };
+        // A write waits for all other writers, and this thread may be one of them.
+        let must_close = database.read(|log| epochs::must_close(log, last));
+        if !matches!(must_close, Ok(Ok(false))) {
             // A follower cannot write, and uses no revision again.
             _ = database.write(|log| epochs::close(log, last));
         }

@@ -49,22 +49,33 @@ pub(crate) fn start<D: LogDatabase>(
     });
     match (started, engine) {
         // A follower cannot write. The next writer begins an epoch, which resets it.
-        (Err(refused), Some(engine)) if joins => match read()? {
-            state if state.epochs.is_empty() => Err(OpenError::Database(refused)),
-            state => state.join(engine),
-        },
+        (Err(refused), Some(engine)) if joins => {
+            let state = read()?;
+            let newest = state.epochs.last().ok_or(OpenError::Database(refused))?;
+            if newest.revision == MAX_REVISION {
+                return state.join(engine);
+            }
+            // A running writer may use the undone revisions again. Only another epoch can refuse their bookmarks.
+            slot.shared_epoch.get_or_init(|| newest.epoch);
+            state.spawn(engine)
+        }
         (started, _) => started.map_err(OpenError::Database)?,
     }
 }
 
 /// Ends the epoch of this bookmark there, if it is the newest one. The next start begins another.
 pub(crate) fn close<E>(log: &mut dyn RowsMut<Error = E>, last: Bookmark) -> Result<(), E> {
-    let lineage = bookmarks(log, rows::LINEAGE)?.unwrap_or_default();
-    let is_newest = lineage.last().is_some_and(|it| it.epoch == last.epoch);
-    if is_newest && closed(log, last.epoch)?.is_none_or(|it| it.revision > last.revision) {
+    if must_close(log, last)? {
         log.put(rows::CLOSED_EPOCH, last.to_string().as_bytes())?;
     }
     Ok(())
+}
+
+/// Whether [`close`] would change the log.
+pub(crate) fn must_close<E>(log: &dyn Rows<Error = E>, last: Bookmark) -> Result<bool, E> {
+    let lineage = bookmarks(log, rows::LINEAGE)?.unwrap_or_default();
+    let is_newest = lineage.last().is_some_and(|it| it.epoch == last.epoch);
+    Ok(is_newest && closed(log, last.epoch)?.is_none_or(|it| it.revision > last.revision))
 }
 
 fn closed<E>(log: &dyn Rows<Error = E>, epoch: u64) -> Result<Option<Bookmark>, E> {

@@ -14,7 +14,7 @@ use crate::rows;
 /// The database, until it is closed.
 pub(crate) struct Slot<D> {
     database: RwLock<Option<D>>,
-    /// The epoch of this process, if the database is shared.
+    /// The newest epoch of the log when this process started, if the database is shared.
     pub(crate) shared_epoch: OnceLock<u64>,
 }
 

@@ -174,3 +174,42 @@ fn unannounced_restore_ends_the_shared_epoch() {
         assert!(resume(1).is_ok());
     }
 }
+
+#[test]
+fn reset_log_closes_while_another_process_writes() {
+    let (probe, log, _) = with_three_commits(shared());
+    restore(&probe);
+    let _restorer = probe.open(shared().restored(true));
+    let (sender, closed) = mpsc::channel();
+    let closed = probe.write(|_| {
+        std::thread::spawn(move || {
+            drop(log);
+            sender.send(())
+        });
+        closed.recv_timeout(TIMEOUT)
+    });
+    assert_eq!(closed.unwrap(), Ok(()));
+}
+
+#[test]
+fn follower_refuses_bookmarks_of_undone_commits() {
+    let (probe, log, hub) = with_three_commits(shared());
+    let lost = hub.bookmark();
+    restore(&probe);
+    for _ in 0..3 {
+        let append = |entry: Entry<'_>| probe.write(|rows| entry.append(rows)).unwrap();
+        log.commit(puts(&log, 2), append).unwrap_err();
+    }
+    probe.0.refuses_writes.store(true, SeqCst);
+    let (follower, hub) = probe.open(shared());
+    let resume = |revision| hub.watch_with("k", after(Bookmark { revision, ..lost }));
+    let (requested, kept) = (3, 1);
+    let refused = WatchError::RolledBack { requested, kept };
+    assert_eq!(resume(3).unwrap_err(), refused);
+    assert!(resume(1).is_ok());
+    assert_eq!(follower.publish_committed().unwrap(), 4);
+
+    probe.0.refuses_writes.store(false, SeqCst);
+    let _writer = probe.open(shared());
+    assert!(follower.publish_committed().is_err());
+}

@@ -21,6 +21,7 @@ pub(crate) struct Probed {
     fjall: Fjall,
     pub(crate) reads: AtomicU64,
     pub(crate) fails_reads: AtomicBool,
+    pub(crate) refuses_writes: AtomicBool,
     pub(crate) fails_removals: AtomicBool,
     pub(crate) failed_removals: AtomicU64,
     /// The revision of the last write that changed a row. fjall skips other writes, and their sync.
@@ -42,6 +43,7 @@ impl Probe {
             fjall,
             reads: AtomicU64::default(),
             fails_reads: AtomicBool::default(),
+            refuses_writes: AtomicBool::default(),
             fails_removals: AtomicBool::default(),
             failed_removals: AtomicU64::default(),
             synced: AtomicU64::default(),
@@ -112,6 +114,9 @@ impl LogDatabase for Probe {
         &self,
         work: impl FnOnce(&mut dyn RowsMut<Error = fjall::Error>) -> Result<T, E>,
     ) -> fjall::Result<Result<T, E>> {
+        if self.0.refuses_writes.load(SeqCst) {
+            return Err(std::io::Error::other("the database is read-only").into());
+        }
         self.0.fjall.write(|rows| work(&mut Writing(rows, &self.0)))
     }
 }
