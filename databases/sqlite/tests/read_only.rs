@@ -258,6 +258,26 @@ fn follows_a_replaced_file() {
 }
 
 #[test]
+fn copying_over_the_file_deletes_no_rows() {
+    for journal in JOURNALS {
+        let database = Database::new(journal);
+        let (content, pause) = (fs::read(&database.path).unwrap(), Duration::from_millis(1));
+        let (hub, _driver) = database.open().poll_interval(pause).spawn().unwrap();
+        let mut watcher = watch(&hub);
+        for _ in 0..300 {
+            for written in [&[][..], &content] {
+                fs::write(&database.path, written).unwrap();
+                thread::sleep(pause);
+            }
+        }
+        let changed = Database::new(journal);
+        changed.write("UPDATE t SET v = 2");
+        fs::rename(&changed.path, &database.path).unwrap();
+        assert_eq!(next(&mut watcher), [r#"t/a {"k":"a","v":2}"#]);
+    }
+}
+
+#[test]
 #[cfg(unix)]
 fn follows_a_symbolic_link_that_moves() {
     let (first, second) = (Database::new("WAL"), Database::new("WAL"));

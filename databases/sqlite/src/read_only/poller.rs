@@ -1,6 +1,5 @@
 //! The loop that polls a database, and publishes how its tables have changed.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -60,12 +59,6 @@ impl Poller {
 
     /// Reads the tables, and publishes their changes as one revision.
     fn publish(&mut self) -> Result<(), Error> {
-        // `cp` truncates its target first, and SQLite takes an empty file for a database without tables.
-        if Stamp::of(&self.tables.path)?.is_empty() {
-            let source = io::Error::new(io::ErrorKind::UnexpectedEof, "the file is empty");
-            let path = self.tables.path.clone();
-            return Err(Error::File { path, source });
-        }
         let rows = self.tables.read(PATIENCE)?;
         let (revision, old) = self.latest.get();
         let changes = difference(&old, &rows);

@@ -1,13 +1,14 @@
 //! The state of the watched tables, and the difference between two states.
 
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use kvwatch::{Change, PrevValue};
 use rusqlite::Connection;
 
-use super::file;
-use crate::error::Error;
+use super::file::{self, Stamp};
+use crate::error::{Doing as _, Error};
 use crate::latest::RowMap;
 use crate::reader::scan;
 use crate::schema::Table;
@@ -26,9 +27,24 @@ pub(super) struct Tables {
 impl Tables {
     /// Reads all rows in one transaction. A table that was dropped has none.
     pub(super) fn read(&self, patience: Duration) -> Result<RowMap, Error> {
+        // SQLite would delete a WAL beside an empty file.
+        if Stamp::of(&self.path)?.is_empty() {
+            return Err(self.empty());
+        }
         file::read(&self.path, patience, |connection| {
-            self.read_from(connection)
+            let pages = connection.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0));
+            match pages.doing("read the database")? {
+                0 => Err(self.empty()),
+                _ => self.read_from(connection),
+            }
         })
+    }
+
+    /// `cp` truncates its target first, at any moment, and SQLite takes an empty file for a database without tables.
+    fn empty(&self) -> Error {
+        let source = io::Error::new(io::ErrorKind::UnexpectedEof, "the file is empty");
+        let path = self.path.clone();
+        Error::File { path, source }
     }
 
     fn read_from(&self, connection: &Connection) -> Result<RowMap, Error> {
