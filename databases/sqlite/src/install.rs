@@ -96,9 +96,9 @@ fn wanted(
         if let Some(table) = table
             && let Some(shape) = Shape::find(connection, table)?
         {
-            let (conflicts, chosen) =
-                (Conflicts::of(connection, table)?, choice.columns.as_deref());
-            wanted.extend(triggers::triggers(table, &conflicts, chosen, shape));
+            let (conflicts, is_chosen) =
+                (Conflicts::of(connection, table)?, choice.columns.is_some());
+            wanted.extend(triggers::triggers(table, &conflicts, is_chosen, shape));
         }
     }
     Ok(wanted)

@@ -35,7 +35,10 @@ impl Choice {
             .iter_mut()
             .filter(|_| logged.len() == installed.len())
         {
-            if let Some(nth) = installed.iter().position(|it| it == name) {
+            if let Some(nth) = installed
+                .iter()
+                .position(|it| it.eq_ignore_ascii_case(name))
+            {
                 name.clone_from(&logged[nth]);
             }
         }
@@ -68,18 +71,18 @@ impl Settings {
 
     /// The settings of a log whose tables were dropped or emptied, as far as its triggers and other remains tell.
     pub(crate) fn salvage(connection: &Connection, mut known: Self) -> rusqlite::Result<Self> {
-        let sql = "SELECT tbl_name, sql FROM sqlite_master \
-                   WHERE type = 'trigger' AND name = 'kvwatch_insert_' || tbl_name";
-        let mut found = query(connection, sql, [], |row| {
+        // The name of a trigger keeps the name under which its table was watched.
+        let sql = "SELECT substr(name, length('kvwatch_insert_') + 1), sql FROM sqlite_master \
+                   WHERE type = 'trigger' AND name GLOB 'kvwatch_insert_*'";
+        let logged = query(connection, sql, [], |row| {
             let columns = chosen_in(&row.get::<_, String>(1)?);
             row.get(0).map(|table| Choice { table, columns })
         })?;
         // Format 1 has another list, so any error counts as none.
-        found.extend(Self::load(connection).unwrap_or_default().tables);
-        for choice in found {
-            if known.find(&choice.table).is_none() {
-                known.tables.push(choice);
-            }
+        let stored = Self::load(connection).unwrap_or_default().tables;
+        // The triggers come last, because only they follow renamed columns.
+        for choice in stored.into_iter().chain(logged) {
+            known.watch(choice);
         }
         let retention = unless_dropped(retention::load(connection))?.flatten();
         known.retention = retention.unwrap_or(known.retention);

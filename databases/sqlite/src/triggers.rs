@@ -31,8 +31,8 @@ pub(crate) const SHAPE: i64 = 4;
 const SPARE_NOTES: usize = 32;
 /// The same throughout one statement.
 const NOW: &str = "julianday('now')";
-/// Starts the comment that lists the chosen columns. It outlasts a tool that drops the tables of this crate.
-const CHOSEN: &str = "/* kvwatch columns ";
+/// Marks a trigger that logs only chosen columns. It outlasts a tool that drops the tables of this crate.
+const CHOSEN: &str = " /* kvwatch chosen columns */";
 
 /// The name of a trigger, and the statement that creates it.
 pub(crate) type Trigger = (String, String);
@@ -50,7 +50,7 @@ struct Triggers<'a> {
 pub(crate) fn triggers(
     table: &Table,
     conflicts: &Conflicts,
-    chosen: Option<&[String]>,
+    is_chosen: bool,
     shape: i64,
 ) -> Vec<Trigger> {
     let writer = Triggers {
@@ -60,9 +60,8 @@ pub(crate) fn triggers(
         shape,
     };
     let mut insert = writer.log_written(INSERT, &[]);
-    if let Some(chosen) = chosen {
-        let names = serde_json::json!(chosen).to_string().replace('/', "\\/");
-        insert[0] += &format!(" {CHOSEN}{names} */");
+    if is_chosen {
+        insert[0] += CHOSEN;
     }
     let old = writer.row("OLD");
     let is_gone = format!("NOT {}", writer.exists(&old));
@@ -92,10 +91,9 @@ pub(crate) fn triggers(
     triggers
 }
 
-/// The columns that were chosen when this trigger for inserts was written.
+/// The chosen columns of this trigger for inserts, under the names that they have now. `None` without a choice.
 pub(crate) fn chosen_in(sql: &str) -> Option<Vec<String>> {
-    let (names, _) = sql.rsplit_once(CHOSEN)?.1.split_once(" */")?;
-    serde_json::from_str(names).ok()
+    sql.contains(CHOSEN).then(|| logged_in(sql))
 }
 
 /// The columns that this trigger for inserts logs, under the names that they have now.

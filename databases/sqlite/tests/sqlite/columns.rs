@@ -120,6 +120,54 @@ fn the_choice_follows_renamed_columns() {
     assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "alias"]);
 }
 
+const SWAP: &str = "ALTER TABLE users RENAME name TO nick; ALTER TABLE users RENAME pw TO name;";
+
+/// Runs a migration that drops the tables of the log at its end.
+fn migrate_and_drop_log(database: &Database, migration: &str) {
+    let writer = database.connect();
+    let damage = for_each_own(&writer, "table", "'DROP TABLE ' || name");
+    let sql = format!("BEGIN IMMEDIATE; {migration} {damage} COMMIT");
+    writer.execute_batch(&sql).unwrap();
+}
+
+#[test]
+fn a_start_follows_renames_without_the_log() {
+    let database = Database::new(USERS);
+    drop(watch(&database, &["name"]));
+    migrate_and_drop_log(&database, SWAP);
+    assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "nick"]);
+}
+
+#[test]
+fn a_repair_follows_renames_without_the_log() {
+    let database = Database::new(USERS);
+    let (hub, driver) = watch(&database, &["name"]);
+    let mut watcher = hub.watch(table("users")).unwrap();
+    migrate_and_drop_log(&database, SWAP);
+    assert_lag(&mut watcher);
+    assert_eq!(first_row(&driver), ["id", "nick"]);
+}
+
+#[test]
+fn notices_a_renamed_table_without_the_log() {
+    let database = Database::new(USERS);
+    drop(watch(&database, &["name"]));
+    migrate_and_drop_log(&database, "ALTER TABLE users RENAME TO people;");
+    let all = database.open().table("people").unwrap().spawn();
+    assert!(matches!(all, Err(Error::MaybeRenamed { .. })));
+}
+
+#[test]
+fn follows_renames_after_a_change_of_case() {
+    let database = Database::new(USERS);
+    drop(watch(&database, &["name"]));
+    let rebuild = format!("DROP TABLE users; {}", USERS.replace("name", "NAME"));
+    database.connect().execute_batch(&rebuild).unwrap();
+    drop(database.watch(&["users"]));
+    database.connect().execute_batch(SWAP).unwrap();
+    assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "nick"]);
+}
+
 #[test]
 fn other_columns_can_be_dropped_after_their_index() {
     for index in [
