@@ -29,9 +29,10 @@ const BUSY: Duration = Duration::from_secs(60);
 /// If the database is watched, acknowledgements go into the file `-kvwatch-ends` beside it, because a write to the
 /// database could make transactions of its application fail. There they also count inside a revision. Only the first
 /// position of a name is written to the database too: a copy without that file resumes there, and skips nothing.
+/// Each acknowledgement that moves the position syncs to disk, so after bulk writes, acknowledge once for a batch.
 ///
 /// A consumer that writes to this database commits the position [with its effect](Self::store_in), and so handles
-/// each event exactly once.
+/// each event exactly once, unless a migration brings a lag.
 ///
 /// ```
 /// use kvwatch::{Subscription, WatchOptions};
@@ -93,6 +94,10 @@ impl SqlitePositions {
     /// Stores a position in a transaction of the caller, together with what the events up to it have changed, so
     /// each event takes effect exactly once. The position is the [`bookmark`](kvwatch::Watcher::bookmark) of the
     /// subscription's watcher. Receive whole transactions with [`recv_batch`](kvwatch::Watcher::recv_batch).
+    ///
+    /// A migration, even of another table, can bring a lag: changes may be missing. Then read the table again, bring
+    /// the effects in line with it, and store the bookmark in the same transaction. Changes that the rows already have
+    /// may follow.
     ///
     /// # Errors
     /// If the table cannot be written.
