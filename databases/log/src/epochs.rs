@@ -63,6 +63,12 @@ pub(crate) fn start<D: LogDatabase>(
     }
 }
 
+/// The last valid bookmark of each epoch that an engine knows.
+pub(crate) fn of(hub: &Hub) -> Vec<Bookmark> {
+    let lineage = hub.lineage().to_string();
+    lineage.split(' ').flat_map(str::parse).collect()
+}
+
 /// Ends the epoch of this bookmark there, if it is the newest one. The next start begins another.
 pub(crate) fn close<E>(log: &mut dyn RowsMut<Error = E>, last: Bookmark) -> Result<(), E> {
     if must_close(log, last)? {

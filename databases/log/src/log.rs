@@ -55,7 +55,7 @@ impl<D: LogDatabase> ChangeLog<D> {
         if shared.is_some() {
             slot.shared_epoch.get_or_init(|| hub.epoch());
         }
-        let publishing = Publishing::new(publisher, last, keeps.values);
+        let publishing = Publishing::new(publisher, epochs::of(&hub), last, keeps.values);
         let core = Arc::new(Core::new(slot, publishing, options.retention));
         let worker = worker::start(&core, shared).map_err(OpenError::Thread)?;
         let log = Self {

@@ -25,18 +25,26 @@ pub(crate) struct Publishing {
     pub(crate) knows_last: bool,
     /// The first revision that is committed, but perhaps not on disk.
     pub(crate) deferred: Option<Revision>,
-    /// The last valid bookmark of this epoch, once another process has restored the database.
+    /// The last valid bookmark of this epoch and of each earlier one.
+    epochs: Vec<Bookmark>,
+    /// The one of `epochs` that the log ends in, once another process has restored the database.
     pub(crate) restored_to: Option<Bookmark>,
 }
 
 impl Publishing {
-    pub(crate) fn new(publisher: Publisher, seen: Last, needs_values: bool) -> Self {
+    pub(crate) fn new(
+        publisher: Publisher,
+        epochs: Vec<Bookmark>,
+        seen: Last,
+        needs_values: bool,
+    ) -> Self {
         Self {
             publisher: Some(publisher),
             needs_values,
             seen,
             knows_last: false,
             deferred: None,
+            epochs,
             restored_to: None,
         }
     }
@@ -80,17 +88,33 @@ impl Publishing {
         log: &dyn Rows<Error = D::Error>,
     ) -> Result<(), ReadError<D::Error>> {
         let last = rows::last(log)?;
-        if let Some(&epoch) = slot.shared_epoch.get()
-            && (slot.has_other_epoch(log)? || last != self.seen && !has_record(log, self.seen)?)
-            && !self.is_reset()
-        {
-            tracing::warn!("another process has restored the database: open it again");
-            let revision = last.0.min(self.seen.0.saturating_sub(1));
-            self.restored_to = Some(Bookmark { epoch, revision });
-            self.reset();
+        if slot.shared_epoch.get().is_some() {
+            let is_undone = last != self.seen && !has_record(log, self.seen)?;
+            if is_undone || slot.has_other_epoch(log)? {
+                let before = self.seen.0.saturating_sub(1);
+                let kept = if is_undone {
+                    last.0.min(before)
+                } else {
+                    last.0
+                };
+                self.note_restore(rows::epoch(log)?, kept);
+            }
         }
         self.seen = last;
         Ok(())
+    }
+
+    /// Ends the engine. A restore also brings back the lineage of its time, so `newest` may be an earlier epoch.
+    fn note_restore(&mut self, newest: Option<u64>, kept: Revision) {
+        if !self.is_reset() {
+            tracing::warn!("another process has restored the database: open it again");
+            self.reset();
+        }
+        for epoch in &mut self.epochs {
+            epoch.revision = epoch.revision.min(kept);
+        }
+        let mut epochs = self.epochs.iter().copied();
+        self.restored_to = epochs.find(|it| Some(it.epoch) == newest);
     }
 
     /// Publishes the transactions up to this revision from the log.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
+use kvwatch::{Bookmark, WatchError, WatchOptions};
 use kvwatch_redb::{Options, TableEvent, WatchedDatabase};
 use redb::backends::FileBackend;
 use redb::{BackendError, Builder, ConcurrencyMode, StorageBackend, TableDefinition};
@@ -175,4 +176,46 @@ fn early_follower_resumes_after_a_failed_read() {
         let mut resumed = healthy.watch_table_after(TEXTS, early.bookmark()).unwrap();
         assert_eq!(resumed.recv().unwrap().changes().count(), 2);
     }
+}
+
+fn savepoint(database: &WatchedDatabase) -> u64 {
+    let write = database.begin_write().unwrap();
+    let savepoint = write.persistent_savepoint().unwrap();
+    write.commit().unwrap();
+    savepoint
+}
+
+fn restore(database: WatchedDatabase, savepoint: u64) -> redb::Database {
+    let file = database.into_database().unwrap();
+    let mut write = file.begin_write().unwrap();
+    let savepoint = write.get_persistent_savepoint(savepoint).unwrap();
+    write.restore_savepoint(&savepoint).unwrap();
+    write.commit().unwrap();
+    file
+}
+
+#[test]
+fn restore_into_an_earlier_epoch_refuses_undone_bookmarks() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("app.redb");
+    let file = || builder(ConcurrencyMode::MultiWriter).create(&path).unwrap();
+    let open = |file, options| WatchedDatabase::open(file, options).unwrap().0;
+    let restorer = open(file(), shared());
+    let kept = put(&restorer, "a", "1");
+    let savepoint = savepoint(&restorer);
+    let (requested, epoch) = (put(&restorer, "a", "undone"), restorer.hub().epoch());
+    let restorer = open(restore(restorer, savepoint), shared().restored(true));
+
+    let other = open(file(), shared());
+    let restored = restore(restorer, savepoint);
+    let write = other.begin_write().unwrap();
+    let mut texts = write.open_watched_table(TEXTS).unwrap();
+    texts.insert("b", "takes its revision").unwrap();
+    drop(texts);
+    write.commit().unwrap_err();
+
+    let (_restorer, hub) = WatchedDatabase::open(restored, shared().restored(true)).unwrap();
+    let after = |revision| WatchOptions::new().after(Bookmark { epoch, revision });
+    let refused = hub.watch_with("texts/b", after(requested)).err();
+    assert_eq!(refused, Some(WatchError::RolledBack { requested, kept }));
 }
