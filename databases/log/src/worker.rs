@@ -64,10 +64,7 @@ fn poll<D: LogDatabase>(core: &Core<D>) -> bool {
     loop {
         let error = match core.publish_committed() {
             Ok(_) => return true,
-            Err(_) if core.is_reset() => {
-                core.close_rolled_back_epoch();
-                return false;
-            }
+            Err(_) if core.is_reset() => return false,
             // The engine was shut down. Commits and their retention continue.
             Err(CommitError::Unpublished { .. }) => return !core.limits.pause(RETRY),
             Err(error) => error,
