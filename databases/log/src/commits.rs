@@ -70,13 +70,21 @@ impl<D: LogDatabase> Core<D> {
                 return Ok(revision);
             }
             publishing.deferred = None;
-            if !transaction.is_empty() {
-                publishing.publish_up_to(&self.slot, revision - 1)?;
-                publishing.publish(revision, transaction.into_parts())?;
+            let published = if !transaction.is_empty() {
+                let earlier = publishing.publish_up_to(&self.slot, revision - 1);
+                earlier.and_then(|()| publishing.publish(revision, transaction.into_parts()))
             } else if !publishing.is_reset() {
-                publishing.publish_up_to(&self.slot, revision)?;
+                publishing.publish_up_to(&self.slot, revision)
+            } else {
+                Ok(())
+            };
+            match published {
+                // The engine may have refused an earlier transaction.
+                Err(CommitError::Unpublished { reason, .. }) => {
+                    Err(CommitError::Unpublished { revision, reason })
+                }
+                published => published.map(|()| revision),
             }
-            Ok(revision)
         })
     }
 

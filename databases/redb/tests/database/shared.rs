@@ -7,7 +7,7 @@ use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use kvwatch::{Bookmark, WatchError, WatchOptions};
-use kvwatch_redb::{Options, TableEvent, WatchedDatabase};
+use kvwatch_redb::{CommitError, Options, TableEvent, WatchedDatabase};
 use redb::backends::FileBackend;
 use redb::{BackendError, Builder, ConcurrencyMode, StorageBackend, TableDefinition};
 
@@ -218,4 +218,27 @@ fn restore_into_an_earlier_epoch_refuses_undone_bookmarks() {
     let after = |revision| WatchOptions::new().after(Bookmark { epoch, revision });
     let refused = hub.watch_with("texts/b", after(requested)).err();
     assert_eq!(refused, Some(WatchError::RolledBack { requested, kept }));
+}
+
+#[test]
+fn unpublished_commits_name_their_own_revision() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("app.redb");
+    let file = || builder(ConcurrencyMode::MultiWriter).create(&path).unwrap();
+    let open = |options| WatchedDatabase::open(file(), options).unwrap().0;
+    let reset = open(shared());
+    let shut_down = open(shared().restored(true));
+    shut_down.shutdown(TIMEOUT).unwrap();
+
+    let named = [&reset, &reset, &shut_down, &shut_down].map(|database| {
+        let write = database.begin_write().unwrap();
+        let mut texts = write.open_watched_table(TEXTS).unwrap();
+        texts.insert("a", "1").unwrap();
+        drop(texts);
+        match write.commit() {
+            Err(CommitError::Unpublished { revision, .. }) => revision,
+            other => panic!("{other:?}"),
+        }
+    });
+    assert_eq!(named, [1, 2, 3, 4]);
 }
