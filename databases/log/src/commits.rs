@@ -7,9 +7,9 @@ use kvwatch::{Bookmark, Revision, WaitError};
 use parking_lot::Mutex;
 
 use crate::database::{LogDatabase, RowsMut, force_commit};
-use crate::epochs;
 use crate::error::{CommitError, ReadError};
 use crate::limits::Limits;
+use crate::lineage;
 use crate::publishing::Publishing;
 use crate::retain::{self, Removed};
 use crate::retention::Retention;
@@ -135,10 +135,10 @@ impl<D: LogDatabase> Core<D> {
             return;
         };
         // A write waits for all other writers, and this thread may be one of them.
-        let must_close = database.read(|log| epochs::must_close(log, last));
+        let must_close = database.read(|log| lineage::must_close(log, last));
         if !matches!(must_close, Ok(Ok(false))) {
             // A follower cannot write, and uses no revision again.
-            _ = database.write(|log| epochs::close(log, last));
+            _ = database.write(|log| lineage::close(log, last));
         }
     }
 
@@ -200,7 +200,7 @@ impl Entry<'_> {
     /// If the log cannot be written. The transaction must not be committed then.
     pub fn append<E>(self, log: &mut dyn RowsMut<Error = E>) -> Result<Appended, CommitError<E>> {
         if let Some(last) = self.restored_to {
-            epochs::close(log, last).map_err(CommitError::Database)?;
+            lineage::close(log, last).map_err(CommitError::Database)?;
         }
         let appended = if !self.transaction.is_empty() {
             rows::append(log, self.last, self.transaction)

@@ -4,6 +4,7 @@ use kvwatch::{Bookmark, Builder, Hub, Lineage, LineageError, MAX_REVISION, Publi
 
 use crate::database::{LogDatabase, Rows, RowsMut};
 use crate::error::OpenError;
+use crate::lineage::{bookmarks, close, closed};
 use crate::positions;
 use crate::rows::{self, Last};
 use crate::source::Slot;
@@ -67,26 +68,6 @@ pub(crate) fn start<D: LogDatabase>(
 pub(crate) fn of(hub: &Hub) -> Vec<Bookmark> {
     let lineage = hub.lineage().to_string();
     lineage.split(' ').flat_map(str::parse).collect()
-}
-
-/// Ends the epoch of this bookmark there, if it is the newest one. The next start begins another.
-pub(crate) fn close<E>(log: &mut dyn RowsMut<Error = E>, last: Bookmark) -> Result<(), E> {
-    if must_close(log, last)? {
-        log.put(rows::CLOSED_EPOCH, last.to_string().as_bytes())?;
-    }
-    Ok(())
-}
-
-/// Whether [`close`] would change the log.
-pub(crate) fn must_close<E>(log: &dyn Rows<Error = E>, last: Bookmark) -> Result<bool, E> {
-    let lineage = bookmarks(log, rows::LINEAGE)?.unwrap_or_default();
-    let is_newest = lineage.last().is_some_and(|it| it.epoch == last.epoch);
-    Ok(is_newest && closed(log, last.epoch)?.is_none_or(|it| it.revision > last.revision))
-}
-
-fn closed<E>(log: &dyn Rows<Error = E>, epoch: u64) -> Result<Option<Bookmark>, E> {
-    let closed = bookmarks(log, rows::CLOSED_EPOCH)?.unwrap_or_default();
-    Ok(closed.into_iter().find(|it| it.epoch == epoch))
 }
 
 /// The end of a log, and its lineage.
@@ -153,15 +134,4 @@ impl State {
         }
         Ok((publisher, hub, last))
     }
-}
-
-/// Reads a row of bookmarks. Returns `None` if it is damaged.
-fn bookmarks<E>(log: &dyn Rows<Error = E>, row: &[u8]) -> Result<Option<Vec<Bookmark>>, E> {
-    let text = String::from_utf8(log.get(row)?.unwrap_or_default()).ok();
-    let parse = |text: String| {
-        text.split_ascii_whitespace()
-            .map(|it| it.parse().ok())
-            .collect()
-    };
-    Ok(text.and_then(parse))
 }

@@ -12,6 +12,7 @@ mod epochs;
 mod error;
 pub mod key;
 mod limits;
+mod lineage;
 mod log;
 mod options;
 mod positions;
