@@ -27,7 +27,9 @@ struct Sample {
 
 impl Threads {
     pub(crate) fn from_now() -> Self {
-        let earlier = ids().collect();
+        // A listing may miss threads while others exit, and this one is always runnable.
+        let own = fs::read_link("/proc/thread-self").unwrap_or_default();
+        let earlier = ids().chain(own.file_name().map(OsString::from)).collect();
         Self { earlier }
     }
 
