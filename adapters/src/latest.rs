@@ -180,7 +180,7 @@ impl Latest {
     }
 
     fn position(&self) -> Bookmark {
-        let (epoch, revision) = (self.watcher.bookmark().epoch, self.progress());
+        let (revision, epoch) = (self.progress(), self.watcher.bookmark().epoch);
         Bookmark { epoch, revision }
     }
 

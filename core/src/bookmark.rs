@@ -1,5 +1,6 @@
 //! Bookmarks: the place where a consumer continues after a restart.
 
+mod epochs;
 mod lineage;
 
 use std::error::Error;
@@ -7,6 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::change::Revision;
+pub(crate) use epochs::Epochs;
 pub use lineage::{Lineage, LineageError};
 
 /// The place where a consumer continues: a revision, and the epoch of the store that it belongs to.

@@ -15,6 +15,7 @@ use crate::error::BuildError;
 use crate::hub::Hub;
 use crate::publisher::Publisher;
 use crate::replay::Replay;
+use crate::selector::Selector;
 
 /// The ingress allocates its slots, of some 150 bytes each, when it is built.
 const MAX_INGRESS_CAPACITY: usize = 1 << 20;
@@ -212,7 +213,7 @@ impl Builder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn epoch(mut self, epoch: u64) -> Self {
-        self.config.epoch = epoch;
+        self.config.epochs.set_current(epoch);
         self
     }
 
@@ -237,7 +238,14 @@ impl Builder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn continues(mut self, lineage: Lineage) -> Self {
-        self.config.lineage = lineage;
+        *self.config.epochs.earlier_mut() = lineage;
+        self
+    }
+
+    /// Refuses watches of other keys than these. For sources that follow a part of a remote store.
+    #[doc(hidden)]
+    pub fn followed_keys(mut self, keys: Selector) -> Self {
+        self.config.keys = keys;
         self
     }
 
@@ -346,12 +354,12 @@ impl Builder {
                 given: config.start_revision,
             });
         }
-        if config.lineage.kept(config.epoch).is_some() {
-            return Err(BuildError::RepeatedEpoch {
-                given: config.epoch,
-            });
+        let given = config.epochs.current();
+        let earlier = self.config.epochs.earlier_mut();
+        if earlier.kept(given).is_some() {
+            return Err(BuildError::RepeatedEpoch { given });
         }
-        self.config.lineage.cut(self.config.start_revision);
+        earlier.cut(self.config.start_revision);
         let engine = Arc::new(Engine::new(self.config));
         Ok((
             Publisher::new(Arc::clone(&engine)),
@@ -405,8 +413,7 @@ impl fmt::Debug for Builder {
             .field("ingress_bytes", &self.config.ingress_bytes)
             .field("max_watchers", &self.config.max_watchers)
             .field("start_revision", &self.config.start_revision)
-            .field("epoch", &self.config.epoch)
-            .field("lineage", &self.config.lineage)
+            .field("epochs", &self.config.epochs)
             .field("inline_dispatch", &self.config.inline_dispatch)
             .field("replay", &self.config.replay.is_open())
             .field("thread_name", &self.thread_name)

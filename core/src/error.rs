@@ -196,6 +196,8 @@ pub enum WatchError {
     },
     /// The engine has ended.
     Closed(EndReason),
+    /// The hub follows only a part of a remote store, and the selector matches other keys too.
+    NotFollowed,
 }
 
 impl fmt::Display for WatchError {
@@ -220,6 +222,9 @@ impl fmt::Display for WatchError {
                 f,
                 "the range {start:?}..{end:?} is empty: its end must be above its start (for one \
                  key use an exact selector, for no upper bound a from-key selector)"
+            ),
+            Self::NotFollowed => f.write_str(
+                "the hub does not follow all of these keys: watch fewer, or let its source follow more",
             ),
             Self::EmptyUnion => {
                 f.write_str("the union has no parts and matches nothing: give it at least one")

@@ -97,6 +97,7 @@ impl Hub {
         let engine = &self.engine;
         let selector = selector.into();
         selector.validate()?;
+        self.check_keys(&selector)?;
         let (capacity, capacity_bytes) = self.capacities(&options)?;
         self.check_epoch(&options)?;
         // No revision is below 1.
@@ -171,25 +172,39 @@ impl Hub {
 
     /// Checks that the revision of a bookmark means the same here.
     fn check_epoch(&self, options: &WatchOptions) -> Result<(), WatchError> {
-        let config = &self.engine.config;
-        let current = config.epoch;
-        let Some(epoch) = options.epoch.filter(|epoch| *epoch != current) else {
+        let Some(epoch) = options.epoch else {
             return Ok(());
         };
-        let Some(kept) = config.lineage.kept(epoch) else {
-            let requested = epoch;
-            return Err(WatchError::OtherEpoch { requested, current });
-        };
-        let requested = options.start.map_or(0, |start| start.saturating_sub(1));
-        if requested > kept {
+        let revision = options.start.map_or(0, |start| start.saturating_sub(1));
+        let accepted = self
+            .engine
+            .config
+            .epochs
+            .accept(Bookmark { epoch, revision });
+        if let Err(WatchError::RolledBack { requested, kept }) = accepted {
             tracing::warn!(
                 requested,
                 kept,
                 "watch refused: the store has lost commits that its bookmark covers"
             );
-            return Err(WatchError::RolledBack { requested, kept });
         }
-        Ok(())
+        accepted
+    }
+
+    /// Checks that the publisher knows about all of these keys.
+    fn check_keys(&self, selector: &Selector) -> Result<(), WatchError> {
+        let followed = self.followed_keys();
+        if *followed == Selector::all() || followed.covers(selector) {
+            return Ok(());
+        }
+        Err(WatchError::NotFollowed)
+    }
+
+    /// The keys that can be watched.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn followed_keys(&self) -> &Selector {
+        &self.engine.config.keys
     }
 
     /// Checks that the history, or the store's own log, reaches back to `requested`.
@@ -248,10 +263,9 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn bookmark(&self) -> Bookmark {
-        Bookmark {
-            epoch: self.epoch(),
-            revision: self.revision(),
-        }
+        let revision = self.revision();
+        let epoch = self.epoch();
+        Bookmark { epoch, revision }
     }
 
     /// The identity of the history that the revisions count: see
@@ -265,7 +279,7 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.engine.config.epoch
+        self.engine.config.epochs.current()
     }
 
     /// The epochs of the store up to this one. A store on its own keeps it for its next start: see
@@ -280,8 +294,7 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn lineage(&self) -> Lineage {
-        let config = &self.engine.config;
-        config.lineage.with_current(config.epoch)
+        self.engine.config.epochs.lineage()
     }
 
     /// The revision up to which all events are in the queues of the matching watchers.

@@ -429,10 +429,9 @@ impl Watcher {
     /// ```
     #[must_use]
     pub fn bookmark(&self) -> Bookmark {
-        Bookmark {
-            epoch: self.receiver.handle.engine.config.epoch,
-            revision: self.receiver.bookmark(),
-        }
+        let revision = self.receiver.bookmark();
+        let epoch = self.receiver.handle.engine.config.epochs.current();
+        Bookmark { epoch, revision }
     }
 
     /// The reason for which this watcher ends, as soon as that is decided. Events queued before the

@@ -12,7 +12,7 @@ use super::error::{Health, MirrorEnd, MirrorWaitError};
 use super::shared::{Shared, Wanted};
 use super::view::View;
 use crate::thread_waker::{block_until, deadline_after};
-use crate::{Hub, Revision};
+use crate::{Hub, Revision, Selector};
 
 /// A handle for readers of a mirror. It is cheap to clone and can be used from any thread.
 ///
@@ -262,6 +262,13 @@ impl<T> Mirror<T> {
     #[must_use]
     pub fn hub(&self) -> Hub {
         self.shared.hub.clone()
+    }
+
+    /// The keys that this mirror holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn selector(&self) -> &Selector {
+        &self.shared.selector
     }
 
     /// Why the mirror is no longer kept up to date. `None` while it is.

@@ -175,7 +175,6 @@ impl<R: SnapshotReader, T> Updater<R, T> {
         self.phase = Phase::Following;
         self.healing = None;
         let old = mem::replace(&mut self.view, view);
-        self.view.epoch = self.shared.hub.epoch();
         // Before the first read nothing was known.
         let past = if is_first { None } else { Some(old) };
         let past = past.map(|view| PastView {
@@ -187,7 +186,12 @@ impl<R: SnapshotReader, T> Updater<R, T> {
     }
 
     /// Shows the view to readers, with the states before it that were not shown.
-    fn show(&self, past: Vec<PastView<T>>) {
+    fn show(&mut self, mut past: Vec<PastView<T>>) {
+        // A hub that follows a remote store changes its epoch when that store restarts.
+        self.view.epoch = self.shared.hub.epoch();
+        for past in &mut past {
+            past.view.epoch = self.view.epoch;
+        }
         self.shared.set_view(self.view.clone(), past);
     }
 

@@ -212,6 +212,15 @@ impl<T> View<T> {
         entries.map(|(key, entry)| (key, entry.value()))
     }
 
+    /// The entries from this key on, ordered by key.
+    #[doc(hidden)]
+    pub fn iter_from<'a>(
+        &'a self,
+        key: &'a [u8],
+    ) -> impl Iterator<Item = (&'a Bytes, &'a Entry<T>)> {
+        self.part(SelectorPart::FromKey(key))
+    }
+
     /// The keys that a part of a selector matches.
     pub(super) fn part<'a>(
         &'a self,

@@ -76,6 +76,11 @@ impl Lineage {
         }
     }
 
+    /// Removes the newest epoch, and returns it.
+    pub(super) fn pop(&mut self) -> Option<u64> {
+        self.epochs.pop().map(|newest| newest.epoch)
+    }
+
     /// Adds an epoch that has lost nothing.
     pub(crate) fn with_current(&self, epoch: u64) -> Self {
         let forgotten = (self.epochs.len() + 1).saturating_sub(MAX_EPOCHS);

@@ -162,7 +162,8 @@ fn replay(
         return deliver(&step);
     }
     for attempt in 1..=MAX_ATTEMPTS {
-        let read = engine.call_replay(|source| read_checked(source, request, engine.config.epoch));
+        let read = engine
+            .call_replay(|source| read_checked(source, request, engine.config.epochs.current()));
         let read = read.ok_or(missing)?;
         engine.counters.replay_reads.add(1);
         match read {

@@ -4,10 +4,11 @@ use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::time::Duration;
 
-use crate::bookmark::Lineage;
+use crate::bookmark::Epochs;
 use crate::change::Revision;
 use crate::engine::replay_source::ReplaySource;
 use crate::log::segment::SEGMENT_EVENTS;
+use crate::selector::Selector;
 
 /// The options of [`Builder`](crate::Builder), checked.
 pub(crate) struct Config {
@@ -20,9 +21,9 @@ pub(crate) struct Config {
     pub(crate) ingress_bytes: usize,
     pub(crate) max_watchers: usize,
     pub(crate) start_revision: Revision,
-    pub(crate) epoch: u64,
-    /// The epochs before this one.
-    pub(crate) lineage: Lineage,
+    pub(crate) epochs: Epochs,
+    /// The keys that the publisher knows about.
+    pub(crate) keys: Selector,
     pub(crate) inline_dispatch: bool,
     pub(crate) replay: ReplaySource,
 }
@@ -44,8 +45,8 @@ impl Default for Config {
             ingress_bytes: 8 * 1024 * 1024,
             max_watchers: usize::MAX,
             start_revision: 0,
-            epoch: random_epoch(),
-            lineage: Lineage::default(),
+            epochs: Epochs::new(random_epoch()),
+            keys: Selector::all(),
             inline_dispatch: true,
             replay: ReplaySource::new(None),
         }

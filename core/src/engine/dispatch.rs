@@ -159,7 +159,7 @@ impl Engine {
         if wanted {
             records.find_spans();
         }
-        let segment = Segment::non_empty(self.config.epoch, records);
+        let segment = Segment::non_empty(self.config.epochs.current(), records);
         let events = segment.as_ref().map_or(0, |segment| segment.records.len());
         deferred.wakes.push(self.ingress.room_made());
         let age = self.config.history_age.map(|max| (Instant::now(), max));
@@ -192,7 +192,7 @@ impl Engine {
     }
 
     fn dispatch_resync(&self, gap: Lagged, difference: Records, deferred: &mut Deferred) {
-        let difference = Segment::non_empty(self.config.epoch, difference);
+        let difference = Segment::non_empty(self.config.epochs.current(), difference);
         let resync = Resync { gap, difference };
         // No watcher can start within the gap or at the difference.
         let gap = resync.unhealed(0);

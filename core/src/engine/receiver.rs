@@ -152,7 +152,7 @@ impl Receiver {
     #[cold]
     fn leave_out(&mut self, writer: &Writer) -> Filled {
         let mut runs = mem::take(&mut self.ready);
-        let epoch = self.handle.engine.config.epoch;
+        let epoch = self.handle.engine.config.epochs.current();
         while let Some(run) = runs.pop_front() {
             for others in writer.others(epoch, run.first(), run.last()) {
                 let end = run.count_before(others.end() + 1);

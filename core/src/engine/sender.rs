@@ -175,7 +175,7 @@ impl Sender {
     fn attribute(&self, revisions: impl IntoIterator<Item = Revision>) {
         for revision in revisions {
             for writer in &self.writers {
-                writer.add(self.engine.config.epoch, revision);
+                writer.add(self.engine.config.epochs.current(), revision);
             }
         }
     }

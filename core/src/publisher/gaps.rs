@@ -4,6 +4,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::Publisher;
+use crate::bookmark::Lineage;
 use crate::change::{Change, Revision};
 use crate::end::EndReason;
 use crate::engine::chunk::Chunk;
@@ -192,6 +193,16 @@ impl Publisher {
     pub fn start_reset(self) {
         self.close_replay();
         self.sender.engine().close(EndReason::SourceReset);
+    }
+
+    /// Takes over the lineage of a remote store that has restarted, and switches to its last epoch. Watchers
+    /// continue. Returns `false`, and changes nothing, if that store lacks a revision that was published here, or
+    /// that an accepted bookmark covers: [reset](Self::reset) then.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn adopt_lineage(&mut self, lineage: Lineage) -> bool {
+        let epochs = &self.sender.engine().config.epochs;
+        epochs.adopt(lineage, self.sender.last())
     }
 
     pub(super) fn close_replay(&self) {
