@@ -9,13 +9,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The packages that users depend on.
-const PACKAGES: [&str; 7] = [
+const PACKAGES: [&str; 8] = [
     "core",
     "adapters",
     "databases/log",
     "databases/redb",
     "databases/sqlite",
     "etcd",
+    "http",
     "server",
 ];
 

@@ -1,0 +1,19 @@
+//! Any [`kvwatch`] hub over HTTP, for browsers, scripts and other Rust processes.
+//!
+//! | feature | start with | gives |
+//! | --- | --- | --- |
+//! | `server` | `Feed` | a read-only axum router that sends the state and then every change, as server-sent events |
+//! | `client` | `HttpSource` | a local [`Hub`](kvwatch::Hub) that follows such a router, across its restarts |
+//!
+//! [The guide](https://github.com/kvwatch/kvwatch/blob/main/docs/http.md) specifies the protocol and the limits.
+
+#![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+#[cfg(any(feature = "client", feature = "server"))]
+mod protocol;
+#[cfg(feature = "server")]
+mod server;
+
+#[cfg(feature = "server")]
+pub use server::{Feed, Grant, Listener};

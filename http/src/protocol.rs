@@ -1,0 +1,9 @@
+//! Version 1 of the protocol, without I/O. `docs/http.md` specifies it.
+
+#[cfg(feature = "server")]
+pub(crate) mod encode;
+pub(crate) mod query;
+
+pub(crate) const VERSION: u32 = 1;
+pub(crate) const PATH: &str = "/v1/watch";
+pub(crate) const CONTENT_TYPE: &str = "text/event-stream";

@@ -1,0 +1,177 @@
+//! The events that a server sends.
+
+use std::fmt;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use kvwatch::mirror::Entry;
+use kvwatch::{Bookmark, EventRef, Lagged, Lineage, PrevValue};
+
+use super::VERSION;
+
+pub(crate) struct Hello {
+    /// The hub's newest revision, and its epoch.
+    pub(crate) newest: Bookmark,
+    pub(crate) heartbeat: Duration,
+    pub(crate) has_state: bool,
+    pub(crate) lineage: Option<Lineage>,
+    /// The selectors that the server chose, as a query.
+    pub(crate) keys: Option<String>,
+}
+
+/// Appends events to a buffer.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    buffer: Vec<u8>,
+}
+
+impl Encoder {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        let buffer = Vec::with_capacity(bytes);
+        Self { buffer }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(crate) fn finish(self) -> Vec<u8> {
+        self.buffer
+    }
+
+    pub(crate) fn hello(&mut self, hello: &Hello, start: Option<Bookmark>) {
+        self.begin("hello\nretry: 1000", start);
+        let Bookmark { epoch, revision } = hello.newest;
+        let (heartbeat, state) = (hello.heartbeat.as_millis(), hello.has_state);
+        write!(self, r#""version":{VERSION},"epoch":"{epoch:x}","#);
+        write!(self, r#""revision":"{revision}","#);
+        write!(self, r#""heartbeat":{heartbeat},"state":{state}"#);
+        if let Some(lineage) = &hello.lineage {
+            write!(self, r#","lineage":"{lineage}""#);
+        }
+        if let Some(keys) = &hello.keys {
+            write!(self, r#","keys":"{keys}""#);
+        }
+        self.close();
+    }
+
+    /// Its empty id clears the position of a browser.
+    pub(crate) fn reset(&mut self, reason: &str) {
+        self.begin("reset\nid:", None);
+        write!(self, r#""reason":"{reason}""#);
+        self.close();
+    }
+
+    /// Writes entries until the buffer has `limit` bytes, but at least one. Returns the key of the next entry.
+    pub(crate) fn state<'a>(
+        &mut self,
+        entries: impl Iterator<Item = (&'a [u8], &'a Entry)>,
+        limit: usize,
+    ) -> Option<&'a [u8]> {
+        let mut entries = entries.peekable();
+        entries.peek()?;
+        self.begin("state", None);
+        self.raw(r#""entries":["#);
+        while let Some((key, entry)) = entries.next() {
+            self.field("{\"key", Some(key));
+            self.field(",\"value", Some(entry.value()));
+            write!(self, r#","revision":"{}"}}"#, entry.revision());
+            if self.len() >= limit || entries.peek().is_none() {
+                break;
+            }
+            self.raw(",");
+        }
+        self.raw("]");
+        self.close();
+        entries.next().map(|(key, _)| key)
+    }
+
+    pub(crate) fn ready(&mut self, at: Bookmark) {
+        self.begin("ready", Some(at));
+        write!(self, r#""revision":"{}""#, at.revision);
+        self.close();
+    }
+
+    /// A transaction, or a part of one.
+    pub(crate) fn changes<'a>(
+        &mut self,
+        at: Bookmark,
+        events: impl Iterator<Item = EventRef<'a>>,
+        has_more: bool,
+    ) {
+        self.begin("changes", (!has_more).then_some(at));
+        write!(self, r#""revision":"{}","changes":["#, at.revision);
+        for (nth, event) in events.enumerate() {
+            self.raw(if nth == 0 { "" } else { "," });
+            self.field("{\"key", Some(event.key()));
+            self.field(",\"value", event.value().map(|value| &**value));
+            match event.prev_value() {
+                PrevValue::Value(prev) => self.field(",\"prev", Some(prev)),
+                PrevValue::Absent => self.field(",\"prev", None),
+                PrevValue::Unavailable => {}
+            }
+            self.raw("}");
+        }
+        self.raw(if has_more { r#"],"more":true"# } else { "]" });
+        self.close();
+    }
+
+    pub(crate) fn lagged(&mut self, epoch: u64, lagged: Lagged) {
+        let (first, revision, heals) = (lagged.first, lagged.last, lagged.heals);
+        self.begin("lagged", (!heals).then_some(Bookmark { epoch, revision }));
+        write!(self, r#""first":"{first}","last":"{revision}","#);
+        write!(self, r#""heals":{heals}"#);
+        self.close();
+    }
+
+    pub(crate) fn progress(&mut self, at: Option<Bookmark>) {
+        self.begin("progress", at);
+        if let Some(at) = at {
+            write!(self, r#""revision":"{}""#, at.revision);
+        }
+        self.close();
+    }
+
+    pub(crate) fn end(&mut self, reason: &str) {
+        self.begin("end\nretry: 1000", None);
+        write!(self, r#""reason":"{reason}""#);
+        self.close();
+    }
+
+    fn begin(&mut self, event: &str, id: Option<Bookmark>) {
+        self.raw("event: ");
+        self.raw(event);
+        if let Some(id) = id {
+            write!(self, "\nid: {id}");
+        }
+        self.raw("\ndata: {");
+    }
+
+    fn close(&mut self) {
+        self.raw("}\n\n");
+    }
+
+    /// Writes text as a JSON string, and other bytes as base64. `start` ends within the field's name.
+    fn field(&mut self, start: &str, bytes: Option<&[u8]>) {
+        self.raw(start);
+        let Some(bytes) = bytes else {
+            return self.raw("\":null");
+        };
+        match str::from_utf8(bytes) {
+            Ok(text) => {
+                self.raw("\":");
+                serde_json::to_writer(&mut self.buffer, text).expect("a vector takes any string");
+            }
+            Err(_) => write!(self, "64\":\"{}\"", BASE64_STANDARD.encode(bytes)),
+        }
+    }
+
+    fn raw(&mut self, text: &str) {
+        self.buffer.extend_from_slice(text.as_bytes());
+    }
+
+    /// Lets `write!` work without a result.
+    fn write_fmt(&mut self, text: fmt::Arguments<'_>) {
+        std::io::Write::write_fmt(&mut self.buffer, text).expect("a vector takes any text");
+    }
+}

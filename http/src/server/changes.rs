@@ -1,0 +1,92 @@
+//! A watcher's events, in chunks of bounded size. What a chunk does not take stays in the watcher.
+
+use bytes::Bytes;
+use kvwatch::{Bookmark, Event, Revision, Transaction, Watcher};
+
+use super::frames::{CHUNK_BYTES, Frames, Place, size};
+
+pub(super) struct Changes {
+    pub(super) watcher: Watcher,
+    /// The client has everything up to this revision, from earlier events or from a state.
+    pub(super) sent: Revision,
+    /// The number of unsent events of a transaction that goes out in parts.
+    remaining: usize,
+}
+
+impl Changes {
+    pub(super) fn new(watcher: Watcher) -> Self {
+        Self {
+            sent: watcher.start_revision() - 1,
+            watcher,
+            remaining: 0,
+        }
+    }
+
+    /// Encodes the next events of a watcher that is ready. The result is empty if the client has them all.
+    pub(super) fn take(&mut self, frames: &Frames, epoch: u64) -> Bytes {
+        if self.remaining == 0 {
+            let whole = self.take_transactions(frames, epoch);
+            if self.remaining == 0 {
+                return whole;
+            }
+        }
+        self.take_part(frames, epoch)
+    }
+
+    /// Takes small transactions. If a large one comes first, takes nothing and sets `remaining`.
+    fn take_transactions(&mut self, frames: &Frames, epoch: u64) -> Bytes {
+        let Ok(batch) = self.watcher.try_recv_batch() else {
+            return Bytes::new();
+        };
+        let mut chunk = frames.chunk();
+        let mut next = None;
+        for transaction in batch.transactions() {
+            let revision = transaction.revision();
+            if revision <= self.sent {
+                continue;
+            }
+            if chunk.len() >= CHUNK_BYTES || is_large(&transaction) {
+                if chunk.len() == 0 {
+                    self.remaining = transaction.iter().count();
+                }
+                next = Some(revision);
+                break;
+            }
+            let (at, has_more) = (Bookmark { epoch, revision }, false);
+            chunk.push(Place { at, has_more }, || transaction.iter());
+            self.sent = revision;
+        }
+        let bytes = chunk.finish();
+        if let Some(revision) = next {
+            batch.put_back_from(revision);
+        }
+        bytes
+    }
+
+    fn take_part(&mut self, frames: &Frames, epoch: u64) -> Bytes {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES && self.remaining > 0 {
+            let event = self.watcher.try_recv();
+            let event = event.expect("a watcher holds the rest of a transaction that was put back");
+            bytes += size(event.as_ref());
+            events.push(event);
+            self.remaining -= 1;
+        }
+        let (revision, has_more) = (events[0].revision(), self.remaining > 0);
+        if !has_more {
+            self.sent = revision;
+        }
+        let at = Bookmark { epoch, revision };
+        let mut chunk = frames.chunk();
+        chunk.push(Place { at, has_more }, || events.iter().map(Event::as_ref));
+        chunk.finish()
+    }
+}
+
+fn is_large(transaction: &Transaction<'_>) -> bool {
+    let mut bytes = 0;
+    transaction.iter().any(|event| {
+        bytes += size(event);
+        bytes > CHUNK_BYTES
+    })
+}

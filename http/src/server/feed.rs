@@ -1,0 +1,201 @@
+//! The builder of the router.
+
+use std::fmt;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use axum::routing::get;
+use futures_util::FutureExt;
+use http::StatusCode;
+use http::request::Parts;
+use kvwatch::{Hub, Mirror, Selector};
+use tokio::sync::Semaphore;
+
+use super::grant::Grant;
+use super::guard::{Guard, guard};
+use super::timers::Shutdown;
+use super::watch::{Authorize, Shared, Source, watch};
+use crate::protocol::PATH;
+
+/// Builds a read-only axum router that serves a hub at `/v1/watch`, as server-sent events.
+///
+/// Finish it with [`public`](Self::public) or [`authorize`](Self::authorize), and merge or nest the router in your own.
+///
+/// - **Slow clients** delay nobody. They catch up from the hub's history, and beyond it get a lag or a new state. Serve
+///   through a [`Listener`](crate::Listener) to disconnect clients that stop reading.
+/// - **Closing:** when the hub ends, each stream delivers everything published and ends too. Clients then reconnect.
+///
+/// ```
+/// use kvwatch::{Builder, Change};
+/// use kvwatch_http::{Feed, Listener};
+/// use tokio::net::TcpListener;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let (mut publisher, hub) = Builder::new().spawn()?;
+///
+/// let app = axum::Router::new().nest("/live", Feed::new(hub).public());
+/// let listener = Listener::new(TcpListener::bind("127.0.0.1:0").await?);
+/// tokio::spawn(axum::serve(listener, app).into_future());
+///
+/// // curl -N 'http://127.0.0.1:PORT/live/v1/watch?prefix=settings/'
+/// publisher.publish(Change::put("settings/theme", "dark"))?;
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "a feed serves nothing until `public` or `authorize` turns it into a router"]
+pub struct Feed {
+    source: Source,
+    guard: Guard,
+    heartbeat: Duration,
+    max_streams: usize,
+    shutdown: Option<Shutdown>,
+}
+
+impl Feed {
+    /// Serves the changes of a hub. Requests for the state are refused.
+    pub fn new(hub: Hub) -> Self {
+        Self::from_fn(move || (hub.clone(), None))
+    }
+
+    /// Serves the state of a mirror, and the changes of its hub. Clients share the mirror's memory, and none reads the
+    /// store. The mirror's driver must run.
+    pub fn with_state(mirror: Mirror) -> Self {
+        Self::from_fn(move || (mirror.hub(), Some(mirror.clone())))
+    }
+
+    /// Serves a source that replaces its hub after a restore. Each request calls `current` for the hub, and for a
+    /// mirror of that hub if there is one. It must not block.
+    pub fn from_fn(current: impl Fn() -> (Hub, Option<Mirror>) + Send + Sync + 'static) -> Self {
+        // The mirror's own hub keeps state and changes together while the source replaces both.
+        let source = move || match current() {
+            (_, Some(mirror)) => (mirror.hub(), Some(mirror)),
+            (hub, None) => (hub, None),
+        };
+        Self {
+            source: Box::new(source),
+            guard: Guard::default(),
+            heartbeat: Duration::from_secs(15),
+            max_streams: 10_000,
+            shutdown: None,
+        }
+    }
+
+    /// Answers requests for this host name too, on any port. `*` stands for every name.
+    ///
+    /// By default, the router answers only to IP addresses, `localhost`, its subdomains, and names without a dot. This
+    /// stops web pages that point a name of their own at a private server.
+    pub fn allow_host(mut self, name: &str) -> Self {
+        self.guard.allow_host(name);
+        self
+    }
+
+    /// Lets web pages of this origin read, with their cookies: for example `https://app.example.com`. `*` stands for
+    /// every origin, without cookies. By default, only pages of the server's own origin may read.
+    pub fn allow_origin(mut self, origin: &str) -> Self {
+        self.guard.allow_origin(origin);
+        self
+    }
+
+    /// Sets the time between heartbeats, from 10 milliseconds to an hour. Default: 15 seconds.
+    ///
+    /// Keep it below the idle timeout of any proxy. Clients reconnect after two missed heartbeats.
+    pub fn heartbeat(mut self, interval: Duration) -> Self {
+        self.heartbeat = interval.clamp(Duration::from_millis(10), Duration::from_secs(3_600));
+        self
+    }
+
+    /// Sets the maximum number of open streams. Further requests get status 503. Default: 10,000.
+    pub fn max_streams(mut self, limit: usize) -> Self {
+        self.max_streams = limit.min(Semaphore::MAX_PERMITS);
+        self
+    }
+
+    /// Ends all streams once `signal` completes. Without it, axum's graceful shutdown waits for them for ever.
+    ///
+    /// ```
+    /// # use kvwatch_http::{Feed, Listener};
+    /// use futures::FutureExt;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_publisher, hub) = kvwatch::Builder::new().spawn()?;
+    /// # let listener = Listener::new(tokio::net::TcpListener::bind("127.0.0.1:0").await?);
+    /// # let ctrl_c = async {};
+    /// let stop = ctrl_c.shared();
+    /// let app = Feed::new(hub).shutdown(stop.clone()).public();
+    /// axum::serve(listener, app).with_graceful_shutdown(stop).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn shutdown(mut self, signal: impl Future<Output = ()> + Send + 'static) -> Self {
+        self.shutdown = Some(signal.boxed().shared());
+        self
+    }
+
+    /// Returns a router that lets everybody who can connect read every key.
+    pub fn public<S: Clone + Send + Sync + 'static>(self) -> Router<S> {
+        self.authorize(|_| ready(Ok(Grant::new(Selector::all()))))
+    }
+
+    /// Returns a router that calls `decide` for each request. It returns the keys that the client may read, or the
+    /// status of the refusal.
+    ///
+    /// The head of the request has the extensions that your own middleware has added. Revisions count the commits to
+    /// all keys, so a client learns how busy the others are.
+    ///
+    /// ```
+    /// use axum::http::{StatusCode, request::Parts};
+    /// use kvwatch::Selector;
+    /// use kvwatch_http::{Feed, Grant};
+    /// use std::time::Duration;
+    ///
+    /// /// Added by the application's login middleware.
+    /// #[derive(Clone)]
+    /// struct User(u64);
+    ///
+    /// # let (_publisher, hub) = kvwatch::Builder::new().spawn()?;
+    /// let app: axum::Router = Feed::new(hub).authorize(async |request: Parts| {
+    ///     let User(id) = request.extensions.get().ok_or(StatusCode::UNAUTHORIZED)?;
+    ///     let own = Selector::prefix(format!("users/{id}/"));
+    ///     Ok(Grant::new(own).expires_in(Duration::from_secs(900)))
+    /// });
+    /// # Ok::<(), kvwatch::BuildError>(())
+    /// ```
+    pub fn authorize<S, F>(self, decide: impl Fn(Parts) -> F + Send + Sync + 'static) -> Router<S>
+    where
+        S: Clone + Send + Sync + 'static,
+        F: Future<Output = Result<Grant, StatusCode>> + Send + 'static,
+    {
+        self.into_router(Box::new(move |request| decide(request).boxed()))
+    }
+
+    fn into_router<S: Clone + Send + Sync + 'static>(self, authorize: Authorize) -> Router<S> {
+        let shared = Shared {
+            source: self.source,
+            authorize,
+            heartbeat: self.heartbeat,
+            shutdown: self.shutdown,
+            slots: Arc::new(Semaphore::new(self.max_streams)),
+            frames: Arc::default(),
+        };
+        let preflight = async || StatusCode::NO_CONTENT;
+        Router::new()
+            .route(PATH, get(watch).post(watch).options(preflight))
+            .route_layer(from_fn_with_state(Arc::new(self.guard), guard))
+            .with_state(Arc::new(shared))
+    }
+}
+
+impl fmt::Debug for Feed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Feed")
+            .field("guard", &self.guard)
+            .field("heartbeat", &self.heartbeat)
+            .field("max_streams", &self.max_streams)
+            .finish_non_exhaustive()
+    }
+}

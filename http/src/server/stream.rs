@@ -1,0 +1,278 @@
+//! The body of a response: the state, if it is wanted, and then the changes.
+//!
+//! The stream has no queue and no task. It takes from its watcher only when the connection polls it, so a slow client
+//! falls back to the hub's history like any slow watcher.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http_body::{Body, Frame};
+use kvwatch::mirror::{Applied, MirrorEnd, MirrorWaitError};
+use kvwatch::{Bookmark, EndReason, Hub, LagReason, Lagged, Mirror, RecvError, Revision, Watcher};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::changes::Changes;
+use super::frames::Frames;
+use super::pages::Pages;
+use super::timers::Timers;
+use crate::protocol::encode::{Encoder, Hello};
+
+/// How a watcher's start relates to the client's position.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Start {
+    /// The client has no position.
+    Fresh,
+    Resumed,
+    /// The changes between this revision and the watcher's start are gone.
+    Compacted(Revision),
+    /// The position is void, for this reason.
+    Refused(&'static str),
+}
+
+enum Phase {
+    Loading(Applied),
+    Paging(Pages),
+    Following,
+    Ended,
+}
+
+pub(super) struct Stream {
+    hub: Hub,
+    /// Set if the client wants states.
+    mirror: Option<Mirror>,
+    changes: Changes,
+    frames: Arc<Frames>,
+    hello: Hello,
+    timers: Timers,
+    phase: Phase,
+    /// Events that go out before anything else.
+    out: Encoder,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Stream {
+    pub(super) fn new(
+        (hub, mirror): (Hub, Option<Mirror>),
+        (watcher, start): (Watcher, Start),
+        hello: Hello,
+        timers: Timers,
+        frames: Arc<Frames>,
+        slot: OwnedSemaphorePermit,
+    ) -> Self {
+        let mut stream = Self {
+            hub,
+            mirror,
+            changes: Changes::new(watcher),
+            frames,
+            hello,
+            timers,
+            phase: Phase::Following,
+            out: Encoder::default(),
+            _slot: slot,
+        };
+        stream.open(start);
+        stream
+    }
+
+    fn open(&mut self, start: Start) {
+        let (epoch, revision) = (self.hello.newest.epoch, self.changes.sent);
+        let position = match (start, &self.mirror) {
+            (Start::Resumed, _) | (Start::Fresh, None) => Some(revision),
+            (Start::Compacted(after), None) => Some(after),
+            _ => None,
+        };
+        let position = position.map(|revision| Bookmark { epoch, revision });
+        self.out.hello(&self.hello, position);
+        self.hello.keys = None;
+        match (start, &self.mirror) {
+            (Start::Resumed, _) => return,
+            (Start::Fresh, _) => {}
+            (Start::Compacted(_), Some(_)) => self.out.reset("lagged"),
+            (Start::Compacted(after), None) => {
+                let lagged = Lagged {
+                    first: after + 1,
+                    last: revision,
+                    reason: LagReason::Removed,
+                    heals: false,
+                };
+                self.out.lagged(epoch, lagged);
+            }
+            (Start::Refused(reason), Some(_)) => self.out.reset(reason),
+            (Start::Refused(reason), None) => {
+                self.out.reset(reason);
+                self.out.progress(Some(Bookmark { epoch, revision }));
+            }
+        }
+        if let Some(mirror) = &self.mirror {
+            self.phase = Phase::Loading(mirror.wait_for_async(revision));
+        }
+    }
+
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        while self.out.len() == 0 {
+            if matches!(self.phase, Phase::Ended) {
+                return Poll::Ready(None);
+            }
+            if let Poll::Ready(reason) = self.timers.poll_end(cx) {
+                self.end(reason);
+                break;
+            }
+            match self.poll_phase(cx) {
+                Poll::Ready(Some(chunk)) => return Poll::Ready(Some(chunk)),
+                Poll::Ready(None) => {}
+                Poll::Pending => ready!(self.poll_progress(cx)),
+            }
+        }
+        Poll::Ready(Some(std::mem::take(&mut self.out).finish().into()))
+    }
+
+    /// Takes one step, which returns shared frames or writes to `out`.
+    fn poll_phase(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        match &mut self.phase {
+            Phase::Following => return self.poll_changes(cx),
+            Phase::Loading(applied) => match ready!(applied.poll_unpin(cx)) {
+                Ok(view) => self.phase = Phase::Paging(Pages::new(view)),
+                Err(MirrorWaitError::Closed {
+                    end: MirrorEnd::Watch(reason),
+                    ..
+                }) => {
+                    self.end(name_of(reason));
+                }
+                Err(_) => self.end("failed"),
+            },
+            Phase::Paging(pages) => {
+                let keys = self.changes.watcher.selector();
+                if let Some(revision) = pages.write(keys, &mut self.out) {
+                    let at = self.advance(revision);
+                    self.out.ready(at);
+                    self.phase = Phase::Following;
+                }
+            }
+            Phase::Ended => {}
+        }
+        Poll::Ready(None)
+    }
+
+    fn poll_changes(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        match ready!(self.changes.watcher.poll_ready(cx)) {
+            Ok(()) => {
+                let epoch = self.epoch();
+                if self.out.len() > 0 {
+                    return Poll::Ready(None);
+                }
+                let chunk = self.changes.take(&self.frames, epoch);
+                if !chunk.is_empty() {
+                    return Poll::Ready(Some(chunk));
+                }
+                // The state had these events. Other tasks run before more are skipped.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Err(RecvError::Lagged(lagged)) => self.lagged(lagged),
+            Err(RecvError::Closed(reason)) => {
+                self.progress();
+                self.end(name_of(reason));
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    fn lagged(&mut self, lagged: Lagged) {
+        let epoch = self.epoch();
+        // The lowest revision of a state that needs no event of the lag.
+        let known = lagged.last + u64::from(lagged.heals);
+        let heals = lagged.heals && self.changes.sent < lagged.first;
+        match &self.mirror {
+            Some(_) if known <= self.changes.sent => {}
+            Some(mirror) if !heals => {
+                self.out.reset("lagged");
+                self.phase = Phase::Loading(mirror.wait_for_async(known));
+            }
+            _ => self.out.lagged(epoch, lagged),
+        }
+    }
+
+    /// Polls the timers of a stream that has nothing else to send.
+    fn poll_progress(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let sent = self.changes.sent;
+        while matches!(self.phase, Phase::Following)
+            && self.timers.poll_advanced(cx, &self.hub, sent).is_ready()
+        {
+            if self.changes.watcher.bookmark().revision > sent {
+                self.progress();
+                return Poll::Ready(());
+            }
+        }
+        ready!(self.timers.poll_heartbeat(cx));
+        match self.phase {
+            Phase::Following => self.progress(),
+            _ => self.out.progress(None),
+        }
+        Poll::Ready(())
+    }
+
+    fn progress(&mut self) {
+        let at = self.advance(self.changes.watcher.bookmark().revision);
+        self.out.progress(Some(at));
+    }
+
+    /// Notes that the client has everything up to `revision`, and returns its position.
+    fn advance(&mut self, revision: Revision) -> Bookmark {
+        self.changes.sent = self.changes.sent.max(revision);
+        let (revision, epoch) = (self.changes.sent, self.epoch());
+        Bookmark { epoch, revision }
+    }
+
+    /// The epoch of every revision that was read before this call. Announces it first if it is new.
+    fn epoch(&mut self) -> u64 {
+        if self.hub.epoch() != self.hello.newest.epoch {
+            describe(&self.hub, &mut self.hello);
+            self.out.hello(&self.hello, None);
+        }
+        self.hello.newest.epoch
+    }
+
+    fn end(&mut self, reason: &str) {
+        self.out.end(reason);
+        self.phase = Phase::Ended;
+    }
+}
+
+/// Sets the hub's position, and its lineage if the client wants it. Both have the same epoch.
+pub(super) fn describe(hub: &Hub, hello: &mut Hello) {
+    loop {
+        hello.newest = hub.bookmark();
+        if let Some(lineage) = &mut hello.lineage {
+            *lineage = hub.lineage();
+        }
+        if hub.epoch() == hello.newest.epoch {
+            return;
+        }
+    }
+}
+
+/// The protocol's name for the end of a hub.
+pub(super) fn name_of(reason: EndReason) -> &'static str {
+    match reason {
+        EndReason::ShutDown | EndReason::Closed => "shutdown",
+        EndReason::SourceReset => "source_reset",
+        _ => "failed",
+    }
+}
+
+impl Body for Stream {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let chunk = ready!(self.get_mut().poll_chunk(cx));
+        Poll::Ready(chunk.map(|chunk| Ok(Frame::data(chunk))))
+    }
+}

@@ -1,0 +1,195 @@
+//! The handler of a watch: from a request to its stream or its refusal.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use futures_util::future::BoxFuture;
+use http::StatusCode;
+use http::request::Parts;
+use kvwatch::{Hub, Lineage, Mirror, Selector, WatchError, WatchOptions, Watcher};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use super::frames::Frames;
+use super::grant::Grant;
+use super::refusal::Refusal;
+use super::stream::{Start, Stream, describe, name_of};
+use super::timers::{Shutdown, Timers};
+use crate::protocol::CONTENT_TYPE;
+use crate::protocol::encode::{Encoder, Hello};
+use crate::protocol::query::{Query, QueryError};
+
+const MAX_PARAMETER_BYTES: usize = 256 * 1024;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a client tries to get hold of the oldest events, before it starts with the newest.
+const RESUME_ATTEMPTS: usize = 3;
+
+pub(super) type Source = Box<dyn Fn() -> (Hub, Option<Mirror>) + Send + Sync>;
+pub(super) type Authorize =
+    Box<dyn Fn(Parts) -> BoxFuture<'static, Result<Grant, StatusCode>> + Send + Sync>;
+
+/// What all requests of a feed share.
+pub(super) struct Shared {
+    pub(super) source: Source,
+    pub(super) authorize: Authorize,
+    pub(super) heartbeat: Duration,
+    pub(super) shutdown: Option<Shutdown>,
+    pub(super) slots: Arc<Semaphore>,
+    pub(super) frames: Arc<Frames>,
+}
+
+pub(super) async fn watch(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Refusal> {
+    let (parts, body) = request.into_parts();
+    let mut grant = (shared.authorize)(parts.clone()).await.map_err(|status| {
+        let message = "the server does not accept the request's credentials: send a valid token";
+        Refusal::new(status, "denied", message)
+    })?;
+    let granted = Instant::now();
+    let slot = Arc::clone(&shared.slots).try_acquire_owned();
+    let slot = slot.map_err(|_| Refusal::busy("the server has too many streams: retry later"))?;
+    let query = read_query(&parts, body).await?;
+    grant.lifetime = grant
+        .lifetime
+        .map(|it| it.saturating_sub(granted.elapsed()));
+    let headers = [
+        ("content-type", CONTENT_TYPE),
+        // Caches must not replay the stream, and proxies must neither compress nor buffer it.
+        ("cache-control", "no-store, no-transform"),
+        ("x-accel-buffering", "no"),
+        ("x-content-type-options", "nosniff"),
+    ];
+    Ok((headers, shared.open(&query, &grant, slot)?).into_response())
+}
+
+async fn read_query(parts: &Parts, body: Body) -> Result<Query, Refusal> {
+    let too_large = || {
+        let limit = MAX_PARAMETER_BYTES;
+        Refusal::too_large(format!(
+            "parameters may have at most {limit} bytes: use fewer keys"
+        ))
+    };
+    let in_url = parts.uri.query().unwrap_or_default().as_bytes();
+    let limit = MAX_PARAMETER_BYTES.saturating_sub(in_url.len());
+    if body.size_hint().lower() > limit as u64 {
+        return Err(too_large());
+    }
+    let late = |_| Refusal::bad_request("the request's body did not arrive within 10 seconds");
+    let body = timeout(BODY_TIMEOUT, to_bytes(body, limit)).await;
+    let body = body.map_err(late)?.map_err(|_| too_large())?;
+    let parsed = Query::parse(&[in_url, body.trim_ascii()].join(&b'&'));
+    let mut query = parsed.map_err(|error| match error {
+        QueryError::TooManySelectors => Refusal::too_large(error),
+        QueryError::Parameter(..) => Refusal::bad_request(error),
+    })?;
+    if let Some(id) = parts
+        .headers
+        .get("last-event-id")
+        .filter(|id| !id.is_empty())
+    {
+        let after = String::from_utf8_lossy(id.as_bytes()).parse();
+        let invalid = |error| Refusal::bad_request(format!("Last-Event-ID is invalid: {error}"));
+        query.after = Some(after.map_err(invalid)?);
+    }
+    Ok(query)
+}
+
+impl Shared {
+    fn open(
+        &self,
+        query: &Query,
+        grant: &Grant,
+        slot: OwnedSemaphorePermit,
+    ) -> Result<Body, Refusal> {
+        let (hub, mirror) = (self.source)();
+        let keys = permitted_keys(query, grant, &hub)?;
+        let has_state = mirror.as_ref().is_some_and(|it| it.selector().covers(keys));
+        if query.state && !has_state {
+            let message = "the server does not keep the state of all these keys: ask for fewer, or only for changes";
+            return Err(Refusal::new(StatusCode::BAD_REQUEST, "no_state", message));
+        }
+        let started = match start(&hub, keys, query) {
+            Ok(started) => started,
+            // An error status would stop a browser's `EventSource` for good.
+            Err(WatchError::Closed(reason)) => {
+                let mut end = Encoder::default();
+                end.end(name_of(reason));
+                return Ok(end.finish().into());
+            }
+            Err(error @ WatchError::TooManyWatchers { .. }) => return Err(Refusal::busy(error)),
+            Err(error @ WatchError::NotFollowed) => {
+                return Err(Refusal::new(StatusCode::BAD_REQUEST, "not_followed", error));
+            }
+            Err(error) => return Err(Refusal::bad_request(error)),
+        };
+        let chosen = || Query {
+            keys: Some(keys.clone()),
+            ..Query::default()
+        };
+        let mut hello = Hello {
+            newest: hub.bookmark(),
+            heartbeat: self.heartbeat,
+            has_state,
+            lineage: query.lineage.then(Lineage::default),
+            keys: query.keys.is_none().then(|| chosen().to_string()),
+        };
+        describe(&hub, &mut hello);
+        let shutdown = self.shutdown.clone();
+        let timers = Timers::new(self.heartbeat, query.progress, grant.lifetime, shutdown);
+        let (source, frames) = (
+            (hub, mirror.filter(|_| query.state)),
+            Arc::clone(&self.frames),
+        );
+        Ok(Body::new(Stream::new(
+            source, started, hello, timers, frames, slot,
+        )))
+    }
+}
+
+fn permitted_keys<'a>(
+    query: &'a Query,
+    grant: &'a Grant,
+    hub: &'a Hub,
+) -> Result<&'a Selector, Refusal> {
+    let followed = hub.followed_keys();
+    match &query.keys {
+        None if grant.keys.covers(followed) => Ok(followed),
+        None if grant.keys.parts().next().is_some() => Ok(&grant.keys),
+        Some(keys) if grant.keys.covers(keys) => Ok(keys),
+        _ => {
+            let message = "the client may not read all of these keys: ask for fewer, or name none to get the permitted ones";
+            Err(Refusal::new(StatusCode::FORBIDDEN, "forbidden", message))
+        }
+    }
+}
+
+/// Registers a watcher as close to the client's position as the hub allows.
+fn start(hub: &Hub, keys: &Selector, query: &Query) -> Result<(Watcher, Start), WatchError> {
+    let from_now = WatchOptions::new().prev_value(query.prev);
+    let Some(after) = query.after else {
+        return Ok((hub.watch_with(keys, from_now)?, Start::Fresh));
+    };
+    let (mut next, mut start) = (after, Start::Resumed);
+    for _ in 0..RESUME_ATTEMPTS {
+        match hub.watch_with(keys, from_now.clone().after(next)) {
+            Ok(watcher) => return Ok((watcher, start)),
+            Err(WatchError::Compacted { oldest, .. }) => {
+                start = Start::Compacted(after.revision);
+                (next.revision, next.epoch) = (oldest - 1, hub.epoch());
+                if !query.state {
+                    continue;
+                }
+            }
+            Err(WatchError::OtherEpoch { .. }) => start = Start::Refused("other_epoch"),
+            Err(WatchError::RolledBack { .. }) => start = Start::Refused("rolled_back"),
+            Err(error) => return Err(error),
+        }
+        break;
+    }
+    Ok((hub.watch_with(keys, from_now)?, start))
+}

@@ -1,0 +1,1 @@
+//! Tests of the router and the client, over loopback.
