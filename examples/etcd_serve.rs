@@ -51,7 +51,7 @@ impl Store for Shared {
         let mut next = map.clone(); // Simple, and right if the operation fails.
         let answer = operation.run(&mut next)?;
         if !next.changes.is_empty() {
-            let published = publisher.publish_batch(next.changes.drain(..));
+            let published = publisher.publish_transaction(next.changes.drain(..));
             next.revision = published.map_err(StoreError::failed)?;
         }
         *map = next;

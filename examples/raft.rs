@@ -28,7 +28,7 @@ impl StateMachine {
         };
         self.state.extend(entries.iter().flat_map(|(_, puts)| puts));
         let applied = entries.iter().map(|(index, entry)| (*index, puts(entry)));
-        self.publisher.publish_many(applied)?;
+        self.publisher.publish_transactions(applied)?;
         Ok(())
     }
 

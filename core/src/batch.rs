@@ -294,7 +294,9 @@ mod tests {
         let watcher = hub.watch(Selector::all()).unwrap();
         for transaction in revisions.chunk_by(|one, next| one == next) {
             let changes = transaction.iter().map(|_| Change::put("k", "v"));
-            publisher.publish_many([(transaction[0], changes)]).unwrap();
+            publisher
+                .publish_transactions([(transaction[0], changes)])
+                .unwrap();
             // Each revision is a run of its own.
             publisher.flush(Duration::from_secs(60)).unwrap();
         }

@@ -315,7 +315,7 @@ impl<T> PublishError<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PublishErrorKind {
-    /// The ingress was full, for `publish_timeout` until the timeout.
+    /// The ingress was full, and stayed full until the timeout if there was one.
     Full {
         /// The number of messages that the ingress holds.
         capacity: usize,

@@ -21,8 +21,8 @@
 //! An event passes these files, in this order:
 //!
 //! ```text
-//!  Publisher        publisher.rs
-//!    │              engine/sender.rs      room, interest, claim; engine/chunk.rs for publish_many
+//!  Publisher        publisher/publish.rs
+//!    │              engine/sender.rs      capacity, interest, claim; engine/chunk.rs for transactions
 //!    ▼              registry/interest.rs  does any watcher want the key?
 //!  ingress          engine/ingress.rs     batches of records (log/records.rs), bounded
 //!    ▼              engine/scheduling.rs  which thread dispatches; engine/parker.rs wakes it

@@ -372,7 +372,7 @@ mod tests {
         let (mut publisher, hub) = Builder::new().spawn().unwrap();
         let options = WatchOptions::new().prev_value(true);
         let mut watcher = hub.watch_with(Selector::all(), options).unwrap();
-        publisher.publish_batch(changes).unwrap();
+        publisher.publish_transaction(changes).unwrap();
         for _ in 0..count {
             let received = watcher.recv().unwrap();
             let mut bytes = Vec::new();

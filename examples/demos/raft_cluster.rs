@@ -1,7 +1,7 @@
 //! Three Raft nodes (openraft) in one process, with a watcher and a mirror on each.
 //!
 //! ```text
-//!   write ─▶ leader ─▶ the log of every node ─▶ apply ────────────▶ publish_many ─▶ watchers, mirrors
+//!   write ─▶ leader ─▶ the log of every node ─▶ apply ────────────▶ publish_transactions ─▶ watchers, mirrors
 //!                └───▶ a node that was away for too long ─▶ install_snapshot ─▶ resync ─▶ the same
 //! ```
 //!

@@ -216,11 +216,11 @@ impl Model {
         let published = if single {
             let (_, changes) = entries.into_iter().next().expect("one entry");
             self.publisher
-                .publish_batch(changes)
+                .publish_transaction(changes)
                 .map_err(|e| e.to_string())
         } else {
             self.publisher
-                .publish_many(entries)
+                .publish_transactions(entries)
                 .map_err(|e| e.to_string())
         };
         if published != Ok(self.last) {

@@ -153,10 +153,12 @@ impl Store {
         let changes: Vec<_> = (0..=rng.next_below(3)).map(|_| change(rng)).collect();
         self.log.transactions.push((revision, changes.clone()));
         if !self.lossy {
-            self.publisher.publish_batch(changes).expect("it runs");
+            self.publisher
+                .publish_transaction(changes)
+                .expect("it runs");
         } else if let Lossy::Dropped(revision) = self
             .publisher
-            .publish_batch_lossy(changes)
+            .publish_transaction_lossy(changes)
             .expect("it runs")
         {
             self.log.dropped.insert(revision);

@@ -13,6 +13,7 @@ pub struct PublisherBy<'a> {
     publisher: &'a mut Publisher,
 }
 
+/// # Tagging changes with their writer
 impl Publisher {
     /// Publishes in the name of a writer: watches that are [not by](crate::WatchOptions::not_by) it do not get
     /// these changes. The returned value has every method of the publisher.

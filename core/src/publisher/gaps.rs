@@ -1,6 +1,5 @@
 //! What a store cannot publish change by change: losses, jumps of its state, and its replacement.
 
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::Publisher;
@@ -10,8 +9,8 @@ use crate::end::EndReason;
 use crate::engine::chunk::Chunk;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{PublishError, WaitError};
-use crate::sync::wait::Waiter;
 
+/// # Reporting gaps, snapshots and restores
 impl Publisher {
     /// Reports every unpublished revision up to `upto` as lost. Watchers get a
     /// [`Lagged`](crate::Lagged) in their place. Never waits, and does nothing if `upto` was published.
@@ -99,32 +98,7 @@ impl Publisher {
         self.resync_within(revision, changes, WaitPolicy::Block)
     }
 
-    /// Like [`resync`](Self::resync) but never waits.
-    ///
-    /// # Errors
-    /// Also [`Full`](crate::PublishErrorKind::Full).
-    pub fn try_resync(
-        &mut self,
-        revision: Revision,
-        changes: impl IntoIterator<Item = Change>,
-    ) -> Result<Revision, PublishError<Vec<Change>>> {
-        self.resync_within(revision, changes, WaitPolicy::Try)
-    }
-
-    /// Like [`resync`](Self::resync) but waits for `timeout` at most.
-    ///
-    /// # Errors
-    /// Also [`Full`](crate::PublishErrorKind::Full) once the time is over.
-    pub fn resync_timeout(
-        &mut self,
-        revision: Revision,
-        changes: impl IntoIterator<Item = Change>,
-        timeout: Duration,
-    ) -> Result<Revision, PublishError<Vec<Change>>> {
-        self.resync_within(revision, changes, WaitPolicy::timeout(timeout))
-    }
-
-    fn resync_within(
+    pub(super) fn resync_within(
         &mut self,
         revision: Revision,
         changes: impl IntoIterator<Item = Change>,
@@ -134,27 +108,6 @@ impl Publisher {
         self.sender
             .resync(chunk, wait)
             .map_err(|refused| refused.map(Chunk::into_changes))
-    }
-
-    /// Notes revisions of the store's own whose publish was cancelled. If the store goes on without them,
-    /// the next publish reports them as [lost](Self::lost), as it does after a refused
-    /// [`publish_transactions`](Self::publish_transactions). It is for async adapters: a future may be dropped while it
-    /// waits for room.
-    ///
-    /// ```
-    /// # use kvwatch_core as kvwatch;
-    /// use kvwatch::{Builder, Change, RecvError};
-    ///
-    /// let (mut publisher, hub) = Builder::new().spawn()?;
-    /// let mut watcher = hub.watch("a")?;
-    /// publisher.note_unpublished([1, 2]);
-    /// publisher.publish_transactions([(3, [Change::put("a", "1")])])?;
-    /// let Err(RecvError::Lagged(lagged)) = watcher.recv() else { panic!() };
-    /// assert_eq!((lagged.first, lagged.last), (1, 2));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn note_unpublished(&mut self, revisions: impl IntoIterator<Item = Revision>) {
-        self.sender.note_unpublished(revisions.into_iter());
     }
 
     /// Ends the engine before the store goes back to an earlier state, for example to a restored
@@ -187,14 +140,6 @@ impl Publisher {
         self.end(EndReason::SourceReset, timeout)
     }
 
-    /// [`reset`](Self::reset) without waiting for its end: wait for
-    /// [`Revision::MAX`] with [`Hub::wait_for_async`](crate::Hub::wait_for_async). It is for async
-    /// adapters.
-    pub fn start_reset(self) {
-        self.close_replay();
-        self.sender.engine().close(EndReason::SourceReset);
-    }
-
     /// Takes over the lineage of a remote store that has restarted, and switches to its last epoch. Watchers
     /// continue. Returns `false`, and changes nothing, if that store lacks a revision that was published here, or
     /// that an accepted bookmark covers: [reset](Self::reset) then.
@@ -207,44 +152,5 @@ impl Publisher {
 
     pub(super) fn close_replay(&self) {
         self.sender.engine().config.replay.close();
-    }
-
-    /// Polls for the lowest revision above `above` that a task or a thread waits for: in
-    /// [`Hub::wait_for`](crate::Hub::wait_for), its async form, or a mirror. A publisher that has to
-    /// ask its source for progress asks only when somebody needs it, and then polls again with that
-    /// revision as `above`. Waits for the engine's end do not count.
-    ///
-    /// Cancel safe: it only registers the waker. The waker of the last call is the one that is woken.
-    ///
-    /// ```
-    /// # use kvwatch_core as kvwatch;
-    /// use kvwatch::Builder;
-    /// use std::task::{Context, Poll, Waker};
-    ///
-    /// let (mut publisher, hub) = Builder::new().spawn()?;
-    /// let mut cx = Context::from_waker(Waker::noop());
-    /// assert_eq!(publisher.poll_wanted(&mut cx, 0), Poll::Pending);
-    /// let mut wait = Box::pin(hub.wait_for_async(7));
-    /// assert!(std::future::Future::poll(wait.as_mut(), &mut cx).is_pending());
-    /// assert_eq!(publisher.poll_wanted(&mut cx, 0), Poll::Ready(Ok(7)));
-    /// assert_eq!(publisher.poll_wanted(&mut cx, 7), Poll::Pending);
-    /// # Ok::<(), kvwatch::BuildError>(())
-    /// ```
-    ///
-    /// # Errors
-    /// The reason for which the engine has stopped, if it has.
-    pub fn poll_wanted(
-        &mut self,
-        cx: &mut Context<'_>,
-        above: Revision,
-    ) -> Poll<Result<Revision, EndReason>> {
-        let engine = self.sender.engine();
-        let publisher = Waiter::Task(cx.waker().clone());
-        let wanted = engine.waiters.lowest_above(above, publisher);
-        match (engine.ended(), wanted) {
-            (Some(reason), _) => Poll::Ready(Err(reason)),
-            (None, Some(revision)) => Poll::Ready(Ok(revision)),
-            (None, None) => Poll::Pending,
-        }
     }
 }

@@ -82,6 +82,7 @@ impl<'a> Permit<'a> {
     }
 }
 
+/// # Reserving capacity
 impl Publisher {
     /// Waits for room for one message. Publishing through the [`Permit`] then does not wait.
     ///

@@ -12,7 +12,7 @@ use crate::end::EndReason;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError, WaitError};
 
-/// # In tasks
+/// # Publishing from async tasks
 ///
 /// These methods suspend the task where their namesakes block the thread. They need no runtime.
 ///

@@ -165,7 +165,7 @@ impl Publishing {
         });
         let published = self
             .publisher(revision)?
-            .publish_many([(revision, changes)]);
+            .publish_transactions([(revision, changes)]);
         published.map_err(|refused| unpublished(revision, refused.kind()))?;
         Ok(())
     }

@@ -203,7 +203,7 @@ impl Follower {
                     // The revision is reached, though nothing is left of it.
                     transactions.push((upto, Vec::new()));
                 }
-                let published = self.publisher.publish_many(transactions);
+                let published = self.publisher.publish_transactions(transactions);
                 published.map(drop).map_err(|error| refused(&error.kind()))
             }
             Read::Missing(upto) => {

@@ -378,7 +378,7 @@ mod tests {
                     Change::put("a", value)
                 })
                 .collect();
-            publisher.publish_batch(changes).unwrap();
+            publisher.publish_transaction(changes).unwrap();
             if revision % 7 == 0 {
                 read(&mut watches[(revision as usize / 7) % 6]);
             }

@@ -74,7 +74,9 @@ mod tests {
             let changes: Vec<_> = events.iter().enumerate().map(put).collect();
             (events[0].0, changes)
         });
-        publisher.publish_many(changes.collect::<Vec<_>>()).unwrap();
+        publisher
+            .publish_transactions(changes.collect::<Vec<_>>())
+            .unwrap();
         let options = WatchOptions::new().start_revision(1);
         let mut watcher = hub.watch_with(Selector::all(), options).unwrap();
         let batch = watcher.recv_batch().unwrap();

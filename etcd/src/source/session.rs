@@ -194,7 +194,7 @@ impl Session {
             .epoch(epoch.unwrap_or_else(|| fastrand::u64(..)));
         let (mut publisher, hub) = builder.spawn()?;
         if is_new {
-            let nothing = publisher.publish_many([(revision, Vec::new())]);
+            let nothing = publisher.publish_transactions([(revision, Vec::new())]);
             nothing.expect("a new engine takes the next revision");
         }
         Ok((publisher.into(), hub))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot as MirrorSnapshot, SnapshotRequest};
-use kvwatch::{AsyncPublisher, Builder, Change, Hub, PrevValue, PublishError, Revision};
+use kvwatch::{Builder, Change, Hub, PrevValue, PublishError, Publisher, Revision};
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
     Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StorageError,
@@ -138,7 +138,7 @@ impl Store {
 pub struct StateMachine {
     store: Store,
     file: SnapshotFile,
-    publisher: AsyncPublisher,
+    publisher: Publisher,
 }
 
 impl StateMachine {
@@ -156,7 +156,7 @@ impl StateMachine {
         let machine = Self {
             store: store.clone(),
             file,
-            publisher: AsyncPublisher::new(publisher),
+            publisher,
         };
         Ok((machine, store, hub))
     }
@@ -188,7 +188,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // Entry 0 is before anything that can be watched.
         let published = applied.into_iter().filter(|(index, _)| *index > 0);
         self.publisher
-            .publish_many(published)
+            .publish_transactions_async(published)
             .await
             .map_err(stopped)?;
         Ok(answers)
@@ -212,7 +212,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .lock()
             .push(old.revision() + 1..=revision);
         self.publisher
-            .resync(revision, changes)
+            .resync_async(revision, changes)
             .await
             .map_err(stopped)?;
         Ok(())

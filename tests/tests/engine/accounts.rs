@@ -56,7 +56,7 @@ fn isolated_queue_counts_the_bytes_of_copied_events_only() {
         let others = |count| (0..count).map(|_| sized("other", 1_000));
         for _ in 0..20 {
             let changes = others(50).chain([sized("k", 1_000)]).chain(others(50));
-            publisher.publish_batch(changes).unwrap();
+            publisher.publish_transaction(changes).unwrap();
         }
         // As many as fit with what the engine needs for each.
         assert!((8..10).contains(&watcher.len()), "{}", watcher.len());
@@ -71,7 +71,7 @@ fn isolated_queue_counts_nothing_below_a_start_in_the_future() {
         let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
         let mut watcher = hub.watch_with("k", from(5).capacity(capacity)).unwrap();
         let entries = (1..=8).map(|revision| (revision, [put("k")]));
-        publisher.publish_many(entries).unwrap();
+        publisher.publish_transactions(entries).unwrap();
         assert_eq!((watcher.len(), watcher.progress()), (at_hand, 4));
         let stats = hub.stats();
         assert_eq!(stats.fell_behind, behind, "capacity {capacity}");
@@ -88,8 +88,8 @@ fn atomic_queue_is_filled_up_to_the_last_whole_revision_that_fits() {
         let options = WatchOptions::new().capacity(capacity);
         let mut watcher = hub.watch_with("k", options).unwrap();
         let entries = |first| (first..first + 2).map(|revision| (revision, [put("k"), put("k")]));
-        publisher.publish_many(entries(1)).unwrap();
-        publisher.publish_many(entries(3)).unwrap();
+        publisher.publish_transactions(entries(1)).unwrap();
+        publisher.publish_transactions(entries(3)).unwrap();
         assert_eq!(watcher.len(), at_hand, "capacity {capacity}");
         assert_eq!(ready_revisions(&mut watcher), [1, 1, 2, 2, 3, 3, 4, 4]);
     }
@@ -110,7 +110,9 @@ fn isolated_long_values_are_never_copied() {
         };
         publisher.publish(change()).unwrap();
         let others = (0..100).map(|_| sized("other", 1_000));
-        publisher.publish_batch(others.chain([change()])).unwrap();
+        publisher
+            .publish_transaction(others.chain([change()]))
+            .unwrap();
         let mut replay = hub.watch_with("k", from(1).prev_value(true)).unwrap();
         for watcher in [&mut watcher, &mut replay] {
             for _ in 0..2 {
@@ -139,7 +141,7 @@ fn isolated_large_message_is_read_in_steps_of_bounded_events_and_bytes() {
         let options = WatchOptions::new().capacity(1);
         let mut watcher = hub.watch_with("k", options).unwrap();
         let entries = (1..=count).map(|revision| (revision, [sized("k", bytes)]));
-        publisher.publish_many(entries).unwrap();
+        publisher.publish_transactions(entries).unwrap();
         for revision in 1..=count {
             assert_eq!(watcher.try_recv().unwrap().revision(), revision);
             assert!(watcher.len() < most, "{} are at hand", watcher.len());
@@ -206,7 +208,7 @@ impl Recorded {
                 (revision, values.iter().map(|&bytes| sized("k", bytes)))
             })
             .collect();
-        self.publisher.publish_many(entries).unwrap();
+        self.publisher.publish_transactions(entries).unwrap();
     }
 
     /// Has `count` events dropped, while the dispatcher is held up and the ingress is full.

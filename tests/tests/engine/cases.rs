@@ -60,9 +60,11 @@ fn report_gaps(builder: Builder) {
     let future = hub.watch_with("k", from(3)).unwrap();
     let beyond = hub.watch_with("k", from(5)).unwrap();
     publisher.publish_lossy(put("k")).unwrap();
-    publisher.publish_batch_lossy([put("k"), put("k")]).unwrap();
     publisher
-        .publish_many_lossy([(3, vec![put("k")]), (4, vec![])])
+        .publish_transaction_lossy([put("k"), put("k")])
+        .unwrap();
+    publisher
+        .publish_transactions_lossy([(3, vec![put("k")]), (4, vec![])])
         .unwrap();
     assert_eq!(hub.stats().dropped_events, 3);
     let thread = thread::spawn(|| dispatcher.run());
@@ -329,7 +331,7 @@ fn atomic_transaction_is_delivered_whole_when_it_exceeds_the_queue() {
         .unwrap();
     for revision in 1..=3_u64 {
         let large = (0..500).map(|_| Change::put("k", vec![0; 10_000]));
-        publisher.publish_batch(large).unwrap();
+        publisher.publish_transaction(large).unwrap();
         for watcher in [&mut watcher, &mut cancelling] {
             assert_eq!(ready_revisions(watcher), [revision; 500]);
         }
@@ -393,7 +395,7 @@ fn clean_watcher_is_counted_out_once_however_it_ends() {
         let closer = closed.closer();
         let cancelled = hub.watch_with(any, cancelling.clone()).unwrap();
         let dropped = hub.watch_with("k", cancelling.clone()).unwrap();
-        publisher.publish_batch([put("k")]).unwrap();
+        publisher.publish_transaction([put("k")]).unwrap();
         publisher.publish(put("k")).unwrap();
         assert_eq!(hub.stats().watchers.total, 1, "two were cancelled");
         assert!(!hub.wants_prev_value());
@@ -647,7 +649,7 @@ fn isolated_values_of_large_messages_are_dropped_without_a_lock_held() {
             let watcher = hub.watch("k").unwrap();
             publisher.resync(9, [change()]).unwrap();
             let many = (10..1_000).map(|revision| (revision, [change()]));
-            publisher.publish_many(many).unwrap();
+            publisher.publish_transactions(many).unwrap();
             drop((watcher, publisher, dispatcher));
             assert!(dropped.load(Ordering::SeqCst) >= 991 - history);
         });
@@ -701,7 +703,7 @@ fn ordered_revisions_go_on_when_a_value_panics_in_its_drop() {
     let one = catch_unwind(AssertUnwindSafe(|| publisher.publish(change())));
     assert!(one.is_err());
     let many = catch_unwind(AssertUnwindSafe(|| {
-        publisher.publish_many([(2, [change()])])
+        publisher.publish_transactions([(2, [change()])])
     }));
     assert!(many.is_err());
     assert_eq!(publisher.publish(put("k")).unwrap(), 2);

@@ -25,7 +25,7 @@ fn recorded() -> (Log, Trace) {
             Change::delete("k"),
         ];
         log.transactions.push((revision, changes.clone()));
-        publisher.publish_batch(changes).unwrap();
+        publisher.publish_transaction(changes).unwrap();
     }
     drop(publisher);
     trace.drain(&mut watcher);

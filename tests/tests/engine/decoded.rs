@@ -85,7 +85,7 @@ fn isolated_poll_reads_one_step_of_the_history() {
     for _ in 0..STEPS {
         let others = (0..255).map(|_| Change::put("other", ""));
         let off = Change::put("k", "off").with_prev_value(PrevValue::Absent);
-        publisher.publish_batch(others.chain([off])).unwrap();
+        publisher.publish_transaction(others.chain([off])).unwrap();
     }
     publisher.publish(Change::put("k", "on")).unwrap();
     let options = WatchOptions::new().start_revision(1).prev_value(true);
@@ -105,7 +105,9 @@ fn isolated_poll_lets_other_tasks_run_while_no_value_passes() {
     let mut publish = |values: &[&'static str]| {
         let new =
             |value: &&'static str| Change::put("k", *value).with_prev_value(PrevValue::Absent);
-        publisher.publish_batch(values.iter().map(new)).unwrap();
+        publisher
+            .publish_transaction(values.iter().map(new))
+            .unwrap();
     };
     publish(&[&["off"; 10_000][..], &["on"]].concat());
     let (received, polls) = count_polls(|cx| on.poll_recv(cx));

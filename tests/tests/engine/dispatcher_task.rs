@@ -48,7 +48,7 @@ fn reliable_what_is_published_while_the_task_works_is_dispatched() {
             let mut cx = Context::from_waker(&waker);
             let mut task = pin!(dispatcher.run_async());
             assert!(task.as_mut().poll(&mut cx).is_pending());
-            publisher.publish_batch(vec![put("k"); 700]).unwrap();
+            publisher.publish_transaction(vec![put("k"); 700]).unwrap();
             publisher.lost(9).unwrap();
             publisher.publish(put("k")).unwrap();
             let (mut polls, mut seen) = (0, 0);

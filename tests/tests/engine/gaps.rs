@@ -186,7 +186,7 @@ fn reliable_refused_revisions_are_told_when_the_store_goes_on_without_them() {
     let mut watcher = hub.watch("k").unwrap();
     let entry = |revision| (revision, vec![put("k")]);
     let refused = publisher
-        .publish_many([entry(0), entry(1), entry(2)])
+        .publish_transactions([entry(0), entry(1), entry(2)])
         .unwrap_err();
     assert!(
         refused
@@ -194,25 +194,31 @@ fn reliable_refused_revisions_are_told_when_the_store_goes_on_without_them() {
             .contains("the first that can be published is 1")
     );
     // Published in another form, nothing is missing.
-    publisher.publish_many([entry(1), entry(2)]).unwrap();
+    publisher
+        .publish_transactions([entry(1), entry(2)])
+        .unwrap();
     assert_eq!(ready_revisions(&mut watcher), [1, 2]);
     let refused = publisher
-        .publish_many([entry(3), entry(5), entry(4)])
+        .publish_transactions([entry(3), entry(5), entry(4)])
         .unwrap_err();
     assert_eq!(refused.into_input().len(), 3);
-    let hole = publisher.publish_many([entry(3), entry(5)]).unwrap_err();
+    let hole = publisher
+        .publish_transactions([entry(3), entry(5)])
+        .unwrap_err();
     assert_eq!(hole.kind(), PublishErrorKind::PassedOver { revision: 4 });
     assert!(
         hole.to_string()
             .contains("revision 4 was refused or cancelled")
     );
-    publisher.publish_many([entry(3)]).unwrap();
-    publisher.publish_many([entry(7)]).unwrap();
+    publisher.publish_transactions([entry(3)]).unwrap();
+    publisher.publish_transactions([entry(7)]).unwrap();
     assert_eq!(watcher.try_recv().unwrap().revision(), 3);
     assert_eq!(lag(&mut watcher), lost(4, 6, false));
     assert_eq!(ready_revisions(&mut watcher), [7]);
     // A store may skip numbers that it never handed in.
-    publisher.publish_many([entry(10), entry(12)]).unwrap();
+    publisher
+        .publish_transactions([entry(10), entry(12)])
+        .unwrap();
     assert_eq!(ready_revisions(&mut watcher), [10, 12]);
 }
 
@@ -260,12 +266,12 @@ fn reliable_refused_revisions_are_told_when_later_ones_are_dropped() {
         let full = publisher.try_publish_many(entry(2)).unwrap_err();
         assert!(matches!(full.kind(), PublishErrorKind::Full { .. }));
     }
-    let outcome = publisher.publish_many_lossy([(3, [])]).unwrap();
+    let outcome = publisher.publish_transactions_lossy([(3, [])]).unwrap();
     assert_eq!(outcome, Lossy::Dropped(3));
     // So is a jump that the store gives up.
     publisher.try_resync(5, [put("k")]).unwrap_err();
     let dispatching = thread::spawn(|| dispatcher.run());
-    publisher.publish_many(entry(7)).unwrap();
+    publisher.publish_transactions(entry(7)).unwrap();
     publisher.shutdown(HANG).unwrap();
     join_in_time(dispatching);
     assert_eq!(watcher.recv().unwrap().revision(), 1);
@@ -316,10 +322,12 @@ fn reliable_refused_revisions_are_told_though_no_watcher_wants_what_follows() {
     let mut watcher = hub.watch("k").unwrap();
     drop(
         publisher
-            .publish_many([(1, [put("k")]), (1, [put("k")])])
+            .publish_transactions([(1, [put("k")]), (1, [put("k")])])
             .unwrap_err(),
     );
-    publisher.publish_many([(2, [put("other")])]).unwrap();
+    publisher
+        .publish_transactions([(2, [put("other")])])
+        .unwrap();
     assert_eq!(lag(&mut watcher), lost(1, 1, false));
 }
 
@@ -486,7 +494,7 @@ fn resumable_bookmark_stays_before_a_lag_until_it_is_healed() {
 fn resumable_bookmark_is_refused_by_another_life_of_the_store() {
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().epoch(7));
     let mut watcher = hub.watch(Selector::all()).unwrap();
-    publisher.publish_batch([put("a"), put("b")]).unwrap();
+    publisher.publish_transaction([put("a"), put("b")]).unwrap();
     publisher.publish(put("a")).unwrap();
     assert_eq!(
         watcher.bookmark(),

@@ -150,7 +150,7 @@ fn ordered_transactions_come_back_when_a_revision_does_not_grow() {
         (vec![entry(11, "a"), entry(20, "b"), entry(19, "c")], 19, 20),
         (vec![entry(11, "a"), entry(u64::MAX, "b")], u64::MAX, 11),
     ] {
-        let refused = publisher.publish_many(entries.clone()).unwrap_err();
+        let refused = publisher.publish_transactions(entries.clone()).unwrap_err();
         assert_eq!(refused.kind(), PublishErrorKind::Revision { given, last });
         assert!(refused.to_string().contains(&given.to_string()));
         assert_eq!(refused.into_input(), entries);
@@ -163,12 +163,15 @@ fn ordered_transactions_come_back_when_a_revision_does_not_grow() {
         vec![entry(MAX_REVISION, "b")],
     ]
     .concat();
-    assert_eq!(publisher.publish_many(entries).unwrap(), MAX_REVISION);
+    assert_eq!(
+        publisher.publish_transactions(entries).unwrap(),
+        MAX_REVISION
+    );
     assert_eq!(ready_revisions(&mut watcher), [11, MAX_REVISION]);
     assert_eq!(watcher.progress(), MAX_REVISION);
     let refused = publisher.publish(put("c")).unwrap_err();
     assert!(refused.to_string().contains("largest"), "{refused}");
-    let refused = publisher.publish_batch([put("c")]).unwrap_err();
+    let refused = publisher.publish_transaction([put("c")]).unwrap_err();
     assert_eq!(refused.into_input(), [put("c")]);
     let too_far = Builder::new()
         .start_revision(MAX_REVISION)
@@ -182,9 +185,17 @@ fn publish_succeeds_when_there_is_nothing_to_publish() {
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let mut watcher = hub.watch(Selector::all()).unwrap();
     let none: [(u64, Vec<Change>); 0] = [];
-    assert_eq!(publisher.publish_many(none).unwrap(), 0, "no transaction");
-    assert_eq!(publisher.publish_batch([]).unwrap(), 1, "an empty one");
-    publisher.publish_many([(5, vec![])]).unwrap();
+    assert_eq!(
+        publisher.publish_transactions(none).unwrap(),
+        0,
+        "no transaction"
+    );
+    assert_eq!(
+        publisher.publish_transaction([]).unwrap(),
+        1,
+        "an empty one"
+    );
+    publisher.publish_transactions([(5, vec![])]).unwrap();
     assert_eq!(
         (ready_revisions(&mut watcher), watcher.progress()),
         (vec![], 5)
@@ -230,7 +241,7 @@ fn reliable_input_comes_back_when_the_ingress_is_full() {
     assert_eq!(hub.stats().ingress_depth, 2);
     // A waiting publish goes on once there is room.
     let waiting = thread::spawn(move || {
-        publisher.publish_many(entries).unwrap();
+        publisher.publish_transactions(entries).unwrap();
         publisher
     });
     let running = thread::spawn(|| dispatcher.run());
@@ -275,7 +286,7 @@ fn bounded_input_comes_back_when_the_ingress_is_full_of_bytes() {
     // One transaction that is larger than all of it.
     let (mut publisher, hub) = Builder::new().ingress_bytes(1).spawn().unwrap();
     let many = (0..1_000).map(|number| Change::put(format!("{number}"), vec![0; 1_000]));
-    assert_eq!(publisher.publish_batch(many).unwrap(), 1);
+    assert_eq!(publisher.publish_transaction(many).unwrap(), 1);
     publisher.publish(put("k")).unwrap();
     hub.wait_for(2, HANG).unwrap();
 }
@@ -309,7 +320,9 @@ fn clean_input_comes_back_when_the_engine_has_ended() {
     drop(dispatcher);
     let mut publisher = join_in_time(waiting);
     let closed = PublishErrorKind::Closed(EndReason::Failed);
-    let refused = publisher.publish_batch([put("a"), put("b")]).unwrap_err();
+    let refused = publisher
+        .publish_transaction([put("a"), put("b")])
+        .unwrap_err();
     assert_eq!((refused.kind(), refused.input().len()), (closed, 2));
     let refused = publisher.publish_lossy(put("a")).unwrap_err();
     assert_eq!((refused.kind(), refused.into_input()), (closed, put("a")));

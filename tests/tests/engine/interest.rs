@@ -56,9 +56,9 @@ fn reliable_wanted_event_arrives_beside_unwanted_ones_of_its_message() {
             let (mut publisher, hub, dispatcher) = inline_engine(gathering(history));
             let mut watcher = hub.watch("k").unwrap();
             // One transaction, then one for each change.
-            publisher.publish_batch(changes(order)).unwrap();
+            publisher.publish_transaction(changes(order)).unwrap();
             let entries = (2..).zip(changes(order).into_iter().map(|change| [change]));
-            publisher.publish_many(entries).unwrap();
+            publisher.publish_transactions(entries).unwrap();
             drop(publisher);
             dispatcher.run();
             let mut expected = vec![1; wanted(order).len()];
@@ -154,7 +154,7 @@ fn reliable_events_that_no_watcher_wants_do_not_keep_the_ingress_full() {
         let mut watcher = hub.watch("k").unwrap();
         for _ in 0..4 {
             let unwanted = (!is_empty).then(|| put("unwatched"));
-            publisher.publish_batch(unwanted).unwrap();
+            publisher.publish_transaction(unwanted).unwrap();
         }
         eventually("there is room", || hub.stats().ingress_depth == 0);
         assert_eq!(publisher.publish_lossy(put("k")).unwrap(), Lossy::Queued(5));
@@ -175,7 +175,7 @@ fn isolated_event_that_no_watcher_wants_is_dispatched_once_it_is_asked_for() {
             let change = put(&format!("unwatched {name}"));
             let revision = match name % 2 {
                 0 => publisher.publish(change).unwrap(),
-                _ => publisher.publish_batch([change]).unwrap(),
+                _ => publisher.publish_transaction([change]).unwrap(),
             };
             let is_late = hub.dispatched() < revision;
             late += usize::from(is_late);

@@ -321,7 +321,7 @@ fn isolated_poll_reads_a_part_of_the_history_and_the_receive_all_of_it() {
     publisher.publish(put("k")).unwrap();
     for _ in 0..STEPS {
         let others = (0..256).map(|_| put("other"));
-        publisher.publish_batch(others).unwrap();
+        publisher.publish_transaction(others).unwrap();
     }
     publisher.publish(put("k")).unwrap();
     let from_the_start = WatchOptions::new().start_revision(1);
@@ -339,7 +339,9 @@ fn isolated_poll_reads_few_steps_though_each_has_an_event() {
     let _keeps_everything = hub.watch(Selector::all()).unwrap();
     for _ in 0..STEPS {
         let others = (0..255).map(|_| put("other"));
-        publisher.publish_batch(others.chain([put("k")])).unwrap();
+        publisher
+            .publish_transaction(others.chain([put("k")]))
+            .unwrap();
     }
     let from_the_start = WatchOptions::new().start_revision(1);
     let mut latest = hub.watch_with("k", from_the_start).unwrap().latest();
@@ -357,7 +359,7 @@ fn isolated_event_is_received_though_the_history_goes_on_without_others() {
     publisher.publish(put("k")).unwrap();
     for _ in 0..400 {
         let others = (0..256).map(|_| put("other"));
-        publisher.publish_batch(others).unwrap();
+        publisher.publish_transaction(others).unwrap();
     }
     publisher.publish(put("k")).unwrap();
     let from_the_start = WatchOptions::new().start_revision(1);

@@ -76,7 +76,7 @@ fn isolated_poll_reads_one_step_of_what_the_state_has() {
     let (_mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
     for _ in 0..=STEPS {
         let changes = (0..256).map(|_| Change::put("k", ""));
-        publisher.publish_batch(changes).unwrap();
+        publisher.publish_transaction(changes).unwrap();
     }
     assert_eq!(driver.step(), Ok(Step::Loaded { revision: STEPS }));
     let (step, polls) = count_polls(|cx| pin!(driver.step_async()).poll(cx));

@@ -56,7 +56,7 @@ fn exact_past_states_are_those_of_the_store() {
         for _ in 0..300 {
             let changes = transaction(&mut rng);
             let _ = store.commit(&changes);
-            publisher.publish_batch(changes).unwrap();
+            publisher.publish_transaction(changes).unwrap();
             if rng.next_below(12) > 0 {
                 continue;
             }
@@ -377,7 +377,7 @@ fn atomic_store_is_read_again_after_its_decoder_has_panicked() {
         (2, commit(2, &[put("b"), put("c")])),
         (3, commit(3, &[put("d")])),
     ];
-    publisher.publish_many(transactions).unwrap();
+    publisher.publish_transactions(transactions).unwrap();
     step(true).unwrap_err();
     assert_eq!(mirror.view().unwrap().revision(), 0);
     assert_eq!(step(false).unwrap(), Step::Resynced { revision: 3 });

@@ -31,9 +31,11 @@ fn works(what: &str, mut publisher: Publisher, hub: &Hub) {
     let value = vec![7; 5_000];
     publisher.publish(Change::put("k", value.clone())).unwrap();
     if before + 2 <= MAX_REVISION {
-        publisher.publish_batch([Change::put("k", value)]).unwrap();
         publisher
-            .publish_many([(before + 3, vec![put("k")])])
+            .publish_transaction([Change::put("k", value)])
+            .unwrap();
+        publisher
+            .publish_transactions([(before + 3, vec![put("k")])])
             .unwrap();
     }
     let received = received(publisher, &mut watcher);
@@ -164,14 +166,16 @@ fn revisions_of_calls_are_refused_or_work_at_their_limits() {
     let (mut publisher, hub) = Builder::new().spawn().unwrap();
     for given in [0, u64::MAX] {
         let refused = publisher
-            .publish_many([(given, vec![put("k")])])
+            .publish_transactions([(given, vec![put("k")])])
             .unwrap_err();
         assert_eq!(
             refused.kind(),
             PublishErrorKind::Revision { given, last: 0 }
         );
     }
-    publisher.publish_many([(1, vec![put("k")])]).unwrap();
+    publisher
+        .publish_transactions([(1, vec![put("k")])])
+        .unwrap();
     for revision in [0, 1] {
         hub.wait_for(revision, HANG).unwrap();
         publisher.compact(revision).unwrap();
@@ -186,7 +190,7 @@ fn revisions_of_calls_are_refused_or_work_at_their_limits() {
         assert_eq!(waited, Err(WaitError::Timeout { wanted: revision }));
     }
     publisher
-        .publish_many([(MAX_REVISION, vec![put("k")])])
+        .publish_transactions([(MAX_REVISION, vec![put("k")])])
         .unwrap();
     hub.wait_for(MAX_REVISION, HANG).unwrap();
     publisher.compact(u64::MAX).unwrap();

@@ -56,7 +56,7 @@ fn isolated_poll_reads_one_step_of_the_history() {
     let _keeps_everything = hub.watch(Selector::all()).unwrap();
     for _ in 0..STEPS {
         let others = (0..256).map(|_| put("other"));
-        publisher.publish_batch(others).unwrap();
+        publisher.publish_transaction(others).unwrap();
     }
     let from_the_start = WatchOptions::new().start_revision(1);
     let watcher = hub.watch_with("k", from_the_start).unwrap();

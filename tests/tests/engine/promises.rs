@@ -26,10 +26,12 @@ fn publish_mixed(publisher: &mut Publisher, log: &mut Log, seed: u64, transactio
         log.transactions.push((revision, changes.clone()));
         chunk.push((revision, changes));
         if rng.next_below(3) > 0 {
-            publisher.publish_many(chunk.drain(..)).expect("it runs");
+            publisher
+                .publish_transactions(chunk.drain(..))
+                .expect("it runs");
         }
     }
-    publisher.publish_many(chunk).expect("it runs");
+    publisher.publish_transactions(chunk).expect("it runs");
 }
 
 /// Receives in every way until the watcher ends, and records it.
@@ -216,7 +218,7 @@ fn atomic_batch_never_splits_a_revision() {
     let (mut publisher, hub, _dispatcher) = inline_engine(builder);
     let mut live = hub.watch(Selector::all()).unwrap();
     publisher
-        .publish_batch((0..1000).map(|_| put("k")))
+        .publish_transaction((0..1000).map(|_| put("k")))
         .unwrap();
     let mut late = hub
         .watch_with(Selector::all(), WatchOptions::new().start_revision(1))
@@ -236,7 +238,7 @@ fn atomic_lag_never_begins_or_ends_inside_a_revision() {
     for revision in 1..=20 {
         let changes = vec![put("a"), put("b"), put("c")];
         log.transactions.push((revision, changes.clone()));
-        publisher.publish_batch(changes).unwrap();
+        publisher.publish_transaction(changes).unwrap();
     }
     drop(publisher);
     let mut trace = Trace::new("slow", NaiveSelector::All, &watcher);
@@ -326,8 +328,8 @@ fn bookmarkable_progress_is_never_ahead_and_never_back() {
     let future = hub.watch_with("k", future).unwrap();
     assert_eq!((watcher.progress(), future.progress()), (0, 49));
     publisher.publish(put("k")).unwrap();
-    publisher.publish_batch([put("k"), put("k")]).unwrap();
-    publisher.publish_batch([]).unwrap();
+    publisher.publish_transaction([put("k"), put("k")]).unwrap();
+    publisher.publish_transaction([]).unwrap();
     assert_eq!(watcher.progress(), 0, "nothing has been handed out");
     watcher.try_recv().unwrap();
     assert_eq!(watcher.progress(), 1);

@@ -131,7 +131,7 @@ fn resumable_replay_starts_before_the_engine_did() {
     for revision in 101..=500 {
         let entry = store.commit(revision);
         log.transactions.push(entry.clone());
-        publisher.publish_many([entry]).unwrap();
+        publisher.publish_transactions([entry]).unwrap();
     }
     publisher.shutdown(HANG).unwrap();
     for (mut trace, mut watcher) in watchers {
@@ -194,7 +194,7 @@ fn resumable_replay_works_without_a_history_in_memory() {
     let mut watcher = hub.watch_with("k", from(25).capacity(2)).unwrap();
     for revision in 31..=40 {
         let entry = store.commit(revision);
-        publisher.publish_many([entry]).unwrap();
+        publisher.publish_transactions([entry]).unwrap();
     }
     let revisions = [25, 26, 28, 29, 31, 32, 34, 35, 37, 38, 40];
     let expected: Vec<_> = revisions.into_iter().flat_map(|r| [r, r]).collect();
@@ -212,12 +212,14 @@ fn resumable_replay_reads_everything_that_was_not_sent_before_the_watch() {
         .replay(store.clone());
     let (mut publisher, hub, dispatcher) = inline_engine(builder);
     for revision in 1..=25 {
-        publisher.publish_many([store.commit(revision)]).unwrap();
+        publisher
+            .publish_transactions([store.commit(revision)])
+            .unwrap();
     }
     let mut watcher = hub.watch_with(Selector::all(), from(1)).unwrap();
     let expected: Vec<_> = (1..=25).flat_map(|revision| [revision; 2]).collect();
     assert_eq!(ready_revisions(&mut watcher), expected);
-    publisher.publish_many([store.commit(26)]).unwrap();
+    publisher.publish_transactions([store.commit(26)]).unwrap();
     drop(publisher);
     in_time(|| dispatcher.run());
     assert_eq!(ready_revisions(&mut watcher), [26, 26]);
@@ -276,7 +278,7 @@ fn reliable_lag_is_reported_when_the_store_fails_or_answers_wrongly() {
         let builder = Builder::new().start_revision(50).replay(store.clone());
         let (mut publisher, hub, _dispatcher) = inline_engine(builder);
         let mut watcher = hub.watch_with("k", from(1)).unwrap();
-        publisher.publish_many([store.commit(52)]).unwrap();
+        publisher.publish_transactions([store.commit(52)]).unwrap();
         let lag = replay_failed(1, 50);
         assert_eq!(lag_and_rest(&mut watcher), (lag, vec![52, 52]));
         let stats = hub.stats();
@@ -322,14 +324,14 @@ fn reliable_transaction_that_a_replay_would_change_is_refused() {
     let (mut publisher, hub, _dispatcher) = inline_engine(builder);
     let mut watcher = hub.watch(Selector::all()).unwrap();
     let twice = vec![put("k"), put("other"), Change::delete("k")];
-    let refused = publisher.publish_batch(twice.clone()).unwrap_err();
+    let refused = publisher.publish_transaction(twice.clone()).unwrap_err();
     let kind = PublishErrorKind::DuplicateKey { revision: 1 };
     assert_eq!((refused.kind(), refused.into_input()), (kind, twice));
     // A key may change once in each of two transactions; nothing of a refused call is published.
     let changes = vec![(1, vec![put("k")]), (2, vec![put("k")])];
-    publisher.publish_many(changes).unwrap();
+    publisher.publish_transactions(changes).unwrap();
     let several = vec![(3, vec![put("k")]), (4, vec![put("k"), put("k")])];
-    let refused = publisher.publish_many(several).unwrap_err();
+    let refused = publisher.publish_transactions(several).unwrap_err();
     let kind = PublishErrorKind::DuplicateKey { revision: 4 };
     assert_eq!(refused.kind(), kind);
     assert_eq!(ready_revisions(&mut watcher), [1, 2]);

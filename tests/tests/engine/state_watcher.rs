@@ -135,7 +135,7 @@ fn exact_jump_is_healed_by_its_difference_and_lost_revisions_by_a_new_state() {
     let (mirror, mut driver) = store.mirror(&hub, Selector::all());
     let changes = [put("k"), put("a/1"), put("a/2")];
     store.apply(1, &changes);
-    publisher.publish_batch(changes).unwrap();
+    publisher.publish_transaction(changes).unwrap();
     let mut events = mirror.watch_state(Selector::prefix("a/")).unwrap();
     assert_eq!(events.try_recv().unwrap_err(), TryRecvError::Empty);
     settle(&mut driver);
@@ -193,7 +193,7 @@ fn isolated_poll_lets_other_tasks_run_while_the_state_has_each_event() {
     let mut events = mirror.watch_state(Selector::all()).unwrap();
     let changes = vec![put("k"); 10_000];
     store.apply(1, &changes);
-    publisher.publish_batch(changes).unwrap();
+    publisher.publish_transaction(changes).unwrap();
     settle(&mut driver);
     assert_eq!(state(&mut events).revision(), 1);
     publisher.publish(put("k")).unwrap();

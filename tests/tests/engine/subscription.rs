@@ -172,7 +172,7 @@ fn reliable_what_was_not_acknowledged_comes_again() {
     publisher.publish(put("before")).unwrap();
     // It crashes before the first event, and before the first acknowledgement.
     drop(open(&hub, folder.path()).unwrap());
-    publisher.publish_batch([put("a"), put("b")]).unwrap();
+    publisher.publish_transaction([put("a"), put("b")]).unwrap();
     publisher.publish(Change::delete("a")).unwrap();
     for _ in 0..2 {
         assert_eq!(receive(&mut open(&hub, folder.path()).unwrap()), 2);
@@ -277,7 +277,7 @@ fn unique_transaction_counts_once_though_its_consumer_crashes() {
     };
     let mut orders = open();
     let transaction = [Change::put("order/1", "30"), Change::put("order/2", "40")];
-    publisher.publish_batch(transaction).unwrap();
+    publisher.publish_transaction(transaction).unwrap();
     add_orders(&mut orders, &database);
     assert_eq!(orders.acknowledged(), hub.bookmark());
 

@@ -198,7 +198,7 @@ fn reliable_twenty_thousand_watchers_receive_the_events_that_a_scan_finds() {
         });
         let chunk: Vec<(u64, Vec<Change>)> = chunk.collect();
         log.transactions.extend(chunk.iter().cloned());
-        publisher.publish_many(chunk).unwrap();
+        publisher.publish_transactions(chunk).unwrap();
         publisher.flush(HANG).unwrap();
     }
     let last = publisher.revision();

@@ -55,7 +55,7 @@ fn bounded_publishing_goes_on_until_the_ingress_is_full_when_a_waker_blocks() {
     let blocking = Arc::new(Blocking::default());
     wait_with(&mut stuck, &Waker::from(Arc::clone(&blocking)));
     publisher
-        .publish_many([(1, vec![put("other")]), (2, vec![put("stuck")])])
+        .publish_transactions([(1, vec![put("other")]), (2, vec![put("stuck")])])
         .unwrap();
     eventually("the waker blocks", || {
         blocking.called.load(Ordering::SeqCst) == 1

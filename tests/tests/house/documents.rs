@@ -129,6 +129,60 @@ fn every_program_in_a_document_is_compiled() {
     }
 }
 
+/// Names from the closing section of `Publisher`'s docs, and the wrapper that its async methods replace.
+const SECONDARY_NAMES: [&str; 6] = [
+    "publish_batch",
+    "publish_many",
+    "publish_timeout",
+    "try_resync",
+    "resync_timeout",
+    "AsyncPublisher",
+];
+
+/// Files that define these names or record their history, and the report that the benchmarks write.
+const MAY_USE_SECONDARY_NAMES: [&str; 6] = [
+    "core/src/publisher/other.rs",
+    "adapters/src/async_publisher.rs",
+    "adapters/src/tokio.rs",
+    "adapters/src/tokio/publisher.rs",
+    "CHANGELOG.md",
+    "docs/benchmarks.md",
+];
+
+/// The Rust files in a directory and below it, with their text.
+fn programs(directory: &Path) -> Vec<(PathBuf, String)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(programs(&path));
+        } else if path.extension().is_some_and(|end| end == "rs") {
+            let text = fs::read_to_string(&path).unwrap();
+            found.push((path, text));
+        }
+    }
+    found
+}
+
+#[test]
+fn docs_and_examples_use_the_primary_publish_methods() {
+    let is_doc = |line: &&str| ["///", "//!"].iter().any(|s| line.trim().starts_with(s));
+    let api_docs = PACKAGES.iter().flat_map(|package| sources(package));
+    let api_docs = api_docs.map(|source| {
+        let docs = source.text.lines().filter(is_doc).collect();
+        (repository().join(source.path), docs)
+    });
+    let examples = programs(&repository().join("examples"));
+    let mut uses = Vec::new();
+    for (path, text) in api_docs.chain(documents()).chain(examples) {
+        if !MAY_USE_SECONDARY_NAMES.iter().any(|at| path.ends_with(at)) {
+            let used = SECONDARY_NAMES.iter().filter(|name| text.contains(**name));
+            uses.extend(used.map(|name| format!("{}: {name}", path.display())));
+        }
+    }
+    assert!(uses.is_empty(), "{uses:#?}");
+}
+
 /// Files whose `pub` items serve the source crates, and are hidden from the API.
 const HIDDEN: [&str; 2] = ["adapters/src/receives/", "adapters/src/thread_waker.rs"];
 

@@ -234,7 +234,9 @@ fn bounded_large_transaction_is_shared_by_all_of_its_watchers() {
         let begun = Instant::now();
         let mut peak = 0;
         for _ in 0..transactions {
-            publisher.publish_batch((0..events).map(change)).unwrap();
+            publisher
+                .publish_transaction((0..events).map(change))
+                .unwrap();
             peak = peak.max(HEAP.allocated().saturating_sub(start));
         }
         publisher.flush(HANG).unwrap();

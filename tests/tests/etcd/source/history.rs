@@ -56,7 +56,7 @@ async fn reliable_an_audit_finds_what_etcd_did_not_send() {
     assert_eq!(client.put("b", "1").await.unwrap(), 3);
     assert_eq!(client.put("c", "1").await.unwrap(), 4);
     let changes = [(3, vec![]), (4, vec![put("c", 4)])];
-    publisher.publish_many(changes).unwrap();
+    publisher.publish_transactions(changes).unwrap();
     let new = tokio::time::timeout(HANG, handle.hub_changed()).await;
     assert_eq!(new.expect("the audit finds it").revision(), 4);
     let revisions = [(); 2].map(|()| watcher.recv().unwrap().revision());

@@ -1,0 +1,97 @@
+//! Flushing and shutting down.
+
+use std::time::{Duration, Instant};
+
+use super::Publisher;
+use crate::change::Revision;
+use crate::end::EndReason;
+use crate::error::WaitError;
+use crate::sync;
+
+/// # Flushing and shutting down
+impl Publisher {
+    /// Waits until everything published is in the queues of the matching watchers.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// # use std::time::Duration;
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// # let mut watcher = hub.watch("a")?;
+    /// publisher.publish(Change::put("a", "1"))?;
+    /// publisher.flush(Duration::from_secs(5))?;
+    /// assert_eq!(watcher.len(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Timeout`](WaitError::Timeout), or [`Closed`](WaitError::Closed) if the dispatcher is gone.
+    pub fn flush(&mut self, timeout: Duration) -> Result<(), WaitError> {
+        self.hub().wait_for(self.sender.last(), timeout)
+    }
+
+    /// Dispatches everything published, ends every watcher with [`EndReason::ShutDown`], and waits for
+    /// the thread of [`Builder::spawn`](crate::Builder::spawn). Watchers can still receive what was
+    /// published. If no other thread runs the dispatcher, this one does, and the timeout does not
+    /// interrupt it.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};
+    /// # use std::time::Duration;
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// # let mut watcher = hub.watch("a")?;
+    /// publisher.publish(Change::put("a", "1"))?;
+    /// publisher.shutdown(Duration::from_secs(5))?;
+    /// assert_eq!(watcher.recv()?.revision(), 1);
+    /// assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::ShutDown)));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Timeout`](WaitError::Timeout): the shutdown goes on in the background.
+    /// [`Closed`](WaitError::Closed): the dispatcher was gone before.
+    pub fn shutdown(mut self, timeout: Duration) -> Result<(), WaitError> {
+        self.close(timeout)
+    }
+
+    /// [`shutdown`](Self::shutdown) for a publisher that the store shares, in a `Mutex` for example. From
+    /// this call on, every publish fails with [`Closed`](crate::PublishErrorKind::Closed).
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, EndReason, PublishErrorKind};
+    /// # use std::sync::{Arc, Mutex};
+    /// # use std::time::Duration;
+    /// # let (publisher, hub) = Builder::new().spawn()?;
+    /// let shared = Arc::new(Mutex::new(publisher));
+    /// shared.lock().unwrap().close(Duration::from_secs(5))?;
+    /// let refused = shared.lock().unwrap().publish(Change::put("a", "1")).unwrap_err();
+    /// assert_eq!(refused.kind(), PublishErrorKind::Closed(EndReason::ShutDown));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`shutdown`](Self::shutdown). After a timeout, call it again to wait longer.
+    pub fn close(&mut self, timeout: Duration) -> Result<(), WaitError> {
+        self.end(EndReason::ShutDown, timeout)
+    }
+
+    /// Ends the engine after everything published, and waits until it has ended.
+    pub(super) fn end(&mut self, reason: EndReason, timeout: Duration) -> Result<(), WaitError> {
+        let start = Instant::now();
+        self.sender.close(reason);
+        // No revision is that high: the wait ends with the engine.
+        let wanted = Revision::MAX;
+        match self.hub().wait_for(wanted, timeout) {
+            Err(WaitError::Closed { reason: end, .. }) if end == reason => {}
+            other => return other,
+        }
+        if let Some(thread) = self.thread.take() {
+            // Nothing is left for the thread to do but to call wakers, of which one may block.
+            sync::wait_while(|| !thread.is_finished() && start.elapsed() < timeout);
+            if !thread.is_finished() {
+                return Err(WaitError::Timeout { wanted });
+            }
+            drop(thread.join());
+        }
+        Ok(())
+    }
+}

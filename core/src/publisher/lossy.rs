@@ -1,0 +1,133 @@
+//! Publishing that drops changes instead of waiting.
+
+use super::Publisher;
+use crate::change::{Change, Revision};
+use crate::engine::sender::WaitPolicy;
+use crate::error::{Entries, PublishError};
+use crate::lagged::{LagReason, Lagged};
+
+/// The outcome of a lossy publish.
+///
+/// ```
+/// # use kvwatch_core::{Builder, Change, Lossy};
+/// # let (mut publisher, hub) = Builder::new().spawn()?;
+/// let outcome = publisher.publish_lossy(Change::put("a", "1"))?;
+/// assert_eq!((outcome, outcome.revision()), (Lossy::Queued(1), 1));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lossy {
+    /// The changes were published under this revision.
+    Queued(Revision),
+    /// The ingress was full: every watcher gets a lag at this revision, unless the replay source has it.
+    Dropped(Revision),
+}
+
+impl Lossy {
+    /// The revision that the changes have, or would have had.
+    #[must_use]
+    pub fn revision(self) -> Revision {
+        match self {
+            Self::Queued(revision) | Self::Dropped(revision) => revision,
+        }
+    }
+}
+
+/// # Dropping changes instead of waiting
+impl Publisher {
+    /// Publishes a change, or drops it if the ingress is full. Every watcher then gets a
+    /// [`Lagged`](crate::Lagged) with the revision of the change, whether it matches or not, unless the
+    /// [`Replay`](crate::Replay) source has the change.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, Lossy, RecvError};
+    /// let builder = Builder::new().ingress_capacity(1).inline_dispatch(false);
+    /// let (mut publisher, hub, dispatcher) = builder.build()?;
+    /// let mut watcher = hub.watch("a")?;
+    /// assert_eq!(publisher.publish_lossy(Change::put("a", "1"))?, Lossy::Queued(1));
+    /// // There is no room, because the dispatcher does not run yet.
+    /// assert_eq!(publisher.publish_lossy(Change::put("a", "2"))?, Lossy::Dropped(2));
+    /// std::thread::spawn(|| dispatcher.run());
+    /// assert_eq!(watcher.recv()?.revision(), 1);
+    /// let Err(RecvError::Lagged(missed)) = watcher.recv() else { panic!() };
+    /// assert_eq!((missed.first, missed.last), (2, 2));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone, and
+    /// [`Revision`](crate::PublishErrorKind::Revision) after [`MAX_REVISION`](crate::MAX_REVISION).
+    pub fn publish_lossy(&mut self, change: Change) -> Result<Lossy, PublishError<Change>> {
+        let published = self.sender.publish_one(change, WaitPolicy::Try);
+        self.or_drop(published, |_, next| (next, next, 1, 1))
+    }
+
+    /// Like [`publish_transaction`](Self::publish_transaction) but never waits: see
+    /// [`publish_lossy`](Self::publish_lossy).
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, Lossy};
+    /// # let (mut publisher, _hub) = Builder::new().spawn()?;
+    /// let outcome = publisher.publish_transaction_lossy([Change::put("a", "1")])?;
+    /// assert_eq!(outcome, Lossy::Queued(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`publish_transaction`](Self::publish_transaction), except `OnDispatcher`.
+    pub fn publish_transaction_lossy(
+        &mut self,
+        changes: impl IntoIterator<Item = Change>,
+    ) -> Result<Lossy, PublishError<Vec<Change>>> {
+        let published = self.publish_changes(changes, WaitPolicy::Try);
+        self.or_drop(published, |changes, next| (next, next, changes.len(), 1))
+    }
+
+    /// Like [`publish_transactions`](Self::publish_transactions) but never waits: see
+    /// [`publish_lossy`](Self::publish_lossy).
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, Lossy};
+    /// # let (mut publisher, _hub) = Builder::new().spawn()?;
+    /// let outcome = publisher.publish_transactions_lossy([(7, [Change::put("a", "1")])])?;
+    /// assert_eq!(outcome, Lossy::Queued(7));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`publish_transactions`](Self::publish_transactions), except `OnDispatcher`.
+    pub fn publish_transactions_lossy<C: IntoIterator<Item = Change>>(
+        &mut self,
+        entries: impl IntoIterator<Item = (Revision, C)>,
+    ) -> Result<Lossy, PublishError<Entries>> {
+        let published = self.publish_entries(entries, WaitPolicy::Try);
+        self.or_drop(published, |entries, next| {
+            let first = entries.first().map_or(next, |entry| entry.0);
+            let last = entries.last().map_or(next, |entry| entry.0);
+            let events = entries.iter().map(|entry| entry.1.len()).sum();
+            (first, last, events, entries.len())
+        })
+    }
+
+    /// Drops changes that found no room, and records a gap for them. `measure` gets them with the next
+    /// revision, and returns their first and last revision and the numbers of events and transactions.
+    fn or_drop<T>(
+        &mut self,
+        published: Result<Revision, PublishError<T>>,
+        measure: impl FnOnce(&T, Revision) -> (Revision, Revision, usize, usize),
+    ) -> Result<Lossy, PublishError<T>> {
+        let refused = match published {
+            Ok(revision) => return Ok(Lossy::Queued(revision)),
+            Err(refused) => refused,
+        };
+        let (first, last, events, transactions) = measure(refused.input(), self.sender.last() + 1);
+        let gap = Lagged {
+            first,
+            last,
+            reason: LagReason::Dropped,
+            heals: false,
+        };
+        let dropped = self.sender.record_gap(refused, gap, events, transactions);
+        dropped.map(Lossy::Dropped)
+    }
+}

@@ -1,0 +1,196 @@
+//! Publishing changes and transactions.
+
+use std::sync::Arc;
+
+use super::Publisher;
+use crate::change::{Change, Revision};
+use crate::engine::chunk::Chunk;
+use crate::engine::sender::WaitPolicy;
+use crate::error::{CompactError, Entries, PublishError};
+use crate::hub::Hub;
+
+/// # Publishing
+impl Publisher {
+    /// Publishes one change as a transaction of its own. If the ingress is full, waits until half of it
+    /// is free.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// # let mut watcher = hub.watch("a")?;
+    /// let revision = publisher.publish(Change::put("a", "1"))?;
+    /// assert_eq!(watcher.recv()?.revision(), revision);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone;
+    /// [`OnDispatcher`](crate::PublishErrorKind::OnDispatcher) if it would wait on the thread that makes
+    /// room; [`Revision`](crate::PublishErrorKind::Revision) after [`MAX_REVISION`](crate::MAX_REVISION).
+    pub fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
+        self.sender.publish_one(change, WaitPolicy::Block)
+    }
+
+    /// Publishes these changes as one transaction, in this order, under one revision. A transaction
+    /// without changes uses up a revision too. Waits for room like [`publish`](Self::publish).
+    ///
+    /// To limit the wait, [reserve](Self::try_reserve) room first.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, Selector};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// # let mut watcher = hub.watch(Selector::all())?;
+    /// // A value moves to another key. No watcher sees a state in between.
+    /// publisher.publish_transaction([Change::delete("old"), Change::put("new", "1")])?;
+    /// assert_eq!(watcher.recv_batch()?.len(), 2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`publish`](Self::publish), and
+    /// [`DuplicateKey`](crate::PublishErrorKind::DuplicateKey) if a transaction changes a key twice
+    /// and the replay source keeps one change of it.
+    pub fn publish_transaction(
+        &mut self,
+        changes: impl IntoIterator<Item = Change>,
+    ) -> Result<Revision, PublishError<Vec<Change>>> {
+        self.publish_changes(changes, WaitPolicy::Block)
+    }
+
+    /// Publishes several transactions under the store's own revisions, which must grow and may skip
+    /// numbers. A transaction may have no changes. Returns the last revision. All of them are one message
+    /// in the ingress, and watchers receive each transaction by itself. Waits for room like
+    /// [`publish`](Self::publish).
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// # let (mut publisher, _hub) = Builder::new().start_revision(40).spawn()?;
+    /// publisher.publish_transactions([
+    ///     (41, vec![Change::put("a", "1"), Change::put("b", "1")]),
+    ///     (44, vec![Change::delete("a")]),
+    /// ])?;
+    /// assert_eq!(publisher.revision(), 44);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`publish_transaction`](Self::publish_transaction), and
+    /// [`Revision`](crate::PublishErrorKind::Revision) if a revision does not grow. Nothing is published
+    /// then. If the store goes on without the revisions that were refused, the next publish reports them
+    /// as [lost](Self::lost), or is refused with [`PassedOver`](crate::PublishErrorKind::PassedOver) if
+    /// one is missing in its middle.
+    pub fn publish_transactions<C: IntoIterator<Item = Change>>(
+        &mut self,
+        entries: impl IntoIterator<Item = (Revision, C)>,
+    ) -> Result<Revision, PublishError<Entries>> {
+        self.publish_entries(entries, WaitPolicy::Block)
+    }
+
+    /// Like [`publish`](Self::publish) but never waits.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// match publisher.try_publish(Change::put("a", "1")) {
+    ///     Ok(revision) => println!("published at revision {revision}"),
+    ///     Err(error) if matches!(error.kind(), PublishErrorKind::Full { .. }) => {
+    ///         println!("try again later: {:?}", error.into_input());
+    ///     }
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Also [`Full`](crate::PublishErrorKind::Full).
+    pub fn try_publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
+        self.sender.publish_one(change, WaitPolicy::Try)
+    }
+
+    /// The revision published last, or
+    /// [`Builder::start_revision`](crate::Builder::start_revision) before the first publish.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// let (mut publisher, _hub) = Builder::new().start_revision(40).spawn()?;
+    /// publisher.publish(Change::put("a", "1"))?;
+    /// assert_eq!(publisher.revision(), 41);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.sender.last()
+    }
+
+    /// A handle for registering watchers.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut watcher = publisher.hub().watch("a")?;
+    /// publisher.publish(Change::put("a", "1"))?;
+    /// assert_eq!(watcher.recv()?.revision(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn hub(&self) -> Hub {
+        Hub::new(Arc::clone(self.sender.engine()))
+    }
+
+    /// Removes everything below `revision` from the history. No later watch can start below it.
+    /// Watchers that have yet to read the removed events get a lag, and live watchers are not affected.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, WatchError, WatchOptions};
+    /// # use std::time::Duration;
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// for value in ["1", "2", "3"] {
+    ///     publisher.publish(Change::put("a", value))?;
+    /// }
+    /// publisher.flush(Duration::from_secs(5))?;
+    /// publisher.compact(3)?;
+    /// let refused = hub.watch_with("a", WatchOptions::new().start_revision(2));
+    /// assert_eq!(refused.unwrap_err(), WatchError::Compacted { requested: 2, oldest: 3 });
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Future`](CompactError::Future) above the revision that will be published next.
+    pub fn compact(&mut self, revision: Revision) -> Result<(), CompactError> {
+        let largest = self.sender.last() + 1;
+        if revision > largest {
+            return Err(CompactError::Future {
+                requested: revision,
+                largest,
+            });
+        }
+        let mut retired = Vec::new();
+        self.sender
+            .engine()
+            .history
+            .write()
+            .compact(revision, &mut retired);
+        Ok(())
+    }
+
+    pub(super) fn publish_changes(
+        &mut self,
+        changes: impl IntoIterator<Item = Change>,
+        wait: WaitPolicy,
+    ) -> Result<Revision, PublishError<Vec<Change>>> {
+        let next = self.sender.last() + 1;
+        let chunk = self.sender.empty_chunk().collect([(next, changes)]);
+        let published = self.sender.publish_chunk(chunk, wait);
+        published.map_err(|refused| refused.map(Chunk::into_changes))
+    }
+
+    pub(super) fn publish_entries<C: IntoIterator<Item = Change>>(
+        &mut self,
+        entries: impl IntoIterator<Item = (Revision, C)>,
+        wait: WaitPolicy,
+    ) -> Result<Revision, PublishError<Entries>> {
+        let chunk = self.sender.empty_chunk().collect(entries);
+        let published = self.sender.publish_entries(chunk, wait);
+        published.map_err(|refused| refused.map(Chunk::into_entries))
+    }
+}
