@@ -30,10 +30,6 @@ use crate::{AnyError, Folder};
 use client::{Client, send_requests};
 use server::{Current, serve};
 
-/// The prefix of the settings' keys.
-const PREFIX: &str = "config/";
-/// Events that the engine keeps in memory.
-const HISTORY: usize = 1024;
 /// Every wait here takes milliseconds; one that takes this long has failed.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -66,12 +62,16 @@ pub struct Args {
 /// If the port cannot be used, the store fails, or a client receives an unexpected answer.
 pub fn run(args: &Args, out: &mut impl Write) -> Result<(), AnyError> {
     let folder = Folder::open(args.data.as_deref())?;
-    let store = Store::open(&folder.file("config_reload.redb"), HISTORY)?;
+    let store = Store::open(&folder.file("config_reload.redb"), "config")?;
+    writeln!(
+        out,
+        "the store starts at revision {}",
+        store.hub().revision()
+    )?;
     let runtime = Runtime::new()?;
 
     // The driver watches first and then reads, so that it misses no commit in between.
-    let reader = store.reader();
-    let (mirror, mut driver) = Mirror::watch(&store.hub(), Selector::prefix(PREFIX), reader)?;
+    let (mirror, mut driver) = Mirror::watch(&store.hub(), Selector::all(), store.clone())?;
     let driving = runtime.spawn(async move { driver.run_async().await });
 
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
@@ -146,7 +146,7 @@ struct Demo<'a> {
 impl Demo<'_> {
     /// Commits the changes, and waits until the server's mirror has applied them.
     fn commit(&mut self, changes: Vec<Change>) -> Result<(), AnyError> {
-        let revision = self.store.commit(changes, "", true)?;
+        let revision = self.store.commit(&changes)?;
         self.mirror.wait_for(revision, TIMEOUT)?;
         Ok(())
     }

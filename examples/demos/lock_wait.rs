@@ -19,8 +19,6 @@ use crate::store::Store;
 use crate::{AnyError, Folder};
 pub use locks::{LockError, LockGuard, Locks};
 
-/// Events that the engine keeps in memory.
-const HISTORY: usize = 1024;
 /// The name of the lock.
 const LOCK: &str = "printer";
 
@@ -61,7 +59,7 @@ struct WorkerReport {
 /// If the store fails, or two workers had the lock at the same time.
 pub fn run(args: &Args, out: &mut impl Write) -> Result<(), AnyError> {
     let folder = Folder::open(args.data.as_deref())?;
-    let store = Store::open(&folder.file("lock_wait.redb"), HISTORY)?;
+    let store = Store::open(&folder.file("lock_wait.redb"), "locks")?;
     let locks = Locks::new(store);
     // A crash leaves tickets behind. No other program uses the store, so they can be deleted.
     let cleared = locks.clear(LOCK)?;

@@ -28,9 +28,6 @@ use catalogue::Catalogue;
 use instance::Instance;
 use pool::Pool;
 
-/// Events that the engine keeps in memory.
-const HISTORY: usize = 1024;
-
 /// Runs servers on loopback that register themselves in a store under services/web/, and a client
 /// that keeps a connection to each. One server leaves, one crashes and is detected by its missing
 /// heartbeats, and one moves. Checks that requests go to the running servers only, in turn.
@@ -57,7 +54,7 @@ pub struct Args {
 /// If the store or the network fails, or a request gets an unexpected answer.
 pub fn run(args: &Args, out: &mut impl Write) -> Result<(), AnyError> {
     let folder = Folder::open(args.data.as_deref())?;
-    let store = Store::open(&folder.file("service_discovery.redb"), HISTORY)?;
+    let store = Store::open(&folder.file("service_discovery.redb"), "services")?;
     let executor = Rc::new(LocalExecutor::new());
     smol::block_on(executor.run(demo(args, store, Rc::clone(&executor), out)))
 }

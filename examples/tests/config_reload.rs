@@ -23,8 +23,11 @@ fn changes_reach_every_connected_client() {
 fn second_run_uses_the_store_of_the_first() {
     let data = tempfile::tempdir().unwrap();
     let arguments = ["--changes", "3", "--data", data.path().to_str().unwrap()];
-    for _ in 0..2 {
-        config_reload(&arguments).unwrap();
+    // A run commits the first settings, three changes and three special cases.
+    for revision in [0, 7] {
+        let out = config_reload(&arguments).unwrap();
+        let start = format!("the store starts at revision {revision}\n");
+        assert!(out.starts_with(&start), "{out}");
     }
 }
 

@@ -29,7 +29,7 @@ fn worker_that_times_out_does_not_block_the_others() {
 #[test]
 fn lock_waits_until_the_deadline() {
     let dir = tempfile::tempdir().unwrap();
-    let locks = Locks::new(Store::open(&dir.path().join("locks.redb"), 10).unwrap());
+    let locks = Locks::new(Store::open(&dir.path().join("locks.redb"), "locks").unwrap());
     let far = || Instant::now() + Duration::from_secs(60);
     let guard = locks.lock("a", far()).unwrap();
     let soon = Instant::now() + Duration::from_millis(20);
@@ -48,7 +48,7 @@ fn lock_waits_until_the_deadline() {
 #[test]
 fn tickets_of_a_crashed_run_are_deleted() {
     let data = tempfile::tempdir().unwrap();
-    let locks = Locks::new(Store::open(&data.path().join("lock_wait.redb"), 10).unwrap());
+    let locks = Locks::new(Store::open(&data.path().join("lock_wait.redb"), "locks").unwrap());
     let guard = locks.lock("printer", Instant::now()).unwrap();
     std::mem::forget(guard);
     locks.into_store().shut_down().unwrap();

@@ -6,18 +6,21 @@ use std::fmt;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvwatch::{Change, EndReason, Filter, Hub, RecvTimeoutError, Revision, Selector, WatchOptions};
+use kvwatch::{
+    Change, EndReason, Event, Filter, Hub, RecvTimeoutError, Revision, Selector, WatchOptions,
+};
 use parking_lot::Mutex;
 
 use crate::AnyError;
-use crate::store::{Reader, Store};
+use crate::store::Store;
 
 /// The locks of one store.
 #[derive(Debug)]
 pub struct Locks {
-    store: Mutex<Store>,
-    reader: Reader,
+    store: Store,
     hub: Hub,
+    /// Held from numbering a ticket until its commit.
+    numbering: Mutex<()>,
 }
 
 /// The lock, held until this guard is [released](Self::release) or dropped. Dropping ignores an
@@ -81,16 +84,16 @@ impl Locks {
     #[must_use]
     pub fn new(store: Store) -> Self {
         Self {
-            reader: store.reader(),
             hub: store.hub(),
-            store: Mutex::new(store),
+            store,
+            numbering: Mutex::new(()),
         }
     }
 
     /// Returns the store.
     #[must_use]
     pub fn into_store(self) -> Store {
-        self.store.into_inner()
+        self.store
     }
 
     /// The last revision of the store.
@@ -108,7 +111,7 @@ impl Locks {
         // From here on, dropping the guard deletes the ticket.
         let (guard, key) = self.put_ticket(name)?;
         loop {
-            let (revision, tickets) = self.reader.snapshot(&tickets_of(name))?;
+            let (revision, tickets) = self.store.snapshot(&tickets_of(name))?;
             let before_mine = tickets.keys().take_while(|other| **other < key);
             let Some(ahead) = before_mine.last() else {
                 return Ok(guard);
@@ -134,11 +137,10 @@ impl Locks {
 
     /// Puts a ticket after all others.
     fn put_ticket(&self, name: &str) -> Result<(LockGuard<'_>, Bytes), AnyError> {
-        let mut store = self.store.lock();
+        let _numbering = self.numbering.lock();
         // Revisions increase, so that a key with the next one sorts after all others.
-        let (last, _) = self.reader.last()?;
-        let key = Bytes::from(format!("locks/{name}/{:020}", last + 1));
-        store.commit(vec![Change::put(key.clone(), "")], "", false)?;
+        let key = Bytes::from(format!("locks/{name}/{:020}", self.revision() + 1));
+        self.store.commit(&[Change::put(key.clone(), "")])?;
         let guard = LockGuard {
             locks: self,
             ticket: Some(key.clone()),
@@ -151,23 +153,22 @@ impl Locks {
     /// # Errors
     /// If the store cannot be read or written.
     pub fn clear(&self, name: &str) -> Result<usize, AnyError> {
-        let (_, tickets) = self.reader.snapshot(&tickets_of(name))?;
+        let (_, tickets) = self.store.snapshot(&tickets_of(name))?;
         let changes: Vec<_> = tickets.into_keys().map(Change::delete).collect();
         let count = changes.len();
         if count > 0 {
-            self.store.lock().commit(changes, "", true)?;
+            self.store.commit(&changes)?;
         }
         Ok(count)
     }
 
-    /// The tickets of this lock that were deleted since a revision. It reads the store's log, and
-    /// thus checks the locks independently of their watchers.
+    /// The tickets of this lock that were deleted since a revision. Replays them, which checks the
+    /// locks independently of their watchers.
     pub(crate) fn history(&self, name: &str, since: Revision) -> Result<History, AnyError> {
         let selector = tickets_of(name);
         let mut history = History::default();
         let mut tickets: Vec<Bytes> = Vec::new();
-        let changes = self.reader.changes_since(since)?;
-        for change in changes.iter().map(|(_, change)| change) {
+        for change in self.store.events_since(since)?.iter().map(Event::to_change) {
             if !selector.matches(change.key()) {
                 continue;
             }
@@ -197,8 +198,7 @@ impl LockGuard<'_> {
 
     fn delete_ticket(&mut self) -> Result<(), AnyError> {
         if let Some(ticket) = self.ticket.take() {
-            let mut store = self.locks.store.lock();
-            store.commit(vec![Change::delete(ticket)], "", false)?;
+            self.locks.store.commit(&[Change::delete(ticket)])?;
         }
         Ok(())
     }

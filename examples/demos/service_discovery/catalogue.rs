@@ -1,22 +1,18 @@
 //! The servers' entries in the store: a key with the server's name, and its address as the value.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use kvwatch::{Change, Hub, Selector};
-use parking_lot::Mutex;
 
 use crate::AnyError;
-use crate::store::{Reader, Store};
+use crate::store::Store;
 
 const PREFIX: &str = "services/web/";
 
 /// A handle to the entries. Clones share the store.
 #[derive(Clone, Debug)]
 pub(crate) struct Catalogue {
-    /// `None` after shutting down.
-    store: Arc<Mutex<Option<Store>>>,
-    pub(crate) reader: Reader,
+    pub(crate) store: Store,
     pub(crate) hub: Hub,
 }
 
@@ -34,9 +30,8 @@ pub(crate) fn address(value: &[u8]) -> Result<SocketAddr, AnyError> {
 impl Catalogue {
     pub(crate) fn new(store: Store) -> Self {
         Self {
-            reader: store.reader(),
             hub: store.hub(),
-            store: Arc::new(Mutex::new(Some(store))),
+            store,
         }
     }
 
@@ -45,37 +40,25 @@ impl Catalogue {
         Selector::prefix(PREFIX)
     }
 
-    /// Puts an entry. A heartbeat puts the same entry again, and does not wait for the disk.
-    pub(crate) async fn put(
-        &self,
-        name: &str,
-        address: SocketAddr,
-        heartbeat: bool,
-    ) -> Result<(), AnyError> {
+    /// Puts an entry. A heartbeat puts the same entry again.
+    pub(crate) async fn put(&self, name: &str, address: SocketAddr) -> Result<(), AnyError> {
         let key = format!("{PREFIX}{name}");
-        self.commit(Change::put(key, address.to_string()), !heartbeat)
-            .await
+        self.commit(Change::put(key, address.to_string())).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), AnyError> {
-        self.commit(Change::delete(format!("{PREFIX}{name}")), true)
-            .await
+        self.commit(Change::delete(format!("{PREFIX}{name}"))).await
     }
 
     /// Commits on another thread, because the wait for the disk must not block the executor.
-    async fn commit(&self, change: Change, durable: bool) -> Result<(), AnyError> {
-        let store = Arc::clone(&self.store);
-        smol::unblock(move || {
-            let mut store = store.lock();
-            let store = store.as_mut().ok_or("the catalogue is shut down")?;
-            store.commit(vec![change], "", durable).map(drop)
-        })
-        .await
+    async fn commit(&self, change: Change) -> Result<(), AnyError> {
+        let store = self.store.clone();
+        smol::unblock(move || store.commit(&[change]).map(drop)).await
     }
 
     /// Shuts the store down, which ends all watchers.
     pub(crate) async fn shut_down(&self) -> Result<(), AnyError> {
-        let store = self.store.lock().take();
-        smol::unblock(|| store.map_or(Ok(()), Store::shut_down)).await
+        let store = self.store.clone();
+        smol::unblock(move || store.shut_down()).await
     }
 }

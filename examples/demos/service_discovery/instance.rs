@@ -36,7 +36,7 @@ impl Instance {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let serving = executor.spawn(serve(listener, name.clone(), Rc::clone(executor)));
-        catalogue.put(&name, address, false).await?;
+        catalogue.put(&name, address).await?;
         let (stop, stopped) = bounded(1);
         let sending = send_heartbeats(stopped, interval, name.clone(), address, catalogue.clone());
         let heartbeats = executor.spawn(sending);
@@ -88,7 +88,7 @@ async fn send_heartbeats(
         false
     };
     while !or(stopped(), tick()).await {
-        if catalogue.put(&name, address, true).await.is_err() {
+        if catalogue.put(&name, address).await.is_err() {
             return;
         }
     }

@@ -21,7 +21,7 @@ enum Outcome {
 /// Deletes the entries of silent servers, until the catalogue is shut down.
 pub(crate) async fn delete_silent(catalogue: Catalogue, silence: Duration) -> Result<(), AnyError> {
     loop {
-        let (revision, entries) = catalogue.reader.snapshot(&Catalogue::entries())?;
+        let (revision, entries) = catalogue.store.snapshot(&Catalogue::entries())?;
         let mut heartbeats = BTreeMap::new();
         for key in entries.keys() {
             heartbeats.insert(name(key)?, Instant::now());

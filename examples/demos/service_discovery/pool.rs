@@ -67,7 +67,7 @@ impl Pool {
     /// catalogue again, and drops servers that have no entry.
     pub(crate) async fn follow(self, catalogue: Catalogue) -> Result<(), AnyError> {
         loop {
-            let (revision, entries) = catalogue.reader.snapshot(&Catalogue::entries())?;
+            let (revision, entries) = catalogue.store.snapshot(&Catalogue::entries())?;
             let names: Vec<String> = entries
                 .keys()
                 .map(|key| name(key))
