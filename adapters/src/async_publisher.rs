@@ -107,7 +107,7 @@ macro_rules! async_publisher {
                 self.publisher.revision()
             }
 
-            /// A hub of the same engine, to register watchers with.
+            /// Returns a handle for registering watchers.
             #[must_use]
             pub fn hub(&self) -> Hub {
                 self.publisher.hub()
@@ -141,8 +141,8 @@ macro_rules! async_publisher {
 pub(crate) use async_publisher;
 
 async_publisher! {
-    /// A [`Publisher`] whose methods are async under the plain names. New code calls the async methods of
-    /// the publisher itself, such as [`Publisher::publish_async`].
+    /// A [`Publisher`] whose async methods have no `_async` suffix. In new code, prefer the publisher's
+    /// own async methods, such as [`Publisher::publish_async`].
     ///
     /// ```
     /// use kvwatch::{AsyncPublisher, Builder, Change};

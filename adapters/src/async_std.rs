@@ -1,4 +1,4 @@
-//! Timeouts on the timers of async-std. Feature `async-std`.
+//! Timeouts on async-std's timers. Requires the `async-std` feature.
 //!
 //! async-std is discontinued (RUSTSEC-2025-0052), and its authors recommend smol. This module is for programs
 //! that still use async-std. They need it only for [`wait_for`]: a [`Watcher`] and a
@@ -34,11 +34,11 @@ use crate::timed::timed;
 use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher, stream};
 
 timed! {
-    /// A watcher as a stream, with timeouts. New code receives from the [`Watcher`] itself, which is a stream
-    /// too.
+    /// A stream over a watcher, with timeouts. In new code, prefer the [`Watcher`] itself, which is
+    /// also a stream.
     ///
-    /// A task that receives from a stream that is never empty must let the others run by itself. A
-    /// [`Watcher`] does that.
+    /// Unlike a [`Watcher`], this stream does not yield while events are available. A task that
+    /// receives from a busy stream must yield by itself.
     ///
     /// ```
     /// use kvwatch::async_std::WatchStream;

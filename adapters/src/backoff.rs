@@ -1,8 +1,8 @@
-//! How long to wait before another try.
+//! Delays between retries.
 
 use std::time::Duration;
 
-/// The time between a failure and the next try: it doubles with each failure, up to a limit.
+/// Exponential backoff: the delay before a retry doubles with each failure, up to a limit.
 ///
 /// ```
 /// use kvwatch::Backoff;
@@ -20,13 +20,13 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The delay after the first failure, and the longest one.
+    /// Creates a backoff from its first and its longest delay.
     #[must_use]
     pub const fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest }
     }
 
-    /// The delay after this many failures in a row.
+    /// The delay after this many consecutive failures.
     ///
     /// ```
     /// # use kvwatch::Backoff;

@@ -55,18 +55,19 @@ pub struct DecodedEvent<T> {
     pub value: Option<T>,
 }
 
-/// Passes each value through a function: from [`WatcherExt::decoded`](crate::WatcherExt::decoded).
+/// A watcher that passes each value through a function. Returned by
+/// [`WatcherExt::decoded`](crate::WatcherExt::decoded).
 ///
-/// Lagging, dropping and closing are those of [`Watcher`]. If the function panics, so does the receive,
-/// and its event is lost.
+/// Lagging, dropping and closing work as for [`Watcher`]. If the function panics, the receive panics
+/// too, and the event is lost.
 ///
-/// # Values that do not pass
+/// # Filtering
 ///
-/// If the function returns `None` for a value, the key does not exist for this watcher. When a value
-/// stops passing, the watcher reports the key once without a value, as if it was deleted, and then
-/// stays silent until a value passes again. For this, the function also gets the previous value: watch
-/// with [`prev_value`](crate::WatchOptions::prev_value). If the store does not provide it, some keys
-/// are reported without a value more often than needed.
+/// If the function returns `None`, this watcher treats the key as absent. When a key's value stops
+/// passing, the watcher reports the key once without a value, as if it were deleted, and then stays
+/// silent until a value passes again. To detect that transition, it also applies the function to the
+/// previous value, so watch with [`prev_value`](crate::WatchOptions::prev_value). If the store provides
+/// no previous values, the watcher may report a key without a value more often than necessary.
 ///
 /// ```
 /// # use kvwatch::{Builder, Change, WatchOptions, WatcherExt};
@@ -125,7 +126,7 @@ impl<T, F: FnMut(&[u8], &[u8]) -> Option<T>> DecodedWatcher<F> {
 }
 
 impl<F> DecodedWatcher<F> {
-    /// The watcher, for its progress, its id or a [`Closer`](crate::Closer).
+    /// Borrows the watcher, for example for its progress, its ID or a [`Closer`](crate::Closer).
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
     }

@@ -1,10 +1,10 @@
 //! Forwards watchers into flume channels, to share one watch among a pool of workers or to receive
-//! several watches from one channel. Feature `flume`.
+//! several watches from one channel. Requires the `flume` feature.
 //!
-//! [`forward`] runs on a thread of the caller, [`forward_async`] in a task of the caller; no thread
-//! and no task is started. The caller creates the channel, and its capacity is the backpressure:
-//! while the channel is full, forwarding waits and the watcher falls behind; afterwards the watcher
-//! catches up from the history. No event is lost by this.
+//! [`forward`] runs on your thread and [`forward_async`] in your task; neither spawns anything. You
+//! create the channel, and its capacity provides the backpressure. While the channel is full,
+//! forwarding waits and the watcher falls behind. The watcher then catches up from the history, so a
+//! full channel drops no event.
 //!
 //! ```
 //! use kvwatch::flume::forward;
@@ -35,25 +35,24 @@
 //!
 //! # Items
 //!
-//! Each message is one [`Item`] with the id of its watcher, in the watcher's order: an event, or a
-//! lag between the events before and after it. An abnormal end is the last item. A shutdown or a
-//! close is not an item: forwarding drops its sender, and the channel is disconnected if that was
-//! the last sender. Workers that share the channel each get some of the items. There is no order
-//! between workers, and the events of one revision may go to different workers.
+//! Each message is an [`Item`] with its watcher's ID, in the watcher's order: an event, or a lag in
+//! place of missed events. An abnormal end is the last item. A shutdown or a close produces no item:
+//! forwarding drops its sender, which disconnects the channel if it was the last one. Workers that
+//! share the channel each get some of the items, in no particular order, and the events of one
+//! transaction may go to different workers.
 //!
 //! # If every receiver is dropped
 //!
-//! Forwarding ends with [`Undelivered`], which returns the watcher and the item that the channel
-//! did not accept. Forwarding notices the disconnect when it sends the next item, or when it is
-//! polled for another reason; until then the watcher stays registered. Items that the channel had
-//! accepted are dropped with the last receiver. To process those again, start a new watch at the
-//! lowest revision of which not every event was processed
+//! Forwarding ends with [`Undelivered`], which returns the watcher and the rejected item. It notices
+//! the disconnect only when it next sends or is polled, and the watcher stays registered until then.
+//! Items already in the channel are dropped with the last receiver. To process them again, start a new
+//! watch at the lowest revision that was not fully processed
 //! ([`start_revision`](crate::WatchOptions::start_revision)).
 //!
-//! # One way of receiving per receiver
+//! # Do not mix receive methods
 //!
-//! Do not mix polling (`recv_async`, `stream`) with trying or blocking (`try_recv`, `recv`) on one
-//! flume receiver: flume 0.12 loses wake-ups then. Use a clone of the receiver for each.
+//! Do not mix polling (`recv_async`, `stream`) with `try_recv` or `recv` on one flume receiver, because
+//! flume 0.12 then loses wakeups. Use a separate clone of the receiver for each.
 
 use std::error::Error;
 use std::fmt;
@@ -67,7 +66,7 @@ use futures_core::future::FusedFuture;
 
 use crate::{EndReason, Event, RecvError, Watcher, WatcherId};
 
-/// A message of the channel.
+/// A message in the channel.
 ///
 /// ```
 /// # use kvwatch::{Builder, Change, flume::forward};
@@ -84,7 +83,7 @@ use crate::{EndReason, Event, RecvError, Watcher, WatcherId};
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// The watcher that received it: several may share a channel.
+    /// The watcher that received it. Several watchers may share a channel.
     pub watcher: WatcherId,
     /// An event, a lag, or an abnormal end.
     pub received: Result<Event, RecvError>,
@@ -93,12 +92,12 @@ pub struct Item {
 /// After this many items a poll lets other tasks run.
 const ITEMS_PER_POLL: usize = 64;
 
-/// Forwards a watcher until it ends. Blocks the thread while there is no event and while the
-/// channel is full. Returns why the watcher ended; an abnormal end was sent as the last item too.
+/// Forwards a watcher until it ends. Blocks the thread while there is no event and while the channel is
+/// full. Returns why the watcher ended. An abnormal end is also sent as the last item.
 ///
-/// To stop it from another thread, take a [`Closer`](crate::Closer) from the watcher first. A
-/// forward that waits for room in a full channel stops when there is room, or when every receiver
-/// is dropped.
+/// To stop it from another thread, take a [`Closer`](crate::Closer) from the watcher first. If the
+/// channel is full, forwarding stops only once it has capacity again, or when every receiver is
+/// dropped.
 ///
 /// ```
 /// use kvwatch::flume::forward;
@@ -140,8 +139,7 @@ pub fn forward(mut watcher: Watcher, sender: Sender<Item>) -> Result<EndReason, 
     Err(Undelivered::new(watcher, None))
 }
 
-/// Forwards a watcher as a future, on any executor. Completes with the result that [`forward`]
-/// would return. [`Forward`] describes its cancel safety.
+/// The async version of [`forward`], for any executor. See [`Forward`] for cancel safety.
 ///
 /// ```
 /// use kvwatch::flume::forward_async;
@@ -184,18 +182,18 @@ fn end_of(item: &Item) -> Option<EndReason> {
     }
 }
 
-/// A future that forwards a watcher until it ends: from [`forward_async`]. It yields to other tasks
-/// every 64 items, on any executor.
+/// A future that forwards a watcher until it ends. Returned by [`forward_async`]. It yields to other
+/// tasks every 64 items, on any executor.
 ///
 /// - **Backpressure:** while the channel is full, the future waits, and the watcher catches up later.
-/// - **Dropping** it drops the watcher and the item that waits for room.
-///   [`into_parts`](Self::into_parts) returns them instead.
+/// - **Dropping** it drops the watcher and the pending item. [`into_parts`](Self::into_parts) returns
+///   them instead.
 /// - **Disconnecting:** once every receiver is dropped, the future completes with [`Undelivered`].
 ///
 /// # Cancel safety
 ///
-/// `&mut forward` may be polled in `select!`, left and polled again. No item is lost or sent twice,
-/// because the item that waits for room in the channel is part of this struct.
+/// You can poll `&mut forward` in `select!`, leave it, and poll it again. No item is lost or sent
+/// twice, because this struct owns the pending item.
 ///
 /// ```
 /// # use kvwatch::{Builder, Change, flume::forward_async};
@@ -220,8 +218,8 @@ pub struct Forward {
     parts: Option<Parts>,
 }
 
-/// The parts of a [`Forward`] that was stopped: from [`Forward::into_parts`]. A [`Forward`] that is
-/// made from them continues where the first one stopped.
+/// The parts of a stopped [`Forward`], returned by [`Forward::into_parts`]. A [`Forward`] built from
+/// them resumes where the first one stopped.
 ///
 /// ```
 /// use futures::{FutureExt, StreamExt};
@@ -255,16 +253,16 @@ pub struct Parts {
     pub watcher: Watcher,
     /// The sending half of the channel.
     pub sender: Sender<Item>,
-    /// The item that waits for room in the channel, if the channel was full. It comes before all
-    /// events of `watcher`. A receiver may take it at any moment; the future completes once that
-    /// has happened. Dropping the future withdraws the item, unless a receiver has taken it.
+    /// The pending send, if the channel was full. It comes before all events of `watcher`. A receiver
+    /// may take it at any moment; the future completes once that has happened. Dropping the future
+    /// withdraws the item, unless a receiver has taken it.
     pub sending: Option<SendFut<'static, Item>>,
     /// The abnormal end of the watcher, once it has been given to the channel.
     end: Option<EndReason>,
 }
 
 impl Forward {
-    /// Stops forwarding without losing an item. `None` if the future has completed.
+    /// Stops forwarding without losing an item. Returns `None` if the future has completed.
     #[must_use]
     pub fn into_parts(self) -> Option<Parts> {
         self.parts
@@ -340,8 +338,8 @@ impl FusedFuture for Forward {
     }
 }
 
-/// The error of forwarding: every receiver of the channel is dropped. It returns the watcher and
-/// the item that could not be sent.
+/// The error returned when every receiver of the channel has been dropped. It holds the watcher and the
+/// item that could not be sent.
 ///
 /// ```
 /// use kvwatch::flume::forward;

@@ -3,14 +3,14 @@
 //! | question | guide |
 //! | --- | --- |
 //! | Which receiver fits my job? | [`choosing`] |
-//! | Where do I publish if a store has several writers? | [`writers`] |
+//! | Where do I publish if a store has multiple writers? | [`writers`] |
 //! | How do I test code that watches? | [`testing`] |
 //! | How do I shut down while streams are open? | [`shutdown`] |
-//! | What does this error mean, and what do I do? | [`errors`] |
+//! | What does this error mean, and how do I handle it? | [`errors`] |
 //! | What can a watcher rely on? | [`guarantees`] |
 //! | What does a watch cost, and which thread pays? | [`cost`] |
 //!
-//! Guides for whole systems are in the repository:
+//! The repository has guides for whole systems:
 //! [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/databases.md),
 //! [Raft](https://github.com/kvwatch/kvwatch/blob/main/docs/raft.md), [restarts and
 //! replay](https://github.com/kvwatch/kvwatch/blob/main/docs/replay.md),
@@ -23,16 +23,16 @@
 //! | --- | --- |
 //! | change | a put or a delete of one key, as the store publishes it |
 //! | transaction | changes that share one revision; watchers receive them together |
-//! | revision | the number of a transaction. Revisions grow, and may skip numbers |
+//! | revision | the number of a transaction. Revisions increase, and may skip numbers |
 //! | event | a change with its revision, as a watcher receives it |
 //! | ingress | the bounded queue between the publisher and the dispatcher |
 //! | dispatch | to put an event into the queue of each watcher that matches it |
 //! | history | the newest events, in memory, for watchers that fall behind or start in the past |
-//! | behind | reading from the history, after the watcher's queue was full |
+//! | behind | catching up from the history, after the watcher's queue overflowed |
 //! | lag | events that a watcher can no longer get. It receives a [`Lagged`](crate::Lagged) in their place |
 //! | compacted | removed from the history, and from the store's own log if there is one |
-//! | epoch | a number for one life of the store. A restored backup gets a new one |
-//! | bookmark | an epoch and a revision: the place where a consumer continues |
+//! | epoch | the identity of the history that revisions refer to. A restored backup gets a new epoch |
+//! | bookmark | an epoch and a revision: the position from which a consumer resumes |
 
 pub mod choosing;
 pub mod cost;

@@ -24,19 +24,19 @@
 //!
 //! # Order
 //!
-//! A receive moves the available events into a buffer that keeps the newest event of each key, and
-//! returns the event that entered the buffer first. Revisions never go back. After a put and a delete
-//! of one key, only the delete is delivered. A key whose event is replaced moves to the end of the
-//! line. Later transactions may replace some events of a transaction, which is then delivered in part.
+//! A receive moves the available events into a buffer that keeps the newest event per key, and returns
+//! the oldest buffered event. Revisions never go backwards. If a key is put and then deleted, only the
+//! delete is delivered. A replaced key moves to the back of the queue. A transaction is delivered only
+//! in part if later transactions replace some of its events.
 //!
-//! A lag is an error between the events before and after it: later events do not replace the earlier
-//! ones. The end of the watcher comes after all events.
+//! A lag is an error between the earlier and the later events, and later events never replace events
+//! from before it. The end of the watcher comes after all events.
 //!
 //! # Bounds
 //!
-//! The buffer holds one event for each key that has changed since its last delivery, in addition to the
-//! watcher's queue. It owns its data. A receive moves at most 65,536 events before it returns one, so
-//! that a fast publisher cannot delay it for long.
+//! The buffer holds one event per key that has changed since its last delivery, in addition to the
+//! watcher's queue. It owns its data. A receive moves at most 65,536 events before it returns one, so a
+//! fast publisher cannot starve it.
 //!
 //! # Cancel safety
 //!
@@ -62,15 +62,15 @@ const MAX_EVENTS_PER_RECEIVE: usize = 65_536;
 /// A step of the history, or of the store's own log, counts as at least as many.
 const EVENTS_PER_STEP: usize = 256;
 
-/// Delivers only the newest event of each key: from
+/// Delivers only the newest event of each key. Returned by
 /// [`WatcherExt::latest`](crate::stream::WatcherExt::latest). The [module](self) describes the order of
 /// events.
 ///
 /// Blocking, async and polling receives, the iterator and the stream can be mixed freely.
 ///
 /// - **Lagging:** a slow consumer delays nobody. It catches up from the history, and each receive
-///   delivers the newest event of a key. If the history no longer has the next event, it gets a lag, as
-///   any [`Watcher`] does.
+///   delivers the newest event of a key. If the history no longer has the next event, it gets a lag
+///   like any [`Watcher`].
 /// - **Dropping** it unregisters its watcher.
 /// - **Closing:** after the publisher is dropped, the newest published event of each key is delivered,
 ///   and then the end.
@@ -118,15 +118,15 @@ impl Latest {
         }
     }
 
-    /// The revision up to which this consumer is complete: for every key, the last event up to
-    /// that revision has been received, has been reported as missed, or is replaced by a later
-    /// one that is still to come. A watch that starts at the next revision misses nothing. It
-    /// never goes back. After a lag that [heals](Lagged::heals) it stays before the lag until the
-    /// transaction that makes up for it is delivered, as [`Watcher::bookmark`] does.
+    /// The revision up to which this consumer is complete. For every key, the last event up to that
+    /// revision has been received, reported as missed, or replaced by a pending later event. A watch
+    /// that starts at the next revision misses nothing. Progress never decreases. Like
+    /// [`Watcher::bookmark`], it stays before a lag that [heals](Lagged::heals) until the healing
+    /// transaction is delivered.
     ///
-    /// Another node of a store may have jumped over such a later event
-    /// ([`Publisher::resync`](crate::Publisher::resync)). So a consumer that goes on there reads the store
-    /// after a lag, even if it heals.
+    /// Another node of the store may have skipped such a pending event with a
+    /// [`Publisher::resync`](crate::Publisher::resync). A consumer that resumes on that node must
+    /// therefore read the store after a lag, even if the lag heals.
     ///
     /// ```
     /// use kvwatch::{Builder, Change, Selector, WatcherExt};
@@ -155,7 +155,7 @@ impl Latest {
         }
     }
 
-    /// The number of keys with an event in the buffer, without those in the watcher's queue.
+    /// The number of keys in the buffer, not counting the watcher's queue.
     ///
     /// ```
     /// # use kvwatch::{Builder, Change, Selector, WatcherExt};
@@ -173,8 +173,8 @@ impl Latest {
         self.buffer.len()
     }
 
-    /// The watcher, for its id, its selector or a [`Closer`](crate::Closer). Its own progress
-    /// counts the events in the buffer as received.
+    /// Borrows the watcher, for example for its ID, its selector or a [`Closer`](crate::Closer). The
+    /// watcher's own progress counts buffered events as received.
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
     }

@@ -1,10 +1,10 @@
-//! Watches for your own key-value store: subscribe to a key, a prefix or a range, and receive every change,
-//! in order, once.
+//! Watches for your own key-value store: subscribe to a key, a prefix or a range, and receive every
+//! change once, in order.
 //!
-//! **Start here: [which receiver for which job](guide::choosing).**
+//! **Start here: [choosing a receiver](guide::choosing).**
 //!
-//! The store publishes each change after its commit. Watchers receive on any thread, and in tasks of any
-//! runtime:
+//! The store publishes each change after committing it. Watchers receive it on any thread, or in a task
+//! on any runtime:
 //!
 //! ```
 //! use kvwatch::{Builder, Change, Selector};
@@ -23,43 +23,43 @@
 //! # }
 //! ```
 //!
-//! # The types
+//! # Main types
 //!
 //! | type | role |
 //! | --- | --- |
 //! | [`Builder`] | starts an engine |
-//! | [`Publisher`] | the store's end: publishes changes and transactions. There is one, so events have one order |
+//! | [`Publisher`] | the store's end: publishes changes and transactions. There is only one, so events have a total order |
 //! | [`Hub`] | the consumers' end: registers watchers. Clone it freely |
 //! | [`Watcher`] | receives events: blocking, `async`, as an iterator, as a `Stream`, or in batches |
-//! | [`Mirror`], [`Subscription`], [`Latest`], [`WorkQueue`] | receivers for [other jobs](guide::choosing) |
+//! | [`Mirror`], [`Subscription`], [`Latest`], [`WorkQueue`] | receivers for [other use cases](guide::choosing) |
 //!
 //! # Falling behind
 //!
-//! A slow watcher delays nobody. It reads older events from a history in memory, and returns to live ones
-//! when it has caught up. If the history no longer has its next event, the watcher receives
-//! [`RecvError::Lagged`] in its place, with the revisions that it missed. Read the store then, and continue.
+//! A slow watcher delays nobody. It catches up from an in-memory history, and then returns to live
+//! events. If the history no longer has its next event, the watcher receives [`RecvError::Lagged`] with
+//! the missed revisions. It can then read the store and continue.
 //!
 //! # Guides
 //!
-//! - [Where several writers publish](guide::writers)
-//! - [Testing code that watches](guide::testing)
-//! - [Shutting down with open streams](guide::shutdown)
-//! - [What each error means](guide::errors)
-//! - [What a watcher can rely on](guide::guarantees)
-//! - [What a watch costs](guide::cost)
+//! - [Multiple writers](guide::writers)
+//! - [Testing](guide::testing)
+//! - [Graceful shutdown](guide::shutdown)
+//! - [Handling errors](guide::errors)
+//! - [Guarantees](guide::guarantees)
+//! - [The cost of a watch](guide::cost)
 //!
 //! # Features
 //!
-//! None is on by default, and none is needed for `async` code.
+//! All features are off by default, and `async` code needs none of them.
 //!
 //! | feature | adds |
 //! | --- | --- |
-//! | `tokio` | wrappers that take part in tokio's budget and use its clock |
+//! | `tokio` | wrappers that respect tokio's cooperative budget and use its clock |
 //! | `flume` | a watch that a pool of workers shares |
-//! | `metrics` | figures for Prometheus and others |
-//! | `redb` | the positions of subscriptions in a database of redb 4. For redb 5, use `kvwatch-redb` |
-//! | `serde` | changes, events and bookmarks as JSON and other formats |
-//! | `tower` | HTTP clients that read their own writes |
+//! | `metrics` | metrics for Prometheus and other exporters |
+//! | `redb` | subscription positions in a redb 4 database. For redb 5, use `kvwatch-redb` |
+//! | `serde` | serialization of changes, events and bookmarks |
+//! | `tower` | read-your-writes for HTTP clients |
 //! | `async-std` | timeouts on the clock of async-std, which is discontinued |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]

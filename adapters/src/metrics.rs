@@ -1,5 +1,5 @@
-//! The figures of a hub for the crate [`metrics`](https://docs.rs/metrics), and so for Prometheus
-//! and others.
+//! Exports a hub's metrics through the [`metrics`](https://docs.rs/metrics) crate, for Prometheus and
+//! other backends.
 //!
 //! ```
 //! use kvwatch::{Builder, metrics};
@@ -11,31 +11,31 @@
 //! # Ok::<(), kvwatch::BuildError>(())
 //! ```
 //!
-//! | name | |
+//! | name | meaning |
 //! | --- | --- |
 //! | `kvwatch_events_published_total`, `_dropped_total`, `_dispatched_total`, `_queued_total` | events since the start |
 //! | `kvwatch_transactions_published_total` | transactions since the start |
-//! | `kvwatch_lags_total`, `kvwatch_cancelled_total` | what slow watchers were told |
+//! | `kvwatch_lags_total`, `kvwatch_cancelled_total` | lags reported; watchers ended by an overflow |
 //! | `kvwatch_replay_reads_total`, `_failures_total` | reads of the store's own log |
-//! | `kvwatch_revision`, `kvwatch_dispatched_revision` | where the publisher and the dispatcher are |
-//! | `kvwatch_watchers`, `kvwatch_watchers_behind` | registered watchers; those that read on from the history |
-//! | `kvwatch_lag_revisions` | how far the last watcher is behind the publisher |
+//! | `kvwatch_revision`, `kvwatch_dispatched_revision` | the last published and the last dispatched revision |
+//! | `kvwatch_watchers`, `kvwatch_watchers_behind` | registered watchers; those catching up from the history |
+//! | `kvwatch_lag_revisions` | how far the slowest watcher is behind the publisher |
 //! | `kvwatch_history_events`, `_bytes`, `_oldest_revision` | the history |
 //! | `kvwatch_ingress_messages`, `_capacity` | the queue from the publisher to the dispatcher |
 //!
-//! Each has the label `hub`, which tells the hubs of a process apart. [`record_mirror`] and
-//! [`record_subscription`] hand over what these have, with the labels `mirror` and `subscription`:
+//! Each metric has a `hub` label, which distinguishes the hubs of a process. [`record_mirror`] and
+//! [`record_subscription`] export the following metrics, with the labels `mirror` and `subscription`:
 //!
-//! | name | |
+//! | name | meaning |
 //! | --- | --- |
-//! | `kvwatch_mirror_live` | 1 while readers see what the driver has reached, otherwise 0 |
-//! | `kvwatch_mirror_failed_reads` | reads of the store that have failed in a row |
+//! | `kvwatch_mirror_live` | 1 while the mirror follows its store, otherwise 0 |
+//! | `kvwatch_mirror_failed_reads` | consecutive failed reads of the store |
 //! | `kvwatch_mirror_revision`, `kvwatch_mirror_keys` | the state that readers see |
 //! | `kvwatch_subscription_acknowledged_revision` | the position of a subscription |
 //! | `kvwatch_subscription_lag_revisions` | how far it is behind the publisher |
 //!
-//! [docs/grafana.json](https://github.com/kvwatch/kvwatch/blob/main/docs/grafana.json) is a
-//! dashboard of these figures.
+//! [docs/grafana.json](https://github.com/kvwatch/kvwatch/blob/main/docs/grafana.json) is a dashboard
+//! for these metrics.
 
 use ::metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 
@@ -136,8 +136,7 @@ const SUBSCRIPTION_LAG: Described = (
     "How many revisions the position of the subscription is behind the publisher",
 );
 
-/// Tells the installed recorder the unit and the help text of each metric. Call it once, after the
-/// recorder was installed.
+/// Registers the unit and help text of each metric. Call it once, after installing the recorder.
 pub fn describe() {
     for (name, unit, help, _) in COUNTERS {
         describe_counter!(name, unit, help);
@@ -158,9 +157,9 @@ pub fn describe() {
     }
 }
 
-/// Hands the present figures of a hub to the installed recorder, with `name` as the label `hub`.
+/// Records a hub's current metrics, with `name` as the `hub` label.
 ///
-/// It looks at every watcher, as [`Hub::watchers`] does.
+/// It visits every watcher, like [`Hub::watchers`].
 ///
 /// ```
 /// # use kvwatch::{Builder, metrics};
@@ -188,8 +187,7 @@ pub fn record(hub: &Hub, name: &'static str) {
     }
 }
 
-/// Hands the present figures of a mirror to the installed recorder, with `name` as the label
-/// `mirror`.
+/// Records a mirror's current metrics, with `name` as the `mirror` label.
 ///
 /// ```
 /// # use kvwatch::{Builder, Selector, metrics};
@@ -214,8 +212,8 @@ pub fn record_mirror<T>(mirror: &Mirror<T>, name: &'static str) {
     gauge!(MIRROR_KEYS.0, "mirror" => name).set(view.len() as f64);
 }
 
-/// Hands the position of a subscription to the installed recorder, with `name` as the label
-/// `subscription`. Record it after each acknowledgement.
+/// Records a subscription's position, with `name` as the `subscription` label. Call it after each
+/// acknowledgement.
 ///
 /// ```
 /// # use kvwatch::{Builder, WatchOptions, metrics};

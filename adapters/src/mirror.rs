@@ -1,10 +1,9 @@
-//! A map of the keys that a selector matches, kept up to date.
+//! A live, in-memory copy of the keys that a selector matches.
 //!
-//! Many users of a watch write the same loop: watch, read the store, skip the events up to the
-//! revision of that read, apply the later ones, and read the store again after a lag. This module
-//! is that loop, in two parts. [`Mirror`] is a handle for readers: it is cheap to clone and can be
-//! used from any thread. [`MirrorDriver`] does the work while the caller runs it; no task and no
-//! thread is started.
+//! Many consumers need the same loop: watch, read the store, skip the events up to the revision of that
+//! read, apply the later ones, and reload after a lag. This module implements that loop in two parts.
+//! [`Mirror`] is the handle for readers, which is cheap to clone and usable from any thread.
+//! [`MirrorDriver`] does the work while you run it, and spawns no task or thread.
 //!
 //! ```
 //! use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
@@ -56,17 +55,16 @@
 //!
 //! # What readers see
 //!
-//! Readers get a [`View`]: the complete state at one revision. The driver applies whole revisions
-//! in order, and replaces the state in one step when it has read the store again after a lag. No
-//! reader sees a part of a revision or of a read, and the revision of the view never goes back.
-//! Not every revision gets a view of its own, because the driver applies all available events
-//! together.
+//! Readers get a [`View`]: the complete state at one revision. The driver applies whole transactions in
+//! order, and swaps in the new state atomically after a reload. Readers never see a partial transaction
+//! or reload, and the view's revision never goes backwards. The driver applies all available events
+//! together, so not every revision gets its own view.
 //!
-//! A view is a persistent map: a change copies only the path to its key. Taking a view costs a
-//! short lock and a reference count. Readers and the driver do not wait for each other's work.
+//! A view is a persistent map: a change copies only the path to its key. Taking a view costs a short
+//! lock and a reference count. Readers and the driver never wait for each other's work.
 //!
-//! The driver applies each matching event as soon as it runs. A commit that the selector does not
-//! match wakes no thread and no task. It moves the revision of the view when a reader waits for it
+//! The driver applies each matching event as soon as it runs. A commit that does not match the selector
+//! wakes no thread or task. It advances the view's revision only when a reader waits for it
 //! ([`Mirror::wait_for`]), or together with the next matching event.
 
 mod closer;

@@ -33,13 +33,14 @@ pub enum EventOrProgress {
     Progress(Bookmark),
 }
 
-/// Delivers events, and its progress while nothing matches: from
-/// [`WatcherExt::with_progress`](crate::WatcherExt::with_progress). A quiet consumer can store this
-/// [`Bookmark`], so that the history still has the events after it, or tell readers how fresh they are.
+/// A watcher that also reports its progress while nothing matches. Returned by
+/// [`WatcherExt::with_progress`](crate::WatcherExt::with_progress). A consumer of quiet keys can store
+/// this [`Bookmark`] to keep its position within the history, or use it to tell readers how fresh their
+/// data is.
 ///
-/// Progress comes after a number of revisions, or [after a time](Self::recv_or_progress).
+/// Progress is reported after a number of revisions, or [after a time](Self::recv_or_progress).
 ///
-/// Lagging, dropping and closing are those of [`Watcher`].
+/// Lagging, dropping and closing work as for [`Watcher`].
 ///
 /// ```
 /// use kvwatch::progress::EventOrProgress;
@@ -80,11 +81,12 @@ impl ProgressWatcher {
         }
     }
 
-    /// Waits for the next item, blocking the thread. If none comes within `quiet`, returns the progress instead,
-    /// even if it has not moved. In a loop this is a heartbeat.
+    /// Blocks until the next item arrives. If none arrives within `quiet`, returns the current
+    /// progress, even if it has not moved. In a loop, this acts as a heartbeat.
     ///
-    /// For progress by time alone, pass `u64::MAX` to [`with_progress`](crate::WatcherExt::with_progress). The
-    /// newest commits to other keys may show only in the next heartbeat.
+    /// For purely periodic progress, pass `u64::MAX` to
+    /// [`with_progress`](crate::WatcherExt::with_progress). The newest commits to other keys may appear
+    /// only in the next heartbeat.
     ///
     /// ```
     /// # use kvwatch::{Builder, WatcherExt, progress::EventOrProgress};
@@ -103,8 +105,8 @@ impl ProgressWatcher {
         received.unwrap_or_else(|| Ok(self.tell(self.position())))
     }
 
-    /// [`recv_or_progress`](Self::recv_or_progress) for tasks: returns the progress once `timer` completes.
-    /// kvwatch has no timer of its own, so pass a sleep or a tick of your runtime.
+    /// The async version of [`recv_or_progress`](Self::recv_or_progress), which returns the progress
+    /// when `timer` completes. kvwatch has no timer, so pass a sleep or a tick from your runtime.
     ///
     /// Cancel safe: a dropped future has received nothing.
     ///
@@ -187,7 +189,7 @@ impl ProgressWatcher {
         }
     }
 
-    /// The watcher, for its progress, its id or a [`Closer`](crate::Closer).
+    /// Borrows the watcher, for example for its progress, its ID or a [`Closer`](crate::Closer).
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
     }

@@ -1,4 +1,4 @@
-//! The ways to receive that every receiver shares.
+//! The receive methods that all receivers share.
 //!
 //! This is public for the source crates of kvwatch only. It is not part of the API, and may change in any
 //! release.
@@ -14,8 +14,8 @@ pub use crate::thread_waker::{block_until, poll_now};
 pub use after_state::{AfterState, Next};
 pub use state::ReceiveState;
 
-/// An iterator that waits for each item of a watcher, blocking the thread: from the `iter` methods
-/// of this crate. Its items and its end are those of the watcher as a stream.
+/// A blocking iterator over a receiver, returned by this crate's `iter` methods. It yields the same
+/// items as the receiver's stream.
 #[derive(Debug)]
 #[must_use = "iterators do nothing until they are used"]
 pub struct Items<'a, W>(&'a mut W);
@@ -53,18 +53,18 @@ macro_rules! impl_receives {
             /// Waits for the next item, blocking the thread.
             ///
             /// # Errors
-            /// `Closed` once the watcher has ended, on every further call too. After any other error,
-            /// such as a lag in the place of missed events, the next call continues.
+            /// `Closed` once the watcher has ended, and on every later call. After any other error,
+            /// such as a lag, the next call continues.
             pub fn recv(&mut self) -> Result<$item, $error> {
                 $crate::receives::block_until(None, |cx| self.poll_recv(cx))
                     .expect("a wait without a deadline completes")
             }
 
             /// Receives the next item without waiting. A task that waits in
-            /// [`poll_recv`](Self::poll_recv) is woken for the next one all the same.
+            /// [`poll_recv`](Self::poll_recv) is still woken for the following item.
             ///
             /// # Errors
-            /// `Empty` if there is none yet; otherwise as [`recv`](Self::recv).
+            /// `Empty` if no item is available, and the errors of [`recv`](Self::recv).
             pub fn try_recv(&mut self) -> Result<$item, $try_error> {
                 let waiting = self.receives.waiting.clone();
                 match $crate::receives::poll_now(&waiting, |cx| self.poll_item(cx)) {
@@ -73,10 +73,10 @@ macro_rules! impl_receives {
                 }
             }
 
-            /// Waits for the next item for at most `timeout`, blocking the thread.
+            /// Blocks for at most `timeout`, until the next item arrives.
             ///
             /// # Errors
-            /// `Timeout` if none came in time; otherwise as [`recv`](Self::recv).
+            /// `Timeout` if no item arrives in time, and the errors of [`recv`](Self::recv).
             pub fn recv_timeout(
                 &mut self,
                 timeout: std::time::Duration,
@@ -84,7 +84,7 @@ macro_rules! impl_receives {
                 self.recv_until(std::time::Instant::now().checked_add(timeout))
             }
 
-            /// Waits for the next item until `deadline` at the latest, blocking the thread.
+            /// Blocks until the next item arrives or `deadline` passes.
             ///
             /// # Errors
             /// As [`recv_timeout`](Self::recv_timeout).
@@ -106,7 +106,7 @@ macro_rules! impl_receives {
             }
 
             /// Waits for the next item, on any executor. A task that always finds items yields after
-            /// every 256 of them.
+            /// every 256.
             ///
             /// Cancel safe: a dropped future has received nothing.
             ///
@@ -120,9 +120,9 @@ macro_rules! impl_receives {
                 .await
             }
 
-            /// Polls for the next item. If there is none yet, the waker of the latest call is woken
-            /// once there is; a thread that waits in between replaces it. A poll that stops early,
-            /// to let other tasks run, wakes it at once.
+            /// Polls for the next item. If none is available, the waker from the most recent call is
+            /// woken when one arrives. A blocking receive in between replaces that waker. A poll that
+            /// yields to other tasks wakes it immediately.
             ///
             /// Cancel safe: an item is removed only by the call that returns it.
             ///
@@ -137,16 +137,16 @@ macro_rules! impl_receives {
                 polled
             }
 
-            /// An iterator that waits for each item, blocking the thread. Its items and its end are
-            /// those of the stream.
+            /// Returns a blocking iterator, which yields the same items as the stream.
             pub fn iter(&mut self) -> $crate::Items<'_, Self> {
                 $crate::receives::items(self)
             }
 
-            /// The position from which a later watch resumes. Every change up to it was received, or
-            /// reported as missed. In the middle of a transaction it stays before the transaction,
-            /// whose first part then comes again. Store a copy of the data together with its bookmark
-            /// only right after the bookmark has moved: a restore may remove a half-applied transaction.
+            /// The position from which a later watch resumes. Every change up to it was received or
+            /// reported as missed. In the middle of a transaction it stays before that transaction, so
+            /// the first part is delivered again. If you store a copy of the data with its bookmark, do
+            /// so only right after the bookmark has moved, because a restore may remove a half-applied
+            /// transaction.
             ///
             /// If the receiver starts with a state and has not delivered that yet, every hub refuses
             /// this bookmark.
@@ -157,7 +157,7 @@ macro_rules! impl_receives {
         }
 
         /// Yields the results of `recv_async`. An abnormal end is one `Err` item. After that item, and
-        /// after a shutdown or a close, the stream yields `None` for ever.
+        /// after a shutdown or a close, the stream yields `None` forever.
         impl<$($generic)*> $crate::receives::Stream for $type {
             type Item = Result<$item, $error>;
 

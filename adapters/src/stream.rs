@@ -1,14 +1,14 @@
-//! Watchers as streams that are ready as long as there are events, and [`WatcherExt`].
+//! Streams that never yield while events are available, and [`WatcherExt`].
 //!
-//! A [`Watcher`] is a stream by itself: start with that one. It lets other tasks run now and then. A
-//! [`WatchStream`] never does, so its poll is pending only if there is no event.
+//! Start with the [`Watcher`] itself, which is a stream that periodically yields to other tasks. A
+//! [`WatchStream`] never yields, so its poll is pending only if there is no event.
 
 use crate::decoded::DecodedWatcher;
 use crate::progress::ProgressWatcher;
 use crate::{Latest, Watcher};
 pub use kvwatch_core::stream::{BatchStream, WatchStream};
 
-/// Turns a watcher into one that delivers in another way.
+/// Adapters that change how a watcher delivers its events.
 ///
 /// ```
 /// # use kvwatch::{Builder, WatcherExt};
@@ -19,7 +19,7 @@ pub use kvwatch_core::stream::{BatchStream, WatchStream};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait WatcherExt {
-    /// Turns this watcher into a stream. [`Watcher::into_stream`] is the same without this trait.
+    /// Turns this watcher into a stream. [`Watcher::into_stream`] does the same without this trait.
     ///
     /// ```
     /// use kvwatch::Builder;
@@ -31,8 +31,8 @@ pub trait WatcherExt {
     /// ```
     fn into_stream(self) -> WatchStream;
 
-    /// Turns this watcher into one that delivers only the newest event of each key, for consumers
-    /// that cannot keep up. It serves blocking code, and async code as a stream.
+    /// Turns this watcher into one that delivers only the newest event of each key, for consumers that
+    /// cannot keep up. It works in both blocking and async code.
     ///
     /// ```
     /// use kvwatch::{Builder, Change, WatcherExt};
@@ -45,8 +45,8 @@ pub trait WatcherExt {
     /// ```
     fn latest(self) -> Latest;
 
-    /// Passes each value through a function: to decode it, or to leave out keys by their values.
-    /// See [`DecodedWatcher`].
+    /// Passes each value through a function, to decode it or to filter keys by value. See
+    /// [`DecodedWatcher`].
     ///
     /// ```
     /// use kvwatch::{Builder, Change, WatcherExt};
@@ -60,8 +60,8 @@ pub trait WatcherExt {
     /// ```
     fn decoded<T, F: FnMut(&[u8], &[u8]) -> Option<T>>(self, decode: F) -> DecodedWatcher<F>;
 
-    /// Delivers the watcher's progress too, as soon as it is this many revisions above what was
-    /// delivered last. With 1, the consumer is told of every commit that does not concern it. See
+    /// Also delivers the watcher's progress, whenever it is this many revisions ahead of the last
+    /// delivered item. With 1, the consumer learns of every commit that does not match. See
     /// [`ProgressWatcher`].
     ///
     /// ```

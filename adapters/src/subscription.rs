@@ -26,16 +26,16 @@
 //!
 //! # At least once
 //!
-//! An event is delivered again until it is acknowledged. After a crash, handling an event twice must do
-//! no harm. To handle each event exactly once, keep the consumer's state and the position in one
-//! database: receive whole transactions, and write both in one commit with `RedbPositions::store_in`,
-//! `store_position` of `kvwatch-redb`, or `SqlitePositions::store_in`.
+//! An event is delivered again until it is acknowledged. Handlers must be idempotent, because a crash
+//! can repeat events. To handle each event exactly once, keep the consumer's state and the position in
+//! one database: receive whole transactions, and write both in one commit with
+//! `RedbPositions::store_in`, `kvwatch-redb`'s `store_position`, or `SqlitePositions::store_in`.
 //!
-//! # What the store must offer
+//! # Requirements for the store
 //!
 //! To resume, a subscription needs the events since its last acknowledgement. After a restart of the
-//! store they come from a [`Replay`](crate::Replay) source. Without one, only a subscription that was
-//! up to date can resume. Otherwise opening fails with [`WatchError::Compacted`].
+//! store, they come from a [`Replay`](crate::Replay) source. Without one, only a subscription that was
+//! up to date can resume. Opening any other fails with [`WatchError::Compacted`].
 //!
 //! A store that may lose its last commits needs a [`Lineage`](crate::Lineage). If a subscription has
 //! acknowledged a lost commit, opening then fails with [`WatchError::RolledBack`]. Without a lineage,
@@ -90,30 +90,30 @@ pub trait Positions {
     /// Returns the last stored position of this name.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// If the read fails.
     fn load(&mut self, name: &str) -> Result<Option<Bookmark>, Self::Error>;
 
     /// Stores a position. Once this returns, the position must survive a crash.
     ///
     /// # Errors
-    /// If the position cannot be written. The previous one must be kept then.
+    /// If the position cannot be written. The previous position must then remain intact.
     fn store(&mut self, name: &str, position: Bookmark) -> Result<(), Self::Error>;
 
-    /// Stores how much of the revision after the position is acknowledged, as a short text. Implement it together
-    /// with [`load_partial`](Self::load_partial) if revisions may be large. By default it stores nothing, so a revision
-    /// that was acknowledged in part comes again as a whole.
+    /// Stores a short string that describes how much of the next revision is acknowledged. Implement it
+    /// together with [`load_partial`](Self::load_partial) if transactions can be large. The default
+    /// stores nothing, so a partly acknowledged transaction is delivered again in full.
     ///
     /// # Errors
-    /// If the text cannot be written.
+    /// If the write fails.
     fn store_partial(&mut self, _name: &str, _partial: &str) -> Result<(), Self::Error> {
         Ok(())
     }
 
-    /// Returns the last text that [`store_partial`](Self::store_partial) has stored for this name, unless
-    /// [`store`](Self::store) was called after it.
+    /// Returns the last string that [`store_partial`](Self::store_partial) has stored for this name,
+    /// unless [`store`](Self::store) was called after it.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// If the read fails.
     fn load_partial(&mut self, _name: &str) -> Result<Option<String>, Self::Error> {
         Ok(None)
     }
@@ -122,12 +122,12 @@ pub trait Positions {
 /// A watcher that resumes after the last [acknowledged](Self::ack) event, even after a crash. The
 /// [module](self) describes its guarantees.
 ///
-/// - **Lagging:** a slow consumer delays nobody, and catches up from the history. If that no longer has
-///   the next event, it gets a lag, as any [`Watcher`] does.
+/// - **Lagging:** a slow consumer delays nobody, and catches up from the history. If the history no
+///   longer has the next event, it gets a lag like any [`Watcher`].
 /// - **Dropping** it unregisters its watcher, and keeps the position.
 /// - **Closing:** after the publisher is dropped, everything published is delivered, and then the end.
 ///
-/// Use one subscription of a name at a time: two would move the same position.
+/// Open only one subscription per name at a time, because two would move the same position.
 ///
 /// ```
 /// # use kvwatch::{Builder, Change, Subscription, WatchOptions, subscription::FilePositions};
@@ -157,18 +157,19 @@ pub struct Subscription<P> {
 }
 
 impl<P: Positions> Subscription<P> {
-    /// Resumes the subscription of this name. If there is none, begins a new one as `options` say. The
-    /// start in `options` counts only then.
+    /// Resumes the subscription with this name, or begins a new one if there is none. The start
+    /// position in `options` applies only to a new subscription.
     ///
-    /// If the position is 100 starts of the store old, this stores it under the current epoch. A subscription that
-    /// acknowledges nothing thus outlives the 1,000 epochs of a [`Lineage`](crate::Lineage).
+    /// A position that is 100 store restarts old is rewritten under the current epoch. This lets a
+    /// subscription that acknowledges nothing outlive the 1,000 epochs of a
+    /// [`Lineage`](crate::Lineage).
     ///
     /// # Errors
-    /// [`Position`](SubscribeError::Position) if the position cannot be read or written;
-    /// [`Watch`](SubscribeError::Watch) if the watch is refused, because of its position with
+    /// [`Position`](SubscribeError::Position) if the position cannot be read or written, and
+    /// [`Watch`](SubscribeError::Watch) if the watch is refused. An unusable position causes
     /// [`Compacted`](WatchError::Compacted), [`OtherEpoch`](WatchError::OtherEpoch) or
-    /// [`RolledBack`](WatchError::RolledBack). The position is kept then; [`begin`](Self::begin) gives
-    /// it up.
+    /// [`RolledBack`](WatchError::RolledBack). The position is then kept; call [`begin`](Self::begin)
+    /// to discard it.
     pub fn open(
         hub: &Hub,
         name: impl Into<String>,
@@ -215,11 +216,11 @@ impl<P: Positions> Subscription<P> {
         }
     }
 
-    /// Begins a subscription as `options` say, also if there was one of this name. It is for
-    /// consumers that have missed events for good: begin, read the store at
-    /// [`start_revision() - 1`](Watcher::start_revision) or later, [`ack`](Self::ack), and go on
-    /// with the events. The position of the old subscription is kept until that `ack`: after a crash
-    /// before it, [`open`](Self::open) still says that events were missed.
+    /// Begins a new subscription from `options`, even if one with this name exists. Use it after events
+    /// were permanently missed: call `begin`, read the store at
+    /// [`start_revision() - 1`](Watcher::start_revision) or later, call [`ack`](Self::ack), and
+    /// continue with the events. The old position is kept until that `ack`, so after an earlier crash
+    /// [`open`](Self::open) still reports the missed events.
     ///
     /// ```
     /// # use kvwatch::{Builder, Subscription, WatchOptions, subscription::FilePositions};
@@ -286,16 +287,16 @@ impl<P: Positions> Subscription<P> {
         })
     }
 
-    /// Acknowledges all events that were received, and lags too. The part of a transaction that was
-    /// received comes again with the rest, unless the positions [store it](Positions::store_partial), as
-    /// those of `kvwatch-sqlite` do.
+    /// Acknowledges all received events and lags. A partly received transaction is delivered again in
+    /// full, unless the positions [store partial progress](Positions::store_partial), as those of
+    /// `kvwatch-sqlite` do.
     ///
-    /// With `RedbPositions`, do not call this within a write transaction of the same database: it would
-    /// wait for ever. `RedbPositions::store_in` stores the position in that transaction.
+    /// With `RedbPositions`, calling this inside a write transaction of the same database deadlocks.
+    /// Use `RedbPositions::store_in` to store the position in that transaction.
     ///
-    /// It writes the position, so it costs what [`Positions::store`] does: acknowledge several
-    /// events at once where they are many. Call it now and then while no event comes, too: then the
-    /// position moves on with the store, and its history can forget what is before.
+    /// Each call costs one [`Positions::store`], so acknowledge in batches when there are many events.
+    /// Also call it periodically while no event arrives, so that the position keeps up with the store
+    /// and older history can be discarded.
     ///
     /// ```
     /// # use kvwatch::{Builder, Change, Selector, Subscription, WatchOptions, subscription::FilePositions};
@@ -334,24 +335,25 @@ impl<P: Positions> Subscription<P> {
 }
 
 impl<P> Subscription<P> {
-    /// The position that was acknowledged last.
+    /// The last acknowledged position.
     #[must_use]
     pub fn acknowledged(&self) -> Bookmark {
         self.acknowledged
     }
 
-    /// Notes a position that the consumer has stored without [`ack`](Self::ack), with
-    /// `RedbPositions::store_in` for example.
+    /// Records a position that the consumer has stored without [`ack`](Self::ack), for example with
+    /// `RedbPositions::store_in`.
     pub fn set_acknowledged(&mut self, position: Bookmark) {
         self.acknowledged = position;
     }
 
-    /// The watcher, for its [`bookmark`](Watcher::bookmark), its id or a [`Closer`](crate::Closer).
+    /// Borrows the watcher, for example for its [`bookmark`](Watcher::bookmark), its ID or a
+    /// [`Closer`](crate::Closer).
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
     }
 
-    /// The watcher, to receive in batches.
+    /// Mutably borrows the watcher, for example to receive batches.
     pub fn get_mut(&mut self) -> &mut Watcher {
         &mut self.watcher
     }
@@ -382,7 +384,7 @@ impl<P> fmt::Debug for Subscription<P> {
     }
 }
 
-/// The reason for which a subscription was not opened. `E` is the [`Error`](Positions::Error) of
+/// The error returned when a subscription cannot be opened. `E` is the [`Error`](Positions::Error) of
 /// its positions.
 ///
 /// ```

@@ -17,7 +17,7 @@ macro_rules! timed {
                 watcher.into_stream().into()
             }
 
-            /// Waits for the next event, as [`Watcher::recv_async`] does.
+            /// Waits for the next event, like [`Watcher::recv_async`].
             ///
             /// # Errors
             /// As [`Watcher::recv`].
@@ -31,7 +31,7 @@ macro_rules! timed {
             /// Cancel safe: a future that is dropped or times out has received nothing.
             ///
             /// # Errors
-            /// [`Timeout`](RecvTimeoutError::Timeout) if no event came in time; otherwise as
+            /// [`Timeout`](RecvTimeoutError::Timeout) if no event arrives in time, and the errors of
             /// [`recv`](Self::recv).
             pub async fn recv_timeout(
                 &mut self,
@@ -41,8 +41,7 @@ macro_rules! timed {
                 Ok(received.map_err(|_| RecvTimeoutError::Timeout)??)
             }
 
-            /// Waits for events and receives all that are available, as [`Watcher::recv_batch_async`]
-            /// does.
+            /// Waits for events and takes all available ones, like [`Watcher::recv_batch_async`].
             ///
             /// # Errors
             /// As [`Watcher::recv_batch`].
@@ -50,7 +49,7 @@ macro_rules! timed {
                 $in_turn(self.stream.recv_batch()).await
             }
 
-            /// [`recv_batch`](Self::recv_batch), for at most `timeout`.
+            /// Like [`recv_batch`](Self::recv_batch), but waits at most `timeout`.
             ///
             /// # Errors
             /// As [`recv_timeout`](Self::recv_timeout).
@@ -67,17 +66,18 @@ macro_rules! timed {
                 self.stream.batches().into()
             }
 
-            /// Turns this into a stream of transactions, as [`Watcher::transactions`] does.
+            /// Turns this into a stream of transactions, like [`Watcher::transactions`].
             pub fn transactions(self) -> BatchStream {
                 self.stream.transactions().into()
             }
 
-            /// The watcher, for its progress, its id or a [`Closer`](crate::Closer).
+            /// Borrows the watcher, for example for its progress, its ID or a
+            /// [`Closer`](crate::Closer).
             pub fn get_ref(&self) -> &Watcher {
                 self.stream.get_ref()
             }
 
-            /// The watcher, for its other ways of receiving. They may be mixed freely with the stream.
+            /// Mutably borrows the watcher. Its receive methods can be mixed freely with the stream.
             pub fn get_mut(&mut self) -> &mut Watcher {
                 self.stream.get_mut()
             }
@@ -102,11 +102,11 @@ macro_rules! timed {
 
         $crate::timed::in_turn!(WatchStream, Event, $in_turn);
 
-        /// Waits as [`Hub::wait_for_async`] does, for at most `timeout`.
+        /// Like [`Hub::wait_for_async`], but waits at most `timeout`.
         ///
         /// # Errors
-        /// [`Timeout`](WaitError::Timeout) if that takes longer; [`Closed`](WaitError::Closed) if the
-        /// engine stops before that revision.
+        /// [`Timeout`](WaitError::Timeout) if the timeout expires, and [`Closed`](WaitError::Closed) if
+        /// the engine stops before that revision.
         pub async fn wait_for(
             hub: &Hub,
             revision: Revision,

@@ -1,8 +1,9 @@
-//! Timeouts on tokio's clock, and wrappers within tokio's cooperative budget. Feature `tokio`.
+//! Timeouts on tokio's clock, and wrappers that respect its cooperative budget. Requires the `tokio`
+//! feature.
 //!
-//! Tokio programs need this module only for [`wait_for`]. A [`Watcher`] and a [`Publisher`](crate::Publisher)
-//! have async methods that work on every executor and let other tasks run, and [`tokio::time::timeout`]
-//! limits their waits:
+//! Most tokio programs need this module only for [`wait_for`]. The async methods of [`Watcher`] and
+//! [`Publisher`](crate::Publisher) work on any executor and yield to other tasks, and
+//! [`tokio::time::timeout`] can limit their waits:
 //!
 //! ```
 //! use kvwatch::{Builder, Change, Selector};
@@ -20,17 +21,17 @@
 //! # }
 //! ```
 //!
-//! [`WatchStream`], [`BatchStream`] and [`AsyncPublisher`] add tokio's budget ([`tokio::task::coop`]): each
-//! receive and each publish takes a unit, and a task that has used its budget up lets the others run. All of
-//! them are as safe to cancel as the methods that they call.
+//! [`WatchStream`], [`BatchStream`] and [`AsyncPublisher`] also consume tokio's budget
+//! ([`tokio::task::coop`]). Each receive or publish takes one unit, and a task yields when its budget
+//! is exhausted. They have the same cancel safety as the methods that they wrap.
 //!
 //! A task that selects from thousands of busy watchers should use these streams. They share the task's
 //! budget, while each [`Watcher`] counts only its own events.
 //!
-//! Timeouts panic outside of a tokio runtime, and in one without time enabled, as every timer of tokio does.
-//! A clock that is paused with `tokio::time::pause` jumps to the next timeout as soon as every task waits,
-//! even while the thread of [`Builder::spawn`](crate::Builder::spawn) still dispatches. In such a test, run
-//! the dispatcher as a task: [`Dispatcher::run_async`](crate::Dispatcher::run_async).
+//! Like all tokio timers, timeouts panic outside a runtime with time enabled. A clock paused with
+//! `tokio::time::pause` advances to the next timeout as soon as all tasks are idle, even while the
+//! thread from [`Builder::spawn`](crate::Builder::spawn) is still dispatching. In such a test, run the
+//! dispatcher as a task with [`Dispatcher::run_async`](crate::Dispatcher::run_async).
 
 mod budget;
 mod publisher;
@@ -49,8 +50,8 @@ use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError,
 pub use publisher::AsyncPublisher;
 
 timed! {
-    /// A watcher as a stream within tokio's budget. New code receives from the [`Watcher`] itself, which is
-    /// a stream too.
+    /// A stream over a watcher that consumes tokio's budget. In new code, prefer the [`Watcher`]
+    /// itself, which is also a stream.
     ///
     /// ```
     /// use kvwatch::tokio::WatchStream;
@@ -71,8 +72,8 @@ timed! {
     in_budget, time::timeout
 }
 
-/// Batches or transactions within tokio's budget, of which each takes one unit. New code uses
-/// [`Watcher::transactions`] and [`Watcher::recv_batch_async`].
+/// A stream of batches or transactions, each of which takes one unit of tokio's budget. In new code,
+/// prefer [`Watcher::transactions`] and [`Watcher::recv_batch_async`].
 #[derive(Debug)]
 #[must_use = "a stream that is dropped unregisters its watcher"]
 pub struct BatchStream {
@@ -80,7 +81,7 @@ pub struct BatchStream {
 }
 
 impl BatchStream {
-    /// The watcher, for its progress, its id or a [`Closer`](crate::Closer).
+    /// Borrows the watcher, for example for its progress, its ID or a [`Closer`](crate::Closer).
     pub fn get_ref(&self) -> &Watcher {
         self.stream.get_ref()
     }

@@ -1,13 +1,13 @@
-//! Reading one's own writes across services, as a layer of tower. Feature `tower`.
+//! Read-your-writes consistency across services, as a tower layer. Requires the `tower` feature.
 //!
-//! A client writes through one server and reads from another, whose [`Mirror`] is a little behind.
-//! With this layer on both, each response carries a token in the header `kvwatch-token`, and a
-//! request that brings a token waits until the mirror is that far. So the client sees what it has
-//! written, and never an older state than before. The token is opaque: clients keep the last one,
-//! and send it with each request.
+//! A client may write through one server and then read from another whose [`Mirror`] is slightly
+//! behind. With this layer on both servers, each response carries a token in the `kvwatch-token`
+//! header, and a request with a token waits until the mirror has caught up with it. The client then
+//! sees its own writes, and never a state older than one it has seen before. The token is opaque:
+//! clients keep the latest one and send it with each request.
 //!
 //! The hubs of all these servers need the same [`Builder::epoch`](crate::Builder::epoch). A server
-//! takes a token of another epoch for one of an earlier life of the store, and does not wait.
+//! assumes that a token from another epoch predates a restore, and does not wait for it.
 //!
 //! ```
 //! use http::{Request, Response};
@@ -44,16 +44,16 @@
 //!
 //! # What a client gets
 //!
-//! | its token | |
+//! | the client's token | result |
 //! | --- | --- |
-//! | none | the state that the mirror has, once it has one |
-//! | of this store | a state at the token's revision or a later one |
-//! | of an earlier life of the store ([`Builder::epoch`](crate::Builder::epoch)) | the state that the mirror has: what the client wrote then may be gone |
+//! | none | the mirror's current state, once it has loaded |
+//! | from this store | a state at the token's revision or a later one |
+//! | from an earlier epoch ([`Builder::epoch`](crate::Builder::epoch)) | the mirror's current state. The client's earlier writes may be gone |
 //! | anything else | 400 Bad Request |
 //!
-//! Once the mirror has ended, every client gets 503 Service Unavailable, with a token or without:
-//! the state that is left falls further behind with each write. The layer has no timeout: put one of
-//! tower's around it.
+//! Once the mirror has ended, every request gets 503 Service Unavailable, with or without a token,
+//! because the remaining state only grows staler. The layer has no timeout, so wrap it in one from
+//! tower.
 
 use std::fmt;
 use std::future::Future;
@@ -68,11 +68,11 @@ use tower_service::Service;
 use crate::mirror::Raw;
 use crate::{Bookmark, BookmarkError, Mirror};
 
-/// The header with the token, in requests and in responses.
+/// The header that carries the token in requests and responses.
 pub const TOKEN: HeaderName = HeaderName::from_static("kvwatch-token");
 
-/// Makes requests wait until a mirror has what their client has seen. The [module](self) has an
-/// example.
+/// Delays each request until a mirror has caught up with what the client has seen. The [module](self)
+/// has an example.
 ///
 /// ```
 /// # use kvwatch::{Builder, Selector, tower::ReadYourWritesLayer};
@@ -89,7 +89,7 @@ pub struct ReadYourWritesLayer<T = Raw> {
 }
 
 impl<T> ReadYourWritesLayer<T> {
-    /// A layer for services that read from this mirror.
+    /// Creates a layer for services that read from this mirror.
     pub fn new(mirror: Mirror<T>) -> Self {
         Self { mirror }
     }
@@ -120,12 +120,12 @@ impl<T> fmt::Debug for ReadYourWritesLayer<T> {
     }
 }
 
-/// A service whose requests wait for a mirror: from [`ReadYourWritesLayer`].
+/// A service whose requests wait for a mirror. Created by [`ReadYourWritesLayer`].
 ///
-/// The token of a response is the store's revision after the service has answered, so it covers
-/// what the service has read from the mirror, and a write that it has made and published. A service
-/// that writes elsewhere puts the [`Bookmark`] of its write into the
-/// [extensions](Response::extensions) of the response.
+/// A response's token is the store's revision after the inner service has responded. It covers the
+/// service's reads from the mirror, and any write that it has made and published. A service that writes
+/// elsewhere should put the [`Bookmark`] of its write into the response's
+/// [extensions](Response::extensions).
 pub struct ReadYourWrites<S, T = Raw> {
     inner: S,
     mirror: Mirror<T>,

@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use crate::Backoff;
 
-/// The keys that a controller has to process, and when.
+/// A queue of keys that a controller has to process, each with a due time.
 ///
-/// A controller makes the world match the store, one key at a time. It adds each key that changes, and
-/// compares the state of each due key with the world. A key that changes several times is processed
-/// once. A key that fails is retried after a growing delay. The example `controller` is a complete one.
+/// A controller reconciles the world with the store, one key at a time. It adds each key that changes,
+/// and processes the keys that are due. A key that changes several times is processed once, and a key
+/// that fails is retried with backoff. See the `controller` example for a complete program.
 ///
 /// The queue is plain data, without threads or timers. Wait for the next event until
 /// [`next_due`](Self::next_due), then [`pop`](Self::pop) the due keys. Call [`done`](Self::done) or
-/// [`retry`](Self::retry) for every popped key. Until then it is not popped again, so that two workers
-/// never have the same key.
+/// [`retry`](Self::retry) for every popped key. Until then it is not popped again, so two workers never
+/// process the same key.
 ///
 /// ```
 /// use kvwatch::WorkQueue;
@@ -63,7 +63,7 @@ impl<K: Clone + Eq + Hash> Default for WorkQueue<K> {
 }
 
 impl<K: Clone + Eq + Hash> WorkQueue<K> {
-    /// An empty queue whose keys are due at once, and after a failure by the default [`Backoff`].
+    /// Creates an empty queue with no delay and the default [`Backoff`].
     pub fn new() -> Self {
         Self {
             delay: Duration::ZERO,
@@ -88,7 +88,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self
     }
 
-    /// How long a key waits after a failure.
+    /// Sets how long a key waits after a failure.
     ///
     /// ```
     /// # use kvwatch::{Backoff, WorkQueue};
@@ -102,14 +102,14 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self
     }
 
-    /// Adds a changed key. If it waits already, the earlier time counts.
+    /// Adds a changed key. If it is already queued, it keeps the earlier due time.
     pub fn add(&mut self, key: K) {
         self.add_at(key, Instant::now());
     }
 
-    /// [`add`](Self::add) at the time `now`.
+    /// Like [`add`](Self::add), with an explicit current time.
     ///
-    /// The methods that take the time are for tests and for paused clocks. Pass the time of one clock to all
+    /// The methods that take the time are meant for tests and paused clocks. Use the same clock for all
     /// of them, such as `tokio::time::Instant::now().into_std()`.
     ///
     /// ```
@@ -141,7 +141,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self.add_after_at(key, delay, Instant::now());
     }
 
-    /// [`add_after`](Self::add_after) at the time `now`.
+    /// Like [`add_after`](Self::add_after), with an explicit current time.
     ///
     /// ```
     /// # use kvwatch::WorkQueue;
@@ -169,7 +169,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self.pop_at(Instant::now())
     }
 
-    /// Takes a key that is due at the time `now`. See [`add_at`](Self::add_at).
+    /// Like [`pop`](Self::pop), with an explicit current time. See [`add_at`](Self::add_at).
     pub fn pop_at(&mut self, now: Instant) -> Option<K> {
         let first = self.waiting.first_entry()?;
         if first.key().0 > now {
@@ -185,7 +185,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         Some(key)
     }
 
-    /// When the next key is due. `None` if none waits.
+    /// The due time of the next key, or `None` if the queue is empty.
     ///
     /// ```
     /// # use kvwatch::WorkQueue;
@@ -234,7 +234,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self.retry_at(key, Instant::now());
     }
 
-    /// [`retry`](Self::retry) at the time `now`. See [`add_at`](Self::add_at).
+    /// Like [`retry`](Self::retry), with an explicit current time. See [`add_at`](Self::add_at).
     pub fn retry_at(&mut self, key: &K, now: Instant) {
         let backoff = self.backoff;
         if let Some(task) = self.finish(key) {
@@ -244,13 +244,13 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         }
     }
 
-    /// The number of keys that wait.
+    /// The number of queued keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether no key waits.
+    /// Whether no key is queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()

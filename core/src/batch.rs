@@ -1,4 +1,4 @@
-//! Many events at once, by reference.
+//! Batches of borrowed events.
 
 use std::ops::Range;
 use std::{fmt, iter, mem};
@@ -9,8 +9,8 @@ use crate::event::EventRef;
 use crate::log::runs::{Runs, RunsIter};
 use crate::log::segment::{Run, RunIter};
 
-/// All available events of a watcher: whole transactions, in order, never empty. From
-/// [`Watcher::recv_batch`](crate::Watcher::recv_batch).
+/// All available events of a watcher, returned by [`Watcher::recv_batch`](crate::Watcher::recv_batch).
+/// A batch holds whole transactions in order, and is never empty.
 ///
 /// The events borrow from the batch. [`EventRef::to_event`] and [`EventRef::to_change`] return owned
 /// ones.
@@ -56,7 +56,7 @@ impl<'a> Batch<'a> {
         self.runs.iter().map(Run::len).sum::<usize>() - self.skip
     }
 
-    /// Always `false`: there are no empty batches.
+    /// Always returns `false`, because a batch is never empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -76,7 +76,7 @@ impl<'a> Batch<'a> {
         last.last()
     }
 
-    /// The events in order.
+    /// Iterates over the events in order.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -99,8 +99,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The events, one transaction at a time. Use this if the consumer stores its position, and must
-    /// not stop within a transaction:
+    /// Iterates over the transactions. Use this if the consumer stores its position and must not stop
+    /// in the middle of a transaction:
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Selector};
@@ -139,8 +139,8 @@ impl<'a> Batch<'a> {
 }
 
 impl Batch<'_> {
-    /// Returns the events from this revision on to the watcher. The next receive delivers them. Use
-    /// this to take a bounded number of bytes at a time.
+    /// Returns the events from this revision onward to the watcher, so that the next receive delivers
+    /// them again. Use this to take a bounded number of bytes at a time.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;
@@ -169,8 +169,7 @@ impl Batch<'_> {
     }
 }
 
-/// The events of one transaction that a watcher receives, by reference: from
-/// [`Batch::transactions`].
+/// The matching events of one transaction, borrowed from a batch. Returned by [`Batch::transactions`].
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, Selector};
@@ -196,14 +195,14 @@ impl<'a> Transaction<'a> {
         self.run.revision(self.events.start)
     }
 
-    /// The place right after this transaction, to go on from later.
+    /// The position right after this transaction, to resume from later.
     #[must_use]
     pub fn bookmark(&self) -> Bookmark {
         let first = self.iter().next().expect("a transaction is never empty");
         first.bookmark()
     }
 
-    /// The events in order. There is at least one.
+    /// Iterates over the events in order. There is at least one.
     pub fn iter(&self) -> impl Iterator<Item = EventRef<'a>> + use<'a> {
         let with_prev = self.with_prev;
         let records = self.run.iter(self.events.start).take(self.events.len());
@@ -232,7 +231,7 @@ impl fmt::Debug for Batch<'_> {
     }
 }
 
-/// The events of a [`Batch`], in order.
+/// An iterator over the events of a [`Batch`].
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, Selector};

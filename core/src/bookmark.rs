@@ -1,4 +1,4 @@
-//! Bookmarks: the place where a consumer continues after a restart.
+//! Bookmarks: the positions from which consumers resume.
 
 mod epochs;
 mod lineage;
@@ -11,17 +11,17 @@ use crate::change::Revision;
 pub(crate) use epochs::Epochs;
 pub use lineage::{Lineage, LineageError};
 
-/// The place where a consumer continues: a revision, and the epoch of the store that it belongs to.
+/// The position from which a consumer resumes: a revision and the epoch that it belongs to.
 ///
-/// Get it from [`Watcher::bookmark`](crate::Watcher::bookmark), [`Event::bookmark`](crate::Event::bookmark)
-/// or the view of a mirror. Store it with the consumer's own state, as text or as two numbers. After a
-/// restart, pass it to [`WatchOptions::after`](crate::WatchOptions::after), which delivers everything above
-/// its revision.
+/// Get one from [`Watcher::bookmark`](crate::Watcher::bookmark),
+/// [`Event::bookmark`](crate::Event::bookmark) or the view of a mirror. Store it with the consumer's
+/// own state, as text or as two numbers. After a restart, pass it to
+/// [`WatchOptions::after`](crate::WatchOptions::after), which delivers everything above its revision.
 ///
-/// If the store was replaced or put back to an older state since, its revisions mean something else. The
-/// watch then fails with [`OtherEpoch`](crate::WatchError::OtherEpoch), or with
-/// [`RolledBack`](crate::WatchError::RolledBack) if the store keeps a [`Lineage`](crate::Lineage). A revision
-/// alone could not tell.
+/// If the store was replaced or rolled back in the meantime, its revisions refer to different commits.
+/// The epoch lets the engine detect that: the watch fails with
+/// [`OtherEpoch`](crate::WatchError::OtherEpoch), or with [`RolledBack`](crate::WatchError::RolledBack)
+/// if the store keeps a [`Lineage`](crate::Lineage).
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -55,7 +55,7 @@ pub struct Bookmark {
     pub revision: Revision,
 }
 
-/// The epoch in hexadecimal and the revision, with a hyphen between.
+/// Formats the epoch in hexadecimal, a hyphen, and the revision.
 impl fmt::Display for Bookmark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}-{}", self.epoch, self.revision)
@@ -78,7 +78,7 @@ impl FromStr for Bookmark {
     }
 }
 
-/// The error of a text that is not a [`Bookmark`].
+/// The error returned when parsing an invalid [`Bookmark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BookmarkError;
 

@@ -20,7 +20,7 @@ use crate::selector::Selector;
 /// The ingress allocates its slots, of some 150 bytes each, when it is built.
 const MAX_INGRESS_CAPACITY: usize = 1 << 20;
 
-/// Starts an engine, and sets its sizes.
+/// Configures and starts an engine.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -61,11 +61,12 @@ impl Builder {
 
     /// Sets the maximum number of events in the history. Default: 65,536.
     ///
-    /// Slow watchers, and watches from the past, read the history. It always keeps the newest transaction,
-    /// however large. With 0 there is no history, and a watcher that falls behind gets a lag.
+    /// Slow watchers and watches from past revisions read the history. It always keeps the newest
+    /// transaction, however large. A limit of 0 disables the history, so a watcher that falls behind
+    /// gets a lag.
     ///
-    /// Memory is freed in blocks of 256 events, or of a quarter of the history if that is less. Memory for up
-    /// to 32 blocks is kept for reuse.
+    /// Memory is freed in blocks of 256 events, or a quarter of the history if that is less. Up to 32
+    /// blocks are kept for reuse.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchError, WatchOptions};
@@ -81,7 +82,7 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum size of the history in bytes: keys, values, previous values and 32 bytes for each
+    /// Sets the maximum size of the history in bytes: keys, values, previous values and 32 bytes per
     /// event. Default: 32 MiB.
     pub fn history_bytes(mut self, bytes: usize) -> Self {
         self.config.history_bytes = bytes;
@@ -90,8 +91,9 @@ impl Builder {
 
     /// Sets the maximum age of the events in the history. Default: none.
     ///
-    /// The engine checks it when it dispatches events, to within a sixty-fourth. While nothing is published,
-    /// old events stay. [`Publisher::compact`] removes them at any time.
+    /// The engine enforces the age while it dispatches, with a precision of 1/64 of the limit. Old
+    /// events therefore stay while nothing is published. [`Publisher::compact`] removes them at any
+    /// time.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -107,7 +109,7 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum number of events in the queue of a watcher. Default: 256.
+    /// Sets the maximum number of events in a watcher's queue. Default: 256.
     /// [`WatchOptions::capacity`](crate::WatchOptions::capacity) overrides it for one watcher.
     ///
     /// ```
@@ -128,8 +130,9 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum number of bytes that the queue of a watcher keeps in memory. Default: 1 MiB.
-    /// [`WatchOptions::capacity_bytes`](crate::WatchOptions::capacity_bytes) overrides it for one watcher.
+    /// Sets the maximum number of bytes that a watcher's queue keeps in memory. Default: 1 MiB.
+    /// [`WatchOptions::capacity_bytes`](crate::WatchOptions::capacity_bytes) overrides it for one
+    /// watcher.
     pub fn queue_bytes(mut self, bytes: usize) -> Self {
         self.config.queue_bytes = bytes;
         self
@@ -137,7 +140,7 @@ impl Builder {
 
     /// Sets the maximum number of messages in the ingress, from 1 to 1,048,576. Default: 4096.
     ///
-    /// Each call of the publisher is one message. While the ingress is full, `publish` waits.
+    /// Each publish call is one message. `publish` waits while the ingress is full.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
@@ -155,11 +158,11 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum size of the ingress in bytes: keys, values, previous values and 32 bytes for each
+    /// Sets the maximum size of the ingress in bytes: keys, values, previous values and 32 bytes per
     /// event. Default: 8 MiB.
     ///
-    /// Any transaction fits into an empty ingress. The engine counts full batches of 256 events or 256 KiB,
-    /// so the ingress can exceed the limit by the last batch and the one that is being filled.
+    /// An empty ingress accepts a transaction of any size. The limit is checked per full batch of 256
+    /// events or 256 KiB, so the ingress can exceed it by the last full batch and the open one.
     pub fn ingress_bytes(mut self, bytes: usize) -> Self {
         self.config.ingress_bytes = bytes;
         self
@@ -179,9 +182,9 @@ impl Builder {
         self
     }
 
-    /// Sets the revision that the store has committed last. Default: 0.
+    /// Sets the last revision that the store has committed. Default: 0.
     ///
-    /// The engine numbers the next transaction above it. Older revisions count as compacted.
+    /// The next transaction gets a higher revision. Older revisions count as compacted.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -197,12 +200,13 @@ impl Builder {
 
     /// Sets the epoch that every [`Bookmark`](crate::Bookmark) of this engine contains. Default: random.
     ///
-    /// Give all nodes of a replicated store the same epoch, and consumers can continue at any of them. A node
-    /// that is behind a bookmark serves it once it has caught up.
+    /// Give all nodes of a replicated store the same epoch, so that consumers can resume on any of
+    /// them. A node that is behind a bookmark serves it after catching up.
     ///
-    /// For a single store, use [`continues`](Self::continues) instead. If every start has the same epoch, the
-    /// engine cannot tell whether the store has lost commits, and consumers may silently miss new ones. Such
-    /// a store must sync each commit before it publishes, and choose another epoch when a backup is restored.
+    /// For a single store, use [`continues`](Self::continues) instead. If every start has the same
+    /// epoch, the engine cannot detect lost commits, and consumers may silently miss new ones. A store
+    /// with a fixed epoch must sync each commit before publishing it, and change the epoch when a
+    /// backup is restored.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -219,11 +223,11 @@ impl Builder {
 
     /// Accepts bookmarks from before a restart. Default: none.
     ///
-    /// Pass the [`Lineage`] that the store has kept, together with [`start_revision`](Self::start_revision).
-    /// Bookmarks stay valid up to that revision. The engine refuses those that cover lost commits.
+    /// Pass the stored [`Lineage`], and set [`start_revision`](Self::start_revision). Bookmarks stay
+    /// valid up to that revision, and the engine refuses any that cover lost commits.
     ///
-    /// The store must have all of its commits when the engine starts. A node that replays its log publishes
-    /// old revisions again, and uses a shared [`epoch`](Self::epoch) instead.
+    /// The store must have all its commits when the engine starts. A node that replays its log
+    /// republishes old revisions, and should use a shared [`epoch`](Self::epoch) instead.
     ///
     /// ```
     /// # use kvwatch_core::{Bookmark, Builder, WatchError, WatchOptions};
@@ -249,17 +253,18 @@ impl Builder {
         self
     }
 
-    /// Sets whether threads that publish and receive may dispatch events too. Default: yes.
+    /// Sets whether publishing and receiving threads may also dispatch events. Default: `true`.
     ///
-    /// This halves the time until a single event arrives, and **runs wakers within `publish`**, and within
-    /// the receives of other watchers. Turn it off if a commit must not wait while many watchers are matched,
-    /// or if wakers may block. A publish then only hands its events to the dispatcher's thread.
+    /// Inline dispatch halves the latency of a single event, but **runs wakers inside `publish`** and
+    /// inside other watchers' receives. Turn it off if a commit must not wait while many watchers are
+    /// matched, or if wakers may block. A publish then only hands its events to the dispatcher's
+    /// thread.
     ///
-    /// A waker must return promptly in either case. While this is off, a waker that blocks delays the
+    /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the
     /// dispatcher, and publishing continues until the ingress is full.
     ///
-    /// While events arrive very fast, a watcher that has nothing to receive may spin for a few microseconds
-    /// before it sleeps. One watcher of an engine does so at a time.
+    /// At very high event rates, an idle watcher may spin for a few microseconds before it sleeps. Only
+    /// a bounded number of watchers spin at a time.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -294,11 +299,11 @@ impl Builder {
         self
     }
 
-    /// Builds an engine without starting a thread. Run the [`Dispatcher`] on a thread of your own, or as a
+    /// Builds an engine without starting a thread. Run the [`Dispatcher`] on your own thread or as a
     /// task.
     ///
-    /// Keep the dispatcher even if you never run it, as in some tests. The publisher then dispatches by
-    /// itself, unless [`inline_dispatch`](Self::inline_dispatch) is off.
+    /// Keep the dispatcher alive even if you never run it, as in some tests. The publisher then
+    /// dispatches by itself, unless [`inline_dispatch`](Self::inline_dispatch) is off.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -370,9 +375,9 @@ impl Builder {
 
     /// Builds an engine, and starts a thread for its dispatcher. The thread ends with the publisher.
     ///
-    /// If the program forks, for example with the crate `daemonize`, call this after the fork. The child
-    /// process has a copy of the engine without its thread, so calls may hang there. Programs that
-    /// [`Command`](std::process::Command) starts are not affected.
+    /// If the program forks, for example with the `daemonize` crate, call this after the fork. A forked
+    /// child has a copy of the engine but not its thread, so calls may hang there. Starting a program
+    /// with [`Command`](std::process::Command) is safe.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -383,7 +388,8 @@ impl Builder {
     /// ```
     ///
     /// # Errors
-    /// As [`build`](Self::build), [`ThreadName`](BuildError::ThreadName) and [`Spawn`](BuildError::Spawn).
+    /// The errors of [`build`](Self::build), plus [`ThreadName`](BuildError::ThreadName) and
+    /// [`Spawn`](BuildError::Spawn).
     pub fn spawn(self) -> Result<(Publisher, Hub), BuildError> {
         let name = self.thread_name.clone();
         if name.contains('\0') {

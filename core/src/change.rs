@@ -1,21 +1,21 @@
-//! Changes, and the revisions and kinds that describe them.
+//! Changes, their kinds, and revisions.
 
 use std::fmt;
 
 use bstr::BStr;
 use bytes::Bytes;
 
-/// The number of a transaction. Revisions grow with each transaction, and 0 means "before the first
+/// The number of a transaction. Revisions increase with each transaction, and 0 means "before the first
 /// one".
 ///
-/// The publisher counts them up, or the store assigns its own, such as the index of a Raft log. The
-/// store's own must grow, and may skip numbers up to [`MAX_REVISION`].
+/// The publisher numbers transactions consecutively, unless the store assigns its own revisions, such
+/// as Raft log indexes. These must increase, may skip numbers, and must not exceed [`MAX_REVISION`].
 pub type Revision = u64;
 
 /// The largest revision that can be published. The number above it means "never".
 pub const MAX_REVISION: Revision = u64::MAX - 1;
 
-/// What a change does to its key.
+/// Whether a change is a put or a delete.
 ///
 /// ```
 /// # use kvwatch_core::{Change, EventKind};
@@ -26,14 +26,14 @@ pub const MAX_REVISION: Revision = u64::MAX - 1;
 pub enum EventKind {
     /// The key has a new value.
     Put,
-    /// The key is gone.
+    /// The key was deleted.
     Delete,
 }
 
 /// The value that a key held before a change, if the store provided it.
 ///
-/// The engine does not read the store: provide the value with [`Change::with_prev_value`] where it is
-/// at hand. [`Hub::wants_prev_value`](crate::Hub::wants_prev_value) says whether any watcher wants it.
+/// The engine never reads the store, so attach the value with [`Change::with_prev_value`] if you have
+/// it. [`Hub::wants_prev_value`](crate::Hub::wants_prev_value) tells you whether any watcher wants it.
 ///
 /// ```
 /// # use kvwatch_core::PrevValue;
@@ -47,7 +47,7 @@ pub enum PrevValue<B = Bytes> {
     Absent,
     /// The key held this value.
     Value(B),
-    /// The store did not hand it in, or the watcher did not ask for it.
+    /// The store did not provide the value, or the watcher did not request it.
     #[default]
     Unavailable,
 }
@@ -70,8 +70,8 @@ impl<B> PrevValue<B> {
 }
 
 impl PrevValue {
-    /// This previous value by reference, as
-    /// [`Event::prev_value`](crate::Event::prev_value) returns it.
+    /// Borrows the previous value, in the form that [`Event::prev_value`](crate::Event::prev_value)
+    /// returns.
     #[must_use]
     pub fn as_ref(&self) -> PrevValue<&BStr> {
         match self {
@@ -101,13 +101,13 @@ pub struct Change {
 }
 
 impl Change {
-    /// A put: the key now holds `value`, which may be empty.
+    /// Creates a put, which sets the key to `value`. The value may be empty.
     ///
-    /// Publishing copies keys and values of up to 512 bytes, and frees the originals. It shares longer
-    /// ones. If those are slices of a larger buffer, use [`detached`](Self::detached).
+    /// Publishing copies keys and values of up to 512 bytes, and frees the originals. Longer ones are
+    /// shared. If they are slices of a larger buffer, use [`detached`](Self::detached).
     ///
-    /// Keys and values are anything that becomes [`Bytes`] without a copy: `String`, `Vec<u8>`, and literals.
-    /// Pass borrowed ones with `to_owned`:
+    /// A key or value can be anything that converts to [`Bytes`] without a copy: a `String`, a
+    /// `Vec<u8>` or a literal. Call `to_owned` on borrowed data:
     ///
     /// ```
     /// # use kvwatch_core::{Bytes, Change};
@@ -126,7 +126,7 @@ impl Change {
         }
     }
 
-    /// The key is gone.
+    /// Creates a delete of this key.
     ///
     /// ```
     /// # use kvwatch_core::Change;
@@ -155,11 +155,11 @@ impl Change {
         self
     }
 
-    /// Copies the key and the values into buffers of their own.
+    /// Copies the key and the values into their own buffers.
     ///
-    /// A slice of a [`Bytes`] keeps the whole buffer in memory, for example a network message or a page
-    /// of a file, while the engine counts only the slice towards its bounds. Detach such changes before
-    /// you publish them or return them from a [`Replay`](crate::Replay) source.
+    /// A slice of a [`Bytes`] keeps the whole buffer alive, such as a network message or a file page,
+    /// but the engine counts only the slice toward its limits. Detach such changes before you publish
+    /// them or return them from a [`Replay`](crate::Replay) source.
     ///
     /// ```
     /// # use kvwatch_core::Change;

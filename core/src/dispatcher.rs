@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use crate::engine::Engine;
 
-/// The background half of an engine: [`run`](Self::run) it on a thread of your own, or let
-/// [`Builder::spawn`](crate::Builder::spawn) do so.
+/// The background half of an engine. [`run`](Self::run) it on your own thread, or let
+/// [`Builder::spawn`](crate::Builder::spawn) do that.
 ///
-/// - *If I am slow, or not run yet:* the publisher dispatches by itself, unless
-///   [`Builder::inline_dispatch`](crate::Builder::inline_dispatch) was turned off; then publishing
-///   goes on until the ingress is full.
-/// - *If I am dropped before the publisher:* every watcher ends with
-///   [`EndReason::Failed`](crate::EndReason::Failed), and publishing is refused from then on.
-/// - *If the publisher is gone:* [`run`](Self::run) dispatches what was published, ends the watchers
-///   and returns. If I am dropped instead, the drop does the same.
+/// - **Backpressure:** if the dispatcher is slow or not running, the publisher dispatches by itself. If
+///   [`Builder::inline_dispatch`](crate::Builder::inline_dispatch) is off, publishing instead continues
+///   until the ingress is full.
+/// - **Dropping:** if the dispatcher is dropped before the publisher, every watcher ends with
+///   [`EndReason::Failed`](crate::EndReason::Failed), and later publishes fail.
+/// - **Shutdown:** once the publisher is gone, [`run`](Self::run) dispatches the remaining events, ends
+///   the watchers and returns. Dropping the dispatcher then does the same.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -40,11 +40,11 @@ impl Dispatcher {
         Self { engine }
     }
 
-    /// Dispatches until the publisher is shut down or dropped and everything published is in the
-    /// watchers' queues; then ends the watchers and returns.
+    /// Dispatches events until the publisher is shut down or dropped. Then delivers the remaining
+    /// events to the watchers' queues, ends the watchers and returns.
     ///
-    /// It sleeps while there is nothing to do. No user code runs on this thread except wakers and
-    /// drops of published bytes; a panic of a waker is caught.
+    /// The thread sleeps while idle. The only user code that runs on it is wakers and the destructors
+    /// of published bytes. A panic in a waker is caught.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -59,19 +59,18 @@ impl Dispatcher {
         self.engine.run_dispatcher();
     }
 
-    /// [`run`](Self::run) as a future, for programs that want no further thread. It needs no runtime
-    /// and no timer. Between two polls, other tasks run.
+    /// Like [`run`](Self::run), but as a future, for programs that want no extra thread. It needs no
+    /// runtime or timer, and yields to other tasks between polls.
     ///
-    /// If the future is dropped before it completes, polled or not, the dispatcher is dropped with it:
-    /// unless the publisher is gone, every watcher ends with
-    /// [`EndReason::Failed`](crate::EndReason::Failed).
+    /// Dropping the future, polled or not, drops the dispatcher. If the publisher still exists, every
+    /// watcher then ends with [`EndReason::Failed`](crate::EndReason::Failed).
     ///
-    /// A publish may leave events to this task. So a task on the same thread must await events, and not
-    /// block in a receive.
+    /// A publish may leave events for this task to dispatch, so other tasks on the same thread must
+    /// await events instead of blocking in a receive.
     ///
-    /// While [`inline_dispatch`](crate::Builder::inline_dispatch) is off, only this task makes room in
-    /// the ingress. So a task on the same thread must await room
-    /// ([`poll_reserve`](crate::Publisher::poll_reserve), or an async adapter) and not block.
+    /// If [`inline_dispatch`](crate::Builder::inline_dispatch) is off, only this task frees capacity in
+    /// the ingress. Other tasks on the same thread must then publish with the async methods, such as
+    /// [`publish_async`](crate::Publisher::publish_async).
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;

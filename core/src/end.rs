@@ -1,4 +1,4 @@
-//! The reasons for the end of a watcher or an engine.
+//! The reasons why a watcher or an engine ends.
 
 use std::fmt;
 
@@ -21,7 +21,8 @@ use std::fmt;
 pub enum EndReason {
     /// The watcher was closed, by [`Watcher::close`](crate::Watcher::close) or a [`Closer`](crate::Closer).
     Closed,
-    /// The watcher was too slow, and was created with [`Overflow::Cancel`](crate::Overflow::Cancel).
+    /// The watcher was created with [`Overflow::Cancel`](crate::Overflow::Cancel), and its queue
+    /// overflowed.
     Overflow,
     /// The publisher was shut down or dropped. Everything published was delivered first.
     ShutDown,
@@ -31,15 +32,18 @@ pub enum EndReason {
     /// A panicking thread dropped the publisher. Everything published was delivered first, but the store may
     /// have committed more.
     PublisherPanicked,
-    /// The store was put back to another state, by [`Publisher::reset`](crate::Publisher::reset). Everything
-    /// published was delivered first. Read the store again, and watch the hub of its new engine.
+    /// The store was rolled back or replaced: see [`Publisher::reset`](crate::Publisher::reset).
+    /// Everything published was delivered first. Read the store again, and watch the hub of its new
+    /// engine.
     SourceReset,
 }
 
 impl EndReason {
-    /// Returns whether somebody asked for this end: [`Closed`](Self::Closed) or [`ShutDown`](Self::ShutDown).
+    /// Returns whether the end was requested, which is true for [`Closed`](Self::Closed) and
+    /// [`ShutDown`](Self::ShutDown).
     ///
-    /// Iterators and streams then return `None`. They report any other end as a last error item.
+    /// Iterators and streams return `None` after a normal end. They report any other end as a final
+    /// error item.
     ///
     /// ```
     /// # use kvwatch_core::EndReason;

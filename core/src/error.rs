@@ -1,6 +1,6 @@
 //! The errors of this crate.
 //!
-//! An error names what failed and what would be valid. A refused publish returns its input.
+//! Each error names the problem and the remedy. A failed publish returns its input.
 
 use std::error::Error;
 use std::fmt;
@@ -12,7 +12,7 @@ use crate::change::{Change, MAX_REVISION, Revision};
 use crate::end::EndReason;
 use crate::lagged::Lagged;
 
-/// The error of a receive that waits.
+/// The error returned by a receive that waits.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, RecvError};
@@ -27,13 +27,13 @@ use crate::lagged::Lagged;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecvError {
-    /// Events were missed. The next receive continues after them.
+    /// Events were missed. The next receive resumes after them.
     Lagged(Lagged),
     /// The watcher has ended. Every later receive returns this error too.
     Closed(EndReason),
 }
 
-/// The error of a receive that does not wait.
+/// The error returned by a non-blocking receive.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, TryRecvError};
@@ -50,13 +50,13 @@ pub enum RecvError {
 pub enum TryRecvError {
     /// No event is available yet.
     Empty,
-    /// Events were missed. The next receive continues after them.
+    /// Events were missed. The next receive resumes after them.
     Lagged(Lagged),
     /// The watcher has ended. Every later receive returns this error too.
     Closed(EndReason),
 }
 
-/// The error of a receive with a timeout or a deadline.
+/// The error returned by a receive with a timeout or deadline.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, RecvTimeoutError};
@@ -74,7 +74,7 @@ pub enum TryRecvError {
 pub enum RecvTimeoutError {
     /// No event arrived in time.
     Timeout,
-    /// Events were missed. The next receive continues after them.
+    /// Events were missed. The next receive resumes after them.
     Lagged(Lagged),
     /// The watcher has ended. Every later receive returns this error too.
     Closed(EndReason),
@@ -131,7 +131,7 @@ impl Error for RecvError {}
 impl Error for TryRecvError {}
 impl Error for RecvTimeoutError {}
 
-/// The error of a watch that was refused.
+/// The error returned when a watch cannot be registered.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, WatchError, WatchOptions};
@@ -148,25 +148,26 @@ impl Error for RecvTimeoutError {}
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchError {
-    /// Some events since `requested` are no longer available. Read the store, and watch from now on, or from
-    /// `oldest`.
+    /// Some events since `requested` are no longer available. Read the store, and watch from the
+    /// current revision or from `oldest`.
     ///
-    /// A watch from `oldest` can fail too, if more events were removed meanwhile.
+    /// A watch from `oldest` can fail too, if more events are removed in the meantime.
     Compacted {
         /// The requested start revision.
         requested: Revision,
         /// The oldest start revision available.
         oldest: Revision,
     },
-    /// The bookmark has another epoch, because the store was replaced or put back to an older state. Read the
-    /// store, and watch from now on.
+    /// The bookmark belongs to another epoch, because the store was replaced or rolled back. Read the
+    /// store, and watch from the current revision.
     OtherEpoch {
         /// The epoch of the bookmark.
         requested: u64,
         /// The epoch of the engine.
         current: u64,
     },
-    /// The store has lost commits that the consumer had seen. Read the store, and watch from now on.
+    /// The store has lost commits that the consumer had seen. Read the store, and watch from the
+    /// current revision.
     ///
     /// Only stores that keep a [`Lineage`](crate::Lineage) report this.
     RolledBack {
@@ -184,12 +185,12 @@ pub enum WatchError {
     },
     /// The union has no parts, and matches nothing.
     EmptyUnion,
-    /// A capacity is 0; it must be at least 1.
+    /// A capacity is 0, but must be at least 1.
     ZeroCapacity {
-        /// Which capacity.
+        /// The name of the option.
         what: &'static str,
     },
-    /// The limit on watchers is reached.
+    /// The maximum number of watchers is reached.
     TooManyWatchers {
         /// The limit, set with [`Builder::max_watchers`](crate::Builder::max_watchers).
         limit: usize,
@@ -242,12 +243,12 @@ impl fmt::Display for WatchError {
 
 impl Error for WatchError {}
 
-/// The entries of a [`publish_transactions`](crate::Publisher::publish_transactions): revisions with their changes.
+/// The input of [`publish_transactions`]: revisions with their changes.
 pub type Entries = Vec<(Revision, Vec<Change>)>;
 
-/// The error of a publish. It returns the changes through [`into_input`](Self::into_input).
+/// The error returned by a failed publish. [`into_input`](Self::into_input) returns the changes.
 ///
-/// None of them was published, and no revision was used.
+/// None of the changes was published, and no revision was used.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
@@ -302,7 +303,7 @@ impl<T> PublishError<T> {
     }
 }
 
-/// Why a publish failed.
+/// The reason why a publish failed.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
@@ -322,11 +323,12 @@ pub enum PublishErrorKind {
         /// The number of bytes that the ingress holds.
         capacity_bytes: usize,
     },
-    /// The publish would wait for its own thread. Publish from another thread, or with `try_publish`.
+    /// Waiting would deadlock, because this thread runs the dispatcher. Publish from another thread, or
+    /// use `try_publish`.
     ///
-    /// This happens if the ingress is full, [`inline_dispatch`](crate::Builder::inline_dispatch) is off, and
-    /// the publish runs on the dispatcher's thread: within a waker, or on the thread that last polled
-    /// [`run_async`](crate::Dispatcher::run_async).
+    /// This happens if the ingress is full, [`inline_dispatch`](crate::Builder::inline_dispatch) is
+    /// off, and the publish runs on the dispatcher's thread: inside a waker, or on the thread that last
+    /// polled [`run_async`](crate::Dispatcher::run_async).
     OnDispatcher,
     /// A transaction changes a key twice, and the replay source keeps only one of the changes:
     /// [`Replay::keeps_every_change`](crate::Replay::keeps_every_change).
@@ -334,11 +336,11 @@ pub enum PublishErrorKind {
         /// The revision of the transaction.
         revision: Revision,
     },
-    /// A revision that was refused or cancelled before is missing between two others. Publish it too. If the
-    /// store cannot, publish what comes before it, report it with
-    /// [`Publisher::lost`](crate::Publisher::lost), and publish the rest.
+    /// The input skips a revision whose publish was refused or cancelled earlier. Include that
+    /// revision. If the store cannot, publish the earlier revisions, report the missing one with
+    /// [`Publisher::lost`](crate::Publisher::lost), and then publish the rest.
     PassedOver {
-        /// The revision that is missing.
+        /// The missing revision.
         revision: Revision,
     },
     /// The engine has ended.
@@ -411,7 +413,7 @@ impl<T> fmt::Display for PublishError<T> {
 
 impl<T> Error for PublishError<T> {}
 
-/// The error of a wait for a revision.
+/// The error returned when waiting for a revision.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, WaitError};
@@ -424,14 +426,14 @@ impl<T> Error for PublishError<T> {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// The timeout passed first.
+    /// The timeout expired.
     Timeout {
-        /// The revision that the wait was for. For the end of the engine it is [`Revision::MAX`].
+        /// The awaited revision, or [`Revision::MAX`] when waiting for the engine to end.
         wanted: Revision,
     },
     /// The engine ended first.
     Closed {
-        /// The revision that the wait was for.
+        /// The awaited revision.
         wanted: Revision,
         /// Why the engine has ended.
         reason: EndReason,
@@ -460,7 +462,7 @@ impl fmt::Display for WaitError {
 
 impl Error for WaitError {}
 
-/// The error of a refused compaction.
+/// The error returned when a compaction is refused.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, CompactError};
@@ -472,9 +474,9 @@ impl Error for WaitError {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CompactError {
-    /// The revision was not published yet.
+    /// The revision has not been published yet.
     Future {
-        /// The revision handed in.
+        /// The given revision.
         requested: Revision,
         /// The largest revision allowed: one above the last published.
         largest: Revision,
@@ -495,7 +497,7 @@ impl fmt::Display for CompactError {
 
 impl Error for CompactError {}
 
-/// The error of a [`Builder`](crate::Builder) with invalid options.
+/// The error returned when a [`Builder`](crate::Builder) cannot start an engine.
 ///
 /// ```
 /// # use kvwatch_core::Builder;
@@ -505,34 +507,34 @@ impl Error for CompactError {}
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum BuildError {
-    /// A capacity is 0; it must be at least 1.
+    /// A capacity is 0, but must be at least 1.
     ZeroCapacity {
-        /// Which capacity.
+        /// The name of the option.
         what: &'static str,
     },
     /// A capacity is larger than the engine can allocate.
     TooLarge {
-        /// Which capacity.
+        /// The name of the option.
         what: &'static str,
-        /// The value handed in.
+        /// The given value.
         given: usize,
         /// The largest value allowed.
         max: usize,
     },
-    /// The start revision leaves none to publish: it must be below [`MAX_REVISION`].
+    /// The start revision leaves no revision to publish. It must be below [`MAX_REVISION`].
     Revision {
-        /// The revision handed in.
+        /// The given revision.
         given: Revision,
     },
-    /// The engine's epoch is one of the earlier epochs that it [continues](crate::Builder::continues). Leave
-    /// [`Builder::epoch`](crate::Builder::epoch) out, so that each start has a new one.
+    /// The engine's epoch is one of the earlier epochs that it [continues](crate::Builder::continues).
+    /// Do not set [`Builder::epoch`](crate::Builder::epoch), so that each start gets a new one.
     RepeatedEpoch {
-        /// The epoch handed in.
+        /// The given epoch.
         given: u64,
     },
-    /// The name of the dispatcher's thread has a NUL byte, which no thread's name may have.
+    /// The name of the dispatcher's thread contains a NUL byte.
     ThreadName {
-        /// The name handed in.
+        /// The given name.
         given: String,
     },
     /// The dispatcher's thread could not be started.
@@ -579,19 +581,20 @@ impl Error for BuildError {
     }
 }
 
-/// The error of a [`Replay`](crate::Replay) source.
+/// The error returned by a [`Replay`](crate::Replay) source.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ReplayError {
-    /// The source has removed the first requested revision. The watcher reports everything below `oldest` as
-    /// a lag, and continues there.
+    /// The source has removed the first requested revision. The watcher reports everything below
+    /// `oldest` as a lag, and resumes there.
     Compacted {
-        /// The oldest revision from which a read succeeds. It must be above the first requested one, or the
-        /// source counts as failed.
+        /// The oldest revision from which a read succeeds. It must be above the first requested
+        /// revision, or the source counts as failed.
         oldest: Revision,
     },
-    /// The source failed. After three failures in a row, the watcher reports the requested revisions as a lag
-    /// with the reason [`ReplayFailed`](crate::LagReason::ReplayFailed). Each error goes to `tracing`.
+    /// The source failed. After three failures in a row, the watcher reports the requested revisions as
+    /// a lag with the reason [`ReplayFailed`](crate::LagReason::ReplayFailed). Each error is logged
+    /// with `tracing`.
     Failed(Box<dyn Error + Send + Sync>),
 }
 

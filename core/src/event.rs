@@ -1,4 +1,4 @@
-//! Events: what a watcher delivers.
+//! Events: the items that a watcher delivers.
 //!
 //! ```text
 //!   Change ── publish ──▶ Record (a change with its revision, inside a segment's Records)
@@ -20,17 +20,17 @@ use crate::log::segment::Run;
 
 /// A change with its revision, as received from a watcher.
 ///
-/// An event is a cheap reference: it is 16 bytes, and cloning it raises one reference count. It shares
-/// its memory with neighbouring events: up to 255 of them, or a whole larger transaction. An event
-/// keeps all of this memory, which is at most 16 KiB, or a quarter of its watcher's capacity in bytes
-/// if that is more. The limit does not apply if the watcher matched more than an eighth of these events
-/// or of their bytes.
+/// An event is a 16-byte handle, and cloning it increments one reference count. It shares an allocation
+/// with up to 255 neighbouring events, or with a whole larger transaction, and keeps that allocation
+/// alive. The allocation is at most 16 KiB or a quarter of the watcher's byte capacity, whichever is
+/// larger. This limit does not apply if the watcher matched more than an eighth of the allocation's
+/// events or bytes.
 ///
-/// To keep an event for long, keep its [`key_bytes`](Self::key_bytes) and
-/// [`value_bytes`](Self::value_bytes), or [`to_change`](Self::to_change), and drop the event.
+/// For long-term storage, keep [`key_bytes`](Self::key_bytes) and [`value_bytes`](Self::value_bytes),
+/// or [`to_change`](Self::to_change), and drop the event.
 ///
-/// Keys and values are [`BStr`]s: bytes that need not be UTF-8, compare with and print like
-/// strings, and dereference to `[u8]`.
+/// Keys and values are [`BStr`]s. They need not be UTF-8, but compare and print like strings, and
+/// dereference to `[u8]`.
 ///
 /// An event stays valid after its watcher, its hub and the engine are gone.
 ///
@@ -71,7 +71,7 @@ impl Position {
     }
 }
 
-/// A change with its revision, by reference: an item of a [`Batch`](crate::Batch).
+/// A borrowed change with its revision: the item of a [`Batch`](crate::Batch).
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change};
@@ -108,7 +108,7 @@ impl Event {
         Self::new(run.into_records(), index, with_prev)
     }
 
-    /// This event by reference.
+    /// Borrows this event.
     #[must_use]
     pub fn as_ref(&self) -> EventRef<'_> {
         EventRef {
@@ -118,15 +118,15 @@ impl Event {
         }
     }
 
-    /// The revision of the transaction that this event is part of.
+    /// The revision of this event's transaction.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.as_ref().revision()
     }
 
     /// The position after this event's transaction, from which another watch can resume. The
-    /// transaction may have more events: [`Watcher::bookmark`](crate::Watcher::bookmark) counts it only
-    /// once all of them were delivered.
+    /// transaction may have more events. Unlike this method,
+    /// [`Watcher::bookmark`](crate::Watcher::bookmark) advances only after all of them were delivered.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchOptions};
@@ -176,8 +176,8 @@ impl Event {
         self.as_ref().key()
     }
 
-    /// The key as an owned value that keeps nothing else in memory: a copy of up to 512 bytes, or a
-    /// reference count of a longer one.
+    /// Returns the key as an owned value that keeps nothing else alive. Keys of up to 512 bytes are
+    /// copied, and longer ones are reference-counted.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -209,8 +209,8 @@ impl Event {
         self.as_ref().value()
     }
 
-    /// The new value as an owned value that keeps nothing else in memory: a copy of up to 512 bytes,
-    /// or a reference count of a longer one. `None` for a delete.
+    /// Returns the new value as an owned value that keeps nothing else alive, or `None` for a delete.
+    /// Values of up to 512 bytes are copied, and longer ones are reference-counted.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -226,8 +226,8 @@ impl Event {
         self.as_ref().value_bytes()
     }
 
-    /// The value that the key held before, if the watcher asked for it
-    /// ([`WatchOptions::prev_value`](crate::WatchOptions::prev_value)) and the store handed it in.
+    /// The value that the key held before, if the watcher requested it with
+    /// [`WatchOptions::prev_value`](crate::WatchOptions::prev_value) and the store provided it.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, PrevValue, WatchOptions};
@@ -250,7 +250,7 @@ impl Event {
         self.as_ref().prev_value_bytes()
     }
 
-    /// The change as an owned value that keeps nothing else in memory.
+    /// Returns the change as an owned value that keeps nothing else alive.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -275,13 +275,13 @@ impl<'a> EventRef<'a> {
         }
     }
 
-    /// The revision of the transaction that this event is part of.
+    /// The revision of this event's transaction.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.record.revision
     }
 
-    /// The place right after this event's transaction: see [`Event::bookmark`].
+    /// The position after this event's transaction: see [`Event::bookmark`].
     #[must_use]
     pub fn bookmark(&self) -> Bookmark {
         Bookmark {
@@ -320,8 +320,8 @@ impl<'a> EventRef<'a> {
         self.records.value_bytes(self.record)
     }
 
-    /// The value that the key held before, if the watcher asked for it
-    /// ([`WatchOptions::prev_value`](crate::WatchOptions::prev_value)) and the store handed it in.
+    /// The value that the key held before, if the watcher requested it with
+    /// [`WatchOptions::prev_value`](crate::WatchOptions::prev_value) and the store provided it.
     #[must_use]
     pub fn prev_value(&self) -> PrevValue<&'a BStr> {
         if self.with_prev {
@@ -341,7 +341,7 @@ impl<'a> EventRef<'a> {
         }
     }
 
-    /// The change as an owned value that keeps nothing else in memory.
+    /// Returns the change as an owned value that keeps nothing else alive.
     #[must_use]
     pub fn to_change(&self) -> Change {
         Change {
@@ -351,7 +351,7 @@ impl<'a> EventRef<'a> {
         }
     }
 
-    /// This event by value. [`Event`] says what it keeps in memory.
+    /// Returns an owned event. See [`Event`] for the memory that it keeps alive.
     #[must_use]
     pub fn to_event(&self) -> Event {
         // The index is computed from the record's address, so that iterating by reference need not

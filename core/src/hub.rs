@@ -1,4 +1,4 @@
-//! The hub: where watchers are registered.
+//! The hub, which registers watchers.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use crate::sync::wait::Wakes;
 use crate::unwatched::Unwatched;
 use crate::watcher::Watcher;
 
-/// Registers watchers. Cheap to clone, and usable from any thread.
+/// A handle for registering watchers. It is cheap to clone and usable from any thread.
 ///
 /// A hub does not keep the engine running; the [`Publisher`](crate::Publisher) does.
 ///
 /// - **Dropping** a hub does not affect registered watchers.
 /// - **Closing:** after the publisher is dropped and everything published is dispatched, new watches
-///   fail with [`WatchError::Closed`]. The statistics remain, and count no watchers.
+///   fail with [`WatchError::Closed`]. Statistics remain available.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -50,13 +50,13 @@ impl Hub {
         Self { engine }
     }
 
-    /// Watches from now on. The watcher delivers exactly the changes that are published after this call
-    /// returns. A bare key is an exact selector.
+    /// Registers a watcher that delivers exactly the changes published after this call returns. A bare
+    /// key selects that one key.
     ///
     /// To start from the current state without a race, watch first, then read the store, and skip the
-    /// events up to the revision of the read. Read the store at [`start_revision() -
-    /// 1`](Watcher::start_revision) or later, for example at [`revision`](Self::revision), called after
-    /// this.
+    /// events up to the revision of the read. The read must be at
+    /// [`start_revision() - 1`](Watcher::start_revision) or later. Calling [`revision`](Self::revision)
+    /// after this method gives such a revision.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -74,7 +74,8 @@ impl Hub {
         self.watch_with(selector, WatchOptions::new())
     }
 
-    /// Watches with [options](WatchOptions): a start revision, a filter, a capacity.
+    /// Registers a watcher with [options](WatchOptions), such as a start revision, a filter or a
+    /// capacity.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Filter, WatchOptions};
@@ -87,7 +88,7 @@ impl Hub {
     /// ```
     ///
     /// # Errors
-    /// See [`WatchError`]; [`Compacted`](WatchError::Compacted) only if the options have a start
+    /// See [`WatchError`]. [`Compacted`](WatchError::Compacted) occurs only if the options have a start
     /// revision.
     pub fn watch_with(
         &self,
@@ -228,13 +229,13 @@ impl Hub {
         Ok(())
     }
 
-    /// The revision that the publisher has claimed last: it is published, or will be within the
-    /// call of the publisher that is under way. Its events may not have been dispatched yet.
+    /// The last revision that the publisher has claimed. It is either published or being published
+    /// right now, and its events may not be dispatched yet.
     ///
-    /// A store makes a change readable before it publishes it, so the store can be read at this
-    /// revision. After [`watch`](Self::watch) it is never below the watcher's
-    /// [`start_revision`](Watcher::start_revision) less 1: whatever is read at it and applied
-    /// together with the watcher's later events misses none.
+    /// A store makes a change readable before publishing it, so you can read the store at this
+    /// revision. After [`watch`](Self::watch), it is at least the watcher's
+    /// [`start_revision`](Watcher::start_revision) minus 1. A read at this revision, combined with the
+    /// watcher's later events, therefore misses nothing.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -251,8 +252,8 @@ impl Hub {
         self.engine.revisions.claimed()
     }
 
-    /// The [`revision`](Self::revision) with the [`epoch`](Self::epoch): everything published so
-    /// far.
+    /// A bookmark after everything published so far: the [`revision`](Self::revision) with the
+    /// [`epoch`](Self::epoch).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -268,7 +269,7 @@ impl Hub {
         Bookmark { epoch, revision }
     }
 
-    /// The identity of the history that the revisions count: see
+    /// The identity of the history that the revisions refer to: see
     /// [`Builder::epoch`](crate::Builder::epoch).
     ///
     /// ```
@@ -282,8 +283,8 @@ impl Hub {
         self.engine.config.epochs.current()
     }
 
-    /// The epochs of the store up to this one. A store on its own keeps it for its next start: see
-    /// [`Lineage`].
+    /// The store's epochs, including the current one. A store that is not replicated persists this for
+    /// its next start: see [`Lineage`].
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Lineage};
@@ -338,9 +339,9 @@ impl Hub {
         self.wait_for_async(revision).block(deadline)
     }
 
-    /// Like [`wait_for`](Self::wait_for) as a future, without a timeout. It needs no runtime.
+    /// Like [`wait_for`](Self::wait_for), but as a future and without a timeout. It needs no runtime.
     ///
-    /// Cancel safe: dropping the future ends the wait and nothing else.
+    /// Cancel safe: dropping the future only ends the wait.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -357,8 +358,8 @@ impl Hub {
         Reached::new(Arc::clone(&self.engine), revision)
     }
 
-    /// Completes when no watcher is registered. A store can then stop costly work, or itself. New
-    /// watches may be registered at any time.
+    /// Returns a future that completes when no watcher is registered, so that a store can stop
+    /// expensive work or shut down. New watchers can still register at any time.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;
@@ -375,9 +376,9 @@ impl Hub {
         Unwatched::new(Arc::clone(&self.engine))
     }
 
-    /// Whether any registered watcher wants previous values. If not, the store need not read them,
-    /// unless watches start in the past: events keep the previous value that they were published with,
-    /// or none.
+    /// Returns whether any registered watcher wants previous values. If none does, the store can skip
+    /// reading them, unless watches may start in the past: a previous value cannot be added after
+    /// publishing.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, PrevValue, WatchOptions};
@@ -397,7 +398,7 @@ impl Hub {
         self.engine.wants_prev_value()
     }
 
-    /// The engine's counters and gauges. Takes the registry's and the history's lock briefly.
+    /// Returns the engine's counters and gauges. Briefly locks the registry and the history.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Selector};
@@ -444,8 +445,8 @@ impl Hub {
         }
     }
 
-    /// The registered watchers, for example to find slow ones. Registration and dispatch stop while the
-    /// list is made, so call this rarely if there are very many watchers.
+    /// Lists the registered watchers, for example to find slow ones. Registration and dispatch pause
+    /// while the list is built, so call this sparingly if there are very many watchers.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;

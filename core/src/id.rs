@@ -1,8 +1,8 @@
-//! The name of a watcher.
+//! Watcher IDs.
 
 use std::fmt;
 
-/// The name of a watcher within its engine. None is used twice.
+/// Identifies a watcher within its engine. IDs are never reused.
 ///
 /// ```
 /// # use kvwatch_core::Builder;

@@ -1,16 +1,17 @@
-//! Lags: the report of events that a watcher cannot get.
+//! Lags: reports of missed events.
 
 use std::fmt;
 
 use crate::change::Revision;
 
-/// A range of revisions whose events a watcher has missed for good.
+/// A range of revisions whose events a watcher has permanently missed.
 ///
-/// It arrives in the place of these events: older events were delivered before it, and newer ones follow. Not
-/// every revision of the range must have had a matching event.
+/// A lag arrives in place of those events, after all older events and before all newer ones. Some
+/// revisions in the range may have had no matching event.
 ///
-/// To continue, read the store at [`last`](Self::last) or later, and skip the events up to the revision of
-/// that read. If the lag [`heals`](Self::heals), you need not read: the next transaction makes up for it.
+/// To recover, read the store at [`last`](Self::last) or later, and skip the events up to the revision
+/// of that read. If the lag [`heals`](Self::heals), no read is needed, because the next transaction
+/// makes up for it.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change, LagReason, RecvError};
@@ -31,21 +32,21 @@ pub struct Lagged {
     pub first: Revision,
     /// The last revision of the range, inclusive.
     pub last: Revision,
-    /// Why these events are not available. If adjacent gaps have different reasons, this is the first one.
+    /// Why the events are unavailable. If adjacent gaps have different reasons, this is the first gap's
+    /// reason.
     pub reason: LagReason,
     /// Whether the transaction at `last + 1` makes up for the lag.
     ///
-    /// That transaction contains the difference since revision `first - 1`. A consumer that applies it to
-    /// exactly that state has the current state, without reading the store. There may be no matching change
-    /// in it.
+    /// That transaction contains the difference since revision `first - 1`, and may have no matching
+    /// change. Applying it to exactly that state yields the current state, without reading the store.
     ///
-    /// A state that was read at a revision inside the lag does not heal: a key that was created and deleted
-    /// within the lag would stay in it. Only [`Publisher::resync`](crate::Publisher::resync) causes such a
-    /// lag.
+    /// Do not apply it to a state that was read at a revision inside the lag: a key that was created
+    /// and deleted during the lag would remain. Only [`Publisher::resync`](crate::Publisher::resync)
+    /// produces healing lags.
     pub heals: bool,
 }
 
-/// Why events are not available: see [`Lagged`].
+/// The reason for a [`Lagged`].
 ///
 /// ```
 /// # use kvwatch_core::{Builder, LagReason, RecvError};
@@ -60,16 +61,15 @@ pub struct Lagged {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LagReason {
-    /// The history has removed them, because it was full or by
-    /// [`Publisher::compact`](crate::Publisher::compact). The store's log does not have them either, or there
-    /// is none.
+    /// The events were evicted from the full history or removed by
+    /// [`Publisher::compact`](crate::Publisher::compact), and no replay source has them.
     Removed,
-    /// A lossy publish dropped them, because the ingress was full.
+    /// A lossy publish dropped the events because the ingress was full.
     Dropped,
-    /// The store could not publish them, because its state has jumped:
-    /// [`Publisher::lost`](crate::Publisher::lost), [`Publisher::resync`](crate::Publisher::resync).
+    /// The store could not publish the events because its state jumped: see
+    /// [`Publisher::lost`](crate::Publisher::lost) and [`Publisher::resync`](crate::Publisher::resync).
     Lost,
-    /// The replay source failed several times in a row. Its errors are in `tracing`.
+    /// The replay source failed several times in a row. Its errors are logged with `tracing`.
     ReplayFailed,
 }
 

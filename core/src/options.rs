@@ -97,16 +97,16 @@ pub struct WatchOptions {
 }
 
 impl WatchOptions {
-    /// The defaults: from now on, puts and deletes, without previous values, with the builder's
-    /// capacities.
+    /// Returns the defaults: start now, deliver puts and deletes, omit previous values, and use the
+    /// builder's capacities.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The first revision to deliver. Events of past revisions come from the history. If the revision
-    /// is in the future, nothing below it is delivered. Revision 0 means the same as 1.
+    /// Sets the first revision to deliver. Past revisions come from the history. For a future revision,
+    /// the watcher delivers nothing below it. Revision 0 is treated as 1.
     ///
-    /// By default, a watch delivers the changes that are published after it was registered.
+    /// By default, a watch delivers the changes published after its registration.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchOptions};
@@ -123,7 +123,7 @@ impl WatchOptions {
 
     /// Resumes after a [`Bookmark`]: delivers everything above its revision.
     ///
-    /// The watch fails with [`OtherEpoch`](crate::WatchError::OtherEpoch) if the bookmark is of another
+    /// The watch fails with [`OtherEpoch`](crate::WatchError::OtherEpoch) if the bookmark belongs to an
     /// epoch that the engine does not [continue](crate::Builder::continues), and with
     /// [`RolledBack`](crate::WatchError::RolledBack) if the store has lost revisions that the bookmark
     /// covers.
@@ -143,7 +143,7 @@ impl WatchOptions {
         self
     }
 
-    /// Whether events carry the value that the key held before. Default: no.
+    /// Sets whether events carry the key's previous value. Default: `false`.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, PrevValue, WatchOptions};
@@ -158,7 +158,7 @@ impl WatchOptions {
         self
     }
 
-    /// The kinds of change to deliver. Default: both.
+    /// Sets the kinds of change to deliver. Default: both.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Filter, WatchOptions};
@@ -175,15 +175,15 @@ impl WatchOptions {
         self
     }
 
-    /// What happens when the watcher's queue overflows. Default: it catches up.
+    /// Sets what happens when the watcher's queue overflows. Default: [`Overflow::CatchUp`].
     pub fn overflow(mut self, overflow: Overflow) -> Self {
         self.overflow = overflow;
         self
     }
 
-    /// The maximum number of events in the watcher's queue, taken exactly. Default: the builder's
+    /// Sets the exact maximum number of events in the watcher's queue. Default: the builder's
     /// [`queue_capacity`](crate::Builder::queue_capacity). A larger transaction still fits into an
-    /// empty queue. Values above 2^32 - 1 mean 2^32 - 1.
+    /// empty queue. The value is capped at 2^32 - 1.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, WatchOptions};
@@ -197,9 +197,9 @@ impl WatchOptions {
         self
     }
 
-    /// The maximum number of bytes that the queued events keep in memory. Default: the builder's
-    /// [`queue_bytes`](crate::Builder::queue_bytes). One revision always fits into an empty queue,
-    /// and there a run of events that is shared with other watchers may hold up to twice as much.
+    /// Sets the maximum number of bytes that queued events keep in memory. Default: the builder's
+    /// [`queue_bytes`](crate::Builder::queue_bytes). One revision always fits into an empty queue, and
+    /// an empty queue also accepts a run of shared events that keeps up to twice this amount alive.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, WatchOptions};
@@ -213,10 +213,10 @@ impl WatchOptions {
         self
     }
 
-    /// Leaves out what this writer publishes through [`Publisher::by`](crate::Publisher::by). Its changes still
-    /// count towards the queue's capacity, and [`Watcher::len`](crate::Watcher::len), until the watcher
-    /// receives past them. The difference of a [`resync`](crate::Publisher::resync) is delivered, whoever
-    /// publishes it.
+    /// Skips the changes that this writer publishes through [`Publisher::by`](crate::Publisher::by).
+    /// They still count toward the queue's capacity and [`Watcher::len`](crate::Watcher::len) until the
+    /// watcher has received past them. The difference of a [`resync`](crate::Publisher::resync) is
+    /// always delivered, whoever publishes it.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchOptions, Writer};

@@ -11,10 +11,10 @@ use crate::engine::Engine;
 use crate::error::WaitError;
 use crate::sync::wait::{Waiter, park_until};
 
-/// Completes when everything up to a revision has been dispatched: from
+/// A future that completes when everything up to a revision has been dispatched. Returned by
 /// [`Hub::wait_for_async`](crate::Hub::wait_for_async).
 ///
-/// It completes with [`WaitError::Closed`] if the engine ends first. It works on any executor.
+/// It fails with [`WaitError::Closed`] if the engine ends first, and works on any executor.
 ///
 /// Cancel safe: dropping it only ends the wait.
 ///

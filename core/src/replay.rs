@@ -14,9 +14,9 @@ use crate::selector::Selector;
 /// The source must return what was published: the same changes, in the same order, under the same revisions.
 /// Write a transaction to the log before you publish it.
 ///
-/// The receiving thread or task calls the source, without a lock, for one bounded step at a time. A slow
-/// source delays only that watcher. If the source fails, the watcher gets a [`Lagged`](crate::Lagged) and
-/// continues after it.
+/// The receiving thread or task calls the source without holding a lock, one bounded step at a time, so
+/// a slow source delays only that watcher. If the source fails, the watcher gets a
+/// [`Lagged`](crate::Lagged) and resumes after it.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -60,20 +60,21 @@ pub trait Replay: Send + Sync {
     /// revision of the next commit.
     fn oldest(&self) -> Revision;
 
-    /// Reads the transactions of `request.from..=request.to`, in ascending order. A step may end early:
-    /// [`ReplayRequest`] has its limits.
+    /// Reads the transactions of `request.from..=request.to`, in ascending order. A step may end early,
+    /// at the limits in [`ReplayRequest`].
     ///
     /// # Errors
-    /// [`ReplayError::Compacted`] if `request.from` was removed, and [`ReplayError::Failed`] if the source
-    /// cannot be read. The watcher reports either as a [`Lagged`](crate::Lagged). It first tries a failed
-    /// read again.
+    /// [`ReplayError::Compacted`] if `request.from` was removed, and [`ReplayError::Failed`] if the
+    /// source cannot be read. The watcher reports either as a [`Lagged`](crate::Lagged). It retries a
+    /// failed read first.
     fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError>;
 
-    /// Returns whether the source keeps both changes if a transaction changes a key twice. Default: yes.
+    /// Returns whether the source keeps both changes if a transaction changes a key twice. Default:
+    /// `true`.
     ///
-    /// A store that keeps one version for each key and revision must return `false`. The publisher then
-    /// refuses such transactions with [`DuplicateKey`](crate::PublishErrorKind::DuplicateKey), because a
-    /// replay would differ from the live events.
+    /// A store that keeps one version per key and revision must return `false`. The publisher then
+    /// refuses such transactions with [`DuplicateKey`](crate::PublishErrorKind::DuplicateKey), because
+    /// a replay would differ from the live events.
     fn keeps_every_change(&self) -> bool {
         true
     }
@@ -95,21 +96,21 @@ pub struct ReplayRequest<'a> {
     pub from: Revision,
     /// The last revision to read.
     pub to: Revision,
-    /// The number of events after which the step should end, at the end of a transaction.
+    /// The step should end at the first transaction boundary after this many events.
     pub max_events: usize,
-    /// The number of bytes in keys, values and previous values after which the step must end, at the end of a
-    /// transaction. The watcher holds them in memory, whether they match or not.
+    /// The step must end at the first transaction boundary after this many bytes of keys, values and
+    /// previous values. The watcher holds all returned bytes in memory, whether they match or not.
     pub max_bytes: usize,
     /// Whether the watcher wants previous values. Otherwise you may return
     /// [`PrevValue::Unavailable`](crate::PrevValue::Unavailable).
     pub prev_values: bool,
-    /// The keys that the watcher wants. You may leave out changes of other keys.
+    /// The keys that the watcher wants. You may omit changes to other keys.
     pub selector: &'a Selector,
 }
 
 impl<'a> ReplayRequest<'a> {
-    /// Makes a request as the engine does, for the tests of a source. It wants previous values, and steps of
-    /// 256 events or 256 KiB.
+    /// Creates a request like the engine's, for testing a source. It asks for previous values, and for
+    /// steps of 256 events or 256 KiB.
     #[must_use]
     pub fn new(selector: &'a Selector, from: Revision, to: Revision) -> Self {
         Self {
@@ -128,7 +129,7 @@ impl<'a> ReplayRequest<'a> {
 pub struct Replayed {
     /// Transactions in ascending order, with all of their matching changes.
     pub transactions: Vec<(Revision, Vec<Change>)>,
-    /// The revision up to which the step has read. The next step starts after it.
+    /// The last revision that the step covered. The next step starts after it.
     ///
     /// It must be in `request.from..=request.to`, even if nothing matched, and not below the last
     /// transaction.

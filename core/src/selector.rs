@@ -26,7 +26,7 @@ use crate::selector::inline_key::InlineKey;
 /// | [`all`](Self::all) | every key |
 /// | [`any`](Self::any) | every key that one of its parts matches |
 ///
-/// An event that several parts match arrives once.
+/// An event that matches several parts arrives once.
 ///
 /// A range with `end <= start` and a union without parts match nothing. Watching them fails with
 /// [`WatchError::EmptyRange`] or [`WatchError::EmptyUnion`].
@@ -69,7 +69,7 @@ pub(crate) enum Part {
     All,
 }
 
-/// One part of a [`Selector`]: from [`Selector::parts`].
+/// One part of a [`Selector`], returned by [`Selector::parts`].
 ///
 /// ```
 /// # use kvwatch_core::{Selector, SelectorPart};
@@ -89,7 +89,7 @@ pub enum SelectorPart<'a> {
     Prefix(&'a [u8]),
     /// Every key from the first up to, but not including, the second.
     Range(&'a [u8], &'a [u8]),
-    /// Every key from this one on.
+    /// Every key greater than or equal to this one.
     FromKey(&'a [u8]),
     /// Every key.
     All,
@@ -140,7 +140,7 @@ impl Selector {
         }
     }
 
-    /// One key.
+    /// Selects one key.
     ///
     /// ```
     /// # use kvwatch_core::Selector;
@@ -152,7 +152,8 @@ impl Selector {
         Self::one(Part::Exact(key.as_ref().into()))
     }
 
-    /// Every key that starts with these bytes. Include the separator, or `app` matches `apple` too.
+    /// Selects every key that starts with these bytes. Include the separator, or `app` also matches
+    /// `apple`.
     ///
     /// ```
     /// # use kvwatch_core::Selector;
@@ -168,7 +169,7 @@ impl Selector {
         }
     }
 
-    /// Every key from `start` up to, but not including, `end`.
+    /// Selects every key from `start` up to, but not including, `end`.
     ///
     /// ```
     /// # use kvwatch_core::Selector;
@@ -182,7 +183,7 @@ impl Selector {
         Self::one(Part::Range(Arc::new(bounds)))
     }
 
-    /// Every key from `start` on.
+    /// Selects every key greater than or equal to `start`.
     ///
     /// ```
     /// # use kvwatch_core::Selector;
@@ -195,7 +196,7 @@ impl Selector {
         Self::one(Part::from_start(start.as_ref()))
     }
 
-    /// Every key.
+    /// Selects every key.
     ///
     /// ```
     /// # use kvwatch_core::Selector;
@@ -207,7 +208,7 @@ impl Selector {
         Self::one(Part::All)
     }
 
-    /// Every key that one of these selectors matches. Overlapping parts are merged.
+    /// Selects every key that any of these selectors matches. Overlapping parts are merged.
     ///
     /// ```
     /// # use kvwatch_core::Selector;
@@ -294,8 +295,8 @@ impl Selector {
         }
     }
 
-    /// Iterates over the merged parts of a union, sorted by their first keys. Any other selector is its only
-    /// part.
+    /// Iterates over the merged parts of a union, sorted by their first keys. Any other selector has a
+    /// single part.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;

@@ -1,20 +1,20 @@
-//! Changes, events and bookmarks in the formats of serde. Feature `serde`.
+//! Serde support for changes, events and bookmarks. Requires the `serde` feature.
 //!
 //! ```json
 //! {"revision": 7, "key": "app/port", "value": "81", "prev_value": "80"}
 //! {"revision": 8, "key": "app/port", "value": null}
 //! ```
 //!
-//! In formats for people, JSON for example, bytes are a string if they are UTF-8, and a list of
-//! numbers if not. The value of a delete is `null`. The previous value is `null` if the key did not
-//! exist, and left out if it is unavailable. A change has the same fields without the revision.
-//! Other formats have all fields, and bytes as bytes.
+//! In human-readable formats such as JSON, bytes are a string if they are valid UTF-8, and a list of
+//! numbers otherwise. The value of a delete is `null`. The previous value is `null` if the key did not
+//! exist, and omitted if it is unavailable. A change has the same fields without the revision. Binary
+//! formats include every field, and keep bytes as bytes.
 //!
-//! A bookmark is its text, such as `"5eed-42"`, because programs in JavaScript round large numbers.
-//! Other formats have its two numbers.
+//! In human-readable formats a bookmark is a string such as `"5eed-42"`, because JavaScript rounds
+//! large numbers. Binary formats store its two numbers.
 //!
-//! A value may be read by the rules for the other kind of format: serde does so for an enum with a tag,
-//! or without any. So no form of the one kind means something else in the other.
+//! Inside tagged and untagged enums, serde may read a value by the rules of the other kind of format.
+//! No representation in one kind may therefore mean something else in the other.
 
 use std::fmt;
 use std::str;

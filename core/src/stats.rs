@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::change::Revision;
 use crate::id::WatcherId;
 
-/// A snapshot of an engine's counters and gauges: from [`Hub::stats`](crate::Hub::stats).
+/// A snapshot of an engine's counters and gauges, returned by [`Hub::stats`](crate::Hub::stats).
 ///
-/// Counters start at 0 with the engine, and never decrease. Gauges show the current state. The engine runs
-/// while they are read, so two of them may not match exactly.
+/// Counters start at 0 and never decrease. Gauges show the current state. The engine keeps running
+/// while they are read, so two values may be slightly inconsistent.
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change};
@@ -30,8 +30,8 @@ pub struct Stats {
     pub dropped_events: u64,
     /// Events dispatched since the start.
     pub dispatched_events: u64,
-    /// Events queued for watchers since the start, counted once for each watcher. Events that a watcher reads
-    /// from the history are not counted.
+    /// Events queued for watchers since the start, counted once per watcher. Events that a watcher
+    /// reads from the history are not counted.
     pub queued_events: u64,
     /// How often a watcher fell behind since the start, because its queue was full or events were missing.
     pub fell_behind: u64,
@@ -57,22 +57,22 @@ pub struct Stats {
     pub ingress_capacity: usize,
 }
 
-/// The state of one watcher: from [`Hub::watchers`](crate::Hub::watchers).
+/// The state of one watcher, returned by [`Hub::watchers`](crate::Hub::watchers).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WatcherStats {
-    /// The watcher.
+    /// The watcher's ID.
     pub id: WatcherId,
     /// The revision up to which the watcher has emptied its queue. A receive takes everything at once, so
     /// some of these events may not be delivered yet.
     pub taken: Revision,
     /// The number of queued events.
     pub queued_events: usize,
-    /// Whether the watcher reads from the history, because it is slow or has started in the past.
+    /// Whether the watcher is catching up from the history, because it is slow or started in the past.
     pub is_behind: bool,
 }
 
-/// The numbers of registered watchers, by kind of selector.
+/// The number of registered watchers, by kind of selector.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WatcherCounts {
@@ -82,7 +82,7 @@ pub struct WatcherCounts {
     pub prefix: usize,
     /// Watchers of a range.
     pub range: usize,
-    /// Watchers of every key from a start on.
+    /// Watchers of every key from a start key onward.
     pub from_key: usize,
     /// Watchers of every key.
     pub all: usize,

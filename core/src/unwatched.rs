@@ -8,7 +8,8 @@ use std::task::{Context, Poll};
 use crate::engine::Engine;
 use crate::sync::wait::Waiter;
 
-/// Completes when no watcher is registered: from [`Hub::unwatched`](crate::Hub::unwatched).
+/// A future that completes when no watcher is registered. Returned by
+/// [`Hub::unwatched`](crate::Hub::unwatched).
 ///
 /// It also completes when the engine ends, because that ends every watcher. It works on any executor.
 ///

@@ -29,17 +29,17 @@ pub use iter::{Iter, TryIter};
 /// Blocking, async, polling and batch receives, iterators and the stream can be mixed freely.
 ///
 /// - **Lagging:** a slow watcher delays nobody. Its queue holds up to [`capacity`](Self::capacity)
-///   events. Beyond that it reads on from the history at its own pace, without a gap or a repeat, and
-///   then returns to live events. If the history no longer has the next event, the watcher gets
-///   [`RecvError::Lagged`] with the missed revisions, and goes on after them. With
+///   events. Beyond that it catches up from the history at its own pace, without gaps or duplicates,
+///   and then returns to live events. If the history no longer has the next event, the watcher gets
+///   [`RecvError::Lagged`] with the missed revisions, and resumes after them. With
 ///   [`Overflow::Cancel`](crate::Overflow::Cancel) it ends instead.
-/// - **Dropping:** a dropped watcher is unregistered, and its events are freed, before `drop` returns.
-///   A leaked one keeps at most what fits into its queue.
-/// - **Closing:** after the publisher is dropped, the watcher receives everything published. Then each
-///   receive returns [`RecvError::Closed`] with the reason.
+/// - **Dropping:** `drop` unregisters the watcher and frees its events before it returns. A leaked
+///   watcher holds at most one full queue.
+/// - **Closing:** after the publisher is dropped, the watcher receives everything published. Every
+///   later receive returns [`RecvError::Closed`] with the reason.
 ///
-/// A receive takes all queued events at once, in whole transactions, and keeps those that it does not
-/// return. `capacity` limits the events that are queued in addition.
+/// A receive takes all queued events at once, in whole transactions, and buffers those that it does not
+/// return. `capacity` limits the events queued in addition to that buffer.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -88,14 +88,15 @@ impl Watcher {
     /// ```
     ///
     /// # Errors
-    /// [`Lagged`](RecvError::Lagged) in the place of missed events. [`Closed`](RecvError::Closed) once
-    /// the watcher has ended, and for every later call.
+    /// [`Lagged`](RecvError::Lagged) in place of missed events. [`Closed`](RecvError::Closed) once the
+    /// watcher has ended, and on every later call.
     pub fn recv(&mut self) -> Result<Event, RecvError> {
         self.receiver.fill_until(None)?;
         Ok(self.receiver.pop())
     }
 
-    /// Returns the next event if it is available. A watcher that is behind reads on from the history.
+    /// Returns the next event if one is available, without waiting. A watcher that is behind reads it
+    /// from the history.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, TryRecvError};
@@ -110,15 +111,14 @@ impl Watcher {
     /// ```
     ///
     /// # Errors
-    /// [`Empty`](TryRecvError::Empty) if no event is there yet; otherwise as
-    /// [`recv`](Self::recv).
+    /// [`Empty`](TryRecvError::Empty) if no event is available, and the errors of [`recv`](Self::recv).
     pub fn try_recv(&mut self) -> Result<Event, TryRecvError> {
         self.receiver.try_fill()?;
         Ok(self.receiver.pop())
     }
 
-    /// Waits for the next event, for `timeout` at most. Returns an available event even if the time is
-    /// over.
+    /// Waits up to `timeout` for the next event. An available event is returned even if the timeout has
+    /// expired.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, RecvTimeoutError};
@@ -131,7 +131,7 @@ impl Watcher {
     /// ```
     ///
     /// # Errors
-    /// [`Timeout`](RecvTimeoutError::Timeout) if no event came; otherwise as
+    /// [`Timeout`](RecvTimeoutError::Timeout) if no event arrives in time, and the errors of
     /// [`recv`](Self::recv).
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Event, RecvTimeoutError> {
         self.wait(Instant::now().checked_add(timeout))?;
@@ -164,8 +164,9 @@ impl Watcher {
         Ok(self.receiver.pop())
     }
 
-    /// Waits for events and takes all available ones: whole transactions, by reference, without a cost
-    /// for each event. All of them count as delivered, read or not.
+    /// Waits for events, and takes all available ones as a batch of whole transactions. The events are
+    /// borrowed, so there is no per-event cost. They all count as delivered, whether you read them or
+    /// not.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Selector};
@@ -179,13 +180,13 @@ impl Watcher {
     /// ```
     ///
     /// # Errors
-    /// As [`recv`](Self::recv). A lag never comes with events: it is between two batches.
+    /// As [`recv`](Self::recv). A lag is reported between two batches, never inside one.
     pub fn recv_batch(&mut self) -> Result<Batch<'_>, RecvError> {
         self.receiver.fill_until(None)?;
         Ok(self.pop_all())
     }
 
-    /// Takes all events that are available, without waiting: see [`recv_batch`](Self::recv_batch).
+    /// Like [`recv_batch`](Self::recv_batch), but never waits.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, TryRecvError};
@@ -202,7 +203,7 @@ impl Watcher {
         Ok(self.pop_all())
     }
 
-    /// Waits for events, for `timeout` at most: see [`recv_batch`](Self::recv_batch).
+    /// Like [`recv_batch`](Self::recv_batch), but waits at most `timeout`.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, RecvTimeoutError};
@@ -221,11 +222,11 @@ impl Watcher {
         Ok(self.pop_all())
     }
 
-    /// Polls for the next event. If none is there yet, the waker of the last call is woken once
-    /// there is one; a thread that waits in between replaces it.
+    /// Polls for the next event. If none is available, the waker from the most recent call is woken
+    /// when one arrives. A blocking receive in between replaces that waker.
     ///
-    /// Cancel safe: an event is taken only by the call that returns it. A watcher that is behind
-    /// reads one step of the history in each call, and wakes itself if that brought nothing.
+    /// Cancel safe: only the call that returns an event consumes it. A watcher that is behind reads one
+    /// step of the history per call, and wakes itself if that step had no matching event.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -257,9 +258,9 @@ impl Watcher {
         }
     }
 
-    /// Polls until an event is available, without taking it. The next receive then returns at once.
-    /// Async functions that return a [`Batch`] need this, because a batch borrows from the watcher and
-    /// cannot leave a poll that is repeated.
+    /// Polls until an event is available, without consuming it. The next receive then returns
+    /// immediately. An async function that returns a [`Batch`] needs this, because a batch borrows from
+    /// the watcher and cannot escape a polling loop.
     ///
     /// Cancel safe: see [`poll_recv`](Self::poll_recv).
     ///
@@ -277,14 +278,14 @@ impl Watcher {
     /// ```
     ///
     /// # Errors
-    /// As [`recv`](Self::recv): a lag is reported by this call, and not again.
+    /// As [`recv`](Self::recv). A lag that this call reports is not reported again.
     pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
         self.receiver.poll_fill(cx)
     }
 
-    /// Iterates over events, blocking the thread. A lag is an `Err` item in the place of the missed
-    /// events, and an abnormal end is a last `Err` item. After a shutdown or a close the iterator just
-    /// ends.
+    /// Returns a blocking iterator over the events. A lag is an `Err` item in place of the missed
+    /// events, and an abnormal end is a final `Err` item. After a shutdown or a close, the iterator
+    /// simply ends.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -304,7 +305,7 @@ impl Watcher {
         }
     }
 
-    /// Iterates over the available events without waiting. Otherwise like [`iter`](Self::iter).
+    /// Like [`iter`](Self::iter), but yields only the available events and never waits.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -323,13 +324,13 @@ impl Watcher {
         }
     }
 
-    /// The watcher's id, which is unique within its engine.
+    /// The watcher's ID, which is unique within its engine.
     #[must_use]
     pub fn id(&self) -> WatcherId {
         self.receiver.handle.queue.id
     }
 
-    /// Waits until everything up to `revision` is in the queue, if this watcher matches it: see
+    /// Waits until every matching event up to `revision` is in the queue: see
     /// [`Hub::wait_for_async`](crate::Hub::wait_for_async).
     ///
     /// ```
@@ -347,7 +348,7 @@ impl Watcher {
         Reached::new(Arc::clone(&self.receiver.handle.engine), revision)
     }
 
-    /// The keys that this watcher receives events of.
+    /// The keys that this watcher receives events for.
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -360,8 +361,8 @@ impl Watcher {
         &self.receiver.selector
     }
 
-    /// The first revision that this watcher delivers: the requested one, or else the revision after the
-    /// last one that the publisher had claimed when the watcher was registered.
+    /// The first revision that this watcher delivers. If none was requested, this is the revision after
+    /// the last one that the publisher had claimed at registration.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -376,15 +377,14 @@ impl Watcher {
     }
 
     /// The revision up to which the watcher has delivered every matching event, or reported it as
-    /// missed. Never goes back.
+    /// missed. It never decreases.
     ///
-    /// It grows with the dispatched revisions, also while no event matches. A watcher that starts in
-    /// the future, or is behind, counts only its own position. Events that no watcher wants are
-    /// dispatched late. This call requests their dispatch, so that a later call returns a higher
-    /// revision.
+    /// Progress advances with the dispatched revisions, even while no event matches. A watcher that is
+    /// behind, or starts in the future, reports only its own position. Events that no watcher wants are
+    /// dispatched lazily; this call requests their dispatch, so a later call returns a higher revision.
     ///
-    /// To resume with another watcher, keep the [`bookmark`](Self::bookmark) instead: it also stays
-    /// before a lag that is not healed yet.
+    /// To resume with another watcher, store the [`bookmark`](Self::bookmark) instead, which also stays
+    /// before a lag until it has healed.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -405,11 +405,11 @@ impl Watcher {
     }
 
     /// The position from which another watch can resume: the [`progress`](Self::progress) with the
-    /// epoch of the engine. After a lag that [heals](crate::Lagged::heals) it stays before the lag
-    /// until the transaction that makes up for the missed events is delivered.
+    /// engine's epoch. After a lag that [heals](crate::Lagged::heals), it stays before the lag until
+    /// the healing transaction is delivered.
     ///
-    /// Store it after the received events have taken effect. A consumer that stores it earlier may miss
-    /// events after a crash, and one that stores it later receives them again.
+    /// Store it after the received events have taken effect. A consumer that stores it earlier can miss
+    /// events after a crash. One that stores it later receives them again.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchOptions};
@@ -434,9 +434,9 @@ impl Watcher {
         Bookmark { epoch, revision }
     }
 
-    /// The reason for which this watcher ends, as soon as that is decided. Events queued before the
-    /// end can still be received. If the watcher is closed before it has received all that was
-    /// published, the end of the engine becomes [`Closed`](EndReason::Closed).
+    /// The reason why this watcher ends, as soon as it is known. Events queued before the end can still
+    /// be received. If the watcher is closed before it has received everything published,
+    /// [`Closed`](EndReason::Closed) replaces the engine's end reason.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, EndReason};
@@ -475,8 +475,9 @@ impl Watcher {
         self.receiver.is_empty()
     }
 
-    /// Whether the watcher has to read the history, because its queue has overflowed or it has started in
-    /// the past. Then a receive may read for long without an event, and a poll takes one step.
+    /// Whether the watcher must read the history, because its queue overflowed or it started in the
+    /// past. In that state, a receive may read for a long time without finding an event, and a poll
+    /// reads one step.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchOptions};
@@ -495,13 +496,13 @@ impl Watcher {
         self.receiver.handle.queue.is_behind()
     }
 
-    /// The number of events that are queued at most, except for a single larger transaction.
+    /// The maximum number of queued events. A single larger transaction may exceed it.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.receiver.handle.queue.capacity as usize
     }
 
-    /// The options of this watcher without its start, to resume it elsewhere.
+    /// Returns this watcher's options without the start position, to resume it elsewhere.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Filter, WatchOptions};
@@ -530,8 +531,8 @@ impl Watcher {
             .capacity_bytes(queue.capacity_bytes)
     }
 
-    /// Ends this watcher after the queued events. It is unregistered at once, and receives go on until
-    /// they return [`EndReason::Closed`]. A watcher that is behind catches up first.
+    /// Ends this watcher after the queued events. It is unregistered immediately, and receives continue
+    /// until they return [`EndReason::Closed`]. A watcher that is behind catches up first.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -549,7 +550,7 @@ impl Watcher {
         self.receiver.handle.drain();
     }
 
-    /// Ends this watcher at once, and drops its queued events.
+    /// Ends this watcher immediately, and drops its queued events.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, EndReason, RecvError};
@@ -564,7 +565,7 @@ impl Watcher {
         self.receiver.close();
     }
 
-    /// A handle that ends this watcher from another thread, even while it waits in a receive.
+    /// Returns a handle that can end this watcher from another thread, even during a receive.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, EndReason, RecvError};

@@ -1,48 +1,48 @@
-//! Which receiver for which job.
+//! Choosing a receiver.
 //!
 //! | your code | use |
 //! | --- | --- |
 //! | reacts to each change | [`Watcher`](crate::Watcher) |
 //! | reads the current values, always up to date | [`Mirror`](crate::Mirror) |
 //! | starts with the current values, and then follows each change | [`StateWatcher`](crate::mirror::StateWatcher) |
-//! | continues where it stopped, even after a crash | [`Subscription`](crate::Subscription) |
+//! | resumes where it stopped, even after a crash | [`Subscription`](crate::Subscription) |
 //! | needs only the newest value of each key | [`Latest`](crate::Latest) |
 //! | needs only to know which keys have changed | [`Latest::keys`](crate::Latest::keys) |
-//! | makes the world match the store, and tries again what fails | [`WorkQueue`](crate::WorkQueue), fed by a `StateWatcher` |
-//! | shares the events among workers | `flume::forward`, with the feature `flume` |
+//! | reconciles the world with the store, and retries failures | [`WorkQueue`](crate::WorkQueue), fed by a `StateWatcher` |
+//! | shares the events among workers | `flume::forward`, with the `flume` feature |
 //!
-//! If you are not sure, start with a `Watcher`. Every receiver of items has the same methods, also the typed
-//! receivers of redb, SQLite and etcd:
+//! If you are unsure, start with a `Watcher`. All receivers have the same methods, including the typed
+//! receivers for redb, SQLite and etcd:
 //!
 //! | to | call |
 //! | --- | --- |
 //! | wait on a thread | `recv`, `recv_timeout`, `recv_deadline`, `iter` |
-//! | wait in a task, and yield to other tasks when busy | `recv_async`, or `next` of the stream |
+//! | wait in a task, and yield to other tasks when busy | `recv_async`, or the stream's `next` |
 //! | never wait | `try_recv`, `poll_recv` |
 //! | resume later | `bookmark` |
 //!
-//! For messages between tasks, use a channel. If there is one value and only the newest counts,
+//! To pass messages between tasks, use a channel. For the latest state of a single value,
 //! `tokio::sync::watch` is smaller and faster.
 //!
-//! If a program writes to the store too, [`WatchOptions::not_by`](crate::WatchOptions::not_by) leaves out its
-//! own writes.
+//! A program that also writes to the store can skip its own writes with
+//! [`WatchOptions::not_by`](crate::WatchOptions::not_by).
 //!
-//! # What they deliver
+//! # Comparison
 //!
 //! | | every change | the state first | whole transactions | after a restart |
 //! | --- | --- | --- | --- | --- |
-//! | [`Watcher`](crate::Watcher) | yes | no | with [`recv_batch`](crate::Watcher::recv_batch) or [`transactions`](crate::Watcher::transactions) | continues after a [`Bookmark`](crate::Bookmark) that you keep |
-//! | [`Subscription`](crate::Subscription) | yes | no | in batches | continues by itself |
+//! | [`Watcher`](crate::Watcher) | yes | no | with [`recv_batch`](crate::Watcher::recv_batch) or [`transactions`](crate::Watcher::transactions) | resumes from a [`Bookmark`](crate::Bookmark) that you store |
+//! | [`Subscription`](crate::Subscription) | yes | no | in batches | resumes automatically |
 //! | [`StateWatcher`](crate::mirror::StateWatcher) | yes | yes | no | starts with the state |
 //! | [`Mirror`](crate::Mirror) | no | yes | each view is one revision | reads the store |
-//! | [`Latest`](crate::Latest) | the newest of each key | no | no | starts anew |
+//! | [`Latest`](crate::Latest) | the newest of each key | no | no | starts over |
 //!
 //! # Settings
 //!
 //! Use a [`Mirror`](crate::Mirror). Its views are consistent, and taking one never waits. To parse each value
 //! once for all readers, use [`Mirror::watch_decoded`](crate::Mirror::watch_decoded).
 //!
-//! # A cache to invalidate
+//! # Cache invalidation
 //!
 //! Use a [`Watcher`](crate::Watcher). Remove the key of each event, and clear the cache after a lag:
 //!
@@ -67,28 +67,28 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! A reader can put an old value into the cache after its event has removed it. To prevent that, note
-//! [`hub.revision()`](crate::Hub::revision) before you read the store. Drop the value if the watcher has seen
-//! a later event of the key, or a later lag.
+//! A reader can insert a stale value after its invalidation has already arrived. To prevent that race,
+//! record [`hub.revision()`](crate::Hub::revision) before you read the store, and discard the value if
+//! the watcher has seen a later event for the key or a later lag.
 //!
 //! # An audit log
 //!
-//! Use a [`Subscription`](crate::Subscription) on a store with a [`Replay`](crate::Replay) source. A restart
-//! then leaves no hole. If a lag arrives nevertheless, log it: it names the missing revisions.
+//! Use a [`Subscription`](crate::Subscription) on a store with a [`Replay`](crate::Replay) source, so
+//! that a restart leaves no gap. If a lag still arrives, log it: it names the missing revisions.
 //!
 //! # A user interface
 //!
-//! Show the views of a [`Mirror`](crate::Mirror), and wait for the next one with
-//! [`wait_for_change`](crate::Mirror::wait_for_change). A slow display skips the states in between. To show
-//! changes rather than a state, such as prices that blink, use [`Latest`](crate::Latest). The example `sse`
-//! sends transactions to browsers.
+//! Render the views of a [`Mirror`](crate::Mirror), and wait for the next one with
+//! [`wait_for_change`](crate::Mirror::wait_for_change). A slow display skips intermediate states. To
+//! show changes instead of a state, such as flashing prices, use [`Latest`](crate::Latest). The `sse`
+//! example sends transactions to browsers.
 //!
 //! # Workers
 //!
-//! The feature `flume` forwards a watcher into a channel that workers share. If a job must survive a crash,
-//! use a [`Subscription`](crate::Subscription) instead, and acknowledge each finished job.
+//! The `flume` feature forwards a watcher into a channel that workers share. If a job must survive a
+//! crash, use a [`Subscription`](crate::Subscription) instead, and acknowledge each finished job.
 //!
 //! # A controller
 //!
 //! Feed a [`WorkQueue`](crate::WorkQueue) from a [`StateWatcher`](crate::mirror::StateWatcher), as the
-//! example `controller` does. It looks at each changed key once, however often the key changed.
+//! `controller` example does. The queue merges repeated changes of a key into one job.

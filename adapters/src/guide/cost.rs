@@ -1,4 +1,4 @@
-//! What a watch costs: memory, latency, and the threads that do the work.
+//! The cost of a watch: memory, latency, and the threads that do the work.
 //!
 //! # Memory
 //!
@@ -11,41 +11,42 @@
 //! A watcher allocates its queue when the first event arrives. Watchers of the same keys share the events in
 //! their queues.
 //!
-//! Keys and values of up to 512 bytes are copied once, when they are published. Longer ones are shared and
-//! never copied. An [`Event`](crate::Event) keeps its neighbours in memory. To keep one for long, convert it
-//! with [`to_change`](crate::Event::to_change).
+//! Keys and values of up to 512 bytes are copied once, at publish time. Longer ones are shared and
+//! never copied. An [`Event`](crate::Event) keeps its neighbours in memory, so convert it with
+//! [`to_change`](crate::Event::to_change) for long-term storage.
 //!
 //! # A slow watcher
 //!
-//! A slow watcher delays neither the publisher nor other watchers. Once its queue is full, it reads from the
-//! history at its own pace, and returns to live events when it has caught up. If the history no longer has
-//! its next event, it reads the store's log ([`Replay`](crate::Replay)) or gets a [`Lagged`](crate::Lagged).
-//! With [`Overflow::Cancel`](crate::Overflow::Cancel) it ends instead.
+//! A slow watcher delays neither the publisher nor other watchers. Once its queue is full, it catches
+//! up from the history at its own pace, and then returns to live events. If the history no longer has
+//! its next event, it reads the store's log ([`Replay`](crate::Replay)) or gets a
+//! [`Lagged`](crate::Lagged). With [`Overflow::Cancel`](crate::Overflow::Cancel) it ends instead.
 //! [`Hub::watchers`](crate::Hub::watchers) shows which watchers are behind.
 //!
 //! # The publishing thread
 //!
-//! [`publish`](crate::Publisher::publish) waits only while the ingress is full, which means that the
-//! dispatcher cannot keep up.
+//! [`publish`](crate::Publisher::publish) waits only while the ingress is full, which happens when the
+//! dispatcher falls behind.
 //!
-//! A publish often dispatches its events by itself and wakes one or two watchers, because waking another
-//! thread would take longer. Receives can do the same for other watchers. **Wakers therefore run inside
-//! `publish` and inside receives, and must return at once.**
+//! A publish often dispatches its own events and wakes one or two watchers, because that is faster than
+//! waking the dispatcher's thread. A receive can do the same for other watchers. **Wakers therefore run
+//! inside `publish` and inside receives, and must return promptly.**
 //!
-//! With many watchers of one key this can take long. If a commit must not wait for it, turn it off with
-//! [`Builder::inline_dispatch(false)`](crate::Builder::inline_dispatch). The dispatcher's thread then does
-//! all of it.
+//! Dispatching can take a while if many watchers match. To keep it off the commit path, set
+//! [`Builder::inline_dispatch(false)`](crate::Builder::inline_dispatch). The dispatcher's thread then
+//! does all the work.
 //!
-//! # Each event
+//! # Cost per event
 //!
-//! | watched | work for each event |
+//! | watched | work per event |
 //! | --- | --- |
 //! | nothing that matches | a check of a few counters; no thread wakes |
-//! | keys | one hash look-up |
-//! | prefixes | one hash look-up for each different length of a prefix |
-//! | ranges | a search in a tree |
+//! | keys | one hash lookup |
+//! | prefixes | one hash lookup per distinct prefix length |
+//! | ranges | a tree search |
 //!
-//! A [`Filter`](crate::Filter) applies before an event is queued. Events that it drops take no room and wake
-//! nobody.
+//! A [`Filter`](crate::Filter) applies before an event is queued, so filtered events use no capacity
+//! and wake nobody.
 //!
-//! `make bench` measures all of this beside other crates, and `make memory` the memory of watchers.
+//! `make bench` measures these costs against other crates, and `make memory` measures the memory per
+//! watcher.

@@ -1,48 +1,48 @@
-//! What a watcher can rely on, and what the store must do for it.
+//! What a watcher can rely on, and what the store must do in return.
 //!
 //! | promise | a watcher can rely on | the store must |
 //! | --- | --- | --- |
-//! | ordered | revisions never go back | publish in the order of its commits: see [writers](crate::guide::writers) |
+//! | ordered | revisions never go backwards | publish in commit order: see [writers](crate::guide::writers) |
 //! | unique | no event arrives twice. After a restart, events after the last bookmark arrive again | publish each change once |
-//! | reliable | no matching event is missing, unless a [`Lagged`](crate::Lagged) in its place names the revisions | publish every commit, or report it with [`lost`](crate::Publisher::lost) |
+//! | reliable | every matching event arrives, or a [`Lagged`](crate::Lagged) in its place names the missed revisions | publish every commit, or report it with [`lost`](crate::Publisher::lost) |
 //! | atomic | the events of a transaction arrive together, and no lag splits them | publish a transaction with one call |
-//! | resumable | a watch from a past revision starts there, or fails at once and names the oldest revision available | keep a log for what the history no longer holds: [`Replay`](crate::Replay) |
-//! | bookmarkable | everything up to [`bookmark`](crate::Watcher::bookmark) was delivered or reported as missed | keep its revisions and its [`Lineage`](crate::Lineage) over a restart |
-//! | exact start | a new watch delivers exactly what is published after the call | commit a change before it publishes it |
+//! | resumable | a watch from a past revision starts there, or fails immediately and names the oldest available revision | keep a log of the events that the history evicts: [`Replay`](crate::Replay) |
+//! | bookmarkable | everything up to [`bookmark`](crate::Watcher::bookmark) was delivered or reported as missed | keep its revisions and its [`Lineage`](crate::Lineage) across restarts |
+//! | exact start | a new watch delivers exactly the events published after the call | commit a change before it publishes it |
 //! | isolated | a slow, stuck, leaked or panicking watcher delays nobody and holds a bounded amount of memory | – |
-//! | clean | a dropped watcher is gone at once. A shutdown first delivers what was published | – |
-//! | no hidden resources | an engine has one thread: the one of [`spawn`](crate::Builder::spawn), or your own | – |
+//! | clean | a dropped watcher is removed immediately. A shutdown first delivers everything published | – |
+//! | no hidden resources | an engine has one thread: the one from [`spawn`](crate::Builder::spawn), or your own | – |
 //!
 //! # The store crashes between a commit and its publish
 //!
-//! The watchers of this process are gone too, so nobody has seen a later event. Restart the engine with the
-//! store's last committed revision ([`start_revision`](crate::Builder::start_revision)) and its
-//! [`Lineage`](crate::Lineage). Do not publish the commit again. A consumer that continues from its bookmark
-//! gets the commit from the store's log. Without a log, its watch fails with
+//! The watchers in this process are gone too, so nobody has seen a later event. Restart the engine with
+//! the store's last committed revision ([`start_revision`](crate::Builder::start_revision)) and its
+//! [`Lineage`](crate::Lineage). Do not publish the commit again. A consumer that resumes from its
+//! bookmark gets the commit from the store's log. Without a log, its watch fails with
 //! [`Compacted`](crate::WatchError::Compacted), and it reads the store.
 //!
 //! # The store loses its last commits
 //!
-//! Consumers may have seen them. With a [`Lineage`](crate::Lineage), the engine refuses their bookmarks with
-//! [`RolledBack`](crate::WatchError::RolledBack), and they read the store. Without one, they silently miss
-//! the new commits that get the same revisions.
+//! Consumers may have seen them. With a [`Lineage`](crate::Lineage), the engine refuses their bookmarks
+//! with [`RolledBack`](crate::WatchError::RolledBack), and they read the store. Without one, they
+//! silently miss the new commits that reuse those revisions.
 //!
 //! # A consumer crashes between an event and its effect
 //!
-//! | the bookmark is kept | after a crash |
+//! | the bookmark is stored | after a crash |
 //! | --- | --- |
 //! | after the effect | events arrive again: at least once |
 //! | in the same transaction as the effect, for whole transactions | exactly once: `RedbPositions::store_in` |
-//! | before the effect | events are lost. Never do this |
+//! | before the effect | events can be lost. Never do this |
 //!
 //! # The store's state jumps
 //!
 //! A Raft follower that installs a snapshot has not seen every entry. It publishes the difference with
-//! [`resync`](crate::Publisher::resync). Watchers get a lag that [heals](crate::Lagged::heals), then the
-//! difference. Before a store is put back to a backup, it calls [`reset`](crate::Publisher::reset). Its next
-//! engine has a new epoch.
+//! [`resync`](crate::Publisher::resync). Watchers get a lag that [heals](crate::Lagged::heals), then
+//! the difference. Before a store is restored from a backup, it calls
+//! [`reset`](crate::Publisher::reset). Its next engine has a new epoch.
 //!
 //! # The publisher drops events
 //!
-//! [`publish_lossy`](crate::Publisher::publish_lossy) never waits. It reports what it drops to every watcher
-//! as a lag.
+//! [`publish_lossy`](crate::Publisher::publish_lossy) never waits. Every watcher gets a lag for the
+//! changes that it drops.

@@ -1,7 +1,7 @@
-//! Shutting down while watchers and streams are open.
+//! Graceful shutdown with open watchers and streams.
 //!
-//! End the publisher first. Each watcher still receives everything that was published. Then blocking loops
-//! end, streams return `None`, and consumers can finish by themselves:
+//! Shut down the publisher first. Each watcher still receives everything published. Blocking loops then
+//! end and streams return `None`, so consumers finish on their own:
 //!
 //! ```
 //! use futures::StreamExt;
@@ -39,13 +39,13 @@
 //! | all watchers, without waiting | drop the publisher |
 //! | all watchers of a redb or SQLite database | `WatchedDatabase::shutdown` or `Driver::shutdown`, or drop it |
 //! | one watcher, after the events in its queue | [`Closer::drain`](crate::Closer::drain) |
-//! | one watcher, at once | [`Closer::close`](crate::Closer::close), or drop the watcher |
+//! | one watcher, immediately | [`Closer::close`](crate::Closer::close), or drop the watcher |
 //!
-//! A [`Closer`](crate::Closer) comes from [`Watcher::closer`](crate::Watcher::closer). It works from any
-//! thread, also while the watcher waits for an event.
+//! Get a [`Closer`](crate::Closer) from [`Watcher::closer`](crate::Watcher::closer). It works from any
+//! thread, even while the watcher is waiting for an event.
 //!
 //! # Servers
 //!
-//! A server that waits for its open connections waits for the streams on them. End the publisher before you
-//! wait for the server, and each stream ends once its client has the last event. Drop the streams of clients
-//! that do not read, after a time limit of your own.
+//! A server that drains its connections also waits for the streams on them. Shut down the publisher
+//! before you drain the server, so that each stream ends once its client has the last event. Set a time
+//! limit, and then drop the streams of clients that do not read.

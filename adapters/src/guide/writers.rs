@@ -1,3 +1,3 @@
-//! Several writers: where to publish, so that events have the order of the commits.
+//! Multiple writers: where to publish so that events arrive in commit order.
 // `kvwatch-tests` runs the programs, which need other crates.
 #![cfg_attr(not(doctest), doc = include_str!("writers.md"))]

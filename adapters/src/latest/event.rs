@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{Change, EventKind, PrevValue, Revision};
 
-/// The newest event of a key: from [`Latest`](super::Latest). It owns its data.
+/// The newest event of a key, delivered by [`Latest`](super::Latest). It owns its data.
 ///
 /// ```
 /// use kvwatch::{Builder, Change, WatcherExt};
@@ -30,7 +30,7 @@ pub struct LatestEvent {
 }
 
 impl LatestEvent {
-    /// The revision of the transaction that this event is part of.
+    /// The revision of this event's transaction.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
@@ -54,9 +54,8 @@ impl LatestEvent {
         self.change.value()
     }
 
-    /// The value of the key before this event. If older events of the key were replaced, it is
-    /// not the value that was received last. See
-    /// [`Event::prev_value`](crate::Event::prev_value).
+    /// The value of the key before this event. If older events of the key were replaced, this differs
+    /// from the last value that you received. See [`Event::prev_value`](crate::Event::prev_value).
     #[must_use]
     pub fn prev_value(&self) -> &PrevValue {
         self.change.prev_value()

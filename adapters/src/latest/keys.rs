@@ -6,10 +6,10 @@ use super::Latest;
 use crate::receives::ReceiveState;
 use crate::{Bookmark, Bytes, RecvError, Watcher};
 
-/// Delivers the keys that have changed, without their values: from [`Latest::keys`].
+/// Delivers the keys that have changed, without their values. Returned by [`Latest::keys`].
 ///
-/// It is for consumers that read the current value elsewhere, such as a cache that drops entries or a
-/// controller with a [`WorkQueue`](crate::WorkQueue). Otherwise it behaves as [`Latest`].
+/// Use it if the consumer reads current values elsewhere, like a cache that drops entries or a
+/// controller with a [`WorkQueue`](crate::WorkQueue). In all other respects it behaves like [`Latest`].
 #[derive(Debug)]
 #[must_use = "dropping it unregisters its watcher"]
 pub struct ChangedKeys {
@@ -18,7 +18,8 @@ pub struct ChangedKeys {
 }
 
 impl Latest {
-    /// Delivers only the keys. A key that changes several times before it is received comes once.
+    /// Delivers only the keys. A key that changes several times before it is received is delivered
+    /// once.
     ///
     /// ```
     /// use kvwatch::{Builder, Change, Selector, WatcherExt};
@@ -51,7 +52,7 @@ impl ChangedKeys {
         polled.map_ok(|event| event.key().clone())
     }
 
-    /// The watcher, for its progress, its id or a [`Closer`](crate::Closer).
+    /// Borrows the watcher, for example for its progress, its ID or a [`Closer`](crate::Closer).
     pub fn get_ref(&self) -> &Watcher {
         self.latest.get_ref()
     }

@@ -1,15 +1,15 @@
-//! Ends a mirror from another thread or task.
+//! Ending a mirror from another thread or task.
 
 use std::fmt;
 use std::sync::Arc;
 
 use super::signal::DriverSignal;
 
-/// A handle that ends a mirror from another thread or task: from
+/// A handle that ends a mirror from another thread or task. Returned by
 /// [`MirrorDriver::closer`](super::MirrorDriver::closer).
 ///
-/// If the driver does not run at the moment, the mirror ends when it runs next. After the driver is
-/// dropped, closing has no effect. Dropping a closer has no effect either.
+/// If the driver is not running, the mirror ends the next time it runs. Closing has no effect after the
+/// driver is dropped. Dropping a closer does not close the mirror.
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
@@ -35,9 +35,9 @@ impl MirrorCloser {
         Self { driver }
     }
 
-    /// Ends the mirror. The driver finishes the step that it is in, applies nothing more and
-    /// returns [`EndReason::Closed`](crate::EndReason::Closed). A reader that blocks is waited for;
-    /// an async read of the store is dropped. Further calls have no effect.
+    /// Ends the mirror. The driver finishes its current step, applies nothing more, and returns
+    /// [`EndReason::Closed`](crate::EndReason::Closed). It waits for a blocking read of the store, and
+    /// drops an async one. Further calls have no effect.
     pub fn close(&self) {
         self.driver.close();
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::entry::{Entry, Raw};
 use super::view::View;
 
-/// A key whose value is not the same in two views: from [`View::diff`].
+/// A key whose value differs between two views. Returned by [`View::diff`].
 ///
 /// ```
 /// # use kvwatch::{mirror::{Snapshot, View}};
@@ -23,9 +23,9 @@ use super::view::View;
 pub struct Difference<'a, T = Raw> {
     /// The key.
     pub key: &'a Bytes,
-    /// What the older view has. `None` if the key was created since.
+    /// The entry in the older view, or `None` if the key was created since.
     pub old: Option<&'a Entry<T>>,
-    /// What the newer view has. `None` if the key is gone.
+    /// The entry in the newer view, or `None` if the key was deleted.
     pub new: Option<&'a Entry<T>>,
 }
 
@@ -40,11 +40,11 @@ impl<T> fmt::Debug for Difference<'_, T> {
 }
 
 impl<T> View<T> {
-    /// The keys whose values differ from those of an older view of the same mirror, in order. For a
-    /// consumer that has missed events, and now has the state before and the state after.
+    /// Iterates in key order over the keys that differ from an older view of the same mirror. Use this
+    /// when a consumer has missed events, but has the states before and after.
     ///
-    /// It compares every key of both views. [`Mirror::watch_state`](super::Mirror::watch_state)
-    /// brings the changes one by one instead.
+    /// This compares every key of both views. [`Mirror::watch_state`](super::Mirror::watch_state)
+    /// delivers changes one by one instead.
     ///
     /// ```
     /// use kvwatch::mirror::Snapshot;

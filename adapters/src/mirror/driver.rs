@@ -1,4 +1,4 @@
-//! The ways to run a mirror, on a thread or in a task.
+//! Running a mirror on a thread or in a task.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -23,27 +23,27 @@ use crate::{Backoff, EndReason, Hub, Revision, Selector, WatchError};
 /// The number of steps after which a task yields.
 const STEPS_PER_POLL: usize = 16;
 
-/// Keeps a [`Mirror`] up to date while it runs: on a thread with [`run`](Self::run), in a task of any
-/// executor with [`run_async`](Self::run_async), or step by step with [`step`](Self::step). These can
-/// be mixed.
+/// Keeps a [`Mirror`] up to date while it runs: on a thread with [`run`](Self::run), in a task on any
+/// executor with [`run_async`](Self::run_async), or step by step with [`step`](Self::step). You can mix
+/// these methods.
 ///
-/// - **Lagging:** a slow driver delays neither the publisher nor other watchers. It catches up as a
-///   [`Watcher`](crate::Watcher) does, and readers see an older state meanwhile.
+/// - **Lagging:** a slow driver delays neither the publisher nor other watchers. It catches up like a
+///   [`Watcher`](crate::Watcher), and readers see an older state meanwhile.
 /// - **Dropping** it unregisters its watcher. Readers keep the last state, and every wait returns
 ///   [`MirrorEnd::Dropped`].
 /// - **Closing:** after the publisher is dropped, the driver applies everything published, and then the
 ///   mirror ends.
 /// - **Resets:** after [`Publisher::reset`](crate::Publisher::reset), the driver applies everything
-///   published, and then the mirror ends. If it needs a read of the store for that, the mirror ends at
-///   once, because the read could return the other state.
+///   published, and then the mirror ends. If that would require a reload, the mirror ends immediately,
+///   because the store may already hold the new state.
 /// - **Without readers** the driver continues until it is dropped or [closed](Self::closer).
 ///
 /// # When a read of the store fails
 ///
 /// The step returns the error and changes nothing: readers keep the last state, the watcher stays
-/// registered, and readers that wait keep waiting. The next step reads again; the caller decides
-/// when, and how often, or leaves that to [`run_retrying`](Self::run_retrying). The same holds for
-/// a read that is too old and for one that would move readers back: see [`MirrorError`].
+/// registered, and waiting readers keep waiting. The next step retries the read. You decide when and
+/// how often, or leave that to [`run_retrying`](Self::run_retrying). The same applies to a read that is
+/// too old, or older than the current view: see [`MirrorError`].
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
@@ -67,15 +67,14 @@ const STEPS_PER_POLL: usize = 16;
 ///
 /// # When the watcher lags
 ///
-/// A lag that [heals](crate::Lagged::heals) needs no read of the store: the next transaction makes
-/// up for it, and readers see one step from the state before it to the state after it. So a jump of
-/// the store's state ([`Publisher::resync`](crate::Publisher::resync)) does not make every mirror
-/// read the store at once.
+/// A lag that [heals](crate::Lagged::heals) needs no reload. The next transaction makes up for it, and
+/// readers move from the state before the lag to the state after it in one step. A
+/// [`Publisher::resync`](crate::Publisher::resync) therefore does not make every mirror reload at once.
 ///
-/// If the history no longer holds the events that the watcher needs, the store is read again. If
-/// more is published during that read than the queue and the history hold, the watcher lags again;
-/// each read still shows readers a newer state. So let the queue or the history hold the events
-/// that are published while the store is read.
+/// If the history no longer holds the events that the watcher needs, the driver reloads from the store.
+/// If more is published during that read than the queue and the history can hold, the watcher lags
+/// again, although each reload still gives readers a newer state. To avoid repeated reloads, size the
+/// queue or the history for the events published during one read.
 #[must_use = "a mirror is only kept up to date while its driver runs"]
 pub struct MirrorDriver<R, T = Raw> {
     updater: Updater<R, T>,
@@ -84,8 +83,8 @@ pub struct MirrorDriver<R, T = Raw> {
 }
 
 impl Mirror {
-    /// Mirrors the keys that `selector` matches. Registers the watch at once; the store is read
-    /// with `reader` when the driver runs.
+    /// Mirrors the keys that `selector` matches. The watch is registered immediately, and the driver
+    /// reads the store with `reader` when it runs.
     ///
     /// ```
     /// # use kvwatch::{Builder, Selector};
@@ -112,7 +111,7 @@ impl Mirror {
         Self::watch_with(hub, selector, MirrorOptions::new(), reader)
     }
 
-    /// [`watch`](Self::watch) with options for the watch.
+    /// Like [`watch`](Self::watch), with options.
     ///
     /// # Errors
     /// See [`WatchError`].
@@ -128,15 +127,12 @@ impl Mirror {
 }
 
 impl<T> Mirror<T> {
-    /// [`watch_with`](Mirror::watch_with) for values in a format. `decode` gets each key with its
-    /// new value, on the thread that runs the driver, and returns what readers find in
-    /// [`Entry::decoded`](super::Entry::decoded), or `None` for a key that the mirror leaves out.
-    /// So a value is decoded once, however many readers there are. After a lag, each value that is
-    /// read again is decoded again. If `decode` panics, so does the step, and the next one reads the
-    /// store.
+    /// Like [`watch_with`](Mirror::watch_with), but decodes each value once for all readers. The driver
+    /// calls `decode` with each key and its new value. Readers find the result in
+    /// [`Entry::decoded`](super::Entry::decoded). If it is `None`, the mirror omits the key. A reload
+    /// decodes every value again. If `decode` panics, the step panics too, and the next step reloads.
     ///
-    /// Keep the error of a value that does not decode: then readers see it in the place of the
-    /// value.
+    /// Return the error for a value that fails to decode, so that readers see it in place of the value.
     ///
     /// ```
     /// use kvwatch::mirror::{Entry, Mirror, MirrorOptions, Snapshot, SnapshotRequest};
@@ -215,8 +211,8 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         block_on(self.run_async())
     }
 
-    /// [`run`](Self::run) as a future, on any executor. A reader that blocks, blocks the thread of
-    /// the executor.
+    /// The async version of [`run`](Self::run), for any executor. A blocking reader blocks the
+    /// executor's thread.
     ///
     /// Cancel safe: no event is lost. A read of the store that was in progress is dropped, and the
     /// next step starts it again.
@@ -246,13 +242,13 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         }
     }
 
-    /// [`run`](Self::run), but a read of the store that fails is tried again after a delay, until
-    /// the engine ends: then once more, at once. [`Mirror::health`] has the last error, and `tracing`
-    /// each.
+    /// Like [`run`](Self::run), but retries a failed read of the store after a delay. When the engine
+    /// ends, it retries once more, immediately. [`Mirror::health`] reports the last error, and every
+    /// error is logged with `tracing`.
     ///
     /// # Errors
-    /// [`MirrorError::Ended`] if the end is abnormal; the error of a read that fails after the engine
-    /// has ended.
+    /// [`MirrorError::Ended`] if the end is abnormal, or the error of a read that fails after the
+    /// engine has ended.
     pub fn run_retrying(&mut self, backoff: Backoff) -> Result<EndReason, MirrorError<R::Error>> {
         loop {
             match self.run() {
@@ -266,8 +262,8 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         }
     }
 
-    /// [`run_retrying`](Self::run_retrying) as a future. `sleep` makes the timer: the `sleep`
-    /// function of the program's runtime.
+    /// The async version of [`run_retrying`](Self::run_retrying). Pass your runtime's `sleep` function
+    /// for the delays.
     ///
     /// ```
     /// # use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
@@ -284,7 +280,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// # }
     /// ```
     ///
-    /// Cancel safe, as [`run_async`](Self::run_async) is.
+    /// Cancel safe, like [`run_async`](Self::run_async).
     ///
     /// # Errors
     /// As [`run_retrying`](Self::run_retrying).
@@ -355,8 +351,8 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     /// Runs one step without waiting for events: returns [`Step::Idle`] if none is available. If
     /// the step reads the store, it waits for that read, blocking the thread.
     ///
-    /// It also moves the view to the last dispatched revision, so a commit that the selector does
-    /// not match moves the revision of the view.
+    /// It also advances the view to the last dispatched revision, even if no commit matched the
+    /// selector.
     ///
     /// ```
     /// use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest, Step};
@@ -383,9 +379,9 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
         }
     }
 
-    /// [`step`](Self::step) as a future, on any executor.
+    /// The async version of [`step`](Self::step), for any executor.
     ///
-    /// Cancel safe, as [`run_async`](Self::run_async) is.
+    /// Cancel safe, like [`run_async`](Self::run_async).
     ///
     /// # Errors
     /// As [`run`](Self::run).
@@ -400,12 +396,12 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
 }
 
 impl<R, T> MirrorDriver<R, T> {
-    /// A handle for readers.
+    /// Returns a handle for readers.
     pub fn mirror(&self) -> Mirror<T> {
         Mirror::new(Arc::clone(self.updater.shared()))
     }
 
-    /// A handle that ends the mirror from another thread or task, while this driver runs.
+    /// Returns a handle that ends the mirror from another thread or task while this driver runs.
     ///
     /// ```
     /// # use kvwatch::{Builder, EndReason, Selector};

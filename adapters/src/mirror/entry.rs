@@ -1,4 +1,4 @@
-//! What a mirror holds for a key.
+//! The entries of a mirror.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::Revision;
 
-/// What a [`View`](super::View) has in place of decoded values if its mirror does not decode any.
+/// The placeholder for decoded values in the [`View`](super::View) of a mirror that does not decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Raw(());
 
@@ -42,21 +42,20 @@ impl<T> Entry<T> {
         }
     }
 
-    /// The value, as it is in the store.
+    /// The raw value.
     #[must_use]
     pub fn value(&self) -> &Bytes {
         &self.value
     }
 
-    /// What the mirror has made of the value: see
-    /// [`Mirror::watch_decoded`](super::Mirror::watch_decoded).
+    /// The decoded value: see [`Mirror::watch_decoded`](super::Mirror::watch_decoded).
     #[must_use]
     pub fn decoded(&self) -> &T {
         &self.decoded
     }
 
-    /// The revision of the last change of the key. If the store was read without the revisions of
-    /// its keys, it is the revision of that read for each key that has not changed since.
+    /// The revision of the key's last change. If the snapshot had no per-key revisions and the key has
+    /// not changed since, this is the snapshot's revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision

@@ -1,4 +1,4 @@
-//! The errors of a mirror, and the reasons of its end.
+//! A mirror's errors, health and end reasons.
 
 use std::error::Error;
 use std::fmt;
@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use crate::{EndReason, MAX_REVISION, Revision, Selector, WatchError};
 
-/// The error of a step of a [`MirrorDriver`](super::MirrorDriver).
+/// The error returned by a step of a [`MirrorDriver`](super::MirrorDriver).
 ///
-/// Every error but [`Ended`](Self::Ended) leaves the driver as it was before the step: readers keep
-/// the last state, readers that wait keep waiting, the watcher stays registered, and the next step
-/// tries again. The caller decides when that is; the driver does not wait between two tries.
+/// Every error except [`Ended`](Self::Ended) leaves the driver unchanged: readers keep the last state,
+/// waiting readers keep waiting, the watcher stays registered, and the next step retries. The driver
+/// adds no delay between attempts.
 ///
-/// `E` is the [`Error`](super::SnapshotReader::Error) of the reader.
+/// `E` is the reader's [`Error`](super::SnapshotReader::Error).
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, MirrorError, Snapshot, SnapshotRequest};
@@ -49,13 +49,12 @@ pub enum MirrorError<E> {
         /// The revision that readers see.
         applied: Revision,
     },
-    /// The read has a revision that cannot be published: it must be at most
-    /// [`MAX_REVISION`](crate::MAX_REVISION).
+    /// The read has an invalid revision, above [`MAX_REVISION`](crate::MAX_REVISION).
     Revision {
         /// The revision of the read.
         revision: Revision,
     },
-    /// The read is older than the watcher, and a new watcher after it was refused.
+    /// The read is older than the watcher's start, and registering a watcher at that revision failed.
     Watch(WatchError),
     /// The mirror has ended abnormally. Every further step returns the same error.
     Ended(EndReason),
@@ -106,8 +105,8 @@ impl<E: fmt::Display> fmt::Display for MirrorError<E> {
     }
 }
 
-/// The error of the reader is part of the message, not a source. So it need not implement `Error`:
-/// a string or a boxed error will do.
+/// The reader's error is part of the message instead of a source, so it need not implement `Error`. A
+/// string or a boxed error works too.
 impl<E: fmt::Debug + fmt::Display> Error for MirrorError<E> {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
@@ -117,7 +116,7 @@ impl<E: fmt::Debug + fmt::Display> Error for MirrorError<E> {
     }
 }
 
-/// How a mirror is doing: from [`Mirror::health`](super::Mirror::health).
+/// The state of a mirror, returned by [`Mirror::health`](super::Mirror::health).
 ///
 /// ```
 /// # use kvwatch::{Builder, Selector};
@@ -132,16 +131,15 @@ impl<E: fmt::Debug + fmt::Display> Error for MirrorError<E> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Health {
-    /// The store was not read yet, and no read has failed.
+    /// The store has not been read yet, and no read has failed.
     Loading,
-    /// Readers see the state that the driver has reached. If it runs, that is the current one.
+    /// Readers see the state that the driver has reached, which is current while the driver runs.
     Following,
-    /// The store is read again, because events were missed. Readers keep the last state.
+    /// The mirror is reloading after missed events. Readers keep the last state.
     Resyncing,
-    /// The store must be read, for the first time or after a lag, and that fails. Readers keep the
-    /// last state.
+    /// The initial read or a reload is failing. Readers keep the last state.
     Failing {
-        /// How many reads have failed in a row.
+        /// The number of consecutive failed reads.
         reads: u32,
         /// The last error.
         error: Arc<str>,
@@ -150,7 +148,7 @@ pub enum Health {
     Ended(MirrorEnd),
 }
 
-/// The reason for which [`Mirror::watch_state`](super::Mirror::watch_state) was refused.
+/// The error returned by [`Mirror::watch_state`](super::Mirror::watch_state).
 ///
 /// ```
 /// # use kvwatch::{Builder, Selector};
@@ -165,9 +163,9 @@ pub enum Health {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchStateError {
-    /// The mirror does not hold all the keys. Mirror them too, or watch fewer.
+    /// The mirror does not hold all the requested keys. Mirror more keys, or watch fewer.
     NotMirrored {
-        /// The keys that were asked for.
+        /// The requested keys.
         wanted: Selector,
         /// The keys that the mirror holds.
         mirrored: Selector,
@@ -196,7 +194,7 @@ impl From<WatchError> for WatchStateError {
     }
 }
 
-/// Why a mirror is no longer kept up to date: from
+/// Why a mirror is no longer kept up to date, as returned by
 /// [`Mirror::end_reason`](super::Mirror::end_reason). The last state stays readable.
 ///
 /// ```
@@ -212,9 +210,9 @@ impl From<WatchError> for WatchStateError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum MirrorEnd {
-    /// The watcher ended, or the mirror was closed. If the watcher ended, every event before its
-    /// end has been applied. Only after a [`SourceReset`](EndReason::SourceReset) some may be
-    /// missing: the store is not read any more to make up for a lag.
+    /// The watcher ended, or the mirror was closed. If the watcher ended, every earlier event has been
+    /// applied. The exception is [`SourceReset`](EndReason::SourceReset), after which the mirror no
+    /// longer reloads to make up for a lag.
     Watch(EndReason),
     /// The driver was dropped.
     Dropped,
@@ -229,8 +227,7 @@ impl fmt::Display for MirrorEnd {
     }
 }
 
-/// The error of a wait for a revision of a mirror: of
-/// [`Mirror::wait_for`](super::Mirror::wait_for) and its async form.
+/// The error returned by [`Mirror::wait_for`](super::Mirror::wait_for) and its async variant.
 ///
 /// ```
 /// # use kvwatch::{Builder, Selector};
@@ -249,14 +246,14 @@ impl fmt::Display for MirrorEnd {
 pub enum MirrorWaitError {
     /// The revision was not applied in time.
     Timeout {
-        /// The revision that the wait was for.
+        /// The awaited revision.
         wanted: Revision,
         /// The last applied revision. `None` before the first read of the store.
         applied: Option<Revision>,
     },
     /// The mirror ended before that revision was applied.
     Closed {
-        /// The revision that the wait was for.
+        /// The awaited revision.
         wanted: Revision,
         /// The last applied revision. `None` before the first read of the store.
         applied: Option<Revision>,

@@ -14,10 +14,9 @@ use super::view::View;
 use crate::thread_waker::{block_until, deadline_after};
 use crate::{Hub, Revision, Selector};
 
-/// A handle for readers of a mirror. It is cheap to clone and can be used from any thread.
+/// A handle for reading a mirror. It is cheap to clone and usable from any thread.
 ///
-/// - **Slow readers** delay nobody. A view that is kept holds the values that have been overwritten
-///   since.
+/// - **Slow readers** delay nobody. An old view keeps its overwritten values in memory.
 /// - **Dropping** a handle does not affect the driver or other handles.
 /// - **If the driver lags or does not run,** readers see an older state, and
 ///   [`wait_for`](Self::wait_for) waits.
@@ -59,8 +58,8 @@ impl<T> Mirror<T> {
         Self { shared }
     }
 
-    /// The current state. `None` until the store has been read for the first time; to wait for
-    /// that, wait for revision 0.
+    /// Returns the current state, or `None` until the initial read completes. To wait for that read,
+    /// wait for revision 0.
     ///
     /// ```
     /// # use kvwatch::{Builder, Selector};
@@ -78,9 +77,9 @@ impl<T> Mirror<T> {
         self.shared.view()
     }
 
-    /// The state at a revision. `None` if the mirror has not come there yet, if it no longer holds
-    /// that state ([`MirrorOptions::past_views`](super::MirrorOptions::past_views)), or if it never
-    /// knew it, because it has missed events there.
+    /// Returns the state at a revision. Returns `None` if the mirror has not reached that revision, no
+    /// longer holds it ([`MirrorOptions::past_views`](super::MirrorOptions::past_views)), or skipped it
+    /// because of a lag.
     ///
     /// ```
     /// use kvwatch::mirror::{Mirror, MirrorOptions, Snapshot, SnapshotRequest};
@@ -105,11 +104,11 @@ impl<T> Mirror<T> {
         self.shared.view_at(revision)
     }
 
-    /// Waits until every event up to `revision` has been applied, for at most `timeout`, blocking
-    /// the thread. Returns the state then, which is at that revision or a later one.
+    /// Blocks for at most `timeout`, until every event up to `revision` has been applied. Returns a
+    /// view at that revision or a later one.
     ///
-    /// A writer that waits for the revision of its own write reads that write back. The selector
-    /// need not match any event of `revision`, and the revision need not be published yet.
+    /// To read your own write, wait for its revision. The revision need not match the selector, and
+    /// need not be published yet.
     ///
     /// ```
     /// use kvwatch::mirror::{Mirror, MirrorWaitError, Snapshot, SnapshotRequest};
@@ -128,7 +127,7 @@ impl<T> Mirror<T> {
     /// ```
     ///
     /// # Errors
-    /// [`Timeout`](MirrorWaitError::Timeout) if that takes longer;
+    /// [`Timeout`](MirrorWaitError::Timeout) if the timeout expires, and
     /// [`Closed`](MirrorWaitError::Closed) if the mirror ends before that revision.
     pub fn wait_for(
         &self,
@@ -138,7 +137,7 @@ impl<T> Mirror<T> {
         self.wait_for_async(revision).block(timeout)
     }
 
-    /// [`wait_for`](Self::wait_for) as a future, on any executor and without a timeout.
+    /// The async version of [`wait_for`](Self::wait_for), for any executor and without a timeout.
     ///
     /// Cancel safe: it only waits.
     ///
@@ -166,12 +165,11 @@ impl<T> Mirror<T> {
         self.wait(Wanted::Revision(revision))
     }
 
-    /// Waits until a key of this mirror has changed after `revision`, for at most `timeout`,
-    /// blocking the thread. Returns the state then. A commit that changes no key of the mirror ends
-    /// no wait. The first state after a lag ends it in any case, because what has changed meanwhile
-    /// is not known.
+    /// Blocks for at most `timeout`, until a key of this mirror has changed after `revision`, and
+    /// returns the new view. Commits to other keys do not end the wait. The first state after a lag
+    /// always does, because the mirror cannot know what changed.
     ///
-    /// With the revision of the last view, no change is missed:
+    /// Pass the revision of the previous view, so that no change is missed:
     ///
     /// ```
     /// # use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
@@ -201,7 +199,7 @@ impl<T> Mirror<T> {
         self.wait_for_change_async(revision).block(timeout)
     }
 
-    /// [`wait_for_change`](Self::wait_for_change) as a future, on any executor and without a
+    /// The async version of [`wait_for_change`](Self::wait_for_change), for any executor and without a
     /// timeout.
     ///
     /// Cancel safe: it only waits.
@@ -236,7 +234,7 @@ impl<T> Mirror<T> {
         }
     }
 
-    /// Whether the mirror follows its store, without waiting for it: for health checks.
+    /// Reports whether the mirror is following its store. It never waits, so it suits health checks.
     ///
     /// ```
     /// use kvwatch::mirror::{Health, Mirror, Snapshot, SnapshotRequest};
@@ -271,7 +269,7 @@ impl<T> Mirror<T> {
         &self.shared.selector
     }
 
-    /// Why the mirror is no longer kept up to date. `None` while it is.
+    /// Why the mirror has ended, or `None` while it is kept up to date.
     ///
     /// ```
     /// # use kvwatch::{Builder, EndReason, Selector};
@@ -300,8 +298,8 @@ impl<T> fmt::Debug for Mirror<T> {
     }
 }
 
-/// A future that completes with the state once a revision has been applied, or once a key has
-/// changed: from [`Mirror::wait_for_async`] and [`Mirror::wait_for_change_async`].
+/// A future that resolves to a view once a revision has been applied or a key has changed. Returned by
+/// [`Mirror::wait_for_async`] and [`Mirror::wait_for_change_async`].
 ///
 /// Cancel safe: dropping it only ends the wait.
 #[must_use = "a future does nothing until it is polled"]

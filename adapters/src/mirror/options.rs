@@ -2,9 +2,8 @@
 
 use crate::WatchOptions;
 
-/// Options for the watch of a mirror, for
-/// [`Mirror::watch_with`](super::Mirror::watch_with). The watch always receives puts and deletes,
-/// and always catches up from the history when its queue overflows.
+/// Options for [`Mirror::watch_with`](super::Mirror::watch_with). The watch always receives puts and
+/// deletes, and always catches up from the history when its queue overflows.
 ///
 /// ```
 /// use kvwatch::mirror::{Mirror, MirrorOptions, Snapshot, SnapshotRequest};
@@ -26,14 +25,14 @@ pub struct MirrorOptions {
 }
 
 impl MirrorOptions {
-    /// Options with the capacities that the [`Builder`](crate::Builder) sets.
+    /// Returns options with the [`Builder`](crate::Builder)'s capacities.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The most events that the engine queues for the driver: see [`WatchOptions::capacity`].
-    /// Events beyond it are read from the history, as long as the history holds them. Choose it to
-    /// hold the events that are published while the store is read.
+    /// Sets the maximum number of events queued for the driver: see [`WatchOptions::capacity`]. The
+    /// driver reads further events from the history, as long as it holds them. Size the queue for the
+    /// events published during one read of the store.
     ///
     /// ```
     /// # use kvwatch::mirror::MirrorOptions;
@@ -45,19 +44,17 @@ impl MirrorOptions {
         self
     }
 
-    /// The most bytes of memory that the queued events may keep alive: see
+    /// Sets the maximum number of bytes that queued events may keep alive: see
     /// [`WatchOptions::capacity_bytes`].
     pub fn capacity_bytes(mut self, bytes: usize) -> Self {
         self.capacity_bytes = Some(bytes);
         self
     }
 
-    /// How many states before the current one the mirror keeps, for
-    /// [`Mirror::at`](super::Mirror::at). Default: none.
+    /// Sets how many earlier states the mirror keeps for [`Mirror::at`](super::Mirror::at). Default: 0.
     ///
-    /// Each transaction that changes the mirror makes a new state. States share what they have in
-    /// common: a state costs the values that were overwritten, and a few hundred bytes for each key
-    /// that changed.
+    /// Each transaction that changes the mirror creates a state. States share their common data, so
+    /// each costs its overwritten values plus a few hundred bytes per changed key.
     ///
     /// ```
     /// # use kvwatch::{Builder, Change, Selector};

@@ -9,13 +9,13 @@ use super::entry::Entry;
 use super::view::View;
 use crate::{Change, Revision, Selector};
 
-/// Reads a store for a mirror: for its first state, and again after a lag.
+/// Reads the store for a mirror: once for the initial state, and again after each lag.
 ///
 /// Every `FnMut(SnapshotRequest) -> Result<Snapshot, E>` is a reader. [`read_async`] turns a
 /// closure that returns a future into one.
 ///
-/// A read must be consistent: it contains every commit up to its revision and no later commit. A
-/// store that is read in pages must read all pages at the same version, or in one transaction:
+/// A read must be consistent: it must contain every commit up to its revision and no later one. A store
+/// that is read in pages must read all pages at the same version, or in one transaction:
 ///
 /// ```
 /// use kvwatch::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
@@ -50,15 +50,15 @@ use crate::{Change, Revision, Selector};
 /// # assert_eq!(futures::executor::block_on(read).unwrap().into_view().len(), 1);
 /// ```
 pub trait SnapshotReader {
-    /// The error of a read that failed.
+    /// The error of a failed read.
     type Error: fmt::Display;
 
-    /// Reads every key that the selector of the request matches. The snapshot carries the revision
-    /// of the read.
+    /// Reads every key that the request's selector matches. The snapshot carries the revision of the
+    /// read.
     ///
-    /// The mirror leaves out keys that the selector does not match, so a store that keeps its state
-    /// as a snapshot may return a clone of it: see [`Snapshot::apply`]. If the future is dropped
-    /// before it completes, the read is started again later.
+    /// The mirror ignores keys that the selector does not match, so a store that keeps its state as a
+    /// snapshot may return a clone of it: see [`Snapshot::apply`]. If the future is dropped before it
+    /// completes, the read restarts later.
     ///
     /// # Errors
     /// The driver returns the error from its step, and the mirror keeps its state: see
@@ -109,7 +109,7 @@ where
     ReadAsync { read }
 }
 
-/// A [`SnapshotReader`] that calls a closure: from [`read_async`].
+/// A [`SnapshotReader`] that calls a closure. Returned by [`read_async`].
 #[must_use = "a reader does nothing unless a mirror uses it"]
 pub struct ReadAsync<F> {
     read: F,
@@ -154,7 +154,7 @@ pub struct SnapshotRequest {
 }
 
 impl SnapshotRequest {
-    /// Creates a request, for tests of a reader.
+    /// Creates a request, for testing a reader.
     #[must_use]
     pub fn new(selector: Selector, at_least: Revision) -> Self {
         Self { selector, at_least }
@@ -166,10 +166,10 @@ impl SnapshotRequest {
         &self.selector
     }
 
-    /// The lowest revision at which a read always succeeds: the watcher delivers every event above
-    /// it. A store that makes each change readable before publishing it can be read at this
-    /// revision at once; a replica may have to wait for it. An older read succeeds only if the
-    /// history, or the [`Replay`](crate::Replay) source, still holds the events after it.
+    /// The lowest revision at which a read always succeeds, because the watcher delivers every event
+    /// above it. A store that makes each change readable before publishing it is already at this
+    /// revision. A replica may have to wait for it. An older read succeeds only if the history or the
+    /// [`Replay`](crate::Replay) source still holds the events after it.
     #[must_use]
     pub fn at_least(&self) -> Revision {
         self.at_least
@@ -178,9 +178,9 @@ impl SnapshotRequest {
 
 /// All keys and values of a selector at one revision: the result of a [`SnapshotReader`].
 ///
-/// A key may be inserted more than once, for example because two parts of a union match it; the
-/// last value counts. Keys and values are not copied, so a `Bytes` that is a slice of a larger
-/// buffer keeps the whole buffer in memory.
+/// A key may be inserted more than once, for example because two parts of a union match it. The last
+/// value wins. Keys and values are not copied, so a `Bytes` that is a slice of a larger buffer keeps
+/// the whole buffer in memory.
 ///
 /// ```
 /// use kvwatch::mirror::Snapshot;
@@ -198,7 +198,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// An empty snapshot at this revision.
+    /// Creates an empty snapshot at this revision.
     pub fn at(revision: Revision) -> Self {
         Self {
             view: View::empty(revision),
@@ -210,7 +210,7 @@ impl Snapshot {
         self.insert_at(key, value, self.view.revision);
     }
 
-    /// [`insert`](Self::insert) with the revision of the last change of the key, for
+    /// Like [`insert`](Self::insert), but also sets the revision of the key's last change, for
     /// [`Entry::revision`].
     ///
     /// ```
@@ -229,10 +229,10 @@ impl Snapshot {
         self.view.map.insert_mut(key.into(), entry);
     }
 
-    /// Applies a transaction, so that this is the state at its revision.
+    /// Applies a transaction, and advances the snapshot to its revision.
     ///
-    /// A clone costs a reference count, and a change copies only the way to its key. So a store can
-    /// keep its state as a snapshot, and answer any number of mirrors with clones:
+    /// Cloning increments a reference count, and a change copies only the path to its key. A store can
+    /// therefore keep its state as a snapshot, and serve any number of mirrors with clones:
     ///
     /// ```
     /// use kvwatch::Change;

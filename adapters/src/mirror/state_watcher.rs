@@ -1,4 +1,4 @@
-//! The state of some keys, then each change of them, in one stream.
+//! A state followed by its changes, in one stream.
 
 use std::fmt;
 use std::future::Future;
@@ -35,23 +35,23 @@ use crate::{Bookmark, EndReason, Event, RecvError, Selector};
 /// ```
 #[derive(Clone, Debug)]
 pub enum StateEvent {
-    /// The whole state. It takes the place of everything received before.
+    /// The whole state, which replaces everything received before.
     State(View),
-    /// A change of the state received before.
+    /// A change to the previous state.
     Change(Event),
 }
 
-/// Delivers the state of some keys, then each change of them, in order: from
+/// Delivers the state of some keys, and then each change to them in order. Returned by
 /// [`Mirror::watch_state`].
 ///
-/// No change is missing or repeated between the state and the changes. After missed events, the whole
-/// state comes again instead of an error: [`View::diff`] finds the changed keys.
+/// No change is lost or repeated between the state and the changes. After missed events, the watcher
+/// delivers the whole state again instead of an error. [`View::diff`] finds the changed keys.
 ///
-/// - **Lagging:** a slow consumer delays nobody, and catches up from the history. If that no longer has
-///   the next event, the state comes again.
+/// - **Lagging:** a slow consumer delays nobody, and catches up from the history. If the history no
+///   longer has the next event, it gets the whole state again.
 /// - **Dropping** it unregisters its watcher. The mirror continues.
-/// - **The mirror's driver:** only a new state waits for it, changes do not. If the driver was dropped
-///   and a new state is needed, the watcher ends with [`EndReason::Closed`].
+/// - **The mirror's driver:** a new state must wait for the driver, but changes need not. If the driver
+///   was dropped and a new state is needed, the watcher ends with [`EndReason::Closed`].
 /// - **Closing:** after the publisher is dropped, everything published is delivered, and then the end.
 ///
 /// ```
@@ -88,8 +88,8 @@ pub struct StateWatcher {
 }
 
 impl Mirror {
-    /// Watches the state of some keys of this mirror, and then their changes. Any number of them
-    /// share the state that the mirror holds, and none reads the store.
+    /// Watches the state of some of this mirror's keys, and then their changes. All state watchers
+    /// share the mirror's data, and none reads the store.
     ///
     /// # Errors
     /// [`NotMirrored`](WatchStateError::NotMirrored) if the selector matches keys that this mirror
@@ -150,7 +150,7 @@ impl StateWatcher {
         }
     }
 
-    /// The keys whose state and changes this delivers.
+    /// The keys that this watcher covers.
     #[must_use]
     pub fn selector(&self) -> &Selector {
         self.changes.get_ref().selector()

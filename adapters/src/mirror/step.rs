@@ -35,11 +35,11 @@ pub enum Step {
         /// The revision that readers see now.
         revision: Revision,
     },
-    /// Events were missed. Readers keep the state that they have. The next step reads the store
-    /// again, unless the lag [heals](Lagged::heals) and no state within it was read: then it applies
-    /// the transaction that makes up for them.
+    /// Events were missed, and readers keep their current state. The next step reloads from the store.
+    /// If the lag [heals](Lagged::heals) and the state was not read inside it, the next step applies
+    /// the healing transaction instead.
     Lagged(Lagged),
-    /// The store was read again after a lag, and readers see the new state.
+    /// The mirror reloaded after a lag, and readers see the new state.
     Resynced {
         /// The revision of the read.
         revision: Revision,

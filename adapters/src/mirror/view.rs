@@ -15,13 +15,13 @@ use crate::{Bookmark, EventRef, Revision, Selector, SelectorPart};
 /// `BTreeMap` would copy every key each time.
 pub(super) type Map<T> = RedBlackTreeMapSync<Bytes, Entry<T>>;
 
-/// The state of a mirror at one revision: from [`Mirror::view`](super::Mirror::view). Its keys are
-/// ordered by their bytes.
+/// The state of a mirror at one revision, returned by [`Mirror::view`](super::Mirror::view). Keys are
+/// in byte order.
 ///
-/// A view never changes, so all reads from one view are consistent with each other. A clone costs a
-/// reference count. A view that is kept holds the values that the mirror has overwritten since.
+/// A view is immutable, so all reads from it are consistent. Cloning increments a reference count. An
+/// old view keeps values in memory that the mirror has since overwritten.
 ///
-/// `T` is what [`Mirror::watch_decoded`](super::Mirror::watch_decoded) makes of each value.
+/// `T` is the type of the values decoded by [`Mirror::watch_decoded`](super::Mirror::watch_decoded).
 ///
 /// ```
 /// use kvwatch::mirror::Snapshot;
@@ -84,9 +84,9 @@ impl<T> View<T> {
         self.revision
     }
 
-    /// The place of this state in the engine's history: a watch
-    /// [after](crate::WatchOptions::after) it delivers everything that changes this state. A view
-    /// that was made from a snapshot by hand has epoch 0.
+    /// The position of this state in the engine's history. A watch that starts
+    /// [after](crate::WatchOptions::after) it delivers every later change. A view built directly from a
+    /// snapshot has epoch 0.
     ///
     /// ```
     /// # use kvwatch::{Builder, Change, Selector, WatchOptions};
@@ -116,7 +116,7 @@ impl<T> View<T> {
         self.map.size()
     }
 
-    /// Whether the view has no key.
+    /// Whether the view is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.map.is_empty()
@@ -241,7 +241,7 @@ impl<T> View<T> {
     }
 }
 
-/// The state before anything.
+/// An empty view at revision 0.
 impl<T> Default for View<T> {
     fn default() -> Self {
         Self::empty(0)
@@ -249,9 +249,9 @@ impl<T> Default for View<T> {
 }
 
 impl View {
-    /// Applies an event, so that this is the state at its revision. A consumer of a
-    /// [`StateWatcher`](super::StateWatcher) so has the state that belongs to the last event. Apply
-    /// all events of a transaction before you read.
+    /// Applies an event, and advances the view to its revision. A consumer of a
+    /// [`StateWatcher`](super::StateWatcher) can use this to keep the state that matches its last
+    /// event. Apply all events of a transaction before you read.
     ///
     /// ```
     /// use kvwatch::mirror::View;
@@ -312,7 +312,7 @@ impl<'a, T> IntoIterator for &'a View<T> {
     }
 }
 
-/// An iterator over all keys and values, ordered by key: from [`View::iter`].
+/// An iterator over all keys and values in key order, returned by [`View::iter`].
 ///
 /// ```
 /// use kvwatch::mirror::Snapshot;

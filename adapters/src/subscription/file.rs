@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use super::Positions;
 use crate::Bookmark;
 
-/// Keeps each position in a small file of its own, as text. Storing one replaces the file at once
-/// and waits until it is on disk: a crash leaves the old position or the new one.
+/// Keeps each position in its own small text file. Storing a position replaces the file atomically and
+/// syncs it, so a crash leaves either the old position or the new one.
 ///
-/// Names may have any characters, and `jobs` is another name than `Jobs` on every system. A name
-/// that is too long for a file is refused with the system's error; 80 bytes are never too long.
+/// Names may contain any characters, and are case-sensitive on every system. A name that is too long
+/// for a file name fails with the system's error. Names of up to 80 bytes always fit.
 ///
 /// ```
 /// # use kvwatch::{Bookmark, subscription::{FilePositions, Positions}};
@@ -29,10 +29,10 @@ pub struct FilePositions {
 }
 
 impl FilePositions {
-    /// Keeps positions in this folder, which is created if it is missing.
+    /// Keeps positions in this directory, which is created if it is missing.
     ///
     /// # Errors
-    /// If the folder cannot be created.
+    /// If the directory cannot be created.
     pub fn open(folder: impl Into<PathBuf>) -> io::Result<Self> {
         let folder = folder.into();
         fs::create_dir_all(&folder).map_err(|error| name_path(&folder, error.kind(), error))?;

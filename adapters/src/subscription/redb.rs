@@ -13,20 +13,21 @@ use crate::Bookmark;
 /// The epoch and the revision of each name.
 const POSITIONS: TableDefinition<&str, (u64, u64)> = TableDefinition::new("kvwatch_positions");
 
-/// Keeps positions in the table `kvwatch_positions` of a redb database. Feature `redb`.
+/// Keeps positions in the table `kvwatch_positions` of a redb database. Requires the `redb` feature.
 ///
-/// redb has one write transaction at a time, and a second one waits for the first.
-/// [`ack`](super::Subscription::ack) begins one, and so do [`open`](super::Subscription::open) and
-/// [`begin`](super::Subscription::begin) for a new name. **While the same thread has a write transaction
-/// of this database open, these calls never return.** There, use [`store_in`](Self::store_in) instead of
-/// `ack`, and open subscriptions before the transaction.
+/// redb allows one write transaction at a time. [`ack`](super::Subscription::ack) begins one, and so do
+/// [`open`](super::Subscription::open) and [`begin`](super::Subscription::begin) for a new name.
+/// **These calls deadlock if the same thread has a write transaction open on this database.** In that
+/// case, use [`store_in`](Self::store_in) instead of `ack`, and open subscriptions before the
+/// transaction.
 ///
 /// # After an I/O error
 ///
-/// If the disk fails during a commit, the database and the disk may differ. Every later call on this handle
-/// and its clones then fails with [`Error::PreviousIo`], reads too. Close the database, and
-/// [drop its cached pages](https://github.com/kvwatch/kvwatch/blob/main/docs/replay.md#after-an-io-error)
-/// before you open it anew. Events whose position was lost are delivered again.
+/// If the disk fails during a commit, the database and the disk may differ. Every later call on this
+/// handle and its clones then fails with [`Error::PreviousIo`], including reads. Close the database,
+/// and [drop its cached
+/// pages](https://github.com/kvwatch/kvwatch/blob/main/docs/replay.md#after-an-io-error) before you
+/// reopen it. Events whose position was lost are delivered again.
 #[derive(Clone)]
 pub struct RedbPositions {
     database: Arc<Database>,
@@ -57,14 +58,13 @@ impl RedbPositions {
         })
     }
 
-    /// Stores a position in a transaction of the caller, together with what the events up to it
-    /// have changed: so each event takes effect exactly once. The position is the
-    /// [`bookmark`](crate::Watcher::bookmark) of the subscription's watcher, and takes the place of
-    /// [`ack`](super::Subscription::ack).
+    /// Stores a position in your transaction, together with the effects of the events up to it, so that
+    /// each event takes effect exactly once. Pass the [`bookmark`](crate::Watcher::bookmark) of the
+    /// subscription's watcher. This call replaces [`ack`](super::Subscription::ack).
     ///
-    /// Receive whole transactions with [`recv_batch`](crate::Watcher::recv_batch), and commit once
-    /// for each batch. In the middle of a transaction the bookmark is still before it, so after a
-    /// crash the part that was received would take effect again.
+    /// Receive whole transactions with [`recv_batch`](crate::Watcher::recv_batch), and commit once per
+    /// batch. In the middle of a transaction the bookmark is still before it, so after a crash the
+    /// received part would take effect again.
     ///
     /// ```
     /// use kvwatch::subscription::{RedbPositions, Subscription};

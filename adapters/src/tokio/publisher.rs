@@ -7,8 +7,8 @@ use crate::{
 };
 
 async_publisher! {
-    /// An [`AsyncPublisher`](crate::AsyncPublisher) within tokio's cooperative budget. New code calls the
-    /// async methods of the publisher itself, such as [`Publisher::publish_async`].
+    /// An [`AsyncPublisher`](crate::AsyncPublisher) that consumes tokio's cooperative budget. In new
+    /// code, prefer the publisher's own async methods, such as [`Publisher::publish_async`].
     ///
     /// ```
     /// use kvwatch::tokio::AsyncPublisher;

@@ -1,4 +1,4 @@
-//! The earlier epochs of a store, and how much of each it still has.
+//! The earlier epochs of a store.
 
 use std::error::Error;
 use std::fmt;
@@ -11,22 +11,24 @@ use crate::change::{MAX_REVISION, Revision};
 /// epoch.
 const MAX_EPOCHS: usize = 1_000;
 
-/// The earlier epochs of a store, and the last revision of each that it still has.
+/// The earlier epochs of a store, each with its last surviving revision.
 ///
-/// Keep it if the store may lose its last commits, for example in a power failure. Such a store reuses the
-/// lost revisions. A consumer that has handled revision 5 would silently miss the new revisions 4 and 5. With
-/// a lineage, the engine accepts bookmarks up to the revision that survived, and refuses later ones with
-/// [`WatchError::RolledBack`](crate::WatchError::RolledBack). This covers restored backups too, because they
-/// contain the lineage of their time.
+/// Keep a lineage if the store can lose its last commits, for example in a power failure. Such a store
+/// reuses the lost revisions: if it falls back to revision 3, a consumer that has handled revision 5
+/// would silently miss the new revisions 4 and 5. With a lineage, the engine accepts bookmarks up to
+/// the surviving revision, and refuses later ones with
+/// [`WatchError::RolledBack`](crate::WatchError::RolledBack). This also covers restored backups,
+/// because a backup contains its own lineage.
 ///
 /// At each start:
 ///
-/// 1. Read the last committed revision and the lineage from the store. A new store has `Lineage::default()`.
+/// 1. Read the last committed revision and the lineage from the store. A new store has
+///    `Lineage::default()`.
 /// 2. Build the engine with [`Builder::start_revision`](crate::Builder::start_revision) and
-///    [`Builder::continues`](crate::Builder::continues), and leave [`Builder::epoch`](crate::Builder::epoch)
-///    out.
-/// 3. Replace the kept lineage with [`Hub::lineage`](crate::Hub::lineage), and sync it before the next
-///    commit.
+///    [`Builder::continues`](crate::Builder::continues), but without
+///    [`Builder::epoch`](crate::Builder::epoch).
+/// 3. Replace the stored lineage with [`Hub::lineage`](crate::Hub::lineage), and sync it before the
+///    next commit.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -95,8 +97,8 @@ impl Lineage {
     }
 }
 
-/// Converts a store that has used one [`epoch`](crate::Builder::epoch) for all its starts. Bookmarks of that
-/// epoch stay valid up to this revision.
+/// Creates a lineage for a store that has used one [`epoch`](crate::Builder::epoch) for all its starts.
+/// Bookmarks of that epoch stay valid up to this revision.
 ///
 /// ```
 /// # use kvwatch_core::{Bookmark, Builder, Lineage, WatchOptions};
@@ -133,7 +135,7 @@ impl FromStr for Lineage {
     }
 }
 
-/// The error of a text that is not a [`Lineage`].
+/// The error returned when parsing an invalid [`Lineage`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LineageError;
 

@@ -1,4 +1,4 @@
-//! Which revisions a writer has published.
+//! The revisions that a writer has published.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -10,14 +10,15 @@ use crate::change::Revision;
 /// The most ranges of revisions that a writer remembers, some 1.5 MiB.
 const MAX_RANGES: usize = 65_536;
 
-/// Somebody who writes to the store and watches it too, and wants no events of its own writes.
+/// Identifies a client that both writes and watches, so that it can skip its own writes.
 ///
-/// Create one for each such client, publish its writes through [`Publisher::by`](crate::Publisher::by), and
-/// give it to [`WatchOptions::not_by`](crate::WatchOptions::not_by). It is cheap to clone: the clones are one
-/// writer. It follows one engine at a time: publishing to another one makes it forget its earlier writes.
+/// Create one per client, publish the client's writes through [`Publisher::by`](crate::Publisher::by),
+/// and pass it to [`WatchOptions::not_by`](crate::WatchOptions::not_by). Clones are cheap and refer to
+/// the same writer. A writer tracks one engine at a time, and forgets its earlier writes when it
+/// publishes to another.
 ///
-/// It remembers which revisions it has published, in ranges without a write of anybody else, and forgets the
-/// oldest of more than 65,536 ranges. A watcher that is so far behind gets these writes.
+/// It stores its revisions as contiguous ranges, and keeps the newest 65,536 ranges. A watcher that is
+/// further behind receives the older writes.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -45,7 +46,7 @@ struct Published {
 }
 
 impl Writer {
-    /// A writer that has published nothing.
+    /// Creates a writer.
     pub fn new() -> Self {
         Self::default()
     }

@@ -1,13 +1,14 @@
-//! Publishing in the name of a writer.
+//! Publishing on behalf of a writer.
 
 use std::ops::{Deref, DerefMut};
 
 use super::Publisher;
 use crate::options::Writer;
 
-/// A publisher whose changes are those of a [`Writer`]: from [`Publisher::by`].
+/// A publisher that attributes its changes to a [`Writer`]. Returned by [`Publisher::by`].
 ///
-/// Drop it before anybody else publishes. If it is leaked, every later change counts as the writer's.
+/// Drop it before anyone else publishes. If it is leaked, every later change is attributed to the
+/// writer.
 #[derive(Debug)]
 pub struct PublisherBy<'a> {
     publisher: &'a mut Publisher,
@@ -15,8 +16,9 @@ pub struct PublisherBy<'a> {
 
 /// # Tagging changes with their writer
 impl Publisher {
-    /// Publishes in the name of a writer: watches that are [not by](crate::WatchOptions::not_by) it do not get
-    /// these changes. The returned value has every method of the publisher.
+    /// Attributes changes to a writer, so that watches created with
+    /// [`not_by`](crate::WatchOptions::not_by) skip them. The returned guard dereferences to the
+    /// publisher.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchOptions, Writer};

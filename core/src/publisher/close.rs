@@ -30,9 +30,9 @@ impl Publisher {
     }
 
     /// Dispatches everything published, ends every watcher with [`EndReason::ShutDown`], and waits for
-    /// the thread of [`Builder::spawn`](crate::Builder::spawn). Watchers can still receive what was
-    /// published. If no other thread runs the dispatcher, this one does, and the timeout does not
-    /// interrupt it.
+    /// the thread from [`Builder::spawn`](crate::Builder::spawn). Watchers can still receive the
+    /// remaining events. If no other thread runs the dispatcher, the calling thread does, and the
+    /// timeout does not interrupt it.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};
@@ -47,14 +47,13 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Timeout`](WaitError::Timeout): the shutdown goes on in the background.
-    /// [`Closed`](WaitError::Closed): the dispatcher was gone before.
+    /// [`Timeout`]: the shutdown continues in the background. [`Closed`]: the dispatcher had already stopped.
     pub fn shutdown(mut self, timeout: Duration) -> Result<(), WaitError> {
         self.close(timeout)
     }
 
-    /// [`shutdown`](Self::shutdown) for a publisher that the store shares, in a `Mutex` for example. From
-    /// this call on, every publish fails with [`Closed`](crate::PublishErrorKind::Closed).
+    /// Like [`shutdown`](Self::shutdown), but for a shared publisher, such as one in a `Mutex`. Every
+    /// later publish fails with [`Closed`](crate::PublishErrorKind::Closed).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, EndReason, PublishErrorKind};

@@ -1,4 +1,4 @@
-//! What a store cannot publish change by change: losses, jumps of its state, and its replacement.
+//! Lost revisions, resyncs and resets.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ impl Publisher {
     /// Reports every unpublished revision up to `upto` as lost. Watchers get a
     /// [`Lagged`](crate::Lagged) in their place. Never waits, and does nothing if `upto` was published.
     ///
-    /// A later watch that starts at the first lost revision gets the lag too. A watch that starts
-    /// within the loss is refused as compacted, or gets the rest of the lag if the loss is not
-    /// dispatched yet. Adjacent losses are reported as one.
+    /// A later watch that starts at the first lost revision also gets the lag. A watch that starts
+    /// inside the lost range is refused as compacted, or gets the rest of the lag if the loss has not
+    /// been dispatched yet. Adjacent losses are merged.
     ///
     /// Use this if the store knows neither the changes nor their result. If it can compare its states
     /// before and after, use [`resync`](Self::resync), which spares every watcher a read of the store.
     ///
-    /// A [`Replay`](crate::Replay) source is asked for the revisions first. It must answer
-    /// [`Compacted`](crate::ReplayError::Compacted) unless it has every change of them.
+    /// Watchers first ask the [`Replay`](crate::Replay) source for these revisions. It must return
+    /// [`Compacted`](crate::ReplayError::Compacted) unless it has all their changes.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;
@@ -47,28 +47,33 @@ impl Publisher {
         lost.map_err(|kind| PublishError::new(kind, upto))
     }
 
-    /// Publishes a jump of the store's state to `revision`: a Raft follower has installed a snapshot,
-    /// or a source has listed its upstream again. `changes` are the difference between the state that
-    /// was published last and the state at `revision`: a put for each key that is new or has another
-    /// value, a delete for each key that is gone. Waits for room like [`publish`](Self::publish).
+    /// Publishes a jump in the store's state to `revision`, for example after a Raft follower installs
+    /// a snapshot or a source lists its upstream again. `changes` is the difference between the last
+    /// published state and the state at `revision`: a put for each new or changed key, and a delete for
+    /// each removed key. Waits for capacity like [`publish`](Self::publish).
     ///
-    /// Watchers get a [`Lagged`](crate::Lagged) for the revisions between, which
-    /// [heals](crate::Lagged::heals), and then the difference as the transaction `revision`. A
-    /// [`Mirror`](https://docs.rs/kvwatch/latest/kvwatch/mirror) is exact again without a read of the
-    /// store. No watch can start between the two states, or at `revision`. A watcher that starts there
-    /// because it was registered before the jump was dispatched, or for which the history has moved past
-    /// the jump, gets one lag that includes `revision`. So does every watcher if a lossy publish dropped
-    /// something right before the jump. If that was dispatched by then, there are two lags, of which the
-    /// second heals, and then the difference.
+    /// Watchers get a [`Lagged`](crate::Lagged) that [heals](crate::Lagged::heals) for the skipped
+    /// revisions, and then the difference as transaction `revision`. A
+    /// [`Mirror`](https://docs.rs/kvwatch/latest/kvwatch/mirror) becomes current again without reading
+    /// the store.
     ///
-    /// If `revision` is the next one, nothing lies between, and the difference is an ordinary
+    /// No watch can start between the two states, or at `revision`. A watcher gets a single lag that
+    /// includes `revision` if:
+    ///
+    /// - it registered with such a start before the jump was dispatched;
+    /// - the history has evicted the jump;
+    /// - a lossy publish dropped changes right before the jump. If that drop was already dispatched,
+    ///   the watcher instead gets two lags, of which the second heals, and then the difference.
+    ///
+    /// If `revision` is the next revision, there is no gap, and the difference is an ordinary
     /// transaction.
     ///
-    /// If revisions before the jump were handed in, but their publish was refused or cancelled, they are
-    /// [lost](Self::lost) first: a difference that was computed from the store's own state lacks them.
+    /// If the publish of earlier revisions was refused or cancelled, they are first reported as
+    /// [lost](Self::lost), because a difference computed from the store's own state does not contain
+    /// them.
     ///
-    /// A [`Replay`](crate::Replay) source is not asked for a jump while the history holds it. After
-    /// that its [`oldest`](crate::Replay::oldest) must be above `revision`, unless it has every
+    /// The [`Replay`](crate::Replay) source is not consulted while the history holds the jump. After
+    /// that, its [`oldest`](crate::Replay::oldest) must be above `revision`, unless it has every
     /// original transaction up to there.
     ///
     /// ```
@@ -89,7 +94,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// Those of [`publish_transactions`](Self::publish_transactions). Nothing changes then.
+    /// As [`publish_transactions`](Self::publish_transactions). Nothing is published on error.
     pub fn resync(
         &mut self,
         revision: Revision,
@@ -110,12 +115,12 @@ impl Publisher {
             .map_err(|refused| refused.map(Chunk::into_changes))
     }
 
-    /// Ends the engine before the store goes back to an earlier state, for example to a restored
-    /// backup, in which revisions have another meaning. Call it *before* the store changes. Then build
-    /// a new engine with another [epoch](crate::Builder::epoch).
+    /// Ends the engine before the store rolls back to an earlier state, such as a restored backup,
+    /// where revisions refer to different commits. Call this *before* the store changes, and then build
+    /// a new engine with a new [epoch](crate::Builder::epoch).
     ///
-    /// Waits for a read of the [`Replay`](crate::Replay) source that is under way, and starts no other.
-    /// Every watcher gets the events that the history holds, a lag for the rest, and ends with
+    /// Waits for any running read of the [`Replay`](crate::Replay) source, and starts no new one. Every
+    /// watcher gets the events in the history and a lag for the rest, and then ends with
     /// [`EndReason::SourceReset`]. Iterators and streams report this end as an error.
     ///
     /// ```
@@ -133,8 +138,8 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Timeout`](WaitError::Timeout): the reset goes on in the background, and the replay source may
-    /// still be read. [`Closed`](WaitError::Closed): the dispatcher was gone before.
+    /// [`Timeout`](WaitError::Timeout): the reset continues in the background, and the replay source
+    /// may still be read. [`Closed`](WaitError::Closed): the dispatcher had already stopped.
     pub fn reset(mut self, timeout: Duration) -> Result<(), WaitError> {
         self.close_replay();
         self.end(EndReason::SourceReset, timeout)

@@ -35,8 +35,8 @@ impl Lossy {
 
 /// # Dropping changes instead of waiting
 impl Publisher {
-    /// Publishes a change, or drops it if the ingress is full. Every watcher then gets a
-    /// [`Lagged`](crate::Lagged) with the revision of the change, whether it matches or not, unless the
+    /// Publishes a change, or drops it if the ingress is full. After a drop, every watcher gets a
+    /// [`Lagged`](crate::Lagged) for that revision, even if the key does not match, unless the
     /// [`Replay`](crate::Replay) source has the change.
     ///
     /// ```
@@ -74,7 +74,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// Those of [`publish_transaction`](Self::publish_transaction), except `OnDispatcher`.
+    /// As [`publish_transaction`](Self::publish_transaction), except `OnDispatcher`.
     pub fn publish_transaction_lossy(
         &mut self,
         changes: impl IntoIterator<Item = Change>,
@@ -95,7 +95,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// Those of [`publish_transactions`](Self::publish_transactions), except `OnDispatcher`.
+    /// As [`publish_transactions`](Self::publish_transactions), except `OnDispatcher`.
     pub fn publish_transactions_lossy<C: IntoIterator<Item = Change>>(
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,

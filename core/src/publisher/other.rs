@@ -15,8 +15,8 @@ use crate::sync::wait::Waiter;
 /// Most programs need nothing below this heading. It lists hooks for authors of async adapters, shorthands
 /// for [reserving capacity](Self::reserve) before a publish, and aliases. All of them remain supported.
 impl Publisher {
-    /// Polls for room for one message. Once this is ready, the next publish does not wait. Otherwise
-    /// wakes the waker of the last call when half of the ingress is free.
+    /// Polls for capacity for one message. Once this returns `Ready`, the next publish does not wait.
+    /// Otherwise the waker from the most recent call is woken when half of the ingress is free.
     ///
     /// Cancel safe: it reserves nothing.
     ///
@@ -33,17 +33,17 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// The reason for which the engine has stopped, if it has.
+    /// Returns the end reason if the engine has stopped.
     pub fn poll_reserve(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), EndReason>> {
         self.sender.poll_room(cx)
     }
 
-    /// Polls for the lowest revision above `above` that a task or a thread waits for: in
-    /// [`Hub::wait_for`](crate::Hub::wait_for), its async form, or a mirror. A publisher that has to
-    /// ask its source for progress asks only when somebody needs it, and then polls again with that
-    /// revision as `above`. Waits for the engine's end do not count.
+    /// Polls for the lowest revision above `above` that someone is waiting for in
+    /// [`Hub::wait_for`](crate::Hub::wait_for), its async variant, or a mirror. A publisher that must
+    /// ask its upstream for progress can use this to ask only on demand, and then poll again with the
+    /// returned revision as `above`. Waits for the end of the engine do not count.
     ///
-    /// Cancel safe: it only registers the waker. The waker of the last call is the one that is woken.
+    /// Cancel safe: it only registers the waker. Only the waker from the most recent call is woken.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;
@@ -61,7 +61,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// The reason for which the engine has stopped, if it has.
+    /// Returns the end reason if the engine has stopped.
     pub fn poll_wanted(
         &mut self,
         cx: &mut Context<'_>,
@@ -77,10 +77,10 @@ impl Publisher {
         }
     }
 
-    /// Notes revisions of the store's own whose publish was cancelled. If the store goes on without them,
-    /// the next publish reports them as [lost](Self::lost), as it does after a refused
-    /// [`publish_transactions`](Self::publish_transactions). It is for async adapters: a future may be dropped while it
-    /// waits for room.
+    /// Records store-assigned revisions whose publish was cancelled. If the store skips them, the next
+    /// publish reports them as [lost](Self::lost), as it does after a failed
+    /// [`publish_transactions`](Self::publish_transactions). Async adapters need this, because a future
+    /// can be dropped while it waits for capacity.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;
@@ -98,15 +98,14 @@ impl Publisher {
         self.sender.note_unpublished(revisions.into_iter());
     }
 
-    /// [`reset`](Self::reset) without waiting for its end: wait for
-    /// [`Revision::MAX`] with [`Hub::wait_for_async`](crate::Hub::wait_for_async). It is for async
-    /// adapters.
+    /// Like [`reset`](Self::reset), but returns without waiting. An async adapter can await the end by
+    /// passing [`Revision::MAX`] to [`Hub::wait_for_async`](crate::Hub::wait_for_async).
     pub fn start_reset(self) {
         self.close_replay();
         self.sender.engine().close(EndReason::SourceReset);
     }
 
-    /// Like [`publish`](Self::publish) but waits for `timeout` at most.
+    /// Like [`publish`](Self::publish) but waits at most `timeout`.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -120,8 +119,8 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// Those of [`publish`](Self::publish), and [`Full`](crate::PublishErrorKind::Full) once the
-    /// time is over. `OnDispatcher` is returned at once.
+    /// The errors of [`publish`](Self::publish), and [`Full`](crate::PublishErrorKind::Full) when the
+    /// timeout expires. `OnDispatcher` is returned immediately.
     pub fn publish_timeout(
         &mut self,
         change: Change,
@@ -143,10 +142,10 @@ impl Publisher {
         self.resync_within(revision, changes, WaitPolicy::Try)
     }
 
-    /// Like [`resync`](Self::resync) but waits for `timeout` at most.
+    /// Like [`resync`](Self::resync) but waits at most `timeout`.
     ///
     /// # Errors
-    /// Also [`Full`](crate::PublishErrorKind::Full) once the time is over.
+    /// Also [`Full`](crate::PublishErrorKind::Full) when the timeout expires.
     pub fn resync_timeout(
         &mut self,
         revision: Revision,
@@ -216,7 +215,7 @@ macro_rules! aliases {
             /// [`reserve_timeout`](Self::reserve_timeout) does the same for every kind of message.
             ///
             /// # Errors
-            /// Also [`Full`](crate::PublishErrorKind::Full) once the time is over.
+            /// Also [`Full`](crate::PublishErrorKind::Full) when the timeout expires.
             pub fn $timeout_name$(<$C: IntoIterator<Item = Change>>)?(
                 &mut self,
                 input: $input,

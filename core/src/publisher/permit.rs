@@ -1,4 +1,4 @@
-//! Room that was reserved for one message.
+//! Reserved capacity for one message.
 
 use std::error::Error;
 use std::fmt;
@@ -10,11 +10,11 @@ use crate::end::EndReason;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError};
 
-/// Room for one message in the ingress: from [`Publisher::reserve`] and its forms. Each method publishes
-/// at once, and uses the permit up.
+/// Reserved capacity for one message in the ingress, returned by [`Publisher::reserve`] and its
+/// variants. Each method publishes immediately and consumes the permit.
 ///
-/// Reserve first if changes must not be handed over before there is room, or if they are costly to make.
-/// An unused permit may be dropped: the room stays free.
+/// Reserve first if you must not give up the changes until they can be published, or if they are
+/// expensive to build. Dropping an unused permit leaves the capacity free.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -58,10 +58,10 @@ impl<'a> Permit<'a> {
         self.publisher.publish_changes(changes, WaitPolicy::Try)
     }
 
-    /// Publishes several transactions under the store's own revisions, without waiting.
+    /// Publishes several transactions under store-assigned revisions, without waiting.
     ///
     /// # Errors
-    /// As [`Publisher::publish_transactions`]. Nothing is published then.
+    /// As [`Publisher::publish_transactions`]. Nothing is published on error.
     pub fn publish_transactions<C: IntoIterator<Item = Change>>(
         self,
         entries: impl IntoIterator<Item = (Revision, C)>,
@@ -69,10 +69,10 @@ impl<'a> Permit<'a> {
         self.publisher.publish_entries(entries, WaitPolicy::Try)
     }
 
-    /// Publishes a jump of the store's state, without waiting.
+    /// Publishes a jump in the store's state, without waiting.
     ///
     /// # Errors
-    /// As [`Publisher::resync`]. Nothing is published then.
+    /// As [`Publisher::resync`]. Nothing is published on error.
     pub fn resync(
         self,
         revision: Revision,
@@ -84,7 +84,7 @@ impl<'a> Permit<'a> {
 
 /// # Reserving capacity
 impl Publisher {
-    /// Waits for room for one message. Publishing through the [`Permit`] then does not wait.
+    /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -95,9 +95,9 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone;
-    /// [`OnDispatcher`](crate::PublishErrorKind::OnDispatcher) if it would wait on the thread that makes
-    /// room.
+    /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone, and
+    /// [`OnDispatcher`](crate::PublishErrorKind::OnDispatcher) if waiting would block the dispatcher's
+    /// thread.
     pub fn reserve(&mut self) -> Result<Permit<'_>, PublishError<()>> {
         self.reserve_within(WaitPolicy::Block)
     }
@@ -117,17 +117,17 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Full`](crate::PublishErrorKind::Full) if there is no room, and
+    /// [`Full`](crate::PublishErrorKind::Full) if the ingress is full, and
     /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone.
     pub fn try_reserve(&mut self) -> Result<Permit<'_>, PublishError<()>> {
         self.reserve_within(WaitPolicy::Try)
     }
 
-    /// Like [`reserve`](Self::reserve) but waits for `timeout` at most.
+    /// Like [`reserve`](Self::reserve) but waits at most `timeout`.
     ///
     /// # Errors
-    /// Those of [`reserve`](Self::reserve), and [`Full`](crate::PublishErrorKind::Full) once the time is
-    /// over.
+    /// The errors of [`reserve`](Self::reserve), and [`Full`](crate::PublishErrorKind::Full) when the
+    /// timeout expires.
     pub fn reserve_timeout(&mut self, timeout: Duration) -> Result<Permit<'_>, PublishError<()>> {
         self.reserve_within(WaitPolicy::timeout(timeout))
     }
@@ -140,7 +140,7 @@ impl Publisher {
     }
 }
 
-/// The error of [`Publisher::reserve_async`]: the engine has stopped, so there will be no room.
+/// The error returned by [`Publisher::reserve_async`] when the engine has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReserveError {
     reason: EndReason,

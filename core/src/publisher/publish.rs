@@ -11,8 +11,8 @@ use crate::hub::Hub;
 
 /// # Publishing
 impl Publisher {
-    /// Publishes one change as a transaction of its own. If the ingress is full, waits until half of it
-    /// is free.
+    /// Publishes one change as its own transaction. If the ingress is full, waits until half of it is
+    /// free.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -24,17 +24,18 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone;
-    /// [`OnDispatcher`](crate::PublishErrorKind::OnDispatcher) if it would wait on the thread that makes
-    /// room; [`Revision`](crate::PublishErrorKind::Revision) after [`MAX_REVISION`](crate::MAX_REVISION).
+    /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone,
+    /// [`OnDispatcher`](crate::PublishErrorKind::OnDispatcher) if waiting would block the dispatcher's
+    /// thread, and [`Revision`](crate::PublishErrorKind::Revision) after
+    /// [`MAX_REVISION`](crate::MAX_REVISION).
     pub fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
         self.sender.publish_one(change, WaitPolicy::Block)
     }
 
-    /// Publishes these changes as one transaction, in this order, under one revision. A transaction
-    /// without changes uses up a revision too. Waits for room like [`publish`](Self::publish).
+    /// Publishes these changes in order as one transaction, under one revision. An empty transaction
+    /// also uses a revision. Waits for capacity like [`publish`](Self::publish).
     ///
-    /// To limit the wait, [reserve](Self::try_reserve) room first.
+    /// To limit the wait, [reserve](Self::try_reserve) capacity first.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Selector};
@@ -47,9 +48,9 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// Those of [`publish`](Self::publish), and
-    /// [`DuplicateKey`](crate::PublishErrorKind::DuplicateKey) if a transaction changes a key twice
-    /// and the replay source keeps one change of it.
+    /// The errors of [`publish`](Self::publish), and
+    /// [`DuplicateKey`](crate::PublishErrorKind::DuplicateKey) if a transaction changes a key twice and
+    /// the replay source keeps only one of the changes.
     pub fn publish_transaction(
         &mut self,
         changes: impl IntoIterator<Item = Change>,
@@ -57,9 +58,9 @@ impl Publisher {
         self.publish_changes(changes, WaitPolicy::Block)
     }
 
-    /// Publishes several transactions under the store's own revisions, which must grow and may skip
-    /// numbers. A transaction may have no changes. Returns the last revision. All of them are one message
-    /// in the ingress, and watchers receive each transaction by itself. Waits for room like
+    /// Publishes several transactions under store-assigned revisions, and returns the last revision.
+    /// Revisions must increase and may skip numbers, and a transaction may be empty. The call counts as
+    /// one message in the ingress, but watchers see separate transactions. Waits for capacity like
     /// [`publish`](Self::publish).
     ///
     /// ```
@@ -74,11 +75,11 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// Those of [`publish_transaction`](Self::publish_transaction), and
-    /// [`Revision`](crate::PublishErrorKind::Revision) if a revision does not grow. Nothing is published
-    /// then. If the store goes on without the revisions that were refused, the next publish reports them
-    /// as [lost](Self::lost), or is refused with [`PassedOver`](crate::PublishErrorKind::PassedOver) if
-    /// one is missing in its middle.
+    /// The errors of [`publish_transaction`](Self::publish_transaction), and
+    /// [`Revision`](crate::PublishErrorKind::Revision) if the revisions do not increase. Nothing is
+    /// published on error. If the store then skips the refused revisions, the next publish reports them
+    /// as [lost](Self::lost), or fails with [`PassedOver`](crate::PublishErrorKind::PassedOver) if one
+    /// of them falls between two of its own revisions.
     pub fn publish_transactions<C: IntoIterator<Item = Change>>(
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,
@@ -107,8 +108,8 @@ impl Publisher {
         self.sender.publish_one(change, WaitPolicy::Try)
     }
 
-    /// The revision published last, or
-    /// [`Builder::start_revision`](crate::Builder::start_revision) before the first publish.
+    /// The last published revision, or [`Builder::start_revision`](crate::Builder::start_revision)
+    /// before the first publish.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -122,7 +123,7 @@ impl Publisher {
         self.sender.last()
     }
 
-    /// A handle for registering watchers.
+    /// Returns a handle for registering watchers.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -137,8 +138,8 @@ impl Publisher {
         Hub::new(Arc::clone(self.sender.engine()))
     }
 
-    /// Removes everything below `revision` from the history. No later watch can start below it.
-    /// Watchers that have yet to read the removed events get a lag, and live watchers are not affected.
+    /// Removes everything below `revision` from the history, so that no later watch can start below it.
+    /// Watchers that have not yet read the removed events get a lag. Live watchers are not affected.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchError, WatchOptions};
@@ -155,7 +156,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Future`](CompactError::Future) above the revision that will be published next.
+    /// [`Future`](CompactError::Future) if `revision` is above the next revision to be published.
     pub fn compact(&mut self, revision: Revision) -> Result<(), CompactError> {
         let largest = self.sender.last() + 1;
         if revision > largest {

@@ -14,19 +14,19 @@ use crate::error::{Entries, PublishError, WaitError};
 
 /// # Publishing from async tasks
 ///
-/// These methods suspend the task where their namesakes block the thread. They need no runtime.
+/// These methods suspend the task instead of blocking the thread. They need no runtime.
 ///
-/// A task that always finds room yields after every 128 events: the next future is pending once, and wakes
-/// its task at once. [`poll_reserve`](Self::poll_reserve) never yields.
+/// A task that never has to wait for capacity yields after every 128 events: the next future returns
+/// `Pending` once and wakes its task immediately. [`poll_reserve`](Self::poll_reserve) never yields.
 ///
-/// A publish takes effect in the last poll of its future. If the future is dropped before that, nothing is
-/// published, and the changes are dropped. To keep them, [reserve](Self::reserve_async) room first. If the
-/// store goes on without revisions of its own that it gave to a dropped future, the next publish reports
-/// them as [lost](Self::lost).
+/// A publish takes effect in the final poll of its future. Dropping the future earlier publishes
+/// nothing and drops the changes. To keep them, [reserve](Self::reserve_async) capacity first. If a
+/// dropped future held store-assigned revisions and the store skips them, the next publish reports them
+/// as [lost](Self::lost).
 impl Publisher {
-    /// Waits for room for one message. Publishing through the [`Permit`] then does not wait.
+    /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.
     ///
-    /// Cancel safe: a wait that is dropped takes no room, and neither does an unused permit.
+    /// Cancel safe: neither a dropped future nor an unused permit uses capacity.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -61,7 +61,7 @@ impl Publisher {
         .await
     }
 
-    /// [`publish`](Self::publish) for tasks.
+    /// The async version of [`publish`](Self::publish).
     ///
     /// If the future is dropped before it completes, nothing is published and the change is dropped.
     ///
@@ -86,7 +86,7 @@ impl Publisher {
         self.try_publish(change)
     }
 
-    /// [`publish_transaction`](Self::publish_transaction) for tasks.
+    /// The async version of [`publish_transaction`](Self::publish_transaction).
     ///
     /// If the future is dropped before it completes, nothing is published and the changes are dropped.
     ///
@@ -100,10 +100,10 @@ impl Publisher {
         self.publish_changes(changes, WaitPolicy::Try)
     }
 
-    /// [`publish_transactions`](Self::publish_transactions) for tasks.
+    /// The async version of [`publish_transactions`](Self::publish_transactions).
     ///
-    /// If the future is dropped before it completes, nothing is published. It then iterates over the
-    /// entries, to note their revisions, and drops them.
+    /// If the future is dropped before it completes, nothing is published. The drop iterates over the
+    /// entries to record their revisions.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -129,7 +129,7 @@ impl Publisher {
         }
     }
 
-    /// [`resync`](Self::resync) for tasks.
+    /// The async version of [`resync`](Self::resync).
     ///
     /// If the future is dropped before it completes, nothing is published and the changes are dropped.
     ///
@@ -148,7 +148,7 @@ impl Publisher {
         }
     }
 
-    /// [`flush`](Self::flush) for tasks, without a timeout.
+    /// The async version of [`flush`](Self::flush), without a timeout.
     ///
     /// Cancel safe: it only waits.
     ///
@@ -170,9 +170,10 @@ impl Publisher {
         self.hub().wait_for_async(self.revision()).await
     }
 
-    /// [`close`](Self::close) for tasks, without a timeout. The shutdown begins with this call, and goes on
-    /// if the future is dropped. No thread is joined: the one of
-    /// [`Builder::spawn`](crate::Builder::spawn) has no work left then, and is about to exit.
+    /// The async version of [`close`](Self::close), without a timeout. The shutdown begins with this
+    /// call, and continues if the future is dropped. The thread from
+    /// [`Builder::spawn`](crate::Builder::spawn) is not joined, but has no work left when the future
+    /// completes.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};
@@ -193,8 +194,8 @@ impl Publisher {
         self.end_async(EndReason::ShutDown)
     }
 
-    /// [`reset`](Self::reset) for tasks, without a timeout. The reset begins with this call, and goes on if
-    /// the future is dropped.
+    /// The async version of [`reset`](Self::reset), without a timeout. The reset begins with this call,
+    /// and continues if the future is dropped.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, EndReason, RecvError};

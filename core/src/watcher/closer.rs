@@ -1,10 +1,11 @@
-//! Ending a watcher from outside.
+//! Ending a watcher from another thread.
 
 use std::fmt;
 
 use crate::engine::receiver::QueueHandle;
 
-/// Ends a watcher from another thread: from [`Watcher::closer`](crate::Watcher::closer).
+/// A handle that ends a watcher from another thread. Returned by
+/// [`Watcher::closer`](crate::Watcher::closer).
 ///
 /// A closer does not keep the watcher registered. Once the watcher is gone, closing does nothing.
 ///
@@ -27,16 +28,14 @@ pub struct Closer {
 }
 
 impl Closer {
-    /// Ends the watcher at once: it leaves the registry, its queued events are dropped, and a
-    /// receive that waits returns [`EndReason::Closed`](crate::EndReason::Closed). Events that an
-    /// earlier receive took out of the queue together with its own can still be received. Closing
-    /// twice does nothing more.
+    /// Ends the watcher immediately: unregisters it, drops its queued events, and makes a waiting
+    /// receive return [`EndReason::Closed`](crate::EndReason::Closed). Events that an earlier receive
+    /// has already buffered can still be received. Closing again has no effect.
     pub fn close(&self) {
         self.handle.close(None);
     }
 
-    /// Ends the watcher once it has delivered what is queued: see
-    /// [`Watcher::drain`](crate::Watcher::drain).
+    /// Ends the watcher after its queued events: see [`Watcher::drain`](crate::Watcher::drain).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

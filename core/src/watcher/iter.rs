@@ -6,7 +6,7 @@ use super::Watcher;
 use crate::error::{RecvError, TryRecvError};
 use crate::event::Event;
 
-/// Waits for each event: from [`Watcher::iter`].
+/// A blocking iterator over events, returned by [`Watcher::iter`].
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change};
@@ -26,7 +26,7 @@ pub struct Iter<'a> {
     pub(super) ended: bool,
 }
 
-/// Yields the events that are there: from [`Watcher::try_iter`].
+/// An iterator over the available events, returned by [`Watcher::try_iter`].
 ///
 /// ```
 /// # use kvwatch_core::{Builder, Change};

@@ -1,20 +1,19 @@
-//! Watchers as streams of events, batches and transactions that are ready as long as there are events.
+//! Streams of events, batches and transactions that never yield while events are available.
 //!
-//! A [`Watcher`] is a [`Stream`] by itself, and that one lets other tasks run now and then. The streams of
-//! this module do not, so `poll_next` is pending only if there is no event. They need no runtime and start
-//! no task.
+//! A [`Watcher`] is itself a [`Stream`], and periodically yields to other tasks. The streams in this
+//! module do not: `poll_next` is pending only if there is no event. They need no runtime and spawn no
+//! task.
 //!
-//! A stream yields what its [`Watcher`] receives, in the same order. A lag is an `Err` item between
-//! the events before and after it, and the stream goes on. An abnormal end, one for which
-//! [`EndReason::is_normal`](crate::EndReason::is_normal) is false, is one `Err` item. After that
-//! item, and after a shutdown or a close, the stream yields `None` for ever.
+//! A stream produces the same items as its [`Watcher`], in the same order. A lag is an `Err` item in
+//! place of the missed events, after which the stream continues. An abnormal end (see
+//! [`EndReason::is_normal`](crate::EndReason::is_normal)) is one `Err` item. After that item, a
+//! shutdown or a close, the stream returns `None` forever.
 //!
 //! # Cancel safety
 //!
-//! Every future of this module, and every `next()`, may be dropped at any time, in `select!` or
-//! elsewhere, without losing an event or a lag. An event leaves the watcher in the poll that
-//! returns it; neither the future nor the stream buffers one. Only the task that polled last is
-//! woken.
+//! All futures in this module, including `next()`, are cancel safe: dropping one, in `select!` or
+//! elsewhere, loses no event or lag. An event leaves the watcher only in the poll that returns it. Only
+//! the task that polled last is woken.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -28,10 +27,10 @@ use crate::batch::Batch;
 use crate::error::RecvError;
 use crate::event::Event;
 
-/// A watcher as a stream that is ready as long as there are events. A [`Watcher`] is a stream by
-/// itself, which also lets other tasks run.
+/// A stream over a watcher that is ready whenever events are available. A [`Watcher`] is itself a
+/// stream, which also yields to other tasks.
 ///
-/// Lagging, dropping and closing are those of the [`Watcher`].
+/// Lagging, dropping and closing work as for the [`Watcher`].
 ///
 /// ```
 /// use futures::StreamExt;
@@ -66,7 +65,7 @@ impl WatchStream {
         Self { watcher }
     }
 
-    /// Waits for the next event, as [`Watcher::recv`] does, without blocking the thread.
+    /// Waits for the next event, like [`Watcher::recv`], without blocking the thread.
     ///
     /// Cancel safe: a dropped future has received nothing, and the next receive gets the event.
     ///
@@ -82,14 +81,14 @@ impl WatchStream {
     /// ```
     ///
     /// # Errors
-    /// As [`Watcher::recv`]. Once the watcher has ended, every call returns
-    /// [`RecvError::Closed`], for a normal and for an abnormal end.
+    /// As [`Watcher::recv`]. Once the watcher has ended, every call returns [`RecvError::Closed`],
+    /// whether the end was normal or not.
     pub async fn recv(&mut self) -> Result<Event, RecvError> {
         poll_fn(|cx| self.watcher.poll_recv(cx)).await
     }
 
-    /// Waits until at least one event is available and receives all available events, by
-    /// reference, as [`Watcher::recv_batch`] does, without blocking the thread.
+    /// Waits for events and borrows all available ones, like [`Watcher::recv_batch`], without blocking
+    /// the thread.
     ///
     /// Cancel safe: a dropped future has received nothing. A batch that was returned counts as
     /// received, whether its events are read or not, so read it before the next `.await` that may
@@ -140,8 +139,8 @@ impl WatchStream {
         }
     }
 
-    /// Turns this into a stream whose items are the events of one transaction each. A consumer that
-    /// keeps the revision of the last item goes on after it without missing a part.
+    /// Turns this into a stream that yields the events of one transaction per item. A consumer that
+    /// stores the revision of the last item can resume without missing part of a transaction.
     ///
     /// ```
     /// use futures::StreamExt;
@@ -166,12 +165,12 @@ impl WatchStream {
         }
     }
 
-    /// The watcher, for its progress, its id or a [`Closer`](crate::Closer).
+    /// Borrows the watcher, for example for its progress, its ID or a [`Closer`](crate::Closer).
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
     }
 
-    /// The watcher, for its other ways of receiving. They may be mixed freely with the stream.
+    /// Mutably borrows the watcher. Its receive methods can be mixed freely with the stream.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -235,12 +234,10 @@ impl FusedStream for WatchStream {
     }
 }
 
-/// A watcher as a stream of batches: from [`WatchStream::batches`] and
-/// [`WatchStream::transactions`]. A batch is never empty, holds whole revisions and keeps their
-/// order.
+/// A stream of batches, returned by [`WatchStream::batches`] and [`WatchStream::transactions`]. Each
+/// batch holds whole transactions in order, and is never empty.
 ///
-/// A slow consumer, dropping the stream and the end of the watcher have the same effects as for
-/// [`WatchStream`]. Each batch is collected into a `Vec` of its own;
+/// Lagging, dropping and closing work as for [`WatchStream`]. Each batch is collected into a new `Vec`;
 /// [`WatchStream::recv_batch`] lends a batch without that allocation.
 ///
 /// ```
@@ -274,7 +271,7 @@ impl BatchStream {
         Self { in_turns, ..self }
     }
 
-    /// The watcher, for its progress, its id or a [`Closer`](crate::Closer).
+    /// Borrows the watcher, for example for its progress, its ID or a [`Closer`](crate::Closer).
     pub fn get_ref(&self) -> &Watcher {
         self.stream.get_ref()
     }

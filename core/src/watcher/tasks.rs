@@ -21,11 +21,12 @@ impl Watcher {
     /// Waits for the next event without blocking the thread. It works on any executor and needs no
     /// runtime.
     ///
-    /// A watcher that always has events lets other tasks run after every 256 events: the future is
-    /// pending once, and wakes its task at once. [`poll_recv`](Self::poll_recv) never does this.
+    /// A watcher that always has events yields to other tasks after every 256 events: the future
+    /// returns `Pending` once and wakes its task immediately. [`poll_recv`](Self::poll_recv) never
+    /// yields.
     ///
     /// Cancel safe: a dropped future has received nothing, and the next receive returns the event. To
-    /// limit the wait, put the timeout of your runtime around it.
+    /// limit the wait, wrap it in your runtime's timeout.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, RecvError};
@@ -51,9 +52,8 @@ impl Watcher {
         poll_fn(|cx| self.poll_next_event(cx)).await
     }
 
-    /// Waits until there are events, and takes all that are available, as
-    /// [`recv_batch`](Self::recv_batch) does, without blocking the thread. Lets other tasks run as
-    /// [`recv_async`](Self::recv_async) does.
+    /// Waits for events and takes all available ones, like [`recv_batch`](Self::recv_batch), without
+    /// blocking the thread. Yields to other tasks like [`recv_async`](Self::recv_async).
     ///
     /// Cancel safe: a dropped future has received nothing. Every event of a returned batch counts as
     /// delivered, so read the batch before the next `.await` that may be cancelled.
@@ -82,8 +82,9 @@ impl Watcher {
         Ok(self.pop_all())
     }
 
-    /// Turns this into a [`Stream`] of transactions. Each item is a `Vec` with the matching events of one
-    /// transaction, in order. A consumer that keeps the bookmark of the last item misses no part.
+    /// Turns this into a [`Stream`] of transactions. Each item is a `Vec` with the matching events of
+    /// one transaction, in order. A consumer that stores the bookmark of the last item never misses
+    /// part of a transaction.
     ///
     /// ```
     /// use futures::StreamExt;
@@ -102,8 +103,8 @@ impl Watcher {
         WatchStream::new(self).transactions().in_turns()
     }
 
-    /// Turns this into a [`WatchStream`], which never lets other tasks run while there are events. The
-    /// watcher is a stream by itself, and does.
+    /// Turns this into a [`WatchStream`]. Unlike the watcher's own stream, it never yields to other
+    /// tasks while events are available.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -149,9 +150,9 @@ impl Watcher {
     }
 }
 
-/// Yields what [`recv_async`](Watcher::recv_async) returns. A lag is an `Err` item in its place, and the
-/// stream goes on. An abnormal end is one `Err` item. After that item, and after a shutdown or a close,
-/// the stream yields `None` for ever.
+/// Yields the results of [`recv_async`](Watcher::recv_async). A lag is an `Err` item, after which the
+/// stream continues. An abnormal end is one `Err` item. After that item, a shutdown or a close, the
+/// stream returns `None` forever.
 ///
 /// Cancel safe: an event leaves the watcher in the poll that returns it.
 ///
