@@ -48,7 +48,7 @@
 //! | `source` | [`source`]: a hub that follows an existing etcd cluster |
 //! | `proxy` | [`proxy`]: a watch proxy in front of one |
 //! | `client` | the generated clients in [`wire::etcdserverpb`], over any transport |
-//! | `metrics` | the figures of a source for the crate `metrics` |
+//! | `metrics` | the metrics of a source for the crate `metrics` |
 //!
 //! # Services
 //!

@@ -15,10 +15,9 @@ mod meta;
 mod node;
 mod page;
 mod read;
-mod write;
-
 #[cfg(test)]
 mod tests;
+mod write;
 
 pub(crate) use self::layout::{Extent, Layout};
 pub(crate) use self::read::{Bucket, Reader, Source, Visit};

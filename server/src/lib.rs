@@ -11,77 +11,56 @@
 //!
 //! A write is answered once it is on disk. After a crash, every answered write is there, and clients resume
 //! their watches. [`serve`] and [`Args`] are the older forms of [`ServerOptions`].
+//!
+//! # The path of a put
+//!
+//! ```text
+//!   net/connection             accepts the client, with TLS if the address has it
+//!   net/http/gate              checks the origin, the host and the kind of the request
+//!   kvwatch_etcd               decodes it, checks limits and permissions, and makes an operation of it
+//!   store/writer/queue         gathers the operations that wait, for one commit
+//!   store/writer/transaction   gives the put its revision, and writes its rows to store/tables
+//!   store/journal              appends the commit and syncs it: the put is now durable
+//!   store/writer               shows it to readers, publishes it to watchers, and responds
+//!   store/writer/checkpoint    later syncs the data file, so that the journal can start over
+//! ```
+//!
+//! Each module imports only from the lines below it:
+//!
+//! ```text
+//!   cli                the program and its commands
+//!   serve              puts a server or a proxy together
+//!   ui, metrics        the live page, and /metrics
+//!   net                sockets, TLS and HTTP
+//!   auth               users, certificates and JWTs
+//!   config             options, from flags, variables and files
+//!   snapshot           backup, check and restore
+//!   store              the data
+//!   bolt               the file format of etcd's snapshots
+//!   error, progress    errors, and the progress of long commands
+//! ```
 
 #![forbid(unsafe_code)]
 
-mod args;
-mod backup;
+mod auth;
 mod bolt;
-mod checkpoint;
-mod clean;
-mod commands;
+mod cli;
 mod config;
-mod connection;
-mod counts;
-mod defragment;
-mod disk;
-mod durations;
 mod error;
-#[cfg(test)]
-mod faults;
-mod figures;
-mod files;
-mod flags;
-mod format;
-mod hash;
-mod http;
-mod journal;
-mod known_format;
-mod listen_address;
-mod listener;
-mod log;
-mod login;
-mod open_error;
-mod options;
-mod own_certificate;
-mod program;
+mod metrics;
+mod net;
 mod progress;
-mod proxy;
-mod queue;
-mod recovery;
-mod remedy;
-mod replay;
-mod restore;
-mod row;
-mod scrub;
 mod serve;
-mod services;
 mod snapshot;
-mod socket_file;
-mod sockets;
-mod space;
-mod staged;
 mod store;
-mod tables;
-mod text_file;
-mod transaction;
 mod ui;
-mod unknown_method;
-mod untouched;
-mod upkeep;
-mod used;
-mod users;
-mod writer;
-mod writer_state;
-mod writes;
 
-pub use self::args::{Args, ServerOptions};
+pub use self::cli::main;
+pub use self::config::{
+    Args, AutoCompaction, HttpOptions, InvalidAddress, ListenAddress, LoginOptions, ServerOptions,
+    UiOptions, UpkeepOptions,
+};
 pub use self::error::AnyError;
-pub use self::flags::{AutoCompaction, HttpOptions, LoginOptions, UiOptions, UpkeepOptions};
-pub use self::listen_address::{InvalidAddress, ListenAddress};
-pub use self::open_error::OpenError;
-pub use self::options::StoreOptions;
-pub use self::program::main;
-pub use self::scrub::{Scrubbed, scrub};
 pub use self::serve::serve;
-pub use self::store::Store;
+pub use self::store::scrub::{Scrubbed, scrub};
+pub use self::store::{OpenError, Store, StoreOptions};

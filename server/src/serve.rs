@@ -1,6 +1,9 @@
 //! Serving a [`Store`], or an etcd cluster, until the process is told to stop.
 
 mod health;
+mod proxy;
+mod services;
+mod upkeep;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -13,24 +16,18 @@ use tonic::service::Routes;
 use tower_layer::Layer as _;
 
 use self::health::report_health;
-use crate::args::{Args, ServerOptions};
-use crate::connection::{Serves, Tls};
+use crate::auth::users;
+use crate::config::{Args, ListenAddress, ServerOptions};
 use crate::error::AnyError;
-use crate::figures::Figures;
-use crate::http::{self, HttpOrGrpc, Rules, WithTls};
-use crate::listen_address::ListenAddress;
-use crate::listener::{Guards, Listener};
-use crate::options::StoreOptions;
-use crate::own_certificate;
-use crate::proxy;
-use crate::remedy;
-use crate::services;
-use crate::sockets::{self, Socket};
-use crate::store::Store;
+use crate::metrics::Metrics;
+use crate::net::connection::Serves;
+use crate::net::http::unknown_method::NameUnknownMethods;
+use crate::net::http::{self, HttpOrGrpc, Rules, WithTls};
+use crate::net::listener::{Guards, Listener};
+use crate::net::sockets::{self, Socket};
+use crate::net::tls::{Tls, own_certificate, remedy};
+use crate::store::{Store, StoreOptions};
 use crate::ui::{self, Ui};
-use crate::unknown_method::NameUnknownMethods;
-use crate::upkeep;
-use crate::users;
 
 /// Serves with the options of version 0.1: see [`ServerOptions::serve`], which takes all. Calls
 /// `listening` with the address once clients can connect.
@@ -183,10 +180,10 @@ async fn serve_store(
     let version = Identity::default().version;
     let traffic = Arc::clone(&listener.traffic);
     let hub = store.hub();
-    let figures = Figures::new(move || hub.clone(), version.clone(), traffic);
-    let figures = Arc::new(figures.with_store(Arc::clone(store), quota));
-    let grpc = figures.count(NameUnknownMethods(routes.prepare()));
-    let text = move || figures.text();
+    let metrics = Metrics::new(move || hub.clone(), version.clone(), traffic);
+    let metrics = Arc::new(metrics.with_store(Arc::clone(store), quota));
+    let grpc = metrics.count(NameUnknownMethods(routes.prepare()));
+    let text = move || metrics.text();
     let checked = WithTls(Arc::clone(store) as _, listener.tls.clone());
     let pages = http::pages(&version, Arc::new(checked), text);
     let calls = gateway::routes(grpc.clone(), &bounds);

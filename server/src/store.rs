@@ -1,4 +1,35 @@
-//! The store: its file, its writer, and the watch engine that it publishes to.
+//! The store: its files, its writer, and the watch engine that it publishes to. It knows no flag and no socket.
+//!
+//! ```text
+//!   recovery     opens the files, and makes them one state again
+//!   writer       commits operations, and publishes them
+//!   view         reads one state
+//!   replay       reads past events for watchers
+//!   export       snapshots and hashes
+//!   defragment   replaces the data file with a smaller copy
+//!   scrub        verifies a store that no server uses
+//!     current      the database that readers use
+//!     tables       the rows of the data file
+//!     journal      the commits since the last checkpoint
+//!       disk         the directory, and its free space
+//! ```
+
+mod current;
+mod defragment;
+pub(crate) mod disk;
+pub(crate) mod export;
+#[cfg(test)]
+mod faults;
+pub(crate) mod format;
+mod journal;
+mod open_error;
+mod options;
+pub(crate) mod recovery;
+mod replay;
+pub(crate) mod scrub;
+pub(crate) mod tables;
+mod view;
+pub(crate) mod writer;
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -15,23 +46,23 @@ use kvwatch_etcd::{
 use redb5::Database;
 use tokio::sync::watch;
 
-use crate::backup::{self, Turns};
-use crate::defragment::{self, CurrentDatabase};
-use crate::disk::{DATA, Disk, Folder, require_finished_restore};
-use crate::durations::Counted;
+use self::current::CurrentDatabase;
+use self::disk::space::disk_usage;
+use self::disk::{DATA, Disk, Folder, require_finished_restore};
+use self::export::Turns;
+use self::export::hash::{hash_all, hash_keys};
+pub use self::open_error::OpenError;
+pub use self::options::StoreOptions;
+use self::recovery::{Recovered, recover};
+use self::replay::ReplayLog;
+use self::tables::is_final;
+pub(crate) use self::view::ReadView;
+use self::writer::Writer;
+use self::writer::counters::Writes;
+use self::writer::durations::Counted;
+use self::writer::queue::Queue;
+use self::writer::state::{Condition, WriterState};
 use crate::error::{catch, run_blocking};
-use crate::hash::{hash_all, hash_keys};
-use crate::open_error::OpenError;
-use crate::options::StoreOptions;
-use crate::queue::Queue;
-use crate::recovery::{Recovered, recover};
-use crate::replay::ReplayLog;
-use crate::snapshot::Snapshot;
-use crate::space::disk_usage;
-use crate::tables::is_final;
-use crate::writer::Writer;
-use crate::writer_state::{Condition, WriterState};
-use crate::writes::Writes;
 
 /// The longest data file whose bytes in use are measured when it is opened. A longer one would delay the start,
 /// and is measured when its size is first asked for.
@@ -91,7 +122,7 @@ impl Store {
             if options.verify && disk.length(DATA) <= MEASURED_AT_START {
                 state.used.measure(&database.get())?;
             }
-            let snapshot = Snapshot::of(&database.get())?;
+            let snapshot = ReadView::of(&database.get())?;
             for (lease, ttl) in snapshot.all_leases()? {
                 leases.grant(lease, ttl);
             }
@@ -211,7 +242,7 @@ fn run(
     query: Query,
 ) -> Result<(Answer, Revision), StoreError> {
     let answer = catch(|| {
-        let snapshot = Snapshot::of(database)?;
+        let snapshot = ReadView::of(database)?;
         Ok((query.run(&snapshot)?, snapshot.revision()))
     });
     if let Err(error) = &answer
@@ -277,7 +308,7 @@ impl kvwatch_etcd::Store for Store {
     }
 
     async fn snapshot(&self) -> Result<SnapshotFile, StoreError> {
-        backup::stream(self.database.get(), Arc::clone(&self.snapshots)).await
+        export::stream(self.database.get(), Arc::clone(&self.snapshots)).await
     }
 
     async fn hash_keys(&self, revision: Option<Revision>) -> Result<KeysHash, StoreError> {
@@ -329,9 +360,9 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::faults::{self, put_all};
-    use crate::queue::{BYTES, CALL_BYTES};
-    use crate::tables::VERSIONS;
+    use crate::store::faults::{self, put_all};
+    use crate::store::tables::VERSIONS;
+    use crate::store::writer::queue::{BYTES, CALL_BYTES};
 
     fn put() -> Operation {
         faults::put("key", "value")

@@ -31,12 +31,11 @@ use self::guard::Guard;
 use self::hosts::Hosts;
 use self::monitor::Monitor;
 use self::routes::Shared;
-use crate::args::{Args, ServerOptions};
-use crate::connection::Serves;
+use crate::config::{Args, ListenAddress, Place, ServerOptions};
 use crate::error::AnyError;
-use crate::listen_address::{ListenAddress, Place};
-use crate::listener::{Guards, Listener};
-use crate::sockets::{self, Socket};
+use crate::net::connection::Serves;
+use crate::net::listener::{Guards, Listener};
+use crate::net::sockets::{self, Socket};
 use crate::store::Store;
 
 /// The most pages that are open at a time. Each takes some memory.

@@ -147,7 +147,7 @@ impl SourceDriver {
             // Before its events are published: a program that has one finds a cursor that covers it, and a
             // status that is at least as new.
             self.keep_cursor();
-            self.report_figures();
+            self.report_metrics();
             self.report_left_out();
             if outcome.is_ok() {
                 self.report_live();
@@ -257,8 +257,8 @@ impl SourceDriver {
             .send_modify(|status| status.state = state);
     }
 
-    /// Nobody is woken for figures.
-    fn report_figures(&self) {
+    /// Nobody is woken for metrics.
+    fn report_metrics(&self) {
         let (fresh_as_of, received) = (self.session.fresh_as_of, self.session.received);
         self.shared.status.send_if_modified(|status| {
             status.cluster_id = self.session.machine.cluster_id();

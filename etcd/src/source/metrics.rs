@@ -1,4 +1,4 @@
-//! The figures of a source for the crate [`metrics`](https://docs.rs/metrics), which exports them to
+//! The metrics of a source for the crate [`metrics`](https://docs.rs/metrics), which exports them to
 //! Prometheus and others. [`kvwatch::metrics`] has those of its hub.
 //!
 //! ```no_run
@@ -81,7 +81,7 @@ pub fn describe() {
     }
 }
 
-/// Records the current figures of a source, with `name` as the label `source`.
+/// Records the current metrics of a source, with `name` as the label `source`.
 ///
 /// ```no_run
 /// # use kvwatch_etcd::source::{SourceHandle, metrics};

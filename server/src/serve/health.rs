@@ -3,9 +3,9 @@
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::http::{Health, Problem, Severity};
+use crate::net::http::{Health, Problem, Severity};
 use crate::store::Store;
-use crate::writer_state::Condition;
+use crate::store::writer::state::Condition;
 
 /// etcd's names for an alarm in `/health?exclude=` and `/readyz?exclude=`.
 const NO_SPACE: &[&str] = &["NOSPACE"];

@@ -9,8 +9,8 @@ use kvwatch_etcd::wire::etcdserverpb::{AuthenticateRequest, RangeRequest};
 use kvwatch_etcd::{Etcd, KeyRange};
 use tonic::{Code, Request, Status};
 
+use crate::config::ListenAddress;
 use crate::error::AnyError;
-use crate::listen_address::ListenAddress;
 use crate::store::Store;
 
 const REMEDY: &str =

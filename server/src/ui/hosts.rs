@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use axum::http::Uri;
 use axum::http::uri::Authority;
 
-use crate::listen_address::{ListenAddress, Place};
+use crate::config::{ListenAddress, Place};
 
 /// The names of a server.
 #[derive(Clone, Debug)]

@@ -11,8 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::rows::Row;
 use crate::error::run_blocking;
-use crate::snapshot::Snapshot;
-use crate::store::Store;
+use crate::store::{ReadView, Store};
 
 /// The most keys of a page, and the most bytes of them.
 const PAGE_KEYS: usize = 1000;
@@ -37,7 +36,7 @@ pub(super) async fn read(
     let _turn = READING.acquire().await;
     let store = Arc::clone(store);
     run_blocking(move || {
-        let snapshot = Snapshot::of(&store.database())?;
+        let snapshot = ReadView::of(&store.database())?;
         if snapshot.compacted() > revision {
             return Ok(None);
         }
@@ -46,7 +45,7 @@ pub(super) async fn read(
     .await
 }
 
-fn read_page(snapshot: &Snapshot, keys: &KeyRange, revision: Revision) -> Result<Page, StoreError> {
+fn read_page(snapshot: &ReadView, keys: &KeyRange, revision: Revision) -> Result<Page, StoreError> {
     let (mut rows, mut bytes, mut rest) = (Vec::new(), 0, None);
     snapshot.scan(keys, revision, &mut |kv| {
         if rows.len() == PAGE_KEYS || bytes >= PAGE_BYTES {
@@ -66,7 +65,7 @@ pub(super) async fn count(store: &Arc<Store>, keys: KeyRange) -> Result<u64, Sto
     let _turn = READING.acquire().await;
     let store = Arc::clone(store);
     run_blocking(move || {
-        let snapshot = Snapshot::of(&store.database())?;
+        let snapshot = ReadView::of(&store.database())?;
         snapshot.count(&keys, snapshot.revision())
     })
     .await

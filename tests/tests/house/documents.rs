@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::{PACKAGES, definition, repository, sources};
+use crate::{definition, packages, repository, sources};
 
 /// Where documents link to files of the repository from docs.rs, which has no other files.
 const URL: &str = "https://github.com/kvwatch/kvwatch/";
@@ -14,7 +14,7 @@ const MIN_EXAMPLES: usize = 60;
 /// The Markdown files that readers see.
 fn documents() -> Vec<(PathBuf, String)> {
     let mut documents = Vec::new();
-    for folder in ["", "docs"].iter().chain(&PACKAGES) {
+    for folder in ["", "docs"].into_iter().chain(packages()) {
         for file in fs::read_dir(repository().join(folder)).unwrap() {
             let path = file.unwrap().path();
             // The README of `kvwatch` is a link to the one of the repository.
@@ -88,7 +88,7 @@ fn every_link_within_the_repository_leads_somewhere() {
         let found = links.filter_map(|link| fault(link.trim(), folder, &text));
         faults.extend(found.map(|fault| format!("{}: {fault}", path.display())));
     }
-    for source in PACKAGES.iter().flat_map(|package| sources(package)) {
+    for source in packages().flat_map(sources) {
         for (at, _) in source.text.match_indices(URL) {
             let end = |c: char| c.is_whitespace() || ")>\"`".contains(c);
             let link = source.text[at..].split(end).next().unwrap();

@@ -2,70 +2,17 @@
 //! `CONTRIBUTING.md` explains these rules.
 
 mod documents;
+mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The packages that users depend on.
-const PACKAGES: [&str; 8] = [
-    "core",
-    "adapters",
-    "databases/log",
-    "databases/redb",
-    "databases/sqlite",
-    "etcd",
-    "http",
-    "server",
-];
+use self::layers::{Layers, PACKAGES};
 
 /// The programs that measure.
 const BENCHES: [&str; 2] = ["benches", "benches/etcd"];
-
-/// Modules may import modules of their own layer and of the layers after it.
-const CORE_LAYERS: [&[&str]; 7] = [
-    &[
-        "publisher",
-        "hub",
-        "watcher",
-        "batch",
-        "reached",
-        "unwatched",
-        "builder",
-        "dispatcher",
-    ],
-    &["engine"],
-    &["event", "replay", "serialize"],
-    &["registry"],
-    &["log"],
-    &[
-        "bookmark", "change", "selector", "options", "error", "end", "lagged", "stats", "id",
-    ],
-    &["sync"],
-];
-
-/// The same for the etcd API: the JSON API and the proxy on top, then gRPC, then the store
-/// that it serves, then etcd's rules, then the data that they are about.
-const ETCD_LAYERS: [&[&str]; 5] = [
-    &["gateway", "proxy"],
-    &["services", "source"],
-    &["store"],
-    &["rules"],
-    &[
-        "error",
-        "header",
-        "identity",
-        "keys",
-        "leases",
-        "limits",
-        "random",
-        "record",
-        "system",
-        "transaction",
-        "wire",
-    ],
-];
 
 /// Modules that exist only for tests.
 const TEST_MODULES: [&str; 2] = ["models", "random"];
@@ -85,6 +32,10 @@ struct Source {
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn packages() -> impl Iterator<Item = &'static str> {
+    PACKAGES.iter().map(|(package, _)| *package)
 }
 
 /// All hand-written sources below `package/src`.
@@ -307,7 +258,7 @@ fn circle(imports: &BTreeMap<String, BTreeSet<String>>) -> Option<Vec<String>> {
 fn against_layers(
     sources: &[Source],
     imports: &BTreeMap<String, BTreeSet<String>>,
-    layers: &[&[&str]],
+    layers: Layers,
 ) -> String {
     let layer = |path: &str| {
         let source = sources.iter().find(|source| source.path == path).unwrap();
@@ -317,8 +268,8 @@ fn against_layers(
         }
         let layer = layers
             .iter()
-            .position(|layer| layer.contains(&top.as_str()));
-        Some(layer.unwrap_or_else(|| panic!("{path}: module `{top}` has no layer")))
+            .position(|layer| layer.split(' ').any(|module| module == top));
+        Some(layer.unwrap_or_else(|| panic!("{path}: module `{top}` has no layer in layers.rs")))
     };
     let mut wrong = String::new();
     for (file, imported) in imports {
@@ -334,7 +285,7 @@ fn against_layers(
 
 #[test]
 fn no_circle_of_files() {
-    for package in PACKAGES.iter().chain(&BENCHES) {
+    for package in packages().chain(BENCHES) {
         let imports = imports(&sources(package));
         if let Some(circle) = circle(&imports) {
             panic!("a circle of files: {}", circle.join(" -> "));
@@ -344,11 +295,24 @@ fn no_circle_of_files() {
 
 #[test]
 fn imports_follow_the_layers() {
-    for (package, layers) in [("core", &CORE_LAYERS[..]), ("etcd", &ETCD_LAYERS)] {
+    for (package, layers) in PACKAGES {
         let sources = sources(package);
         let wrong = against_layers(&sources, &imports(&sources), layers);
         assert!(wrong.is_empty(), "against the layers:\n{wrong}");
     }
+}
+
+#[test]
+fn every_published_package_has_layers() {
+    let manifest = |directory: &str| {
+        fs::read_to_string(repository().join(directory).join("Cargo.toml")).unwrap()
+    };
+    let workspace = manifest(".");
+    let (_, members) = workspace.split_once("\nmembers = [").unwrap();
+    let (members, _) = members.split_once(']').unwrap();
+    let published = members.split('"').skip(1).step_by(2);
+    let published = published.filter(|member| !manifest(member).contains("publish = false"));
+    assert_eq!(BTreeSet::from_iter(published), packages().collect());
 }
 
 /// The check itself: a circle through a re-export, a brace and a `super` is found.
@@ -382,8 +346,7 @@ fn circles_are_found_through_every_form_of_path() {
     assert_eq!(imports["a/c.rs"], BTreeSet::from(["b.rs".to_owned()]));
     let found = circle(&imports).unwrap();
     assert_eq!(found, ["a.rs", "b.rs", "a.rs"]);
-    let layers: [&[&str]; 2] = [&["a"], &["b"]];
-    let wrong = against_layers(&sources, &imports, &layers);
+    let wrong = against_layers(&sources, &imports, &["a", "b"]);
     assert_eq!(wrong, "b.rs imports a.rs\n");
 }
 
@@ -430,7 +393,7 @@ fn definition(line: &str, keyword: &str) -> Option<String> {
 #[test]
 fn files_and_functions_have_a_readable_length() {
     let mut long = String::new();
-    for source in PACKAGES.iter().flat_map(|package| sources(package)) {
+    for source in packages().flat_map(sources) {
         // Examples in the docs are for another reader.
         let is_doc = |line: &&str| {
             ["///", "//!"]

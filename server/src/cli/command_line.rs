@@ -1,0 +1,173 @@
+//! The command line of the program.
+
+#[cfg(test)]
+mod source_tests;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process;
+
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Parser};
+
+use super::commands::Command;
+use super::log::LogOptions;
+use crate::config::{InvalidAddress, ListenAddress, ServerOptions, sources};
+
+/// A single-node server for etcd's clients, on a redb file; or a watch proxy in front of an etcd cluster.
+///
+/// Every flag has a variable in the environment: KVWATCH_MAX_TXN_OPS is that of --max-txn-ops. etcd's flags and
+/// ETCD_* variables are accepted too.
+#[derive(Debug, Parser)]
+#[command(
+    name = "kvwatch-server",
+    version,
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true
+)]
+pub(crate) struct CommandLine {
+    #[command(flatten)]
+    pub(crate) serve: ServerOptions,
+    #[command(flatten)]
+    pub(crate) log: LogOptions,
+    /// A file of options in YAML, as etcd has it. etcd's flags and variables then have no effect.
+    #[arg(long, visible_alias = "config-file", value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(subcommand)]
+    pub(crate) command: Option<Command>,
+}
+
+const LISTEN: &str = "listen";
+
+impl CommandLine {
+    /// The command line of the process, completed by its environment and by a file; and notes for the log. If
+    /// it is wrong, or asks for help, the process ends.
+    pub(crate) fn of_process() -> (Self, Vec<String>) {
+        let mut command = Self::whole_command();
+        let words = std::env::args_os().collect();
+        let completed = sources::complete(words, std::env::vars_os(), &command);
+        let completed = completed.unwrap_or_else(|reason| {
+            let error = command.error(ErrorKind::ValueValidation, reason);
+            error.exit()
+        });
+        match Self::read(&completed.words) {
+            Ok(line) => (line, completed.notes),
+            Err(error) => {
+                let places = completed.places_in(&error.to_string());
+                // Neither can be told if the output is closed.
+                drop(error.print());
+                drop(io::stderr().write_all(places.as_bytes()));
+                process::exit(error.exit_code())
+            }
+        }
+    }
+
+    fn whole_command() -> clap::Command {
+        Self::command().mut_arg(LISTEN, listen_anywhere)
+    }
+
+    fn read(
+        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<Self, clap::Error> {
+        let command = Self::whole_command();
+        let mut matches = command.try_get_matches_from(words)?;
+        let listen = addresses(&matches);
+        let mut line = Self::from_arg_matches_mut(&mut matches)?;
+        line.serve.listen = listen;
+        Ok(line)
+    }
+}
+
+/// Makes the flag of [`Args::listen`](crate::Args::listen) take every form of [`ListenAddress`], and several of them. What it
+/// parses is still one socket address, which is not used; the texts are read again by [`addresses`].
+fn listen_anywhere(flag: Arg) -> Arg {
+    let parser = |text: &str| -> Result<SocketAddr, InvalidAddress> {
+        let address: ListenAddress = text.parse()?;
+        Ok(address.socket_address().unwrap_or(([0; 4], 0).into()))
+    };
+    flag.value_name("ADDRESSES")
+        .value_parser(parser)
+        .value_delimiter(',')
+        .action(ArgAction::Append)
+        .help(
+            "The addresses to listen on, separated by commas: HOST:PORT, :PORT for every address of the machine, \
+             or unix:///PATH for a socket that only the server's own user can connect to. https:// and http:// \
+             before HOST:PORT turn TLS on and off; without them it is on if there is a --cert. Port 0 takes a free \
+             port, which the first lines of output name",
+        )
+}
+
+fn addresses(matches: &ArgMatches) -> Vec<ListenAddress> {
+    let texts = matches.get_raw(LISTEN).into_iter().flatten();
+    // The parser has taken them.
+    texts
+        .filter_map(|text| text.to_str()?.parse().ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kvwatch_etcd::Limits;
+
+    use super::*;
+    use crate::config::Args;
+
+    fn read(words: &[&str]) -> Result<ServerOptions, String> {
+        let line = CommandLine::read([&["kvwatch-server", "--data", "d"], words].concat());
+        line.map(|line| line.serve)
+            .map_err(|error| error.to_string())
+    }
+
+    fn addresses(words: &[&str]) -> Vec<String> {
+        let addresses = read(words).unwrap().addresses();
+        addresses.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn several_addresses_are_separated_by_commas_or_flags() {
+        assert_eq!(addresses(&[]), ["127.0.0.1:2379"]);
+        assert_eq!(
+            addresses(&[
+                "--listen",
+                "localhost:1, HTTP://:2/",
+                "--listen=unix:///run/a"
+            ]),
+            ["localhost:1", "http://:2", "unix:///run/a"]
+        );
+        let refused = read(&["--listen", "localhost:1,localhost"]).unwrap_err();
+        assert!(refused.contains("write localhost:2379"), "{refused}");
+    }
+
+    #[test]
+    fn first_options_keep_their_parser_and_the_new_defaults() {
+        let args = Args::parse_from(["kvwatch-server", "--data=d", "--listen=127.0.0.1:7"]);
+        let several = [
+            "kvwatch-server",
+            "--data=d",
+            "--listen=127.0.0.1:7,127.0.0.1:8",
+        ];
+        Args::try_parse_from(several).unwrap_err();
+        let options = ServerOptions::from(args);
+        assert_eq!(
+            options.addresses(),
+            [([127, 0, 0, 1], 7).into()].map(SocketAddr::into)
+        );
+        let mut limits = Limits::default();
+        limits.json_calls_per_address = limits.streams_per_connection;
+        assert_eq!(options.limits(), limits);
+    }
+
+    #[test]
+    fn urls_are_read_as_people_write_them() {
+        let urls = [
+            "--advertise-client-urls",
+            " HTTP://Db.example:1/, https://[::1]:2",
+        ];
+        let options = read(&urls).unwrap();
+        let told = ["http://Db.example:1", "https://[::1]:2"];
+        assert_eq!(options.args.advertise_client_urls, told);
+        read(&["--advertise-client-urls", "http://db.example"]).unwrap_err();
+    }
+}

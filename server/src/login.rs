@@ -1,8 +1,0 @@
-//! How clients prove who they are, other than by passwords.
-
-mod certificate;
-pub(crate) mod der;
-mod json_web_tokens;
-
-pub(crate) use self::certificate::{Certificate, common_name};
-pub(crate) use self::json_web_tokens::signed_tokens;

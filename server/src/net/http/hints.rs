@@ -1,0 +1,47 @@
+//! Explanations in the log for requests that older releases of etcd allow.
+//!
+//! Clients compare the text of these errors, so the response cannot explain them.
+
+use std::sync::LazyLock;
+
+use kvwatch_etcd::RequestError;
+use parking_lot::Mutex;
+use tonic::{Code, Status};
+
+use crate::net::log_pause::LogPause;
+
+/// Logs why a request was refused, if an older etcd would have served it.
+pub(crate) fn log_hint(path: &str, status: &Status) {
+    static PAUSES: LazyLock<Mutex<[LogPause; 4]>> = LazyLock::new(Mutex::default);
+    let is_denied = status.code() == Code::PermissionDenied;
+    let (nth, hint) = match path {
+        "/etcdserverpb.KV/Compact" if is_denied => (
+            0,
+            "Compact was refused: it needs the role root, or write access to every key",
+        ),
+        "/etcdserverpb.Maintenance/Alarm" if is_denied => (
+            1,
+            "Alarm was refused: a change needs the role root, or write access to every key",
+        ),
+        "/etcdserverpb.Cluster/MemberList"
+            if status.message() == RequestError::UserEmpty.message() =>
+        {
+            (
+                2,
+                "MemberList was refused: it needs a login. Patroni logs in for it from release 4.1.1 on",
+            )
+        }
+        // A login has a limit of its own.
+        "/etcdserverpb.Auth/Authenticate" => return,
+        _ if status.message() == RequestError::TooManyRequests.message() => (
+            3,
+            "a request was refused with \"too many requests\": its response would exceed --max-answer-bytes, \
+             alone or with other unread ones, or too many requests wait. Read large ranges in pages, or raise that limit",
+        ),
+        _ => return,
+    };
+    let is_due = PAUSES.lock()[nth].is_over();
+    if is_due {
+        tracing::warn!("{hint}");
+    }
+}

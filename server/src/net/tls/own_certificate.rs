@@ -1,0 +1,95 @@
+//! The certificate that a server makes for itself: `--auto-tls`.
+
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use rcgen::{CertifiedKey, generate_simple_self_signed};
+use tonic::codegen::http::Uri;
+
+use crate::config::ServerOptions;
+use crate::error::AnyError;
+use crate::store::disk::Folder;
+
+/// Beside the files of the store.
+const FOLDER: &str = "auto-tls";
+
+/// Names the files of the certificate in the options, if they ask for one and have none. Makes it at the first
+/// start, for all names that the server then has.
+pub(crate) fn complete(options: &mut ServerOptions) -> Result<(), AnyError> {
+    if !options.http.auto_tls || options.args.cert.is_some() {
+        return Ok(());
+    }
+    let data = options.args.data.as_deref();
+    let data = data
+        .ok_or("--auto-tls keeps its certificate in the folder of a store: name it with --data")?;
+    let folder = data.join(FOLDER);
+    let (cert, key) = (folder.join("cert.pem"), folder.join("key.pem"));
+    if !cert.exists() {
+        let made = make(names(options), data, &cert, &key);
+        made.map_err(|error| format!("--auto-tls cannot write {}: {error}", folder.display()))?;
+    }
+    options.args.cert = Some(cert);
+    options.args.key = Some(key);
+    Ok(())
+}
+
+fn names(options: &ServerOptions) -> BTreeSet<String> {
+    let mut names = BTreeSet::from(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+    let listen = options.addresses();
+    names.extend(
+        listen
+            .iter()
+            .filter_map(|address| Some(address.socket_address()?.ip().to_string())),
+    );
+    let urls = options.args.advertise_client_urls.iter();
+    let hosts = urls.filter_map(|url| Some(url.parse::<Uri>().ok()?.host()?.to_owned()));
+    names.extend(hosts.map(|host| host.trim_matches(['[', ']']).to_owned()));
+    names
+}
+
+fn make(names: BTreeSet<String>, data: &Path, cert: &Path, key: &Path) -> Result<(), AnyError> {
+    let CertifiedKey {
+        cert: made,
+        signing_key,
+    } = generate_simple_self_signed(names.into_iter().collect::<Vec<_>>())?;
+    // As the store creates it: for the server's own user alone.
+    Folder::create(data)?;
+    Folder::create(&data.join(FOLDER))?;
+    write(key, &signing_key.serialize_pem())?;
+    // Last, because it tells that both are there.
+    let whole = cert.with_extension("new");
+    write(&whole, &made.pem())?;
+    Ok(fs::rename(whole, cert)?)
+}
+
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = options.open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_is_made_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = || {
+            let mut options = ServerOptions::new(folder.path());
+            options.http.auto_tls = true;
+            options.args.advertise_client_urls = vec!["https://[::2]:1".to_owned()];
+            complete(&mut options).unwrap();
+            let [cert, key] = [options.args.cert, options.args.key].map(Option::unwrap);
+            [cert, key].map(|file| fs::read_to_string(file).unwrap())
+        };
+        let first = options();
+        assert!(first[0].contains("BEGIN CERTIFICATE") && first[1].contains("PRIVATE KEY"));
+        assert_eq!(options(), first);
+    }
+}

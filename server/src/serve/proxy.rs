@@ -1,0 +1,208 @@
+//! Serving an etcd cluster: a watch proxy in front of it.
+
+use std::env;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use kvwatch::Backoff;
+use kvwatch_etcd::proxy::{EtcdProxy, Proxy, ProxyDriver, ProxyError, ProxyService, UpstreamTls};
+use kvwatch_etcd::source::ConnectError;
+use kvwatch_etcd::wire::etcdserverpb::StatusRequest;
+use kvwatch_etcd::wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvwatch_etcd::{RequestError, gateway};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::service::Routes;
+use tonic_health::ServingStatus;
+use tower_layer::Layer as _;
+
+use crate::auth::users;
+use crate::config::{ProxyArgs, ServerOptions};
+use crate::error::AnyError;
+use crate::metrics::Metrics;
+use crate::net::http::{self, Health, HttpOrGrpc, Problem, Severity, Starting, WithTls};
+use crate::net::listener::Listener;
+
+/// The variable of the environment with the proxy's own user at etcd.
+const VARIABLE: &str = "KVWATCH_UPSTREAM_USER";
+
+/// The time between two attempts to reach etcd at the start.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
+
+/// Serves until `stop` is ready. If etcd cannot be reached yet, clients wait, and health checks say so.
+pub(crate) async fn serve(
+    options: EtcdProxy,
+    listener: Listener,
+    stop: impl Future<Output = ()>,
+) -> Result<(), AnyError> {
+    let (health, health_service) = tonic_health::server::health_reporter();
+    health
+        .set_service_status("", ServingStatus::NotServing)
+        .await;
+    let health_service = Routes::new(health_service).prepare();
+    let is_ready = Arc::new(IsReady::default());
+    let (started, service) = watch::channel(None);
+    let starting = Starting {
+        health: HttpOrGrpc {
+            grpc: health_service.clone(),
+            http: http::probes(Arc::clone(&is_ready) as _),
+        },
+        service,
+    };
+    let (traffic, tls) = (Arc::clone(&listener.traffic), listener.tls.clone());
+    let connected = OnceLock::new();
+    let follow = async {
+        let (proxy, driver) = connect(options).await?;
+        let proxy = connected.get_or_init(|| proxy);
+        let driving = tokio::spawn(driver.run());
+        let (hub, version) = (proxy.clone(), version(proxy).await);
+        let metrics = Arc::new(Metrics::new(move || hub.hub(), version.clone(), traffic));
+        let grpc = metrics.count(WithHealth {
+            proxy: proxy.service(),
+            health: health_service,
+        });
+        let checked = WithTls(Arc::clone(&is_ready) as _, tls);
+        let pages = http::pages(&version, Arc::new(checked), move || metrics.text());
+        let calls = gateway::routes(grpc.clone(), &proxy.layer());
+        let http = calls.merge(pages);
+        started.send_replace(Some(proxy.layer().layer(HttpOrGrpc { grpc, http })));
+        drop(started);
+        proxy.ready().await;
+        is_ready.0.store(true, Relaxed);
+        health.set_service_status("", ServingStatus::Serving).await;
+        Err(match driving.await {
+            Ok(end) => format!("the proxy no longer follows etcd: {end}").into(),
+            Err(error) => format!("the proxy has failed: {error}").into(),
+        })
+    };
+    let end = async {
+        tokio::select! {
+            failed = follow => failed,
+            () = stop => Ok(()),
+        }
+    };
+    // What was published is delivered; then clients go on at another proxy.
+    let close = || {
+        if let Some(proxy) = connected.get() {
+            proxy.source().close();
+        }
+        Ok(())
+    };
+    listener.serve(starting, &health, end, close).await
+}
+
+/// The version of the etcd behind the proxy.
+async fn version(proxy: &Proxy) -> String {
+    /// The first one that the proxy works with. Later ones may tell theirs to administrators only.
+    const LEAST: &str = "3.4.0";
+    let mut client = MaintenanceClient::new(proxy.service());
+    let status = client.status(StatusRequest {}).await;
+    let version = status.map(|status| status.into_inner().version);
+    version.unwrap_or_else(|_| LEAST.to_owned())
+}
+
+/// Whether the proxy has everything that etcd had when it connected.
+#[derive(Debug, Default)]
+struct IsReady(AtomicBool);
+
+impl Health for IsReady {
+    fn problems(&self) -> Vec<Problem> {
+        let problem = || Problem {
+            severity: Severity::Unready,
+            names: &[],
+            reason: "the proxy has not caught up with etcd yet".to_owned(),
+        };
+        (!self.0.load(Relaxed)).then(problem).into_iter().collect()
+    }
+}
+
+/// The proxy that the command line and the environment ask for.
+pub(crate) fn options(server: &ServerOptions) -> Result<EtcdProxy, AnyError> {
+    let args = &server.args;
+    let ProxyArgs {
+        upstream,
+        upstream_ca,
+        upstream_cert,
+        upstream_key,
+        backfill,
+        exact_start,
+    } = &args.proxy;
+    // Ignored, they would leave the proxy open to everybody.
+    let users = env::var_os(users::VARIABLE).map(|_| users::VARIABLE);
+    if let Some(users) = users.or(args.user_file.as_ref().map(|_| "--user-file")) {
+        return Err(format!("{users} cannot be used with --upstream: etcd knows the users").into());
+    }
+    if upstream_ca.is_none() && upstream.iter().any(|url| url.starts_with("https:")) {
+        return Err("members with https:// need --upstream-ca".into());
+    }
+    let mut options = EtcdProxy::to(upstream)
+        .advertise(&args.advertise_client_urls)
+        .backfill(*backfill)
+        .history_events(args.history)
+        .exact_start(*exact_start)
+        .limits(server.limits())
+        .progress_interval(server.progress_interval());
+    if let Some(ca) = upstream_ca {
+        let mut tls = UpstreamTls::new(ca);
+        if let (Some(cert), Some(key)) = (upstream_cert, upstream_key) {
+            tls = tls.identity(cert, key);
+        }
+        options = options.tls(tls);
+    }
+    if let Some((name, password)) = users::from_environment(VARIABLE)? {
+        options = options.user(name, password);
+    }
+    Ok(options)
+}
+
+async fn connect(options: EtcdProxy) -> Result<(Proxy, ProxyDriver), AnyError> {
+    let mut failures = 0;
+    loop {
+        match options.clone().connect().await {
+            // The machines of a cluster start in any order.
+            Err(ProxyError::Connect(error)) if error.is_away() => {
+                failures += 1;
+                sleep(BACKOFF.delay(failures)).await;
+            }
+            Err(ProxyError::Connect(ConnectError::Failed { status, .. }))
+                if status.message() == RequestError::UserEmpty.message() =>
+            {
+                let needed =
+                    format!("etcd has users: {VARIABLE}=NAME:PASSWORD names the proxy's own");
+                return Err(needed.into());
+            }
+            connected => return Ok(connected?),
+        }
+    }
+}
+
+/// The proxy with a health service of its own: etcd's says nothing of it.
+#[derive(Clone)]
+struct WithHealth {
+    proxy: ProxyService,
+    health: Routes,
+}
+
+impl Service<Request<Body>> for WithHealth {
+    type Response = Response<Body>;
+    type Error = std::convert::Infallible;
+    type Future = BoxFuture<Self::Response, Self::Error>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        if http::is_grpc_health(&request) {
+            Box::pin(self.health.call(request))
+        } else {
+            self.proxy.call(request)
+        }
+    }
+}

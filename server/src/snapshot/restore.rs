@@ -1,0 +1,231 @@
+//! A new store from a snapshot of etcd.
+//!
+//! A store that is new needs no journal.
+
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use bytes::Bytes;
+use kvwatch::Revision;
+use kvwatch_etcd::wire::mvccpb::KeyValue;
+use kvwatch_etcd::{KeyRange, MAX_TTL, MIN_TTL, StoreError, record};
+use redb5::backends::FileBackend;
+use redb5::{Database, ReadableTable, WriteTransaction};
+
+use super::contents::{Change, Contents};
+use super::input::{Input, unreadable};
+use super::site::Site;
+use crate::error::{AnyError, catch};
+use crate::progress::Progress;
+use crate::store::format;
+use crate::store::recovery::create_tables;
+use crate::store::tables::counts::{self, COUNTS};
+use crate::store::tables::{
+    ATTACHED, CLEANED, COMPACTED, FIRST, FORMAT, LEASES, LOG, REVISION, STATE, SYSTEM, VERSIONS,
+    failed, insert_version, scan_alive,
+};
+use crate::store::writer::checkpoint::CACHE_BYTES;
+
+/// How to restore a snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Options {
+    /// Whether to go on without a look at the hash.
+    pub(crate) skip_hash_check: bool,
+    /// The revisions to leave out after the last one. All earlier ones become compacted.
+    pub(crate) bump_revision: Option<u64>,
+}
+
+/// What was restored.
+#[derive(Debug)]
+pub(crate) struct Restored {
+    pub(crate) revision: Revision,
+    pub(crate) keys: u64,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Makes a store in `folder` from `snapshot`. If it fails, there is no store.
+pub(crate) fn restore(
+    snapshot: &Path,
+    folder: &Path,
+    options: Options,
+    progress: &Progress,
+) -> Result<Restored, AnyError> {
+    let of_snapshot = |error: AnyError| -> AnyError { unreadable(snapshot, &*error).into() };
+    let of_folder = |error| format!("{} cannot be used: {error}", folder.display());
+    let (site, file) = Site::claim(folder, snapshot).map_err(of_folder)?;
+    let input = Input::open(snapshot, options.skip_hash_check, progress).map_err(of_snapshot)?;
+    let (contents, warning) = input.contents().map_err(of_snapshot)?;
+    let logins = contents.logins().map_err(of_snapshot)?.warning();
+    progress.begin("restoring the keys", Some(input.length));
+    let filled = fill(file, &contents, options, progress);
+    let (revision, keys) = filled.map_err(|error| match error.downcast::<FromSnapshot>() {
+        Ok(error) => of_snapshot(error.0),
+        Err(error) => error,
+    })?;
+    site.finish().map_err(of_folder)?;
+    let warnings = warning.into_iter().chain(logins.map(str::to_owned));
+    Ok(Restored {
+        revision,
+        keys,
+        warnings: warnings.collect(),
+    })
+}
+
+/// An error of the snapshot, and not of the new store.
+#[derive(Debug)]
+struct FromSnapshot(AnyError);
+
+impl std::fmt::Display for FromSnapshot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for FromSnapshot {}
+
+/// Fills a new data file. Returns the last revision and the number of keys.
+fn fill(
+    file: FileBackend,
+    contents: &Contents<'_>,
+    options: Options,
+    progress: &Progress,
+) -> Result<(Revision, u64), AnyError> {
+    let mut builder = Database::builder();
+    builder.set_cache_size(CACHE_BYTES);
+    let database = builder.create_with_backend(file).map_err(failed)?;
+    catch(|| create_tables(&database))?;
+    let transaction = database.begin_write().map_err(failed)?;
+    let mut revision = put_changes(&transaction, contents)?.max(FIRST);
+    put_leases(&transaction, contents)?;
+    put_system(&transaction, contents)?;
+    progress.begin("counting the keys", None);
+    let keys = catch(|| attach(&transaction))?;
+    let mut compacted = contents.compacted;
+    revision = revision.max(compacted);
+    if let Some(bump) = options.bump_revision {
+        revision = revision
+            .checked_add(bump)
+            .filter(|revision| *revision < 1 << 62)
+            .ok_or("--bump-revision is too large")?;
+        compacted = revision;
+    }
+    let is_clean = contents.is_clean && options.bump_revision.is_none();
+    let mut state = transaction.open_table(STATE).map_err(failed)?;
+    for (name, value) in [
+        (REVISION, revision),
+        (COMPACTED, compacted),
+        (CLEANED, if is_clean { compacted } else { 0 }),
+    ] {
+        state.insert(name, value).map_err(failed)?;
+    }
+    drop(state);
+    progress.begin("writing the store", None);
+    transaction.commit().map_err(failed)?;
+    Ok((revision, keys))
+}
+
+/// Writes all versions, and the log. Returns the last revision.
+fn put_changes(
+    transaction: &WriteTransaction,
+    contents: &Contents<'_>,
+) -> Result<Revision, AnyError> {
+    let mut versions = transaction.open_table(VERSIONS).map_err(failed)?;
+    let mut log = transaction.open_table(LOG).map_err(failed)?;
+    let mut last = 0;
+    // The keys of the last revision. etcd's watchers see the last change of each.
+    let mut positions: HashMap<Bytes, u32> = HashMap::new();
+    let changes = contents.changes(&mut |change| {
+        let Change {
+            revision,
+            position,
+            kv,
+            is_delete,
+        } = change;
+        if revision > last {
+            positions.clear();
+            last = revision;
+        }
+        if kv.key.is_empty() {
+            return Ok(());
+        }
+        let record = if is_delete {
+            Bytes::new()
+        } else {
+            record::encode(&kv)
+        };
+        insert_version(&mut versions, &kv.key, revision, &record)?;
+        log.insert((revision, position), &kv.key[..])
+            .map_err(failed)?;
+        if let Some(earlier) = positions.insert(kv.key, position) {
+            log.remove((revision, earlier)).map_err(failed)?;
+        }
+        Ok(())
+    });
+    changes.map_err(of_snapshot)?;
+    Ok(last)
+}
+
+/// Tells an error of the snapshot from one of the new store.
+fn of_snapshot(error: AnyError) -> AnyError {
+    match error.downcast::<StoreError>() {
+        Ok(error) => error,
+        Err(error) => Box::new(FromSnapshot(error)),
+    }
+}
+
+fn put_leases(transaction: &WriteTransaction, contents: &Contents<'_>) -> Result<(), AnyError> {
+    let mut leases = transaction.open_table(LEASES).map_err(failed)?;
+    let put = contents.leases(&mut |lease| {
+        let ttl = lease.ttl.clamp(MIN_TTL, MAX_TTL);
+        leases.insert(lease.id, ttl).map_err(failed)?;
+        if let Some(record) = lease.record() {
+            put_record(transaction, &lease.record_name(), &record)?;
+        }
+        Ok(())
+    });
+    put.map_err(of_snapshot)
+}
+
+fn put_system(transaction: &WriteTransaction, contents: &Contents<'_>) -> Result<(), AnyError> {
+    let put =
+        contents.system_records(&mut |name, record| Ok(put_record(transaction, name, record)?));
+    put.map_err(of_snapshot)
+}
+
+fn put_record(transaction: &WriteTransaction, name: &str, record: &[u8]) -> Result<(), StoreError> {
+    let mut state = transaction.open_table(STATE).map_err(failed)?;
+    state.insert(FORMAT, format::NUMBER).map_err(failed)?;
+    let mut system = transaction.open_table(SYSTEM).map_err(failed)?;
+    system.insert(name, record).map_err(failed)?;
+    Ok(())
+}
+
+/// Counts the keys, and attaches them to their leases. Returns how many there are.
+fn attach(transaction: &WriteTransaction) -> Result<u64, StoreError> {
+    let versions = transaction.open_table(VERSIONS).map_err(failed)?;
+    let leases = transaction.open_table(LEASES).map_err(failed)?;
+    let mut attached = transaction.open_table(ATTACHED).map_err(failed)?;
+    let mut counts = transaction.open_table(COUNTS).map_err(failed)?;
+    counts.retain(|_, _| false).map_err(failed)?;
+    counts::build(&mut counts, &versions)?;
+    let mut keys = 0;
+    let mut attach = |kv: &KeyValue| {
+        // A key may name a lease that is gone.
+        if kv.lease != 0 && leases.get(kv.lease).map_err(failed)?.is_some() {
+            let row = (kv.lease, &kv.key[..]);
+            attached.insert(row, ()).map_err(failed)?;
+        }
+        Ok(())
+    };
+    let mut attached_all = Ok(());
+    scan_alive(&versions, &KeyRange::all(), Revision::MAX, &mut |kv| {
+        keys += 1;
+        attached_all = attach(&kv);
+        match attached_all {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        }
+    })?;
+    attached_all.map(|()| keys)
+}

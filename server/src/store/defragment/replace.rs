@@ -1,0 +1,125 @@
+//! Replacing the data file with a smaller copy.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use kvwatch_etcd::StoreError;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use redb5::Database;
+
+use super::copy::{COMMIT_BYTES, copy_all};
+use crate::store::disk::space::{disk_usage, require_space_for_copy};
+use crate::store::disk::{COPY, DATA, Disk};
+use crate::store::tables::failed;
+use crate::store::writer::checkpoint::CACHE_BYTES;
+use crate::store::writer::transaction::Transaction;
+use crate::store::writer::{Recorded, Writer};
+
+/// A bound of the bytes that pages take for each byte of their rows.
+const PAGES_PER_ROWS: u64 = 3;
+
+/// The bytes of commits for which writes may wait.
+const LAST_BYTES: usize = 64 * 1024;
+/// How often the copy catches up before writes wait for it anyway.
+const ROUNDS: usize = 20;
+
+/// Replaces the data file of the store in `folder` with a copy that has no free space. `rows` is the
+/// bytes of its rows.
+///
+/// # Errors
+/// If the disk has no room for a copy, if another call does the same, or if the copy cannot be made. The store
+/// then stays as it is.
+pub(crate) fn defragment(
+    disk: &impl Disk,
+    folder: &Path,
+    writer: &Mutex<Option<Writer>>,
+    rows: u64,
+) -> Result<(), StoreError> {
+    let data = folder.join(DATA);
+    let before = disk_usage(&data);
+    // The copy is larger than its rows by an unknown share, so each step checks the space again.
+    require_space_for_copy(disk, rows)?;
+    let step = PAGES_PER_ROWS * rows.min(COMMIT_BYTES as u64);
+    let (state, removed) = lock(writer)?.begin_recording()?;
+    let replaced = (|| {
+        let proceed = || {
+            require_space_for_copy(disk, step)?;
+            lock(writer)?.check_recording()
+        };
+        remove_copy(folder);
+        let file = disk.open(COPY).map_err(StoreError::failed)?;
+        let mut builder = Database::builder();
+        builder.set_cache_size(CACHE_BYTES);
+        let copy = builder.create_with_backend(file).map_err(failed)?;
+        copy_all(&state, &copy, &proceed)?;
+        drop(state);
+        for _ in 0..ROUNDS {
+            let recorded = lock(writer)?.take_recorded()?;
+            require_space_for_copy(disk, PAGES_PER_ROWS * recorded.bytes as u64)?;
+            apply(&copy, &recorded)?;
+            if recorded.bytes <= LAST_BYTES {
+                break;
+            }
+        }
+        replace(disk, folder, writer, copy, removed)
+    })();
+    if replaced.is_err() {
+        if let Ok(mut writer) = lock(writer) {
+            writer.end_recording();
+        }
+        remove_copy(folder);
+    }
+    let waited = replaced?;
+    tracing::info!(
+        before,
+        after = disk_usage(&data),
+        writes_waited = ?waited,
+        "defragmented the data file"
+    );
+    Ok(())
+}
+
+/// Removes a copy that was not finished.
+pub(crate) fn remove_copy(folder: &Path) {
+    drop(fs::remove_file(folder.join(COPY)));
+}
+
+/// Has the copy take the place of the data file. Returns how long writes have waited.
+fn replace(
+    disk: &dyn Disk,
+    folder: &Path,
+    writer: &Mutex<Option<Writer>>,
+    copy: Database,
+    removed: u64,
+) -> Result<std::time::Duration, StoreError> {
+    let mut writer = lock(writer)?;
+    let start = Instant::now();
+    apply(&copy, &writer.take_recorded()?)?;
+    fs::rename(folder.join(COPY), folder.join(DATA)).map_err(StoreError::failed)?;
+    // The journal must not start over before the name is durable.
+    let synced = disk.sync_names().map_err(StoreError::failed);
+    let old = writer.go_on_with(Arc::new(copy), removed, synced)?;
+    drop(writer);
+    let waited = start.elapsed();
+    // Closing it writes what it has in memory.
+    drop(old);
+    Ok(waited)
+}
+
+/// Runs commits again on the copy, and makes them durable.
+fn apply(copy: &Database, recorded: &Recorded) -> Result<(), StoreError> {
+    if recorded.commits.is_empty() {
+        return Ok(());
+    }
+    let transaction = copy.begin_write().map_err(failed)?;
+    for (number, rows) in &recorded.commits {
+        Transaction::new(&transaction)?.replay(*number, rows)?;
+    }
+    transaction.commit().map_err(failed)
+}
+
+fn lock(writer: &Mutex<Option<Writer>>) -> Result<MappedMutexGuard<'_, Writer>, StoreError> {
+    MutexGuard::try_map(writer.lock(), Option::as_mut).map_err(|_| StoreError::Closed)
+}

@@ -1,0 +1,202 @@
+//! The folder of a store, and its two files.
+//!
+//! redb and the journal reach their files through redb's [`StorageBackend`], so that the tests can
+//! put a disk that fails, or a loss of power, below both.
+
+pub(crate) mod space;
+pub(crate) mod staged;
+pub(crate) mod untouched;
+
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use redb5::StorageBackend;
+use redb5::backends::FileBackend;
+#[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
+use rustix::fs::Advice;
+
+/// The file of redb.
+pub(crate) const DATA: &str = "kvwatch.redb";
+/// The file of the journal.
+pub(crate) const JOURNAL: &str = "kvwatch.journal";
+/// The copy that a defragmentation makes, until it replaces the data file.
+pub(crate) const COPY: &str = "kvwatch.redb.copy";
+/// The data file that `restore` makes, until it is whole.
+pub(crate) const RESTORING: &str = "kvwatch.redb.part";
+
+/// Where the files of a store are.
+pub(crate) trait Disk: Send + 'static {
+    /// One file.
+    type File: StorageBackend
+    where
+        Self: Sized;
+
+    /// Opens a file, or creates it empty.
+    fn open(&self, name: &str) -> io::Result<Self::File>
+    where
+        Self: Sized;
+
+    /// Drops what the system has cached of a file, except for what it has yet to write.
+    fn drop_cache(&self, name: &str) -> io::Result<()>;
+
+    /// Makes the names of created files as durable as their contents.
+    fn sync_names(&self) -> io::Result<()>;
+
+    /// Removes a file.
+    fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// The length of a file in bytes, 0 if the system does not tell it.
+    fn length(&self, name: &str) -> u64;
+
+    /// The bytes that files can still take. `None` if the system does not tell.
+    fn free(&self) -> Option<u64>;
+}
+
+/// A folder of the file system.
+#[derive(Debug)]
+pub(crate) struct Folder(PathBuf);
+
+impl Folder {
+    /// Creates the folder if it is missing. Only the server's own user can read what it creates.
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
+        create_folder(path)?;
+        if path.join("member").is_dir() && !path.join(DATA).exists() {
+            // etcd's own name. An empty store would look like lost data.
+            let db = path.join("member/snap/db");
+            return Err(io::Error::other(format!(
+                "it is the data directory of an etcd. To move its data, run `kvwatch-server restore \
+                 SNAPSHOT --data NEW_DIR`. The snapshot is a file of `etcdctl snapshot save`, or {} \
+                 once etcd has shut down",
+                db.display()
+            )));
+        }
+        Ok(Self(path.to_owned()))
+    }
+
+    /// A folder that is there.
+    pub(crate) fn existing(path: &Path) -> Self {
+        Self(path.to_owned())
+    }
+}
+
+/// Creates a folder and those above it, as far as they are missing, and makes their names durable.
+fn create_folder(path: &Path) -> io::Result<()> {
+    let above = path.ancestors().filter(|path| !path.as_os_str().is_empty());
+    let missing: Vec<&Path> = above.take_while(|path| !path.exists()).collect();
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    let synced = missing.iter().copied().try_for_each(sync_name);
+    if synced.is_err() {
+        // A later sync may succeed without the names, so the next start has to create them again.
+        for created in missing {
+            drop(fs::remove_dir(created));
+        }
+    }
+    synced
+}
+
+/// Makes the name of a file or a directory durable.
+pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|path| !path.as_os_str().is_empty());
+    match File::open(parent.unwrap_or(Path::new("."))) {
+        Ok(parent) => parent.sync_all(),
+        // Whoever may create a name there may still not read the directory.
+        Err(_) => Ok(()),
+    }
+}
+
+/// Whether both describe one file, under whatever names.
+pub(crate) fn is_same(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+/// Locks a file until it is closed. Returns false if another process has locked it, and true on a file system
+/// without locks.
+pub(crate) fn lock_alone(file: &File) -> bool {
+    !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+}
+
+/// Refuses a directory whose restore has not finished. An empty store there would look like lost data.
+pub(crate) fn require_finished_restore(folder: &Path) -> io::Result<()> {
+    if folder.join(RESTORING).exists() && !folder.join(DATA).exists() {
+        return Err(io::Error::other(format!(
+            "a restore into it was interrupted, or still runs. Run `kvwatch-server restore` again, or \
+             remove {RESTORING} to start with an empty store"
+        )));
+    }
+    Ok(())
+}
+
+impl Disk for Folder {
+    type File = FileBackend;
+
+    fn open(&self, name: &str) -> io::Result<FileBackend> {
+        let mut options = OpenOptions::new();
+        let options = options.read(true).write(true).create(true).truncate(false);
+        let options = options.mode(0o600);
+        let file = options.open(self.0.join(name))?;
+        Ok(FileBackend::new(file))
+    }
+
+    #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
+    fn drop_cache(&self, name: &str) -> io::Result<()> {
+        let file = File::open(self.0.join(name))?;
+        Ok(rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?)
+    }
+
+    /// Other systems offer nothing for it.
+    #[cfg(not(any(target_os = "linux", target_os = "android", target_os = "freebsd")))]
+    fn drop_cache(&self, _name: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        File::open(&self.0)?.sync_all()
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.0.join(name))
+    }
+
+    fn length(&self, name: &str) -> u64 {
+        fs::metadata(self.0.join(name)).map_or(0, |file| file.len())
+    }
+
+    fn free(&self) -> Option<u64> {
+        let system = rustix::fs::statvfs(&self.0).ok()?;
+        // A file system without blocks does not count them.
+        (system.f_blocks > 0).then(|| system.f_bavail * system.f_frsize)
+    }
+}
+
+/// Whether a write failed because there is no room for it. It can be repeated once there is.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn only_the_servers_user_can_read_a_store_and_etcds_folder_is_refused() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("store");
+        let folder = Folder::create(&path).unwrap();
+        drop(folder.open(DATA).unwrap());
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        assert_eq!((mode(&path), mode(&path.join(DATA))), (0o700, 0o600));
+        let etcds = parent.path().join("etcd");
+        fs::create_dir_all(etcds.join("member")).unwrap();
+        let refused = Folder::create(&etcds).unwrap_err();
+        for said in ["of an etcd", "kvwatch-server restore"] {
+            assert!(refused.to_string().contains(said), "{refused}");
+        }
+    }
+}

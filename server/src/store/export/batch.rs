@@ -1,0 +1,185 @@
+//! Records that are read in the order of their keys, and visited in the order of their revisions.
+//!
+//! Many small records share a page. To look each one up would search the tree, and read the page, once per record.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use kvwatch::Revision;
+use kvwatch_etcd::StoreError;
+use redb5::{AccessGuard, ReadOnlyTable, ReadableTable};
+
+use super::version::{Version, Visit};
+use crate::bolt::Extent;
+use crate::store::tables::{VersionKey, failed, verified};
+
+/// The mean size from which records gain less from a batch than its copy costs.
+const LARGE_BYTES: u64 = 1024;
+/// The memory for a version besides its key and record.
+const VERSION_BYTES: usize = size_of::<Wanted>() + size_of::<(&[u8], Revision, usize)>();
+/// A search of the tree takes as long as so many steps from row to row.
+const STEPS: u64 = 24;
+
+pub(super) type Versions = ReadOnlyTable<VersionKey, &'static [u8]>;
+
+/// The next versions to visit.
+pub(super) struct Batch<'b, 'v> {
+    versions: &'b Versions,
+    visit: &'b mut Visit<'v>,
+    /// The number of all versions.
+    total: u64,
+    /// The most versions in a batch. 0 if each is looked up at once.
+    most_versions: usize,
+    /// The most bytes of `keys`, and of `records`.
+    most_bytes: usize,
+    wanted: Vec<Wanted>,
+    keys: Vec<u8>,
+    records: Vec<u8>,
+}
+
+struct Wanted {
+    revision: Revision,
+    position: u32,
+    key: Range<u32>,
+    /// `None` if it did not fit into the batch.
+    record: Option<Range<u32>>,
+}
+
+impl<'b, 'v> Batch<'b, 'v> {
+    /// A batch of about `bytes` in memory. `extent` is the size of all versions.
+    pub(super) fn new(
+        versions: &'b Versions,
+        extent: Extent,
+        bytes: usize,
+        visit: &'b mut Visit<'v>,
+    ) -> Self {
+        let mean = extent.bytes / extent.elements.max(1);
+        let most_versions = match mean {
+            LARGE_BYTES.. => 0,
+            _ => bytes / (mean as usize + VERSION_BYTES),
+        };
+        Self {
+            versions,
+            visit,
+            total: extent.elements,
+            most_versions,
+            most_bytes: bytes,
+            wanted: Vec::new(),
+            keys: Vec::new(),
+            records: Vec::new(),
+        }
+    }
+
+    /// Visits a version, at the latest in [`flush`](Self::flush).
+    pub(super) fn push(
+        &mut self,
+        revision: Revision,
+        position: u32,
+        key: &[u8],
+    ) -> Result<(), StoreError> {
+        self.wanted.push(Wanted {
+            revision,
+            position,
+            key: append(&mut self.keys, key),
+            record: None,
+        });
+        if self.wanted.len() >= self.most_versions || self.keys.len() >= self.most_bytes {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Visits the versions in the order in which they were pushed.
+    pub(super) fn flush(&mut self) -> Result<(), StoreError> {
+        if self.wanted.len() > 1 {
+            self.read_records()?;
+        }
+        for wanted in self.wanted.drain(..) {
+            let (key, revision) = (part(&self.keys, &wanted.key), wanted.revision);
+            let value;
+            let record = match &wanted.record {
+                Some(record) => part(&self.records, record),
+                None => {
+                    value = look_up(self.versions, key, revision)?;
+                    verified(key, revision, value.value())?
+                }
+            };
+            (self.visit)(Version {
+                revision,
+                position: wanted.position,
+                key,
+                record,
+            })?;
+        }
+        self.keys.clear();
+        self.records.clear();
+        Ok(())
+    }
+
+    /// Reads as many records as fit. Leaves a missing one to [`look_up`], which reports it.
+    fn read_records(&mut self) -> Result<(), StoreError> {
+        let named =
+            |(nth, wanted): (usize, &Wanted)| (part(&self.keys, &wanted.key), wanted.revision, nth);
+        let mut sorted: Vec<_> = self.wanted.iter().enumerate().map(named).collect();
+        sorted.sort_unstable();
+        // In a sparse batch, only keys that were written in order are neighbours.
+        let is_dense = self.total <= sorted.len() as u64 * STEPS / 2;
+        let steps = if is_dense { STEPS } else { 1 };
+        let mut rows = self.versions.iter().map_err(failed)?;
+        for (key, revision, nth) in sorted {
+            let mut found = step_to(&mut rows, (key, revision), steps)?;
+            if found.is_none() {
+                rows = self.versions.range((key, revision)..).map_err(failed)?;
+                found = step_to(&mut rows, (key, revision), 1)?;
+            }
+            if let Some(value) = found
+                && self.records.len() + value.value().len() <= self.most_bytes
+            {
+                let record = verified(key, revision, value.value())?;
+                self.wanted[nth].record = Some(append(&mut self.records, record));
+            }
+        }
+        Ok(())
+    }
+}
+
+type Value<'t> = AccessGuard<'t, &'static [u8]>;
+
+/// The value of a version, if it is among the next `steps` rows.
+fn step_to<'t>(
+    rows: &mut redb5::Range<'t, VersionKey, &'static [u8]>,
+    wanted: (&[u8], Revision),
+    steps: u64,
+) -> Result<Option<Value<'t>>, StoreError> {
+    for row in rows.take(steps as usize) {
+        let (version, value) = row.map_err(failed)?;
+        match version.value().cmp(&wanted) {
+            Ordering::Less => {}
+            Ordering::Equal => return Ok(Some(value)),
+            Ordering::Greater => break,
+        }
+    }
+    Ok(None)
+}
+
+fn look_up<'t>(
+    versions: &'t Versions,
+    key: &[u8],
+    revision: Revision,
+) -> Result<Value<'t>, StoreError> {
+    let found = versions.get((key, revision)).map_err(failed)?;
+    found.ok_or_else(|| {
+        let key = key.escape_ascii();
+        StoreError::damaged(format!("key {key} has no record of revision {revision}"))
+    })
+}
+
+fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<u32> {
+    let start = buffer.len() as u32;
+    buffer.extend_from_slice(bytes);
+    start..buffer.len() as u32
+}
+
+fn part<'b>(buffer: &'b [u8], range: &Range<u32>) -> &'b [u8] {
+    &buffer[range.start as usize..range.end as usize]
+}

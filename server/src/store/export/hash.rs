@@ -1,0 +1,76 @@
+//! etcd's hashes of a store, by which clients compare servers.
+
+use kvwatch::Revision;
+use kvwatch_etcd::{KeyRange, KeysHash, StoreError};
+use redb5::{Database, ReadableDatabase, ReadableTable};
+
+use super::{Buckets, EtcdRow, History, put_all};
+use crate::store::tables::{VERSIONS, VersionKey, count_alive, failed};
+
+/// The hash of the keys as they were at `revision`, with every change since the compacted one. `None` takes the
+/// newest revision.
+pub(crate) fn hash_keys(
+    database: &Database,
+    revision: Option<Revision>,
+) -> Result<KeysHash, StoreError> {
+    let transaction = database.begin_read().map_err(failed)?;
+    let mut history = History::of(&transaction)?;
+    let (current, compacted) = (history.revision(), history.compacted());
+    let at = revision.unwrap_or(current);
+    if revision.is_some_and(|at| at <= compacted || at > current) {
+        return Ok(KeysHash::unreadable(current, compacted));
+    }
+    let versions = transaction.open_table(VERSIONS).map_err(failed)?;
+    // Without any key, etcd takes what the compaction left.
+    let has_keys = count_alive(&versions, &KeyRange::all(), at)? > 0;
+    let mut sum = crc32c::crc32c(b"key");
+    let mut row = EtcdRow::default();
+    history.visit(&mut |version| {
+        if version.revision > at {
+            return Ok(());
+        }
+        if version.revision <= compacted {
+            let is_shown = || shows(&versions, version.key, version.revision, at);
+            if version.record.is_empty() || (has_keys && !is_shown()?) {
+                return Ok(());
+            }
+        }
+        let [name, value] = row.encode(&version)?;
+        sum = crc32c::crc32c_append(crc32c::crc32c_append(sum, name), value);
+        Ok(())
+    })?;
+    Ok(KeysHash::new(sum, current, compacted))
+}
+
+/// Whether a version is the one that a revision shows.
+fn shows(
+    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+    key: &[u8],
+    version: Revision,
+    revision: Revision,
+) -> Result<bool, StoreError> {
+    let mut rows = versions.range((key, 0)..=(key, revision)).map_err(failed)?;
+    let newest = rows.next_back().transpose().map_err(failed)?;
+    Ok(newest.is_some_and(|newest| newest.0.value().1 == version))
+}
+
+/// The hash of everything that a snapshot would have.
+pub(crate) fn hash_all(database: &Database) -> Result<u32, StoreError> {
+    struct Sum(u32);
+
+    impl Buckets for Sum {
+        fn begin_bucket(&mut self, name: &'static str) -> Result<(), StoreError> {
+            self.put(name.as_bytes(), &[])
+        }
+
+        fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+            self.0 = crc32c::crc32c_append(crc32c::crc32c_append(self.0, key), value);
+            Ok(())
+        }
+    }
+
+    let transaction = database.begin_read().map_err(failed)?;
+    let mut sum = Sum(0);
+    put_all(&transaction, &mut History::of(&transaction)?, &mut sum)?;
+    Ok(sum.0)
+}

@@ -1,0 +1,208 @@
+//! The versions of keys in the order of their revisions, as etcd keeps them.
+//!
+//! The log has this order from the compacted revision on. Of what is older, only the keys that existed at the
+//! compaction are left, and nothing has their order. They are collected in memory and sorted, or a part at a
+//! time if they need too much of it.
+
+use std::collections::BTreeSet;
+
+use kvwatch::Revision;
+use kvwatch_etcd::StoreError;
+use redb5::{ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata};
+
+use super::batch::{Batch, Versions};
+use super::survey::Survey;
+use super::version::Visit;
+use crate::bolt::Extent;
+use crate::store::tables::{
+    COMPACTED, LOG, POSITIONS, REVISION, STATE, VERSIONS, VersionKey, failed, number,
+};
+
+/// The most bytes of older keys in memory, and of a batch of records.
+const MEMORY_BYTES: usize = 64 * 1024 * 1024;
+
+/// The history of one state of a store.
+pub(crate) struct History {
+    versions: Versions,
+    log: ReadOnlyTable<(Revision, u32), &'static [u8]>,
+    positions: ReadOnlyTable<VersionKey, u32>,
+    revision: Revision,
+    compacted: Revision,
+    /// The first revision in the log. It is below `compacted` until the compaction has removed its rows.
+    first_logged: Revision,
+    /// The first scan, once it is made.
+    survey: Option<Survey>,
+    memory_bytes: usize,
+}
+
+impl History {
+    pub(crate) fn of(transaction: &ReadTransaction) -> Result<Self, StoreError> {
+        let state = transaction.open_table(STATE).map_err(failed)?;
+        let log = transaction.open_table(LOG).map_err(failed)?;
+        let first = log.first().map_err(failed)?;
+        let first_logged = first.map_or(Revision::MAX, |row| row.0.value().0);
+        Ok(Self {
+            versions: transaction.open_table(VERSIONS).map_err(failed)?,
+            log,
+            positions: transaction.open_table(POSITIONS).map_err(failed)?,
+            revision: number(&state, REVISION)?,
+            compacted: number(&state, COMPACTED)?,
+            first_logged,
+            survey: None,
+            memory_bytes: MEMORY_BYTES,
+        })
+    }
+
+    /// The last revision.
+    pub(crate) fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The revision up to which the store is compacted.
+    pub(crate) fn compacted(&self) -> Revision {
+        self.compacted
+    }
+
+    /// An upper bound of the size of all versions in etcd's files. Reads all of them.
+    pub(super) fn extent(&mut self) -> Result<Extent, StoreError> {
+        let survey = self.first_survey()?;
+        Ok(self.survey.insert(survey).extent)
+    }
+
+    fn first_survey(&mut self) -> Result<Survey, StoreError> {
+        self.survey.take().map_or_else(|| self.survey_from(0), Ok)
+    }
+
+    fn survey_from(&self, start: Revision) -> Result<Survey, StoreError> {
+        Survey::of(&self.versions, self.compacted, start, self.memory_bytes)
+    }
+
+    /// Calls `visit` with every version that a readable revision shows, and every change from the compacted
+    /// revision on.
+    pub(crate) fn visit(&mut self, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        let first = self.first_survey()?;
+        let mut batch = Batch::new(&self.versions, first.extent, self.memory_bytes, visit);
+        let mut next = self.visit_older(first, &mut batch)?;
+        while let Some(start) = next {
+            next = self.visit_older(self.survey_from(start)?, &mut batch)?;
+        }
+        for row in self.log.range((self.compacted, 0)..).map_err(failed)? {
+            let (position, key) = row.map_err(failed)?;
+            let (revision, position) = position.value();
+            batch.push(revision, position, key.value())?;
+        }
+        batch.flush()
+    }
+
+    /// Visits the older keys of a survey. Returns the revision at which the next survey starts.
+    fn visit_older(
+        &self,
+        survey: Survey,
+        batch: &mut Batch<'_, '_>,
+    ) -> Result<Option<Revision>, StoreError> {
+        let has_positions = !self.positions.is_empty().map_err(failed)?;
+        for group in survey.older.chunk_by(|one, next| one.0 == next.0) {
+            let revision = group[0].0;
+            let keys = group.iter().map(|key| &key.1[..]);
+            if has_positions || revision >= self.first_logged {
+                for (position, key) in self.placed(revision, &keys.collect::<Vec<_>>())? {
+                    batch.push(revision, position, key)?;
+                }
+            } else {
+                for (position, key) in (0..).zip(keys) {
+                    batch.push(revision, position, key)?;
+                }
+            }
+        }
+        Ok(survey.end)
+    }
+
+    /// The keys of one old transaction, with their positions in it.
+    ///
+    /// Those whose position is 0 have none any more. Earlier releases kept no positions at all, so keys without
+    /// one take those that are free.
+    fn placed<'k>(
+        &self,
+        revision: Revision,
+        keys: &[&'k [u8]],
+    ) -> Result<Vec<(u32, &'k [u8])>, StoreError> {
+        let mut placed = Vec::with_capacity(keys.len());
+        let rows = self.log.range((revision, 0)..=(revision, u32::MAX));
+        for row in rows.map_err(failed)? {
+            let (position, key) = row.map_err(failed)?;
+            if let Ok(nth) = keys.binary_search(&key.value()) {
+                placed.push((position.value().1, keys[nth]));
+            }
+        }
+        for key in keys {
+            if let Some(found) = self.positions.get((*key, revision)).map_err(failed)? {
+                placed.push((found.value(), *key));
+            }
+        }
+        let mut taken: BTreeSet<u32> = placed.iter().map(|placed| placed.0).collect();
+        let known: BTreeSet<&[u8]> = placed.iter().map(|placed| placed.1).collect();
+        let mut next = 0;
+        for key in keys.iter().filter(|key| !known.contains(*key)) {
+            while !taken.insert(next) {
+                next += 1;
+            }
+            placed.push((next, key));
+        }
+        placed.sort_unstable();
+        Ok(placed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kvwatch_etcd::Store as _;
+    use redb5::ReadableDatabase;
+
+    use super::*;
+    use crate::store::Store;
+    use crate::store::export::version::Version;
+    use crate::store::faults::{compact, put};
+    use crate::store::options::StoreOptions;
+
+    fn visited(store: &Store, memory_bytes: usize) -> Vec<(Revision, u32, Vec<u8>)> {
+        let transaction = store.database().begin_read().unwrap();
+        let mut history = History::of(&transaction).unwrap();
+        history.memory_bytes = memory_bytes;
+        let mut all = Vec::new();
+        for _ in 0..2 {
+            all.clear();
+            let visit = &mut |version: Version<'_>| {
+                let content = [version.key, version.record].concat();
+                all.push((version.revision, version.position, content));
+                Ok(())
+            };
+            history.visit(visit).unwrap();
+        }
+        all
+    }
+
+    #[tokio::test]
+    async fn little_memory_gives_the_same_order() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Arc::new(Store::open(folder.path(), &StoreOptions::default()).unwrap());
+        for number in 0..300 {
+            let key = format!("key{}", number * 7 % 100);
+            assert!(
+                store
+                    .write(put(&key, &"v".repeat(number % 50 / 49 * 2000)))
+                    .await
+                    .is_ok()
+            );
+        }
+        compact(&store, 290).await;
+        let all = visited(&store, MEMORY_BYTES);
+        assert!(all.is_sorted());
+        // A key that was changed after the compaction has two versions.
+        assert_eq!(all.len(), 100 + 11);
+        for bytes in [0, 500, 1000, 5000] {
+            assert!(visited(&store, bytes) == all, "{bytes}");
+        }
+    }
+}

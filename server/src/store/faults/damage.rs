@@ -1,0 +1,187 @@
+//! A file holds something else than what was written.
+
+use std::io;
+use std::ops::ControlFlow;
+
+use fastrand::Rng;
+use kvwatch_etcd::{KeyRange, ReadTransaction, Store as _, StoreError};
+
+use super::{Content, MemoryDisk, get, open, open_with, put};
+use crate::error::catch;
+use crate::store::Store;
+use crate::store::disk::{DATA, Disk, JOURNAL};
+use crate::store::journal::Journal;
+use crate::store::open_error::OpenError;
+use crate::store::options::StoreOptions;
+use crate::store::view::ReadView;
+
+const KEYS: usize = 400;
+
+fn key(nth: usize) -> String {
+    format!("key {nth:04}")
+}
+
+/// The value of the nth key: its length varies.
+fn value(nth: usize) -> String {
+    format!("{nth} ").repeat(1 + nth % 40)
+}
+
+/// A store with two versions of each key. The second ones are in the journal only, unless it was
+/// closed.
+async fn written(closed: bool) -> Content {
+    let disk = MemoryDisk::default();
+    let store = open(&disk).unwrap();
+    for nth in 0..KEYS {
+        assert!(store.write(put(&key(nth), "old")).await.is_ok());
+    }
+    store.stop().unwrap();
+    drop(store);
+    let store = open(&disk).unwrap();
+    for nth in 0..KEYS {
+        assert!(store.write(put(&key(nth), &value(nth))).await.is_ok());
+    }
+    if closed {
+        drop(store);
+    }
+    disk.content()
+}
+
+/// Changes a file at a random place, and says how.
+fn damage(files: &mut Content, rng: &mut Rng) -> String {
+    let name = if rng.bool() { DATA } else { JOURNAL };
+    let file = files.get_mut(name).unwrap();
+    // Behind that a file has only zeros.
+    let used = file.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
+    let at = rng.usize(0..used);
+    match rng.u8(0..8) {
+        0 => {
+            file.truncate(at);
+            format!("{name} cut at {at}")
+        }
+        1 => {
+            files.remove(name);
+            format!("{name} removed")
+        }
+        2 | 3 => {
+            let page = at / 4096 * 4096;
+            let end = file.len().min(page + 4096);
+            file[page..end].fill(0);
+            format!("{name}: page at {page} zeroed")
+        }
+        _ => {
+            file[at] ^= 1 << rng.u8(0..8);
+            format!("{name}: bit flipped at {at}")
+        }
+    }
+}
+
+/// Every key has its value, or its damage is told.
+#[derive(Clone, Copy)]
+struct Expected {
+    /// The last commit may be missing.
+    without_last: bool,
+    /// Pages were not verified, so that versions of keys may be hidden.
+    with_hidden: bool,
+}
+
+impl Expected {
+    fn check(self, store: &Store) -> Result<(), String> {
+        for nth in 0..KEYS {
+            match get(store, &key(nth), None) {
+                Ok(Some(kv)) if kv.value == value(nth).as_bytes() => {}
+                Ok(Some(kv)) if self.without_last && nth == KEYS - 1 && kv.value == "old" => {}
+                Ok(Some(kv)) if self.with_hidden && kv.value == "old" => {}
+                Ok(None) if self.with_hidden => {}
+                Err(StoreError::Damaged(_)) => {}
+                wrong => return Err(format!("{}: {wrong:?}", key(nth))),
+            }
+        }
+        let mut count = 0;
+        let scanned = catch(|| {
+            let snapshot = ReadView::of(&store.database())?;
+            let keys = KeyRange::from_wire("key", "kez");
+            snapshot.scan(&keys, snapshot.revision(), &mut |_| {
+                count += 1;
+                ControlFlow::Continue(())
+            })
+        });
+        match scanned {
+            Ok(()) if count != KEYS && !self.with_hidden => {
+                Err(format!("a range has {count} keys"))
+            }
+            Ok(()) | Err(StoreError::Damaged(_)) => Ok(()),
+            Err(other) => Err(format!("a range: {other:?}")),
+        }
+    }
+}
+
+/// Opens damaged stores, closed ones and killed ones in turns, and returns how many could be opened.
+/// `IMAGES=n` opens any number.
+async fn open_damaged(verify: bool, seed: u64) -> (usize, usize) {
+    let images = std::env::var("IMAGES").map_or(500, |images| images.parse().expect("a number"));
+    let states = [written(false).await, written(true).await];
+    let options = StoreOptions {
+        verify,
+        ..StoreOptions::default()
+    };
+    let mut rng = Rng::with_seed(seed);
+    let mut opened = 0;
+    for image in 0..images {
+        let mut files = states[image % 2].clone();
+        let damage = damage(&mut files, &mut rng);
+        let expected = Expected {
+            without_last: image % 2 == 0 && damage.starts_with(JOURNAL),
+            with_hidden: !verify,
+        };
+        match open_with(&MemoryDisk::of(files), &options) {
+            Ok(store) => {
+                let checked = expected.check(&store);
+                checked.unwrap_or_else(|wrong| panic!("{image}, {damage}: {wrong}"));
+                opened += 1;
+            }
+            Err(error) => {
+                let message = error.to_string();
+                assert!(message.contains("memory/kvwatch."), "{damage}: {message}");
+                if let OpenError::WritesMissing { .. } = error {
+                    assert!(message.contains("--accept-loss"));
+                }
+            }
+        }
+    }
+    println!("{opened} of {images} damaged stores were opened");
+    (opened, images)
+}
+
+#[tokio::test]
+async fn a_damaged_store_is_refused_or_has_every_key() {
+    let (opened, images) = open_damaged(true, 9).await;
+    assert!(opened > 0 && opened < images);
+}
+
+#[tokio::test]
+async fn a_damaged_record_is_told_and_never_gives_a_wrong_value() {
+    let (opened, images) = open_damaged(false, 10).await;
+    assert!(opened > 0 && opened < images);
+}
+
+/// The data file is an old backup, and the journal is not: its marks tell how many commits are lost.
+#[tokio::test]
+async fn no_revision_is_used_again_after_an_accepted_loss() {
+    const LOST: u64 = 90_000_000;
+    let disk = MemoryDisk::default();
+    let store = open(&disk).unwrap();
+    assert!(store.write(put("key", "old")).await.is_ok());
+    let id = store.cluster_id();
+    drop(store);
+    let file = disk.open(JOURNAL).unwrap();
+    let journal = Journal::open(file, id, 1, |_, _| Ok::<_, io::Error>(()));
+    journal.unwrap().0.restart(LOST).unwrap();
+    assert!(matches!(open(&disk), Err(OpenError::WritesMissing { .. })));
+    let options = StoreOptions {
+        accept_loss: true,
+        ..StoreOptions::default()
+    };
+    let store = open_with(&disk, &options).unwrap();
+    // A commit has up to 1,024 operations and as many revokes, with a revision each.
+    assert!(store.hub().revision() > 2048 * LOST);
+}

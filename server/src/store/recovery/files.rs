@@ -1,0 +1,129 @@
+//! Opening the two files of a store.
+//!
+//! ```text
+//!   sync, drop the cache ─▶ redb, its writes held back ─▶ is the format known? ─▶ names synced ─▶ write
+//! ```
+//!
+//! A sync that fails leaves pages in the system's cache that the disk does not have, and later syncs
+//! succeed without them. So nothing is read before the cache is dropped: what is missing on the disk
+//! then shows, and the journal has it.
+
+use std::io;
+use std::ops::Bound;
+use std::path::Path;
+
+use kvwatch_etcd::StoreError;
+use redb5::{Database, StorageBackend};
+
+use super::known_format::require_known_format;
+use crate::error::catch;
+use crate::store::disk::staged::Staged;
+use crate::store::disk::{DATA, Disk, JOURNAL};
+use crate::store::journal::Label;
+use crate::store::open_error::OpenError;
+use crate::store::tables::failed;
+use crate::store::writer::checkpoint::CACHE_BYTES;
+
+/// Opens the data file and the journal, or creates them. `folder` is for messages.
+///
+/// # Errors
+/// If a file cannot be used, is damaged, or has an unknown format. Then nothing was written.
+pub(crate) fn open_files<D: Disk>(
+    disk: &D,
+    folder: &Path,
+    verify: bool,
+) -> Result<(Database, D::File), OpenError> {
+    let (data, journal) = (folder.join(DATA), folder.join(JOURNAL));
+    let of_data = |error| OpenError::of(&data, error);
+    let of_journal = |error| OpenError::of(&journal, error);
+
+    let data_file = open_stored(disk, DATA).map_err(of_data)?;
+    if disk.length(JOURNAL) == 0 {
+        empty_if_unfinished(&data_file).map_err(of_data)?;
+    } else if is_empty(&data_file) {
+        let missing = "it is missing or empty, but the store has a journal";
+        return Err(OpenError::of(&data, StoreError::damaged(missing)));
+    }
+    let staged = Staged::new(data_file).map_err(of_data)?;
+    let database = catch(|| open_database(staged.clone(), verify));
+    let database = database.map_err(|error| OpenError::of(&data, error))?;
+    let journal_file = open_stored(disk, JOURNAL).map_err(of_journal)?;
+    let label = Label::read(&journal_file).map_err(of_journal)?;
+    require_known_format(&database, label, folder)?;
+    sync_names(disk).map_err(|error| OpenError::of(folder, error))?;
+    staged.release().map_err(of_data)?;
+    Ok((database, journal_file))
+}
+
+/// Opens a file so that it reads as the disk has it.
+fn open_stored<D: Disk>(disk: &D, name: &str) -> io::Result<D::File> {
+    let file = disk.open(name)?;
+    if let Err(error) = file.sync_data() {
+        // The system may report now what failed long ago. Whatever it could not write is either dropped
+        // below, or still to be written and part of the next sync.
+        tracing::warn!(file = name, %error, "a sync failed: reading what the disk has");
+        drop(file.sync_data());
+    }
+    disk.drop_cache(name)?;
+    Ok(file)
+}
+
+/// Makes the names of both files durable.
+fn sync_names(disk: &impl Disk) -> io::Result<()> {
+    disk.sync_names().inspect_err(|_| {
+        // A later sync may succeed without the names, so the next start has to create them again.
+        for name in [DATA, JOURNAL] {
+            if disk.length(name) == 0 {
+                drop(disk.remove(name));
+            }
+        }
+    })
+}
+
+/// Whether a file was just created. One that does not tell its length is not empty.
+fn is_empty(file: &impl StorageBackend) -> bool {
+    file.len().is_ok_and(|length| length == 0)
+}
+
+/// Empties a data file that redb was creating when the server stopped. Otherwise redb would refuse it.
+fn empty_if_unfinished(file: &impl StorageBackend) -> io::Result<()> {
+    if let Ok(false) = file.try_lock_range(Bound::Unbounded, Bound::Unbounded) {
+        // Another server has the file, as redb will notice.
+        return Ok(());
+    }
+    if is_unfinished(file)? {
+        tracing::warn!(
+            "the data file is unfinished and the journal is empty: the store begins anew"
+        );
+        file.set_len(0)?;
+    }
+    // A file system without locks has nothing to unlock.
+    drop(file.unlock_range(Bound::Unbounded, Bound::Unbounded));
+    Ok(())
+}
+
+/// Whether a file has no more than the start of redb's header: its first bytes are written last.
+fn is_unfinished(file: &impl StorageBackend) -> io::Result<bool> {
+    const MAGIC_NUMBER: usize = 9;
+    const HEADER: usize = 512;
+    const LONGEST: u64 = 1024 * 1024;
+    let length = file.len()?;
+    if length == 0 || length > LONGEST {
+        return Ok(false);
+    }
+    let mut content = vec![0; length as usize];
+    file.read(0, &mut content)?;
+    let mut unwritten = content
+        .iter()
+        .take(MAGIC_NUMBER)
+        .chain(content.iter().skip(HEADER));
+    Ok(unwritten.all(|byte| *byte == 0))
+}
+
+fn open_database(file: impl StorageBackend, verify: bool) -> Result<Database, StoreError> {
+    let mut builder = Database::builder();
+    builder
+        .set_cache_size(CACHE_BYTES)
+        .set_check_integrity_on_open(verify);
+    builder.create_with_backend(file).map_err(failed)
+}

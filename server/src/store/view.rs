@@ -1,0 +1,91 @@
+//! A read view of the store after some commit, for queries.
+
+use kvwatch::Revision;
+use kvwatch_etcd::{KeyRange, KeyVisitor, ReadTransaction, RecordVisitor, StoreError, Visitor};
+use redb5::{
+    Database, ReadOnlyTable, ReadTransaction as RedbTransaction, ReadableDatabase, ReadableTable,
+};
+
+use super::tables::counts::{COUNTS, count_now};
+use super::tables::{
+    ATTACHED, COMPACTED, LEASES, REVISION, STATE, SYSTEM, VERSIONS, VersionKey, count_alive,
+    failed, number, scan_alive, visit_attached, visit_system,
+};
+
+/// The store as it was after some commit.
+///
+/// Most queries read the versions only, so the other tables are opened where they are needed.
+pub(crate) struct ReadView {
+    redb: RedbTransaction,
+    versions: ReadOnlyTable<VersionKey, &'static [u8]>,
+    revision: Revision,
+    compacted: Revision,
+}
+
+impl ReadView {
+    pub(crate) fn of(database: &Database) -> Result<Self, StoreError> {
+        let transaction = database.begin_read().map_err(failed)?;
+        let state = transaction.open_table(STATE).map_err(failed)?;
+        Ok(Self {
+            versions: transaction.open_table(VERSIONS).map_err(failed)?,
+            revision: number(&state, REVISION)?,
+            compacted: number(&state, COMPACTED)?,
+            redb: transaction,
+        })
+    }
+
+    fn leases(&self) -> Result<ReadOnlyTable<i64, i64>, StoreError> {
+        self.redb.open_table(LEASES).map_err(failed)
+    }
+
+    /// Every lease with its TTL in seconds.
+    pub(crate) fn all_leases(&self) -> Result<Vec<(i64, i64)>, StoreError> {
+        let mut all = Vec::new();
+        for row in self.leases()?.iter().map_err(failed)? {
+            let (lease, ttl) = row.map_err(failed)?;
+            all.push((lease.value(), ttl.value()));
+        }
+        Ok(all)
+    }
+}
+
+impl ReadTransaction for ReadView {
+    fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    fn compacted(&self) -> Revision {
+        self.compacted
+    }
+
+    fn scan(
+        &self,
+        keys: &KeyRange,
+        revision: Revision,
+        visit: Visitor<'_>,
+    ) -> Result<(), StoreError> {
+        scan_alive(&self.versions, keys, revision, visit)
+    }
+
+    fn count(&self, keys: &KeyRange, revision: Revision) -> Result<u64, StoreError> {
+        if revision == self.revision {
+            let counts = self.redb.open_table(COUNTS).map_err(failed)?;
+            return count_now(&counts, &self.versions, keys);
+        }
+        count_alive(&self.versions, keys, revision)
+    }
+
+    fn has_lease(&self, lease: i64) -> Result<bool, StoreError> {
+        Ok(self.leases()?.get(lease).map_err(failed)?.is_some())
+    }
+
+    fn lease_keys(&self, lease: i64, visit: KeyVisitor<'_>) -> Result<(), StoreError> {
+        let attached = self.redb.open_table(ATTACHED).map_err(failed)?;
+        visit_attached(&attached, lease, visit)
+    }
+
+    fn system_records(&self, prefix: &str, visit: RecordVisitor<'_>) -> Result<(), StoreError> {
+        let system = self.redb.open_table(SYSTEM).map_err(failed)?;
+        visit_system(&system, prefix, visit)
+    }
+}

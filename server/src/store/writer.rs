@@ -1,0 +1,402 @@
+//! The writer: operations that are made durable, committed and published together.
+//!
+//! ```text
+//!   room? ─▶ run the operations in order ─▶ journal, synced ─▶ commit ─▶ publish
+//! ```
+//!
+//! | what fails | what becomes of the operations | the writer |
+//! | --- | --- | --- |
+//! | an operation, or it needs more room than the disk has | nothing was written | goes on |
+//! | the disk has no room | nothing was written | goes on, and succeeds once there is room |
+//! | the journal otherwise, or redb | unknown, until the next start reads the journal | is broken |
+//! | the watch engine | they are durable, and answered as such | is broken |
+//!
+//! A broken writer writes nothing more. The server ends, and its next start recovers.
+
+pub(crate) mod checkpoint;
+mod clean;
+pub(crate) mod counters;
+pub(crate) mod durations;
+pub(crate) mod queue;
+pub(crate) mod state;
+pub(crate) mod transaction;
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kvwatch::Publisher;
+use kvwatch_etcd::{Answer, Leases, Operation, StoreError, SystemRecords};
+use redb5::{Database, ReadTransaction, ReadableDatabase};
+
+use self::checkpoint::{begin, checkpoint, close};
+use self::clean::Cleaning;
+use self::state::WriterState;
+use self::transaction::{Outcome, Transaction};
+use super::current::CurrentDatabase;
+use super::disk::space::{SpaceCheck, has_space, has_space_beside, needed_space};
+use super::disk::{Disk, is_full};
+use super::journal::Journal;
+use super::tables::{failed, is_final};
+use crate::error::{AnyError, catch};
+
+/// How long a commit may remove rows that compactions left. Writes wait meanwhile.
+const CLEANING_TIME: Duration = Duration::from_millis(5);
+
+/// The bytes in memory after which a commit takes no further operation. Small requests can have large
+/// effects: a put that keeps its key's value writes that value again.
+const COMMIT_BYTES: usize = 16 * 1024 * 1024;
+
+/// The most bytes of commits that wait for a copy of the database.
+const RECORDED_BYTES: usize = 256 * 1024 * 1024;
+
+/// How often the writer looks whether a full disk has room again.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A commit of one operation in less than this counts as quick.
+const QUICK: Duration = Duration::from_millis(1);
+
+/// All that is needed to write. There is one of it, behind a lock.
+pub(crate) struct Writer {
+    disk: Box<dyn Disk>,
+    database: Arc<Database>,
+    readers: Arc<CurrentDatabase>,
+    journal: Journal,
+    publisher: Publisher,
+    leases: Arc<Leases>,
+    system: Arc<SystemRecords>,
+    state: Arc<WriterState>,
+    cleaning: Cleaning,
+    /// The file may hold rows that a compaction left.
+    needs_cleaning: bool,
+    /// The last commit was of one operation, and quick.
+    pub(crate) last_was_quick: bool,
+    /// Something may be in one of the files and not in the other: an error now breaks the writer.
+    is_half_way: bool,
+    is_broken: bool,
+    /// The commits since a copy of the database was begun.
+    recorded: Option<Recorded>,
+}
+
+/// Commits with their numbers and rows.
+#[derive(Default)]
+pub(crate) struct Recorded {
+    pub(crate) commits: Vec<(u64, Vec<u8>)>,
+    pub(crate) bytes: usize,
+}
+
+impl Writer {
+    pub(crate) fn new(
+        disk: Box<dyn Disk>,
+        readers: Arc<CurrentDatabase>,
+        journal: Journal,
+        publisher: Publisher,
+        leases: Arc<Leases>,
+        system: Arc<SystemRecords>,
+        state: Arc<WriterState>,
+    ) -> Self {
+        let writer = Self {
+            disk,
+            database: readers.get(),
+            readers,
+            journal,
+            publisher,
+            leases,
+            system,
+            state,
+            cleaning: Cleaning::default(),
+            needs_cleaning: true,
+            last_was_quick: false,
+            is_half_way: false,
+            is_broken: false,
+            recorded: None,
+        };
+        if writer.journal.is_full() {
+            writer.set_full();
+        }
+        writer
+    }
+
+    /// Tells the rest of the server that the disk is full.
+    fn set_full(&self) {
+        let needed = needed_space(&*self.disk);
+        // The checkpoint takes as much, and so may the next write.
+        let times = if self.journal.is_full() { 2 } else { 1 };
+        self.state.set_full(times * needed);
+    }
+
+    /// Whether committing one more operation is likely to be quick.
+    pub(crate) fn is_quick(&self) -> bool {
+        self.last_was_quick && !self.needs_maintenance()
+    }
+
+    /// Whether there is work that no operation asked for: rows to remove, or a full journal.
+    fn needs_maintenance(&self) -> bool {
+        self.needs_cleaning || self.journal.is_full()
+    }
+
+    /// How long the writer has nothing to do without an operation. Then it needs an empty commit.
+    pub(crate) fn idle_time(&self) -> Duration {
+        if self.state.is_full() {
+            LOOK_INTERVAL
+        } else if self.needs_maintenance() {
+            Duration::ZERO
+        } else {
+            Duration::MAX
+        }
+    }
+
+    /// Whether the last look at the disk has found no room.
+    pub(crate) fn is_full(&self) -> bool {
+        self.state.is_full()
+    }
+
+    /// Whether nothing may be written any more.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.is_broken
+    }
+
+    /// Runs the first of these operations in order, as many as one commit takes, but at least one.
+    /// Makes them durable, and publishes them. Returns their answers.
+    ///
+    /// # Errors
+    /// The reason why nothing was committed, or [`StoreError::Closed`] if the writer
+    /// [is broken](Self::is_broken).
+    pub(crate) fn commit(&mut self, operations: &[Operation]) -> Result<Vec<Answer>, StoreError> {
+        if self.is_broken {
+            return Err(StoreError::Closed);
+        }
+        let single = operations.len() == 1;
+        let start = Instant::now();
+        let committed = catch(|| {
+            self.prepare()?;
+            self.try_commit(operations)
+        });
+        self.last_was_quick = single && start.elapsed() < QUICK;
+        let error = match committed {
+            Ok(answers) => return Ok(answers),
+            Err(error) => error,
+        };
+        if self.is_half_way || is_final(&error) {
+            self.fail(&error);
+            return Err(StoreError::Closed);
+        }
+        Err(error)
+    }
+
+    /// Makes sure that the disk has room, and the journal too.
+    fn prepare(&mut self) -> Result<(), StoreError> {
+        let was_full = self.state.is_full();
+        self.check_space(was_full)?;
+        if self.journal.is_full() {
+            self.is_half_way = true;
+            let start = Instant::now();
+            checkpoint(&self.database, &mut self.journal).map_err(|error| error.1)?;
+            self.state.commits.record(start.elapsed());
+            self.is_half_way = false;
+            self.check_space(was_full)?;
+        }
+        if was_full {
+            self.state.set_working();
+        }
+        Ok(())
+    }
+
+    /// Requires room on the disk. `by_writing` finds limits that the system does not tell, such as a
+    /// user's quota.
+    fn check_space(&mut self, by_writing: bool) -> Result<(), StoreError> {
+        let found = if !has_space(&*self.disk) {
+            Err(StoreError::Full)
+        } else if by_writing {
+            let tried = self.journal.try_space(needed_space(&*self.disk));
+            self.check_journal(tried)
+        } else {
+            Ok(())
+        };
+        if let Err(StoreError::Full) = found {
+            self.set_full();
+        }
+        found
+    }
+
+    fn try_commit(&mut self, operations: &[Operation]) -> Result<Vec<Answer>, StoreError> {
+        let transaction = begin(&self.database)?;
+        let space = SpaceCheck::new(&*self.disk);
+        let mut tables = Transaction::new(&transaction)?.with_space_check(space);
+        let mut answers = Vec::with_capacity(operations.len());
+        for operation in operations {
+            answers.push(operation.clone().run(&mut tables)?);
+            tables.end_operation();
+            if tables.held_bytes() >= COMMIT_BYTES {
+                break;
+            }
+        }
+        let mut cleaning = self.cleaning;
+        let is_clean = tables.clean(&mut cleaning, Instant::now() + CLEANING_TIME)?;
+        let mut outcome = tables.finish()?;
+        if !outcome.rows.is_empty() {
+            self.append(outcome.commit, &outcome.rows)?;
+        }
+        self.is_half_way = true;
+        if outcome.changed {
+            let start = Instant::now();
+            transaction.commit().map_err(failed)?;
+            self.state.commits.record(start.elapsed());
+        }
+        self.is_half_way = false;
+        let removed = cleaning.removed - self.cleaning.removed;
+        self.state.used.change(outcome.added, removed);
+        self.record(outcome.commit, std::mem::take(&mut outcome.rows));
+        self.cleaning = cleaning;
+        self.needs_cleaning = !is_clean;
+        self.state.set_cleaning(!is_clean);
+        if let Err(error) = self.announce(outcome) {
+            // The operations are durable and readable, whatever became of the watches.
+            self.fail(&*error);
+        }
+        Ok(answers)
+    }
+
+    /// Makes a commit durable, unless the disk has too little room for it.
+    fn append(&mut self, number: u64, rows: &[u8]) -> Result<(), StoreError> {
+        // Once the journal has the commit, redb must not run out of room for it.
+        if !has_space_beside(&*self.disk, self.journal.growth(rows)) {
+            return Err(StoreError::Full);
+        }
+        let start = Instant::now();
+        let appended = self.journal.append(number, rows);
+        self.state.syncs.record(start.elapsed());
+        let appended = self.check_journal(appended);
+        if let Err(StoreError::Full) = appended {
+            // A smaller commit may still have room.
+            self.check_space(true)?;
+        }
+        appended
+    }
+
+    /// Takes the result of a write to the journal.
+    fn check_journal(&mut self, written: io::Result<()>) -> Result<(), StoreError> {
+        written.map_err(|error| {
+            if is_full(&error) {
+                return StoreError::Full;
+            }
+            // What was written before the error may be on disk.
+            self.is_half_way = true;
+            StoreError::failed(error)
+        })
+    }
+
+    /// Publishes a commit. It is durable and readable by now, as watchers may expect.
+    fn announce(&mut self, mut outcome: Outcome) -> Result<(), AnyError> {
+        outcome.update_system(&self.system);
+        outcome.update_leases(&self.leases);
+        for (_, changes) in &outcome.transactions {
+            self.state.writes.count_changes(changes);
+        }
+        if !outcome.transactions.is_empty() {
+            self.publisher.publish_many(outcome.transactions)?;
+        }
+        if let Some(revision) = outcome.compacted {
+            self.publisher.compact(revision)?;
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, reason: &dyn std::error::Error) {
+        self.is_broken = true;
+        let cause = reason.source().unwrap_or(reason);
+        self.state.fail(&cause);
+    }
+
+    fn record(&mut self, number: u64, rows: Vec<u8>) {
+        if let Some(recorded) = &mut self.recorded
+            && !rows.is_empty()
+        {
+            recorded.bytes += rows.len();
+            if recorded.bytes <= RECORDED_BYTES {
+                recorded.commits.push((number, rows));
+            } else {
+                // There are too many for the copy to catch up. It is told so by `check_recording`.
+                recorded.commits = Vec::new();
+            }
+        }
+    }
+
+    /// Begins a copy of the database: returns its state and the bytes that cleaning has removed, and keeps every
+    /// commit from now on.
+    ///
+    /// # Errors
+    /// [`StoreError::Busy`] if there is another copy under way.
+    pub(crate) fn begin_recording(&mut self) -> Result<(ReadTransaction, u64), StoreError> {
+        if self.recorded.is_some() {
+            return Err(StoreError::Busy);
+        }
+        let state = self.database.begin_read().map_err(failed)?;
+        self.recorded = Some(Recorded::default());
+        Ok((state, self.cleaning.removed))
+    }
+
+    /// Whether the copy can still catch up.
+    ///
+    /// # Errors
+    /// [`StoreError::Busy`] if it cannot.
+    pub(crate) fn check_recording(&self) -> Result<(), StoreError> {
+        let recorded = self.recorded.as_ref().ok_or(StoreError::Closed)?;
+        if recorded.bytes > RECORDED_BYTES {
+            return Err(StoreError::Busy);
+        }
+        Ok(())
+    }
+
+    /// The commits since the last call.
+    ///
+    /// # Errors
+    /// As [`check_recording`](Self::check_recording).
+    pub(crate) fn take_recorded(&mut self) -> Result<Recorded, StoreError> {
+        self.check_recording()?;
+        Ok(self
+            .recorded
+            .replace(Recorded::default())
+            .unwrap_or_default())
+    }
+
+    pub(crate) fn end_recording(&mut self) {
+        self.recorded = None;
+    }
+
+    /// Goes on with a copy that has every commit, and has taken the place of the data file. `removed` is what
+    /// [`begin_recording`](Self::begin_recording) returned. Returns the old database.
+    ///
+    /// # Errors
+    /// If the place may not be durable. The writer is broken then.
+    pub(crate) fn go_on_with(
+        &mut self,
+        copy: Arc<Database>,
+        removed: u64,
+        synced: Result<(), StoreError>,
+    ) -> Result<[Arc<Database>; 2], StoreError> {
+        self.end_recording();
+        if let Err(error) = synced {
+            self.fail(&error);
+            return Err(error);
+        }
+        // What the cleaning has removed since is in the copy.
+        self.state.used.change(self.cleaning.removed - removed, 0);
+        self.cleaning.restart();
+        self.needs_cleaning = true;
+        let read = self.readers.replace(Arc::clone(&copy));
+        Ok([read, std::mem::replace(&mut self.database, copy)])
+    }
+
+    /// Makes every commit durable in the data file, so that the store can be closed.
+    pub(crate) fn close(mut self) {
+        let closed = if has_space(&*self.disk) {
+            catch(|| close(&self.database))
+        } else {
+            Err(StoreError::Full)
+        };
+        if let Err(error) = closed {
+            self.fail(&error);
+        }
+    }
+}

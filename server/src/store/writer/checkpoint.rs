@@ -1,0 +1,57 @@
+//! Bringing the data file up to date, so that the journal can start over.
+
+use kvwatch_etcd::StoreError;
+use redb5::{Database, Durability, ReadableDatabase, WriteTransaction};
+
+use crate::error::catch;
+use crate::store::disk::{DATA, JOURNAL};
+use crate::store::journal::Journal;
+use crate::store::tables::{COMMIT, IN_USE, STATE, failed, number};
+
+/// Bytes of the file that redb caches in memory. Its default is 1 GiB.
+pub(crate) const CACHE_BYTES: usize = 128 * 1024 * 1024;
+
+/// Begins a transaction whose commit stays in memory until the next checkpoint.
+pub(crate) fn begin(database: &Database) -> Result<WriteTransaction, StoreError> {
+    let mut transaction = database.begin_write().map_err(failed)?;
+    let durability = transaction.set_durability(Durability::None);
+    durability.map_err(StoreError::failed)?;
+    Ok(transaction)
+}
+
+/// Makes every commit durable that redb keeps in memory, and starts the journal over.
+///
+/// The store is marked as in use after the journal has its marks. So marks that are missing later are
+/// always a loss.
+///
+/// # Errors
+/// The name of the file too that cannot be written.
+pub(crate) fn checkpoint(
+    database: &Database,
+    journal: &mut Journal,
+) -> Result<(), (&'static str, StoreError)> {
+    let of_data = |error| (DATA, error);
+    let last = catch(|| {
+        let transaction = database.begin_read().map_err(failed)?;
+        let last = number(&transaction.open_table(STATE).map_err(failed)?, COMMIT)?;
+        write(database, COMMIT, last)?;
+        Ok(last)
+    });
+    let restarted = journal.restart(last.map_err(of_data)?);
+    restarted.map_err(|error| (JOURNAL, StoreError::failed(error)))?;
+    catch(|| write(database, IN_USE, 1)).map_err(of_data)
+}
+
+/// Makes every commit durable before the store is closed. It can then do without its journal.
+pub(crate) fn close(database: &Database) -> Result<(), StoreError> {
+    write(database, IN_USE, 0)
+}
+
+/// Writes a number of the state in a durable commit. redb may skip a commit that writes nothing.
+fn write(database: &Database, name: &str, value: u64) -> Result<(), StoreError> {
+    let transaction = database.begin_write().map_err(failed)?;
+    let mut state = transaction.open_table(STATE).map_err(failed)?;
+    state.insert(name, value).map_err(failed)?;
+    drop(state);
+    transaction.commit().map_err(failed)
+}

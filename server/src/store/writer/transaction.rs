@@ -1,0 +1,408 @@
+//! One commit: the operations in it, each under a revision of its own.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use kvwatch::{Change, PrevValue, Revision};
+use kvwatch_etcd::wire::mvccpb::KeyValue;
+use kvwatch_etcd::{
+    KeyRange, KeyVisitor, Leases, ReadTransaction, RecordVisitor, StoreError, SystemRecords,
+    Visitor, WriteTransaction, record,
+};
+use redb5::{ReadableTable, Table, WriteTransaction as RedbTransaction};
+
+use super::clean::Cleaning;
+use crate::store::disk::space::SpaceCheck;
+use crate::store::format;
+use crate::store::replay::PREV_BYTES;
+use crate::store::tables::counts::{self, COUNTS};
+use crate::store::tables::row::Row;
+use crate::store::tables::used::version_bytes;
+use crate::store::tables::{
+    ATTACHED, CLEANED, COMMIT, COMPACTED, FORMAT, LEASES, LOG, POSITIONS, REVISION, STATE, SYSTEM,
+    VERSIONS, VersionKey, count_alive, exists, failed, insert_version, number, scan_alive,
+    visit_attached, visit_system,
+};
+
+/// The most bytes of one operation's rows.
+const OPERATION_BYTES: usize = 1024 * 1024 * 1024;
+
+/// The tables of one commit, and its effects outside the file.
+///
+/// The tables of the leases and the counts are opened only where they are needed: redb writes back
+/// each open table at the commit, changed or not.
+pub(crate) struct Transaction<'t> {
+    redb: &'t RedbTransaction,
+    versions: Table<'t, VersionKey, &'static [u8]>,
+    log: Table<'t, (Revision, u32), &'static [u8]>,
+    state: Table<'t, &'static str, u64>,
+    /// The last revision, of the file or of an operation that ended in this commit.
+    revision: Revision,
+    compacted: Revision,
+    /// What the current operation changed, under the revision after `revision`.
+    changes: Vec<Change>,
+    /// The bytes of previous values in all changes of the commit.
+    prev_bytes: usize,
+    /// `None` while the journal is replayed: a store on a full disk can be read.
+    space: Option<SpaceCheck<'t>>,
+    outcome: Outcome,
+}
+
+/// What a commit did: for the journal, the watch engine and the clock of the leases.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) transactions: Vec<(Revision, Vec<Change>)>,
+    pub(crate) compacted: Option<Revision>,
+    leases: Vec<LeaseChange>,
+    system: Vec<(String, Option<Bytes>)>,
+    /// The commit's rows for the journal. They must be durable before the commit is announced.
+    pub(crate) rows: Vec<u8>,
+    /// The commit's number in the journal.
+    pub(crate) commit: u64,
+    /// The bytes of the rows that were added.
+    pub(crate) added: u64,
+    /// Whether redb has anything to commit; removing compacted rows counts.
+    pub(crate) changed: bool,
+}
+
+enum LeaseChange {
+    Granted(i64, i64),
+    Revoked(i64),
+}
+
+impl Outcome {
+    /// Applies the changes of system records to those in memory.
+    pub(crate) fn update_system(&mut self, records: &SystemRecords) {
+        for (name, record) in self.system.drain(..) {
+            records.set(&name, record);
+        }
+    }
+
+    /// Applies the changes of leases to their clock, in the order of the operations.
+    pub(crate) fn update_leases(&self, leases: &Leases) {
+        for change in &self.leases {
+            match *change {
+                LeaseChange::Granted(lease, ttl) => leases.grant(lease, ttl),
+                LeaseChange::Revoked(lease) => leases.forget(lease),
+            }
+        }
+    }
+}
+
+impl<'t> Transaction<'t> {
+    pub(crate) fn new(redb: &'t RedbTransaction) -> Result<Self, StoreError> {
+        let state = redb.open_table(STATE).map_err(failed)?;
+        Ok(Self {
+            redb,
+            versions: redb.open_table(VERSIONS).map_err(failed)?,
+            log: redb.open_table(LOG).map_err(failed)?,
+            revision: number(&state, REVISION)?,
+            compacted: number(&state, COMPACTED)?,
+            state,
+            changes: Vec::new(),
+            prev_bytes: 0,
+            space: None,
+            outcome: Outcome::default(),
+        })
+    }
+
+    /// Has the operations fail with [`StoreError::Full`] where redb may have no room for them.
+    pub(crate) fn with_space_check(self, space: SpaceCheck<'t>) -> Self {
+        let space = Some(space);
+        Self { space, ..self }
+    }
+
+    fn leases(&self) -> Result<Table<'t, i64, i64>, StoreError> {
+        self.redb.open_table(LEASES).map_err(failed)
+    }
+
+    fn attached(&self) -> Result<Table<'t, (i64, &'static [u8]), ()>, StoreError> {
+        self.redb.open_table(ATTACHED).map_err(failed)
+    }
+
+    fn system(&self) -> Result<Table<'t, &'static str, &'static [u8]>, StoreError> {
+        self.redb.open_table(SYSTEM).map_err(failed)
+    }
+
+    fn counts(&self) -> Result<Table<'t, &'static [u8], u64>, StoreError> {
+        self.redb.open_table(COUNTS).map_err(failed)
+    }
+
+    /// Counts a key after it was written: whether it existed before, and whether it exists now.
+    fn count_key(&self, key: &[u8], existed: bool, exists: bool) -> Result<(), StoreError> {
+        match (existed, exists) {
+            (false, true) => counts::add(&mut self.counts()?, &self.versions, key),
+            (true, false) => counts::remove(&mut self.counts()?, key),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends the current operation. If it changed anything, it gets the next revision.
+    pub(crate) fn end_operation(&mut self) {
+        if !self.changes.is_empty() {
+            self.revision += 1;
+            let changes = std::mem::take(&mut self.changes);
+            self.outcome.transactions.push((self.revision, changes));
+        }
+    }
+
+    /// The bytes that the commit holds in memory, besides what is in the tables.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.outcome.rows.len() + self.prev_bytes
+    }
+
+    /// Removes rows that compactions left, until `deadline`. Returns whether none is left.
+    pub(crate) fn clean(
+        &mut self,
+        cleaning: &mut Cleaning,
+        deadline: Instant,
+    ) -> Result<bool, StoreError> {
+        if number(&self.state, CLEANED)? >= self.compacted {
+            return Ok(true);
+        }
+        self.outcome.changed = true;
+        let mut positions = self.redb.open_table(POSITIONS).map_err(failed)?;
+        let tables = (&mut self.versions, &mut self.log, &mut positions);
+        match cleaning.step(tables, self.compacted, deadline) {
+            Ok(false) => return Ok(false),
+            Ok(true) => {}
+            Err(StoreError::Damaged(reason)) => {
+                // Operations must not fail by it. The rows stay until the next compaction.
+                tracing::error!(%reason, "a compaction ends before it has removed everything");
+            }
+            Err(error) => return Err(error),
+        }
+        let compacted = self.compacted;
+        self.state.insert(CLEANED, compacted).map_err(failed)?;
+        Ok(true)
+    }
+
+    /// Writes the commit's number and revision, and returns its effects outside the file.
+    pub(crate) fn finish(mut self) -> Result<Outcome, StoreError> {
+        if !self.outcome.rows.is_empty() {
+            let commit = number(&self.state, COMMIT)? + 1;
+            self.write_state(commit)?;
+        }
+        Ok(self.outcome)
+    }
+
+    /// Runs a commit again, from its rows in the journal.
+    pub(crate) fn replay(mut self, commit: u64, mut rows: &[u8]) -> Result<(), StoreError> {
+        while !rows.is_empty() {
+            let row = Row::decode(&mut rows);
+            let row = row.ok_or_else(|| StoreError::damaged("the journal holds an unknown row"))?;
+            let Row::Version {
+                revision,
+                key,
+                record,
+                ..
+            } = row
+            else {
+                self.apply(row)?;
+                continue;
+            };
+            let existed = exists(&self.versions, key, revision)?;
+            self.apply(row)?;
+            self.count_key(key, existed, !record.is_empty())?;
+            self.revision = revision;
+        }
+        self.write_state(commit)
+    }
+
+    fn write_state(&mut self, commit: u64) -> Result<(), StoreError> {
+        let revision = self.revision;
+        self.state.insert(REVISION, revision).map_err(failed)?;
+        self.state.insert(COMMIT, commit).map_err(failed)?;
+        self.outcome.commit = commit;
+        self.outcome.changed = true;
+        Ok(())
+    }
+
+    /// Adds a row to the journal's rows and applies it to the tables.
+    fn write(&mut self, row: Row<'_>) -> Result<(), StoreError> {
+        let before = self.outcome.rows.len();
+        row.encode(&mut self.outcome.rows);
+        let after = self.outcome.rows.len();
+        if after > OPERATION_BYTES {
+            return Err(StoreError::failed("an operation changes more than 1 GiB"));
+        }
+        if let Some(space) = &mut self.space {
+            space.add_row(after - before)?;
+        }
+        self.apply(row)
+    }
+
+    fn apply(&mut self, row: Row<'_>) -> Result<(), StoreError> {
+        match row {
+            Row::Version {
+                revision,
+                position,
+                key,
+                record,
+            } => {
+                self.outcome.added += version_bytes(key.len(), record.len());
+                insert_version(&mut self.versions, key, revision, record)?;
+                self.log.insert((revision, position), key).map_err(failed)?;
+            }
+            Row::Attach { lease, key } => {
+                self.attached()?.insert((lease, key), ()).map_err(failed)?;
+            }
+            Row::Detach { lease, key } => {
+                self.attached()?.remove((lease, key)).map_err(failed)?;
+            }
+            Row::Grant { lease, ttl } => {
+                self.leases()?.insert(lease, ttl).map_err(failed)?;
+            }
+            Row::Revoke { lease } => {
+                self.leases()?.remove(lease).map_err(failed)?;
+            }
+            Row::Compact { revision } => {
+                self.compacted = revision;
+                self.state.insert(COMPACTED, revision).map_err(failed)?;
+            }
+            Row::SetSystem { name, record } => {
+                let format = format::NUMBER;
+                self.state.insert(FORMAT, format).map_err(failed)?;
+                self.system()?.insert(name, record).map_err(failed)?;
+            }
+            Row::RemoveSystem { name } => {
+                self.system()?.remove(name).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a version of a key and keeps `change` to be published.
+    fn write_version(
+        &mut self,
+        key: &Bytes,
+        record: &[u8],
+        change: Change,
+    ) -> Result<(), StoreError> {
+        let position = u32::try_from(self.changes.len()).map_err(StoreError::failed)?;
+        self.write(Row::Version {
+            revision: self.revision + 1,
+            position,
+            key,
+            record,
+        })?;
+        let existed = !matches!(change.prev_value(), PrevValue::Absent);
+        self.count_key(key, existed, !record.is_empty())?;
+        self.changes.push(change);
+        Ok(())
+    }
+
+    /// The state of a key before a change, for watchers.
+    fn prev_value(&mut self, old: &KeyValue) -> PrevValue {
+        if self.prev_bytes >= PREV_BYTES {
+            return PrevValue::Unavailable;
+        }
+        let record = record::encode(old);
+        self.prev_bytes += record.len();
+        PrevValue::Value(record)
+    }
+
+    fn detach(&mut self, old: &KeyValue) -> Result<(), StoreError> {
+        if old.lease != 0 {
+            self.write(Row::Detach {
+                lease: old.lease,
+                key: &old.key,
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl ReadTransaction for Transaction<'_> {
+    fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    fn compacted(&self) -> Revision {
+        self.compacted
+    }
+
+    fn scan(
+        &self,
+        keys: &KeyRange,
+        revision: Revision,
+        visit: Visitor<'_>,
+    ) -> Result<(), StoreError> {
+        scan_alive(&self.versions, keys, revision, visit)
+    }
+
+    fn count(&self, keys: &KeyRange, revision: Revision) -> Result<u64, StoreError> {
+        let newest = self.revision + u64::from(!self.changes.is_empty());
+        if revision >= newest {
+            return counts::count_now(&self.counts()?, &self.versions, keys);
+        }
+        count_alive(&self.versions, keys, revision)
+    }
+
+    fn has_lease(&self, lease: i64) -> Result<bool, StoreError> {
+        Ok(self.leases()?.get(lease).map_err(failed)?.is_some())
+    }
+
+    fn lease_keys(&self, lease: i64, visit: KeyVisitor<'_>) -> Result<(), StoreError> {
+        visit_attached(&self.attached()?, lease, visit)
+    }
+
+    fn system_records(&self, prefix: &str, visit: RecordVisitor<'_>) -> Result<(), StoreError> {
+        visit_system(&self.system()?, prefix, visit)
+    }
+}
+
+impl WriteTransaction for Transaction<'_> {
+    fn put(&mut self, kv: KeyValue, old: Option<KeyValue>) -> Result<(), StoreError> {
+        if let Some(old) = &old {
+            self.detach(old)?;
+        }
+        if kv.lease != 0 {
+            self.write(Row::Attach {
+                lease: kv.lease,
+                key: &kv.key,
+            })?;
+        }
+        let record = record::encode(&kv);
+        let prev = old.map_or(PrevValue::Absent, |old| self.prev_value(&old));
+        // The key is a slice of the request's buffer: without a copy the history would keep the
+        // whole request in memory.
+        let key = Bytes::copy_from_slice(&kv.key);
+        let change = Change::put(key, record.clone()).with_prev_value(prev);
+        self.write_version(&kv.key, &record, change)
+    }
+
+    fn delete(&mut self, old: KeyValue) -> Result<(), StoreError> {
+        self.detach(&old)?;
+        let prev = self.prev_value(&old);
+        let change = Change::delete(old.key.clone()).with_prev_value(prev);
+        self.write_version(&old.key, &[], change)
+    }
+
+    fn compact(&mut self, revision: Revision) -> Result<(), StoreError> {
+        self.write(Row::Compact { revision })?;
+        self.outcome.compacted = Some(revision);
+        Ok(())
+    }
+
+    fn grant(&mut self, lease: i64, ttl: i64) -> Result<(), StoreError> {
+        self.write(Row::Grant { lease, ttl })?;
+        self.outcome.leases.push(LeaseChange::Granted(lease, ttl));
+        Ok(())
+    }
+
+    fn revoke(&mut self, lease: i64) -> Result<(), StoreError> {
+        self.write(Row::Revoke { lease })?;
+        self.outcome.leases.push(LeaseChange::Revoked(lease));
+        Ok(())
+    }
+
+    fn set_system_record(&mut self, name: &str, record: Option<Bytes>) -> Result<(), StoreError> {
+        self.write(match &record {
+            Some(record) => Row::SetSystem { name, record },
+            None => Row::RemoveSystem { name },
+        })?;
+        self.outcome.system.push((name.to_owned(), record));
+        Ok(())
+    }
+}

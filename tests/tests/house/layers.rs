@@ -1,0 +1,101 @@
+//! The packages that users depend on, and the layers of their top-level modules.
+
+/// A module may import the modules of its own line and of the lines below it.
+pub type Layers = &'static [&'static str];
+
+/// The directory of each package, with its layers.
+pub const PACKAGES: &[(&str, Layers)] = &[
+    (
+        "core",
+        &[
+            "publisher hub watcher batch reached unwatched builder dispatcher",
+            "engine",
+            "event replay serialize",
+            "registry",
+            "log",
+            "bookmark change selector options error end lagged stats id",
+            "sync",
+        ],
+    ),
+    (
+        "adapters",
+        &[
+            "tokio async_std flume tower metrics work_queue guide",
+            "stream subscription",
+            "async_publisher decoded latest mirror progress timed",
+            "receives",
+            "backoff poll_budget thread_waker",
+        ],
+    ),
+    (
+        "databases/log",
+        &[
+            "log",
+            "epochs worker replay options",
+            "positions",
+            "commits",
+            "limits lineage publishing",
+            "retain source",
+            "rows",
+            "error",
+            "transaction",
+            "record",
+            "change database key retention",
+        ],
+    ),
+    (
+        "databases/redb",
+        &[
+            "database",
+            "transaction watcher",
+            "content table",
+            "entry",
+            "guards",
+            "recorder registry",
+            "error key",
+            "store stored",
+        ],
+    ),
+    (
+        "databases/sqlite",
+        &[
+            "watched read_only transaction",
+            "driver start",
+            "follower rows",
+            "migrate reader repair replay",
+            "install",
+            "log settings positions",
+            "catalog decode ends key triggers",
+            "conflicts retention row stamps",
+            "file state",
+            "schema",
+            "cell error hints latest previous tokens",
+        ],
+    ),
+    (
+        "etcd",
+        &[
+            "gateway proxy",
+            "services source",
+            "store",
+            "rules",
+            "error header identity keys leases limits random record system transaction wire",
+        ],
+    ),
+    ("http", &["server client", "protocol"]),
+    (
+        "server",
+        &[
+            "cli",
+            "serve",
+            "ui metrics",
+            "net",
+            "auth",
+            "config",
+            "snapshot",
+            "store",
+            "bolt",
+            "error progress",
+        ],
+    ),
+];
