@@ -71,9 +71,10 @@ impl Ends {
     ) -> rusqlite::Result<T> {
         let connection = &self.connection;
         file::retry(connection, PATIENCE, || {
-            connection.execute_batch("BEGIN IMMEDIATE")
+            file::run_cached(connection, "BEGIN IMMEDIATE")
         })?;
-        let written = write().and_then(|value| connection.execute_batch("COMMIT").map(|()| value));
+        let written =
+            write().and_then(|value| file::run_cached(connection, "COMMIT").map(|()| value));
         file::roll_back(connection)?;
         written
     }
@@ -116,8 +117,9 @@ impl Ends {
 
     /// The first revisions in `from..=to`. Read them before the log, so that none is older than its floor.
     pub(crate) fn span(&self, from: i64, to: i64) -> rusqlite::Result<Span> {
+        // SQLite compiles a statement again at each run if its limit is a bare parameter.
         let sql = "SELECT revision FROM revisions WHERE revision <= ?2 AND revision >= \
-                   (SELECT ifnull(max(revision), 0) FROM revisions WHERE revision < ?1) ORDER BY revision LIMIT ?3";
+                   (SELECT ifnull(max(revision), 0) FROM revisions WHERE revision < ?1) ORDER BY revision LIMIT ?3 + 0";
         let values = (from, to, MAX_ENDS as i64);
         let mut ends: Vec<i64> = query(&self.connection, sql, values, |row| row.get(0))?;
         let upto = ends.get(MAX_ENDS - 1).copied().unwrap_or(to);

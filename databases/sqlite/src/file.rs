@@ -53,10 +53,18 @@ pub(crate) fn retry<T>(
     result
 }
 
+/// Runs a statement that each poll needs, and compiles it only once.
+pub(crate) fn run_cached(connection: &Connection, sql: &str) -> rusqlite::Result<()> {
+    connection.prepare_cached(sql)?.execute([]).map(drop)
+}
+
 /// Begins a read transaction, and takes its snapshot.
 pub(crate) fn begin_read(connection: &Connection) -> rusqlite::Result<()> {
-    let read = || connection.query_row("PRAGMA schema_version", [], |_| Ok(()));
-    connection.execute_batch("BEGIN")?;
+    let read = || {
+        let mut version = connection.prepare_cached("PRAGMA schema_version")?;
+        version.query_row([], |_| Ok(()))
+    };
+    run_cached(connection, "BEGIN")?;
     retry(connection, PATIENCE, read)
 }
 
@@ -65,7 +73,7 @@ pub(crate) fn roll_back(connection: &Connection) -> rusqlite::Result<()> {
     if connection.is_autocommit() {
         return Ok(());
     }
-    connection.execute_batch("ROLLBACK")
+    run_cached(connection, "ROLLBACK")
 }
 
 /// Runs this in a write transaction, which an error rolls back.
