@@ -1,6 +1,5 @@
 //! The positions of subscriptions, in the database of the log.
 
-use std::error::Error;
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
@@ -116,35 +115,16 @@ impl<D> fmt::Debug for LogPositions<D> {
 }
 
 /// The reason for which a position could not be read or written. `E` is the error of the database.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PositionError<E> {
     /// The database could not be read or written.
-    Database(E),
+    #[error("the database could not be read or written")]
+    Database(#[source] E),
     /// The stored position is not as it was written.
-    Damaged(BookmarkError),
+    #[error("the stored position is damaged: check the disk, and begin the subscription again")]
+    Damaged(#[source] BookmarkError),
     /// The watched database was closed.
+    #[error("{}", Closed)]
     Closed,
-}
-
-impl<E> fmt::Display for PositionError<E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Database(_) => f.write_str("the database could not be read or written"),
-            Self::Damaged(_) => f.write_str(
-                "the stored position is damaged: check the disk, and begin the subscription again",
-            ),
-            Self::Closed => fmt::Display::fmt(&Closed, f),
-        }
-    }
-}
-
-impl<E: Error + 'static> Error for PositionError<E> {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Database(error) => Some(error),
-            Self::Damaged(error) => Some(error),
-            Self::Closed => None,
-        }
-    }
 }

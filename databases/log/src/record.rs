@@ -15,8 +15,6 @@
 //!
 //! Numbers are big-endian. Version 1 stores a value that was not kept as an empty one.
 
-use std::error::Error;
-use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Buf, BufMut};
@@ -209,10 +207,14 @@ fn now() -> Duration {
 }
 
 /// The reason for which a record of the log cannot be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
     /// A later release has written the record.
+    #[error(
+        "revision {revision} of the change log has format {version}, and this release reads formats 1 to \
+         {VERSION}: use the release that wrote it, or a later one"
+    )]
     Version {
         /// The revision of the record.
         revision: Revision,
@@ -220,39 +222,22 @@ pub enum RecordError {
         version: u8,
     },
     /// The record is not as it was written: the file is damaged, or another program has changed it.
+    #[error(
+        "revision {revision} of the change log is damaged: check the disk, and restore a backup"
+    )]
     Damaged {
         /// The revision of the record.
         revision: Revision,
     },
     /// The log has later revisions, but not this one.
+    #[error(
+        "revision {revision} is missing in the middle of the change log: check the disk, and restore a backup"
+    )]
     Missing {
         /// The revision that is missing.
         revision: Revision,
     },
 }
-
-impl fmt::Display for RecordError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version { revision, version } => write!(
-                f,
-                "revision {revision} of the change log has format {version}, and this release reads \
-                 formats 1 to {VERSION}: use the release that wrote it, or a later one"
-            ),
-            Self::Damaged { revision } => write!(
-                f,
-                "revision {revision} of the change log is damaged: check the disk, and restore a backup"
-            ),
-            Self::Missing { revision } => write!(
-                f,
-                "revision {revision} is missing in the middle of the change log: check the disk, and \
-                 restore a backup"
-            ),
-        }
-    }
-}
-
-impl Error for RecordError {}
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,5 @@
 //! The database, as everything that reads the log shares it.
 
-use std::error::Error;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -85,13 +84,6 @@ impl<D> fmt::Debug for Handle<D> {
 }
 
 /// The watched database was closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the watched database was closed: open it again, and go on from a bookmark")]
 pub(crate) struct Closed;
-
-impl fmt::Display for Closed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the watched database was closed: open it again, and go on from a bookmark")
-    }
-}
-
-impl Error for Closed {}

@@ -1,6 +1,5 @@
 //! The changes of a transaction, collected for its record.
 
-use std::error::Error;
 use std::fmt;
 
 use bytes::Bytes;
@@ -196,22 +195,13 @@ impl fmt::Debug for Transaction {
 }
 
 /// The error type of [`Transaction::push`]. It never occurs: a transaction that is too large becomes a lag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a change of {bytes} bytes does not fit into the record of its transaction, which holds 1 GiB: commit in \
+     smaller transactions"
+)]
 #[non_exhaustive]
 pub struct TooLarge {
     /// The bytes of the change that did not fit.
     pub bytes: usize,
 }
-
-impl fmt::Display for TooLarge {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "a change of {} bytes does not fit into the record of its transaction, which holds 1 GiB: \
-             commit in smaller transactions",
-            self.bytes
-        )
-    }
-}
-
-impl Error for TooLarge {}

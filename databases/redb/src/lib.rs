@@ -45,9 +45,9 @@ mod transaction;
 mod watcher;
 
 pub use content::TableReader;
-pub use database::{WatchTableError, WatchedDatabase};
+pub use database::WatchedDatabase;
 pub use entry::{Entry, OccupiedEntry, VacantEntry};
-pub use error::{CommitError, OpenError, RecordChangeError, TableError};
+pub use error::{CommitError, OpenError, RecordChangeError, TableError, WatchTableError};
 pub use guards::{ExtractIf, ValueMut};
 pub use key::{WatchKey, selector, table_key, watched_key};
 pub use kvwatch_log::{Options, Retention};

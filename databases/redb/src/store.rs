@@ -1,6 +1,5 @@
 //! redb as the database of a change log.
 
-use std::error::Error;
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -272,64 +271,43 @@ impl LogDatabase for RedbStore {
 }
 
 /// The reason for which a database could not be read or written.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// redb has failed.
-    Redb(redb::Error),
+    #[error("redb could not read or write the database")]
+    Redb(#[source] redb::Error),
     /// This thread already has a write transaction open, and would wait for itself. Commit or drop it first.
+    #[error(
+        "this thread already has a write transaction open, and would wait for itself: commit or drop it first"
+    )]
     AlreadyWriting,
     /// The database was opened to read only.
+    #[error(
+        "the database was opened to read only: write in the process that writes, and start that one first if \
+         the file was never watched"
+    )]
     ReadOnly,
     /// Other processes can write to the database, and [`Options::shared`](crate::Options::shared) is not set.
+    #[error(
+        "other processes can write to the database: set Options::shared, or open it in redb's mode \
+         ExclusiveWriter"
+    )]
     Shared,
     /// The watched database was closed.
+    #[error("the watched database was closed: open it again")]
     Closed,
     /// The change log cannot be read.
-    Record(kvwatch_log::RecordError),
+    #[error("the change log cannot be read")]
+    Record(#[source] kvwatch_log::RecordError),
     /// An operation of this transaction has failed in its middle, so the transaction cannot be committed.
+    #[error("an operation of this transaction has failed in its middle: begin another transaction")]
     Interrupted,
     /// The table is not watched, or not with these types. Its changes have no events that could be decoded.
+    #[error(
+        "the table is not watched with these types: declare it in the process that writes, and watch it again"
+    )]
     NotWatched,
-}
-
-impl fmt::Display for StoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Redb(_) => "redb could not read or write the database",
-            Self::AlreadyWriting => {
-                "this thread already has a write transaction open, and would wait for itself: commit or drop \
-                 it first"
-            }
-            Self::ReadOnly => {
-                "the database was opened to read only: write in the process that writes, and start that \
-                 one first if the file was never watched"
-            }
-            Self::Shared => {
-                "other processes can write to the database: set Options::shared, or open it in redb's mode \
-                 ExclusiveWriter"
-            }
-            Self::Closed => "the watched database was closed: open it again",
-            Self::Record(_) => "the change log cannot be read",
-            Self::Interrupted => {
-                "an operation of this transaction has failed in its middle: begin another transaction"
-            }
-            Self::NotWatched => {
-                "the table is not watched with these types: declare it in the process that writes, and watch \
-                 it again"
-            }
-        })
-    }
-}
-
-impl Error for StoreError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Redb(error) => Some(error),
-            Self::Record(error) => Some(error),
-            _ => None,
-        }
-    }
 }
 
 macro_rules! from_redb {

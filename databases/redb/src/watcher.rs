@@ -191,35 +191,19 @@ impl<K, V> fmt::Debug for TableWatcher<K, V> {
 }
 
 /// The reason for which a [`TableWatcher`] has no further event.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TableWatchError {
     /// The content of the table could not be read. The next call tries again, unless the watch has ended.
-    Database(StoreError),
+    #[error("the content of the table could not be read")]
+    Database(#[source] StoreError),
     /// The watch has ended.
+    #[error("the watch has ended: {0}")]
     Closed(EndReason),
     /// `try_recv` found no event.
+    #[error("there is no event yet")]
     Empty,
     /// No event came in time.
+    #[error("no event came in time")]
     Timeout,
-}
-
-impl fmt::Display for TableWatchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Database(_) => f.write_str("the content of the table could not be read"),
-            Self::Closed(reason) => write!(f, "the watch has ended: {reason}"),
-            Self::Empty => f.write_str("there is no event yet"),
-            Self::Timeout => f.write_str("no event came in time"),
-        }
-    }
-}
-
-impl std::error::Error for TableWatchError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Database(error) => Some(error),
-            Self::Closed(_) | Self::Empty | Self::Timeout => None,
-        }
-    }
 }

@@ -1,7 +1,5 @@
 //! The errors of this crate.
 
-use std::error::Error as StdError;
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
@@ -20,10 +18,11 @@ use rusqlite::types::FromSqlError;
 /// assert!(matches!(refused, Error::NoPrimaryKey { .. }));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// SQLite failed.
+    #[error("SQLite failed to {doing}: {source}")]
     Sqlite {
         /// What the crate was doing.
         doing: &'static str,
@@ -31,6 +30,7 @@ pub enum Error {
         source: rusqlite::Error,
     },
     /// The file that marks a followed database cannot be used.
+    #[error("{}: {source}", .path.display())]
     File {
         /// The file.
         path: PathBuf,
@@ -38,13 +38,16 @@ pub enum Error {
         source: io::Error,
     },
     /// The database is in memory, or temporary. Only its own connection sees it.
+    #[error("the database is in memory, where no other connection can follow it: open a file")]
     NotAFile,
     /// The database has no such table.
+    #[error("the database has no table `{table}`: create it before it is watched")]
     NoSuchTable {
         /// The name that was asked for.
         table: String,
     },
     /// The name belongs to a view, a virtual table, or a table of SQLite or of this crate.
+    #[error("`{table}` is {kind}, and only ordinary tables can be watched")]
     NotATable {
         /// The name that was asked for.
         table: String,
@@ -52,11 +55,18 @@ pub enum Error {
         kind: &'static str,
     },
     /// The table has no primary key, so its rows have no lasting name.
+    #[error(
+        "table `{table}` has no primary key, which names its rows in events: declare one, such as `id INTEGER \
+         PRIMARY KEY`"
+    )]
     NoPrimaryKey {
         /// The table.
         table: String,
     },
     /// The table has more columns than a log can hold.
+    #[error(
+        "table `{table}` has {columns} columns, too many for the log: choose some with Watched::table_columns"
+    )]
     TooManyColumns {
         /// The table.
         table: String,
@@ -64,12 +74,21 @@ pub enum Error {
         columns: usize,
     },
     /// No table of this database is watched.
+    #[error(
+        "no table of the database is watched: name one with Watched::table, or call Watched::remove"
+    )]
     NothingWatched,
     /// The connection belongs to another database than the driver, or to one that is not watched.
+    #[error("the connection belongs to another database than the driver: open the same file")]
     OtherDatabase,
     /// A program follows the database, so the log cannot be removed or migrated.
+    #[error("a program follows the database: stop its driver and try again")]
     InUse,
     /// A later release of this crate has written the log.
+    #[error(
+        "the log has format {found}, and this release reads format {known}: use a later release of \
+         kvwatch-sqlite"
+    )]
     Format {
         /// The number of its format.
         found: i64,
@@ -78,17 +97,28 @@ pub enum Error {
     },
     /// The file was replaced, or went back to an older state, while it was followed. All watchers were ended
     /// with [`SourceReset`](kvwatch::EndReason::SourceReset). Open it again.
+    #[error(
+        "the database was replaced or restored while it was followed, after revision {published}: open it \
+         again"
+    )]
     Replaced {
         /// The revision that was published last.
         published: Revision,
     },
     /// The engine was refused its options.
-    Build(BuildError),
+    #[error(transparent)]
+    Build(#[from] BuildError),
     /// The watch was refused.
-    Watch(WatchError),
+    #[error(transparent)]
+    Watch(#[from] WatchError),
     /// The driver has stopped.
+    #[error("the driver has stopped")]
     Stopped,
     /// The tables are too large for the read-only mode: see [`ReadOnly::max_bytes`](crate::ReadOnly::max_bytes).
+    #[error(
+        "with table `{table}`, the watched rows exceed the {limit} bytes that the read-only mode keeps in \
+         memory: raise ReadOnly::max_bytes, or use Watched"
+    )]
     TooLarge {
         /// The table in which the limit was reached.
         table: String,
@@ -96,6 +126,7 @@ pub enum Error {
         limit: usize,
     },
     /// The table has no such column.
+    #[error("table `{table}` has no column `{column}`: create it, or leave it out")]
     NoSuchColumn {
         /// The table.
         table: String,
@@ -104,6 +135,10 @@ pub enum Error {
     },
     /// A table with [chosen columns](crate::Watched::table_columns) is missing, and all columns of a new table were
     /// asked for. If it is the same table under a new name, the columns that were left out would reach the log.
+    #[error(
+        "table `{missing}` has chosen columns and is missing, so `{table}` may be its new name: choose the \
+         columns with Watched::table_columns, or give the choice up with Watched::unwatch_table"
+    )]
     MaybeRenamed {
         /// The missing table.
         missing: String,
@@ -111,6 +146,10 @@ pub enum Error {
         table: String,
     },
     /// Reading the column needs a function or a collation that only the application has.
+    #[error(
+        "column `{column}` of table `{table}` needs a function or a collation of the application: leave it \
+         out or make it STORED, or if it is the key, give the table a rowid"
+    )]
     Unreadable {
         /// The table.
         table: String,
@@ -127,100 +166,6 @@ impl Error {
     }
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Sqlite { doing, source } => write!(f, "SQLite failed to {doing}: {source}"),
-            Self::File { path, source } => write!(f, "{}: {source}", path.display()),
-            Self::NotAFile => f.write_str(
-                "the database is in memory, where no other connection can follow it: open a file",
-            ),
-            Self::NoSuchTable { table } => write!(
-                f,
-                "the database has no table `{table}`: create it before it is watched"
-            ),
-            Self::NoSuchColumn { table, column } => write!(
-                f,
-                "table `{table}` has no column `{column}`: create it, or leave it out"
-            ),
-            Self::MaybeRenamed { missing, table } => write!(
-                f,
-                "table `{missing}` has chosen columns and is missing, so `{table}` may be its new name: choose the \
-                 columns with Watched::table_columns, or give the choice up with Watched::unwatch_table"
-            ),
-            Self::Unreadable { table, column } => write!(
-                f,
-                "column `{column}` of table `{table}` needs a function or a collation of the application: leave it \
-                 out or make it STORED, or if it is the key, give the table a rowid"
-            ),
-            Self::NotATable { table, kind } => write!(
-                f,
-                "`{table}` is {kind}, and only ordinary tables can be watched"
-            ),
-            Self::NoPrimaryKey { table } => write!(
-                f,
-                "table `{table}` has no primary key, which names its rows in events: declare one, such as \
-                 `id INTEGER PRIMARY KEY`"
-            ),
-            Self::TooManyColumns { table, columns } => write!(
-                f,
-                "table `{table}` has {columns} columns, too many for the log: choose some with Watched::table_columns"
-            ),
-            Self::NothingWatched => {
-                f.write_str("no table of the database is watched: name one with Watched::table, or call Watched::remove")
-            }
-            Self::OtherDatabase => f.write_str(
-                "the connection belongs to another database than the driver: open the same file",
-            ),
-            Self::InUse => {
-                f.write_str("a program follows the database: stop its driver and try again")
-            }
-            Self::Format { found, known } => write!(
-                f,
-                "the log has format {found}, and this release reads format {known}: use a later release of \
-                 kvwatch-sqlite"
-            ),
-            Self::Replaced { published } => write!(
-                f,
-                "the database was replaced or restored while it was followed, after revision {published}: \
-                 open it again"
-            ),
-            Self::Build(error) => error.fmt(f),
-            Self::Watch(error) => error.fmt(f),
-            Self::TooLarge { table, limit } => write!(
-                f,
-                "with table `{table}`, the watched rows exceed the {limit} bytes that the read-only mode keeps in \
-                 memory: raise ReadOnly::max_bytes, or use Watched"
-            ),
-            Self::Stopped => f.write_str("the driver has stopped"),
-        }
-    }
-}
-
-impl StdError for Error {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        match self {
-            Self::Sqlite { source, .. } => Some(source),
-            Self::File { source, .. } => Some(source),
-            Self::Build(error) => error.source(),
-            Self::Watch(error) => error.source(),
-            _ => None,
-        }
-    }
-}
-
-impl From<BuildError> for Error {
-    fn from(error: BuildError) -> Self {
-        Self::Build(error)
-    }
-}
-
-impl From<WatchError> for Error {
-    fn from(error: WatchError) -> Self {
-        Self::Watch(error)
-    }
-}
-
 /// Says what SQLite was asked to do.
 pub(crate) trait Doing<T> {
     fn doing(self, doing: &'static str) -> Result<T, Error>;
@@ -233,7 +178,8 @@ impl<T> Doing<T> for rusqlite::Result<T> {
 }
 
 /// The bytes are not the key of a row.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{key:?} is not the key of a row, which has the form table/key")]
 pub struct KeyError {
     key: String,
 }
@@ -246,29 +192,21 @@ impl KeyError {
     }
 }
 
-impl fmt::Display for KeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:?} is not the key of a row, which has the form table/key",
-            self.key
-        )
-    }
-}
-
-impl StdError for KeyError {}
-
 /// A row or one of its columns cannot be read as asked for.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
 pub struct ReadError {
     reason: Reason,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum Reason {
-    NotARow(serde_json::Error),
+    #[error("the value is not a row: {0}")]
+    NotARow(#[source] serde_json::Error),
+    #[error("there is no column {0}")]
     Missing(String),
-    WrongType(String, FromSqlError),
+    #[error("column {0} has another type than asked for: {1}")]
+    WrongType(String, #[source] FromSqlError),
 }
 
 impl ReadError {
@@ -285,30 +223,5 @@ impl ReadError {
     pub(crate) fn wrong_type(column: String, error: FromSqlError) -> Self {
         let reason = Reason::WrongType(column, error);
         Self { reason }
-    }
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.reason {
-            Reason::NotARow(error) => write!(f, "the value is not a row: {error}"),
-            Reason::Missing(column) => write!(f, "there is no column {column}"),
-            Reason::WrongType(column, error) => {
-                write!(
-                    f,
-                    "column {column} has another type than asked for: {error}"
-                )
-            }
-        }
-    }
-}
-
-impl StdError for ReadError {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        match &self.reason {
-            Reason::NotARow(error) => Some(error),
-            Reason::WrongType(_, error) => Some(error),
-            Reason::Missing(_) => None,
-        }
     }
 }

@@ -194,12 +194,14 @@ impl<T> fmt::Debug for Rows<T> {
 }
 
 /// Why a [`TableWatcher`] has no event to deliver.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RowsError {
     /// The table could not be read. The next call tries again, unless the driver has stopped.
-    Read(Error),
+    #[error(transparent)]
+    Read(#[from] Error),
     /// A row has other columns or types than asked for. The others go on.
+    #[error("row `{key}` cannot be decoded: {source}")]
     Decode {
         /// The key of the row.
         key: String,
@@ -207,37 +209,12 @@ pub enum RowsError {
         source: Box<dyn StdError + Send + Sync>,
     },
     /// The driver has stopped.
+    #[error("{0}")]
     Closed(EndReason),
     /// `try_recv` found no event.
+    #[error("there is no event yet")]
     Empty,
     /// No event came in time.
+    #[error("no event came in time")]
     Timeout,
-}
-
-impl fmt::Display for RowsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Read(error) => error.fmt(f),
-            Self::Decode { key, source } => write!(f, "row `{key}` cannot be decoded: {source}"),
-            Self::Closed(reason) => reason.fmt(f),
-            Self::Empty => f.write_str("there is no event yet"),
-            Self::Timeout => f.write_str("no event came in time"),
-        }
-    }
-}
-
-impl StdError for RowsError {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        match self {
-            Self::Read(error) => error.source(),
-            Self::Decode { source, .. } => Some(&**source),
-            Self::Closed(_) | Self::Empty | Self::Timeout => None,
-        }
-    }
-}
-
-impl From<Error> for RowsError {
-    fn from(error: Error) -> Self {
-        Self::Read(error)
-    }
 }
