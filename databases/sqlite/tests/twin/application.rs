@@ -7,9 +7,12 @@ use std::time::Duration;
 use kvwatch_sqlite::RowKey;
 use rusqlite::Connection;
 use rusqlite::backup::Backup;
+use rusqlite::limits::Limit;
 use rusqlite::types::{Value, ValueRef};
 
 use crate::history::TABLES;
+
+const TRIGGER_DEPTH: i32 = 50;
 
 /// Rows by their keys, both as text.
 pub(crate) type Rows = BTreeMap<String, String>;
@@ -102,8 +105,9 @@ impl Application {
         rows
     }
 
-    /// The rows of those of the tables that exist, under the keys that the guide promises.
-    pub(crate) fn rows(&self, tables: &[&str]) -> Rows {
+    /// The rows of those of the tables that exist, under the keys that the guide promises. They have their key and
+    /// the `chosen` columns, or all.
+    pub(crate) fn rows(&self, tables: &[&str], chosen: Option<&[&str]>) -> Rows {
         let mut rows = Rows::new();
         for table in tables {
             let sql = format!("SELECT name FROM pragma_table_info('{table}') WHERE pk ORDER BY pk");
@@ -111,6 +115,9 @@ impl Application {
             if keys.is_empty() {
                 continue;
             }
+            let is_watched = |name: &str| {
+                keys.iter().any(|key| key == name) || chosen.is_none_or(|it| it.contains(&name))
+            };
             let select = |rowid| {
                 self.connection
                     .prepare(&format!("SELECT {rowid}, * FROM {table}"))
@@ -129,6 +136,7 @@ impl Application {
                 }
                 let columns =
                     (1..names.len()).map(|nth| (names[nth].as_str(), row.get_ref_unwrap(nth)));
+                let columns = columns.filter(|(name, _)| is_watched(name));
                 rows.insert(print_key(table, key), print_row(columns));
             }
         }
@@ -138,6 +146,10 @@ impl Application {
 
 pub(crate) fn connect(path: &Path) -> Connection {
     let connection = Connection::open(path).unwrap();
+    // Endless recursion fails anyway, but SQLite takes seconds to reach its default of 1,000 levels.
+    connection
+        .set_limit(Limit::SQLITE_LIMIT_TRIGGER_DEPTH, TRIGGER_DEPTH)
+        .unwrap();
     connection.busy_timeout(Duration::from_secs(60)).unwrap();
     connection
         .execute_batch("PRAGMA synchronous = OFF")

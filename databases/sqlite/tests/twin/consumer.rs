@@ -13,6 +13,8 @@ use crate::run::{Failure, Kind};
 pub(crate) struct Consumer {
     pub(crate) rows: Rows,
     pub(crate) events: u64,
+    /// The chosen columns of each table but `marker`. `None` for all.
+    pub(crate) columns: Option<Vec<&'static str>>,
     /// Lags, refused bookmarks and resets: each makes the consumer read the tables again.
     pub(crate) lags: Vec<String>,
     /// After a restore, the follower may end at any time. The consumer then starts it again.
@@ -30,7 +32,11 @@ impl Consumer {
     pub(crate) fn start(&mut self, path: &Path, tables: &[&str]) -> Result<(), Failure> {
         self.stop();
         let watched = Watched::open(path).map(|it| it.repair_delay(Duration::ZERO));
-        let watched = watched.and_then(|it| tables.iter().try_fold(it, |it, name| it.table(name)));
+        let watch = |watched: Watched, name: &&str| match &self.columns {
+            Some(columns) if *name != "marker" => watched.table_columns(name, columns),
+            _ => watched.table(name),
+        };
+        let watched = watched.and_then(|it| tables.iter().try_fold(it, watch));
         let (hub, driver) = watched.and_then(Watched::spawn).map_err(stopped)?;
         let resume = |bookmark| hub.watch_with(Selector::all(), after(bookmark));
         match self.bookmark.map(resume) {

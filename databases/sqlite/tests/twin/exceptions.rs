@@ -16,12 +16,19 @@ pub(crate) enum Exception {
     /// With `recursive_triggers` and any trigger for deletes, SQLite refuses an update that replaces a row if that
     /// row's deletion writes to the same table, as a foreign key to itself does.
     PinnedRow,
+    /// With any trigger, an `INSERT` counts the orphan that it gives a parent against its own violation, and passes.
+    RepairedOrphan,
+    /// With any trigger, SQLite checks a foreign key that matches no parent key before the violated one.
+    MismatchFirst,
 }
 
 impl Exception {
     /// Whether it may leave other rows in the watched file than in the twin.
     pub(crate) fn diverges(self) -> bool {
-        !matches!(self, Self::DropColumn | Self::LastInsertRowid)
+        !matches!(
+            self,
+            Self::DropColumn | Self::LastInsertRowid | Self::MismatchFirst
+        )
     }
 }
 
@@ -51,6 +58,25 @@ pub(crate) fn explain(sql: &str, watched: &Outcome, twin: &Outcome) -> Option<Ex
         return Some(Exception::PinnedRow);
     }
     fails_with(watched, "cannot store").then_some(Exception::StrictTypesFirst)
+}
+
+/// The exception for a statement that a foreign key refuses in the twin, if a key was broken there before.
+pub(crate) fn explain_by_broken_key(
+    sql: &str,
+    watched: &Outcome,
+    twin: &Outcome,
+    application: &Application,
+) -> Option<Exception> {
+    if !fails_with(twin, "FOREIGN KEY constraint failed") {
+        return None;
+    }
+    let mismatch = "foreign key mismatch";
+    match execute(&application.connection, "PRAGMA foreign_key_check") {
+        Ok(orphans) => (!orphans.is_empty() && sql.starts_with("INSERT") && watched.result.is_ok())
+            .then_some(Exception::RepairedOrphan),
+        Err(error) => (error.to_string().contains(mismatch) && fails_with(watched, mismatch))
+            .then_some(Exception::MismatchFirst),
+    }
 }
 
 /// Whether SQLite's choice of order may decide the result of a statement.

@@ -5,7 +5,7 @@ use std::fmt;
 use fastrand::Rng;
 use rusqlite::Connection;
 
-use crate::application::{execute, strings};
+use crate::application::{connect, execute, strings};
 
 /// The tables of a history are the first one, two or three of these.
 pub(crate) const TABLES: [&str; 3] = ["t", "u", "v"];
@@ -26,6 +26,8 @@ pub(crate) enum Step {
     Backup(Vec<String>),
     /// Restores the copy through SQLite's backup API.
     Restore,
+    /// Comes before the first start. Each start then chooses these columns of its tables.
+    Choose(Vec<&'static str>),
     /// Starts the follower, and names these tables. The consumer resumes from its bookmark.
     Start(Vec<&'static str>),
     Stop,
@@ -55,10 +57,15 @@ pub(crate) fn generate(seed: u64) -> Vec<Step> {
     let mut generator = Generator {
         tables: &TABLES[..rng.usize(1..=TABLES.len())],
         rng,
-        scratch: Connection::open_in_memory().unwrap(),
+        scratch: connect(":memory:".as_ref()),
         steps: Vec::new(),
     };
     generator.set_up();
+    if seed.is_multiple_of(3) {
+        let mut rng = Rng::with_seed(!seed);
+        let columns = ["a", "b", "n"].into_iter().filter(|_| rng.bool());
+        generator.push(Step::Choose(columns.collect()));
+    }
     // Even seeds have no migrations, and so must have no lag.
     generator.work(seed % 2 == 1);
     generator.steps

@@ -8,6 +8,7 @@
 //! | `HISTORIES=5000` | runs seeds 0 to 4999 |
 //! | `SEED=17` | runs one history, and shrinks it if it fails. With `HISTORIES`, it is the first seed |
 //! | `PATIENCE=3` | seconds that the follower gets to notice a migration |
+//! | `THREADS=1` | histories that run at the same time |
 
 mod application;
 mod consumer;
@@ -27,7 +28,7 @@ use history::{Step, generate};
 use run::{Failure, Tally, run};
 
 /// A history mostly waits for its follower.
-const THREADS: usize = 8;
+const THREADS: u64 = 8;
 
 fn variable(name: &str) -> Option<u64> {
     let text = env::var(name).ok()?;
@@ -58,7 +59,8 @@ fn watched_file_behaves_like_its_twin() {
             }
         }
     };
-    thread::scope(|scope| (0..THREADS).for_each(|_| _ = scope.spawn(work)));
+    let threads = variable("THREADS").unwrap_or(THREADS);
+    thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(work)));
 
     let (total, failures) = results.into_inner().unwrap();
     println!("{total:#?}");

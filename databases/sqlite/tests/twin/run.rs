@@ -56,6 +56,7 @@ pub(crate) struct Tally {
     pub(crate) failed: u64,
     pub(crate) events: u64,
     checks: u64,
+    with_chosen_columns: u64,
     lags: usize,
     exceptions: BTreeMap<Exception, u64>,
 }
@@ -75,6 +76,7 @@ impl Tally {
         self.failed += other.failed;
         self.events += other.events;
         self.checks += other.checks;
+        self.with_chosen_columns += other.with_chosen_columns;
         self.lags += other.lags;
         for (exception, count) in other.exceptions {
             *self.exceptions.entry(exception).or_default() += count;
@@ -136,6 +138,10 @@ impl Run {
             Step::Sql(sql) | Step::Migrate(sql) => {
                 compare(&self.watched, &self.twin, sql, &mut self.tally)?;
             }
+            Step::Choose(columns) => {
+                self.consumer.columns = Some(columns.clone());
+                self.tally.with_chosen_columns = 1;
+            }
             Step::SaveTriggers => self.on_both(Application::save_triggers),
             Step::DropTriggers(pattern) => self.on_both(|it| it.drop_triggers(pattern)),
             Step::RecreateTriggers => self.on_both(|it| it.recreate_triggers()),
@@ -186,7 +192,11 @@ impl Run {
         );
         marked.map_err(|error| Failure::new(Kind::Outcome, error.to_string()))?;
         self.consumer.driver().inspect(|driver| driver.notify());
-        let wanted = self.watched.rows(&[&self.tables[..], &["marker"]].concat());
+        let mut wanted = self.watched.rows(&["marker"], None);
+        wanted.extend(
+            self.watched
+                .rows(&self.tables, self.consumer.columns.as_deref()),
+        );
         let has_marker = |rows: &Rows| rows.get("marker/1") == wanted.get("marker/1");
         if !self.receive_until(HANG + self.patience, has_marker)? {
             let error = self.consumer.driver().and_then(Driver::error);
@@ -246,7 +256,8 @@ fn compare(
     tally: &mut Tally,
 ) -> Result<(), Failure> {
     let found = watched.run(sql);
-    if exceptions::is_refusal(sql, &found) {
+    // Migrations drop no column that a history chooses.
+    if tally.with_chosen_columns == 0 && exceptions::is_refusal(sql, &found) {
         tally.note(Exception::DropColumn);
         return Ok(());
     }
@@ -259,7 +270,9 @@ fn compare(
     let by_order = || exceptions::depends_on_order(sql, twin).then_some(Exception::UpdateOrder);
     if found != wanted {
         let details = format!("{sql}\nwatched: {found:?}\ntwin: {wanted:?}");
-        let exception = exceptions::explain(sql, &found, &wanted).or_else(by_order);
+        let exception = exceptions::explain(sql, &found, &wanted)
+            .or_else(|| exceptions::explain_by_broken_key(sql, &found, &wanted, twin))
+            .or_else(by_order);
         tally.note(exception.ok_or(Failure::new(Kind::Outcome, details))?);
         watched.reset_last_insert_rowid();
         twin.reset_last_insert_rowid();
