@@ -167,7 +167,7 @@ fn programs(directory: &Path) -> Vec<(PathBuf, String)> {
 #[test]
 fn docs_and_examples_use_the_primary_publish_methods() {
     let is_doc = |line: &&str| ["///", "//!"].iter().any(|s| line.trim().starts_with(s));
-    let api_docs = PACKAGES.iter().flat_map(|package| sources(package));
+    let api_docs = packages().flat_map(sources);
     let api_docs = api_docs.map(|source| {
         let docs = source.text.lines().filter(is_doc).collect();
         (repository().join(source.path), docs)
