@@ -10,10 +10,14 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[cfg(feature = "client")]
+mod client;
 #[cfg(any(feature = "client", feature = "server"))]
 mod protocol;
 #[cfg(feature = "server")]
 mod server;
 
+#[cfg(feature = "client")]
+pub use client::{Client, ClientError, HttpSource, StateReader};
 #[cfg(feature = "server")]
 pub use server::{Feed, Grant, Listener};

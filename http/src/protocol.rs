@@ -1,8 +1,12 @@
 //! Version 1 of the protocol, without I/O. `docs/http.md` specifies it.
 
+#[cfg(feature = "client")]
+pub(crate) mod decode;
 #[cfg(feature = "server")]
 pub(crate) mod encode;
 pub(crate) mod query;
+#[cfg(feature = "client")]
+mod sse;
 
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const PATH: &str = "/v1/watch";

@@ -1,1 +1,7 @@
 //! Tests of the router and the client, over loopback.
+
+mod client;
+mod faults;
+mod guards;
+mod server;
+mod stream;

@@ -1,0 +1,109 @@
+//! Reads of the server's state, for mirrors.
+
+use std::fmt;
+use std::sync::Arc;
+
+use kvwatch::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
+use kvwatch::{Bookmark, Lineage, Selector};
+use tokio::task::AbortHandle;
+
+use super::error::ClientError;
+use super::session::contains;
+use super::shared::Shared;
+use crate::protocol::decode::{ITEM_BYTES, Message};
+use crate::protocol::query::Query;
+
+/// Reads the server's state for a [`Mirror`](kvwatch::Mirror) of a client's hub: from
+/// [`Client::reader`](crate::Client::reader).
+///
+/// Each read opens a connection of its own, and closes it afterwards. Its future works on any executor.
+#[derive(Clone)]
+pub struct StateReader {
+    pub(super) shared: Arc<Shared>,
+}
+
+impl SnapshotReader for StateReader {
+    type Error = ClientError;
+
+    async fn read(&mut self, request: SnapshotRequest) -> Result<Snapshot, ClientError> {
+        let (shared, keys) = (Arc::clone(&self.shared), request.selector().clone());
+        let task = self
+            .shared
+            .runtime
+            .spawn(async move { read(&shared, keys).await });
+        let _abort = AbortOnDrop(task.abort_handle());
+        task.await.unwrap_or(Err(ClientError::Closed))
+    }
+}
+
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+fn unusable(cause: impl ToString) -> ClientError {
+    let message = cause.to_string();
+    ClientError::State { message }
+}
+
+/// Returns a state only once the hub has confirmed that it belongs to the same history.
+async fn read(shared: &Shared, keys: Selector) -> Result<Snapshot, ClientError> {
+    if !shared.keys.covers(&keys) {
+        return Err(unusable("the client does not follow all of its keys"));
+    }
+    let (snapshot, epoch, lineage) = download(shared, keys).await?;
+    let (hub, revision) = (shared.hub(), snapshot.revision());
+    hub.wait_for_async(revision).await.map_err(unusable)?;
+    // Either side may have seen a restart that the other has not.
+    let at = |epoch| Bookmark { epoch, revision };
+    if !contains(&lineage, at(hub.epoch())) && !contains(&hub.lineage(), at(epoch)) {
+        return Err(unusable(
+            "the server's history was replaced: mirror the next hub",
+        ));
+    }
+    Ok(snapshot)
+}
+
+async fn download(
+    shared: &Shared,
+    keys: Selector,
+) -> Result<(Snapshot, u64, Lineage), ClientError> {
+    let query = Query {
+        keys: Some(keys),
+        state: true,
+        lineage: true,
+        ..Query::default()
+    };
+    let (mut hello, mut session) = shared.server.open(&query).await?;
+    let (mut snapshot, mut bytes) = (Snapshot::at(0), 0_usize);
+    loop {
+        match session.next().await? {
+            Message::State(entries) => {
+                for (key, value, revision) in entries {
+                    bytes = bytes.saturating_add(ITEM_BYTES + key.len() + value.len());
+                    snapshot.insert_at(key, value, revision);
+                }
+                if bytes > shared.state_bytes {
+                    return Err(unusable(
+                        "it is too large: mirror fewer keys, or raise HttpSource::state_bytes",
+                    ));
+                }
+            }
+            Message::Hello(newer) => hello = newer,
+            Message::Ready(revision) => {
+                snapshot.apply(revision, []);
+                return Ok((snapshot, hello.epoch, hello.lineage));
+            }
+            _ => return Err(ClientError::not_kvwatch("its state is unfinished")),
+        }
+    }
+}
+
+impl fmt::Debug for StateReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StateReader").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,199 @@
+//! The events that the router sends.
+
+use kvwatch::mirror::Snapshot;
+use kvwatch::{Builder, Change, PrevValue};
+use serde_json::json;
+
+use crate::server::{Events, HANG, SOON, Store, get};
+
+fn forgetful() -> Store {
+    let builder = Builder::new().epoch(1).history_events(1).queue_capacity(1);
+    Store::start(builder, Snapshot::at(0))
+}
+
+#[tokio::test]
+async fn sends_the_example_of_the_specification() {
+    let mut state = Snapshot::at(41);
+    state.insert_at("settings/theme", "dark", 7);
+    state.insert_at("users/ada", "hidden", 9);
+    let mut store = Store::start(Builder::new().epoch(0x5eed), state);
+    let mut events = Events::open(&store.feed().public(), "prefix=settings/&state=true").await;
+    let mut sent = String::from("GET /v1/watch?prefix=settings/&state=true");
+    for nth in 0..4 {
+        if nth == 3 {
+            store.commit([
+                Change::put("settings/font", "serif"),
+                Change::delete("settings/theme"),
+            ]);
+        }
+        sent = format!("{sent}\n\n{}", events.text().await.unwrap());
+    }
+    let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/http.md"));
+    assert!(guide.unwrap().contains(&sent), "{sent}");
+}
+
+#[tokio::test]
+async fn keeps_text_and_encodes_other_bytes() {
+    let mut store = Store::new();
+    let mut events = Events::open(&store.feed().public(), "prev=true").await;
+    let text = "\n\nevent: end\r\n\"<b>世</b>\\\0";
+    let binary = &b"\xff\xfe"[..];
+    store.commit([
+        Change::put(text, text).with_prev_value(PrevValue::Absent),
+        Change::put(binary, binary).with_prev_value(PrevValue::Value(binary.into())),
+    ]);
+    let expected = json!([
+        { "key": text, "value": text, "prev": null },
+        { "key64": "//4=", "value64": "//4=", "prev64": "//4=" },
+    ]);
+    assert_eq!(
+        events.expect(&["hello#1-0", "changes#1-1"]).await["changes"],
+        expected
+    );
+}
+
+#[tokio::test]
+async fn last_event_id_overrides_the_url() {
+    let mut store = Store::new();
+    (0..3).for_each(|_| _ = store.put("a", "1"));
+    let router = store.feed().public();
+    let response = get(&router, "state=true&after=1-0", &[("last-event-id", "1-2")]).await;
+    assert_eq!(response.headers()["x-accel-buffering"], "no");
+    Events::of(response)
+        .expect(&["hello#1-2", "changes#1-3"])
+        .await;
+}
+
+#[tokio::test]
+async fn resets_a_bookmark_of_another_history() {
+    let mut store = Store::new();
+    store.put("a", "1");
+    let router = store.feed().public();
+    let mut events = Events::open(&router, "after=2-1").await;
+    assert_eq!(
+        events.expect(&["hello", "reset#"]).await["reason"],
+        "other_epoch"
+    );
+    events.expect(&["progress#1-1"]).await;
+    let mut events = Events::open(&router, "after=2-1&state=true").await;
+    events
+        .expect(&["hello", "reset#", "state", "ready#1-1"])
+        .await;
+}
+
+#[tokio::test]
+async fn reports_compacted_changes_as_a_lag() {
+    let mut store = Store::new();
+    (0..4).for_each(|_| _ = store.put("a", "1"));
+    store.publisher.compact(4).unwrap();
+    let router = store.feed().public();
+    let mut events = Events::open(&router, "after=1-1").await;
+    let lag = events.expect(&["hello#1-1", "lagged#1-3"]).await;
+    assert_eq!(lag, json!({ "first": "2", "last": "3", "heals": false }));
+    events.expect(&["changes#1-4"]).await;
+    let mut events = Events::open(&router, "after=1-1&state=true").await;
+    events
+        .expect(&["hello", "reset#", "state", "ready#1-4"])
+        .await;
+}
+
+#[tokio::test]
+async fn sends_a_slow_client_the_state_again() {
+    let mut store = forgetful();
+    let mut events = Events::open(&store.feed().public(), "state=true").await;
+    events.expect(&["hello", "ready#1-0"]).await;
+    (1..=5).for_each(|value| _ = store.put("a", &value.to_string()));
+    store.mirror.wait_for(5, HANG).unwrap();
+    let state = events.expect(&["changes#1-1", "reset#", "state"]).await;
+    assert_eq!(state["entries"][0]["value"], "5");
+    store.put("a", "6");
+    events.expect(&["ready#1-5", "changes#1-6"]).await;
+}
+
+#[tokio::test]
+async fn lag_that_heals_needs_no_state() {
+    let mut store = Store::new();
+    let mut events = Events::open(&store.feed().public(), "state=true").await;
+    events.expect(&["hello", "ready#1-0"]).await;
+    store.publisher.resync(5, [Change::put("a", "5")]).unwrap();
+    assert_eq!(events.expect(&["lagged"]).await["heals"], true);
+    events.expect(&["changes#1-5"]).await;
+}
+
+#[tokio::test]
+async fn pages_hold_exactly_the_selected_keys() {
+    let mut store = Store::new();
+    let keys = Vec::from_iter((0..3_000).map(|nth| format!("{nth:04}")));
+    store.commit(keys.iter().map(|key| Change::put(key.clone(), "x")));
+    let query = "state=true&key=0007&key=0007x&prefix=01&from=0150&to=1500&key=2000&from=2700";
+    let mut events = Events::open(&store.feed().public(), query).await;
+    events.expect(&["hello"]).await;
+    let (mut sent, mut pages) = (Vec::new(), 0);
+    while let Some(entries) = events.next().await.1["entries"].as_array() {
+        sent.extend(
+            entries
+                .iter()
+                .map(|it| it["key"].as_str().unwrap().to_owned()),
+        );
+        pages += 1;
+    }
+    assert_eq!(
+        sent,
+        [
+            &keys[7..8],
+            &keys[100..1500],
+            &keys[2000..2001],
+            &keys[2700..]
+        ]
+        .concat()
+    );
+    assert!(pages > 5, "{pages}");
+}
+
+#[tokio::test]
+async fn only_the_last_part_has_an_id() {
+    let mut store = Store::new();
+    let mut events = Events::open(&store.feed().public(), "").await;
+    store.put("a", "1");
+    store.commit((0..300).map(|nth| Change::put(format!("{nth:03}"), "x".repeat(29))));
+    store.put("a", "3");
+    events.expect(&["hello#1-0", "changes#1-1"]).await;
+    assert_eq!(events.expect(&["changes", "changes"]).await["more"], true);
+    let last = events.expect(&["changes#1-2"]).await;
+    assert_eq!(
+        last["changes"].as_array().unwrap().last().unwrap()["key"],
+        "299"
+    );
+    events.expect(&["changes#1-3"]).await;
+}
+
+#[tokio::test]
+async fn heartbeats_and_progress_pass_other_keys() {
+    let mut store = Store::new();
+    let mut beating = Events::open(&store.feed().heartbeat(SOON).public(), "key=a").await;
+    let silent = store.feed().heartbeat(2 * HANG).public();
+    let mut prompt = Events::open(&silent, "key=a&progress=10").await;
+    beating.expect(&["hello#1-0", "progress#1-0"]).await;
+    store.put("b", "1");
+    beating.expect(&["progress#1-1", "progress#1-1"]).await;
+    prompt.expect(&["hello#1-0", "progress#1-1"]).await;
+    store.put("b", "2");
+    prompt.expect(&["progress#1-2"]).await;
+}
+
+#[tokio::test]
+async fn ends_after_the_last_change_of_its_hub() {
+    let mut store = Store::new();
+    let router = store.feed().public();
+    let mut events = Events::open(&router, "").await;
+    store.put("a", "1");
+    store.publisher.close(HANG).unwrap();
+    let end = events
+        .expect(&["hello#1-0", "changes#1-1", "progress#1-1", "end"])
+        .await;
+    assert_eq!(
+        (&end["reason"], events.text().await),
+        (&json!("shutdown"), None)
+    );
+    Events::open(&router, "").await.expect(&["end"]).await;
+}
