@@ -5,6 +5,8 @@ use std::fmt;
 
 use tonic::{Code, Status};
 
+use crate::refusal::Refusal;
+
 /// Why a request was refused.
 ///
 /// [`code`](Self::code) and [`message`](Self::message) are etcd's own if etcd has such an error, because
@@ -368,6 +370,9 @@ impl From<StoreError> for Status {
                 Self::data_loss("kvwatch: the data that this request reads is damaged")
             }
             StoreError::Failed(reason) => {
+                if let Some(refusal) = reason.downcast_ref::<Refusal>() {
+                    return Self::from(*refusal);
+                }
                 tracing::error!(%reason, "the store failed");
                 Self::internal("kvwatch: the store failed")
             }

@@ -2,6 +2,7 @@
 //!
 //! | to | use |
 //! | --- | --- |
+//! | serve any hub to `etcdctl`, read-only | feature `server`: `Etcd::for_hub` and `Etcd::for_mirror` |
 //! | serve your store to `etcdctl` and every client library | feature `server`: implement [`Store`], and mount the services of [`Etcd`] |
 //! | follow an etcd cluster with many watchers | feature `source`: `source::EtcdSource` |
 //! | put a watch proxy in front of a cluster | feature `proxy`: `proxy::EtcdProxy` |
@@ -96,6 +97,8 @@ pub mod gateway;
 #[cfg(feature = "server")]
 mod header;
 #[cfg(feature = "server")]
+mod hub_store;
+#[cfg(feature = "server")]
 mod identity;
 mod keys;
 #[cfg(feature = "server")]
@@ -107,6 +110,8 @@ pub mod proxy;
 #[cfg(feature = "server")]
 mod random;
 pub mod record;
+#[cfg(feature = "server")]
+mod refusal;
 #[cfg(feature = "server")]
 mod rules;
 #[cfg(feature = "server")]
@@ -123,6 +128,8 @@ pub mod wire;
 
 #[cfg(feature = "server")]
 pub use error::{RequestError, StoreError};
+#[cfg(feature = "server")]
+pub use hub_store::HubStore;
 #[cfg(feature = "server")]
 pub use identity::Identity;
 pub use keys::{End, KeyRange};

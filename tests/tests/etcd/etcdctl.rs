@@ -33,14 +33,14 @@ fn each(test: impl Fn(&Etcdctl) + Send + Sync + 'static) {
 }
 
 /// A command that runs until it is killed.
-struct Running {
+pub(crate) struct Running {
     child: Child,
     stdin: ChildStdin,
     lines: BufReader<ChildStdout>,
 }
 
 impl Running {
-    fn start(etcdctl: &Etcdctl, arguments: &[&str]) -> Self {
+    pub(crate) fn start(etcdctl: &Etcdctl, arguments: &[&str]) -> Self {
         let mut child = etcdctl
             .command(arguments)
             .stdin(Stdio::piped())
@@ -62,7 +62,7 @@ impl Running {
         line.trim_end().to_owned()
     }
 
-    fn lines(&mut self, count: usize) -> Vec<String> {
+    pub(crate) fn lines(&mut self, count: usize) -> Vec<String> {
         (0..count).map(|_| self.line()).collect()
     }
 }

@@ -15,6 +15,7 @@ mod failures;
 mod gateway;
 mod headers;
 mod http;
+mod hub_store;
 mod input;
 mod leases;
 mod linearizable;

@@ -1,0 +1,124 @@
+//! A read-only store over any hub.
+
+mod state;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvwatch::mirror::{Health, Mirror, MirrorEnd, Raw, View};
+use kvwatch::{EventRef, Hub};
+use tokio::{task, time};
+
+use self::state::State;
+use crate::error::StoreError;
+use crate::record;
+use crate::refusal::Refusal;
+use crate::rules::{Answer, Operation, Query};
+use crate::services::{Etcd, EtcdBuilder};
+use crate::store::Store;
+use crate::wire::mvccpb::Event;
+
+/// How long a read waits for the mirror. `etcdctl` gives up after 5 s, and should learn the reason first.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// The read-only [`Store`] behind [`Etcd::for_hub`] and [`Etcd::for_mirror`].
+///
+/// Clients get the hub's keys, values and revisions unchanged. A hub does not track `create_revision` and `version`, so
+/// both are 0. Writes, leases and compactions fail with UNIMPLEMENTED.
+pub struct HubStore<T = Raw> {
+    mirror: Option<Mirror<T>>,
+}
+
+impl Etcd<HubStore> {
+    /// Serves watches of any hub. Reads fail with UNIMPLEMENTED: [`for_mirror`](Etcd::for_mirror) serves them too.
+    ///
+    /// ```no_run
+    /// # async fn serve(hub: kvwatch::Hub) -> Result<(), Box<dyn std::error::Error>> {
+    /// let etcd = kvwatch_etcd::Etcd::for_hub(hub).build();
+    /// let mut server = tonic::transport::Server::builder().layer(etcd.layer());
+    /// let server = server.add_service(etcd.kv()).add_service(etcd.watch());
+    /// server.serve("127.0.0.1:2379".parse()?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn for_hub(hub: Hub) -> EtcdBuilder<HubStore> {
+        Self::builder(hub, Arc::new(HubStore { mirror: None }))
+    }
+}
+
+impl<T: Send + Sync + 'static> Etcd<HubStore<T>> {
+    /// Serves reads from a mirror, and watches of every key of its hub. Keep the mirror's driver running.
+    ///
+    /// A read contains everything that was published before it, and a watch from the next revision misses nothing.
+    ///
+    /// | a read | fails with |
+    /// | --- | --- |
+    /// | of a range that the mirror's selector does not cover | FAILED_PRECONDITION |
+    /// | at a revision whose state the mirror does not [keep](kvwatch::mirror::MirrorOptions::past_views) | etcd's error for a compacted revision |
+    /// | that has waited 3 s for the mirror to catch up, or comes after its end | UNAVAILABLE |
+    ///
+    /// ```no_run
+    /// # async fn serve(mirror: kvwatch::mirror::Mirror) -> Result<(), Box<dyn std::error::Error>> {
+    /// let etcd = kvwatch_etcd::Etcd::for_mirror(mirror).build();
+    /// let mut server = tonic::transport::Server::builder().layer(etcd.layer());
+    /// let server = server.add_service(etcd.kv()).add_service(etcd.watch());
+    /// server.serve("127.0.0.1:2379".parse()?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn for_mirror(mirror: Mirror<T>) -> EtcdBuilder<HubStore<T>> {
+        let (hub, mirror) = (mirror.hub(), Some(mirror));
+        Self::builder(hub, Arc::new(HubStore { mirror }))
+    }
+}
+
+impl<T: Send + Sync + 'static> Store for HubStore<T> {
+    async fn read(&self, query: Query) -> Result<Answer, StoreError> {
+        let mirror = self.mirror.clone();
+        let mirror = mirror.ok_or_else(|| StoreError::failed(Refusal::NoMirror))?;
+        let newest = catch_up(&mirror).await?;
+        let state = State { newest, mirror };
+        if query.is_small() {
+            return query.run(&state);
+        }
+        let answer = task::spawn_blocking(move || query.run(&state)).await;
+        answer.map_err(StoreError::failed)?
+    }
+
+    async fn write(&self, _: Operation) -> Result<Answer, StoreError> {
+        Err(StoreError::failed(Refusal::ReadOnly))
+    }
+
+    fn event(&self, event: EventRef<'_>) -> Event {
+        record::plain_event(event)
+    }
+
+    fn errors(&self) -> Vec<String> {
+        match self.mirror.as_ref().map(Mirror::health) {
+            // The reason may name files or hosts, and is the program's to log.
+            Some(Health::Failing { .. }) => vec!["the mirror cannot read its store".to_owned()],
+            Some(Health::Ended(end)) => vec![format!("the mirror has ended: {end}")],
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Waits for a state that contains everything published so far.
+async fn catch_up<T>(mirror: &Mirror<T>) -> Result<View<T>, StoreError> {
+    let applied = mirror.wait_for_async(mirror.hub().revision());
+    match (time::timeout(PATIENCE, applied).await, mirror.end_reason()) {
+        (Ok(Ok(view)), None) => Ok(view),
+        // The last state stays readable, but the store may have changed since.
+        (_, Some(MirrorEnd::Watch(_))) => Err(StoreError::Closed),
+        _ => Err(StoreError::failed(Refusal::Behind)),
+    }
+}
+
+impl<T> fmt::Debug for HubStore<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HubStore")
+            .field("mirror", &self.mirror)
+            .finish()
+    }
+}

@@ -1,0 +1,37 @@
+//! The requests that a read-only store over a hub refuses.
+
+use tonic::{Code, Status};
+
+/// A reason that clients may learn. It travels in [`StoreError::Failed`](crate::StoreError::Failed).
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("kvwatch: this server is read-only and has no leases: write to the store behind it")]
+    ReadOnly,
+    #[error(
+        "kvwatch: this server only serves watches: to serve reads, start it with Etcd::for_mirror"
+    )]
+    NoMirror,
+    #[error(
+        "kvwatch: this server mirrors only some keys, and the request goes beyond them: narrow the range"
+    )]
+    NotMirrored,
+    #[error(
+        "kvwatch: the server's mirror is not up to date: try again, and check that its driver runs"
+    )]
+    Behind,
+    /// Clients compare this message with etcd's.
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    Compacted,
+}
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Self {
+        let code = match refusal {
+            Refusal::ReadOnly | Refusal::NoMirror => Code::Unimplemented,
+            Refusal::NotMirrored => Code::FailedPrecondition,
+            Refusal::Behind => Code::Unavailable,
+            Refusal::Compacted => Code::OutOfRange,
+        };
+        Self::new(code, refusal.to_string())
+    }
+}
