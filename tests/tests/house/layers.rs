@@ -75,11 +75,11 @@ pub const PACKAGES: &[(&str, Layers)] = &[
     (
         "etcd",
         &[
-            "gateway proxy",
+            "gateway hub_store proxy",
             "services source",
             "store",
             "rules",
-            "error header identity keys leases limits random record system transaction wire",
+            "error header identity keys leases limits random record refusal system transaction wire",
         ],
     ),
     ("http", &["server client", "protocol"]),
