@@ -13,6 +13,8 @@ LIMITED := --config 'target."cfg(all())".runner = "tests/limit.sh"'
 TEST := $(CARGO) test --workspace --all-features
 # Most tests wait: for a disk, a server, another thread.
 TEST_THREADS := $(shell expr 4 '*' $$(nproc 2>/dev/null || echo 2))
+# A test among the targets gives the dependencies the same features.
+BUILD_AS_TESTED := $(CARGO) build --workspace --all-features --profile test --test house
 BUILD_SERVER := $(CARGO) build --release -p kvwatch-server
 
 .DEFAULT_GOAL := help
@@ -55,12 +57,12 @@ models: ## the engine under loom (every schedule of its parts) and shuttle (rand
 	  $(CARGO) test $(LIMITED) --release -p kvwatch-core --lib models
 
 .PHONY: ui-test
-ui-test: ## the server's page in headless Chromium; installs what is missing
-	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver python3-venv'
+ui-test: ## the command and the page with Chromium, curl, Python and nginx (T=test_page for some, PICTURES=directory); installs them
+	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver curl etcd-client etcd-server nginx-light python3-venv'
 	test -x target/ui-python/bin/pip || python3 -m venv target/ui-python
 	target/ui-python/bin/pip install -q -r tests/ui/requirements.txt
-	$(CARGO) build -p kvwatch-server
-	target/ui-python/bin/python tests/ui/test_page.py target/debug/kvwatch-server target/ui-pictures
+	$(BUILD_AS_TESTED) --bin kvwatch-server
+	cd tests/ui && PROGRAMS=../../target/debug ../../target/ui-python/bin/python -m unittest -v $(T)
 
 ##@ Check
 
@@ -76,6 +78,12 @@ fmt:
 .PHONY: lint
 lint: ## clippy on all code, which includes the frozen API of each release
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
+
+.PHONY: js
+js: ## the types, the linter and the tests of the JavaScript; installs the first two with npm
+	@command -v node >/dev/null && command -v npm >/dev/null \
+	  || { echo "Node is not at hand: the JavaScript is not checked (install Node 20 or newer, with npm)"; exit 0; }; \
+	cd http && npm ci --no-audit --no-fund --loglevel error && npm test
 
 .PHONY: doc
 doc: ## the documentation of every crate, of the tests too
@@ -157,6 +165,10 @@ soak: ## ten minutes of random rounds on real threads, judged (MINUTES=n for mor
 	$(MAKE) models KVWATCH_SCHEDULES=$(or $(SCHEDULES),20000)
 	$(CARGO) run --release -p kvwatch-tests --bin soak $(MINUTES)
 	CLOSES=$(or $(CLOSES),100000) ROUND_SECONDS=60 $(TEST) --test engine -- closes:: orderings:: wake_up
+
+.PHONY: ui-soak
+ui-soak: ## `ui-test` with 20 kills of the server under a browser (KILLS=n), and the cost of the page's frames
+	KILLS=$(or $(KILLS),20) FRAMES=10 $(MAKE) ui-test
 
 .PHONY: histories
 histories: ## 2,000 random histories of each embedded source (HISTORIES=n, SEED=n), and 100 of the etcd source

@@ -12,6 +12,9 @@
 
 #[cfg(feature = "client")]
 mod client;
+#[cfg(feature = "page")]
+#[doc(hidden)]
+pub mod page;
 #[cfg(any(feature = "client", feature = "server"))]
 mod protocol;
 #[cfg(feature = "server")]

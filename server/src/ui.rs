@@ -1,45 +1,34 @@
-//! A page that shows a store to people, for `--ui`.
+//! The live page of `kvwatch-http` over the store, for `--ui`.
 //!
 //! ```text
 //!   ui          Ui: its address, and the connections of browsers
-//!     routes      the files of the page, and the stream of events
+//!     keys        the store as the page sees it
 //!       guard       who may see which keys
-//!       feed        the keys of a prefix, and then their changes, for one browser
-//!         state       reads the keys, page by page
-//!         rows        keys and values as the page takes them
-//!       monitor     counts writes and watches, once for all browsers
 //!     hosts       the names under which the page answers
 //! ```
 
-mod feed;
 mod guard;
 mod hosts;
-mod monitor;
-mod routes;
-mod rows;
-mod state;
+mod keys;
 
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 
+use axum::middleware::from_fn_with_state;
 use kvwatch_etcd::Etcd;
-use tokio::sync::{Semaphore, watch};
+use kvwatch_http::page::{self, Labels};
 use tonic::service::Routes;
 
 use self::guard::Guard;
-use self::hosts::Hosts;
-use self::monitor::Monitor;
-use self::routes::Shared;
+use self::hosts::{Hosts, check_host};
+use self::keys::Shown;
 use crate::config::{Args, ListenAddress, Place, ServerOptions};
 use crate::error::AnyError;
 use crate::net::connection::Serves;
 use crate::net::listener::{Guards, Listener};
 use crate::net::sockets::{self, Socket};
 use crate::store::Store;
-
-/// The most pages that are open at a time. Each takes some memory.
-const PAGES: usize = 100;
 
 /// The page, once its address is bound.
 pub(crate) struct Ui {
@@ -100,15 +89,15 @@ impl Ui {
         if let Some(place) = address.socket_address() {
             tracing::info!("the store's page is at {scheme}://{place}/");
         }
-        let (open, closed) = watch::channel(());
-        let shared = Arc::new(Shared {
-            guard,
-            store: Arc::clone(store),
-            monitor: Monitor::new(store.hub()),
-            pages: Arc::new(Semaphore::new(PAGES)),
-            closed,
-        });
-        Ok(serve(listener, self.hosts, shared, open))
+        let labels = Labels::default();
+        let shared = labels.clone();
+        guard
+            .etcd
+            .on_watch(move |watcher, client| shared.add(watcher, client));
+        let store = Arc::clone(store);
+        let (routes, monitor) = page::open(Shown { store, guard }, labels);
+        let routes = routes.layer(from_fn_with_state(self.hosts, check_host));
+        Ok(serve(listener, Routes::from(routes), monitor))
     }
 }
 
@@ -149,19 +138,15 @@ fn check(address: &ListenAddress, has_tls: bool) -> Result<(), AnyError> {
     Ok(())
 }
 
-/// `_open` is dropped with the future, and closes the page.
 async fn serve(
     listener: Listener,
-    hosts: Hosts,
-    shared: Arc<Shared>,
-    _open: watch::Sender<()>,
+    routes: Routes,
+    monitor: impl Future<Output = Infallible>,
 ) -> Infallible {
-    // A browser that does not read keeps its connection, but not the store.
-    let routes = routes::of(Arc::downgrade(&shared), hosts);
-    let (serving, accepting) = listener.start(Routes::from(routes), pending());
+    let (serving, accepting) = listener.start(routes, pending());
     tokio::select! {
         never = accepting => match never {},
-        never = shared.monitor.run() => match never {},
+        never = monitor => match never {},
         // It serves while connections are accepted.
         _ended = serving => pending().await,
     }

@@ -1,6 +1,7 @@
 """A kvwatch-server with its page, and a client of its JSON API."""
 
 import base64
+import contextlib
 import http.client
 import json
 import re
@@ -59,10 +60,10 @@ class Client:
     def __init__(self, server):
         self.address = server.listen
 
-    def call(self, path, request):
+    def call(self, path, request, service="kv"):
         # The server closes connections that are quiet for a while.
         connection = http.client.HTTPConnection(self.address)
-        connection.request("POST", f"/v3/kv/{path}", json.dumps(request))
+        connection.request("POST", f"/v3/{service}/{path}", json.dumps(request))
         response = connection.getresponse()
         answer = json.load(response)
         connection.close()
@@ -75,6 +76,24 @@ class Client:
 
     def delete(self, key):
         return self.call("deleterange", {"key": encode(key)})
+
+    @contextlib.contextmanager
+    def watch(self, start, end):
+        """Keeps a watch open, and yields the address that it comes from."""
+        with contextlib.closing(http.client.HTTPConnection(self.address)) as connection:
+            connection.request("POST", "/v3/watch", json.dumps({"create_request": {"key": encode(start), "range_end": encode(end)}}))
+            with connection.getresponse() as response:
+                response.readline()
+                yield "%s:%d" % connection.sock.getsockname()
+
+    @contextlib.contextmanager
+    def alarm(self, name):
+        alarm = {"alarm": name, "memberID": self.call("status", {}, "maintenance")["header"]["member_id"]}
+        self.call("alarm", {"action": "ACTIVATE", **alarm}, "maintenance")
+        try:
+            yield
+        finally:
+            self.call("alarm", {"action": "DEACTIVATE", **alarm}, "maintenance")
 
     def read_all(self):
         """Every key with its value and its revision, in order."""

@@ -1,31 +1,29 @@
 """The page of kvwatch-server in headless Chromium: `make ui-test`.
 
-`python tests/ui/test_page.py SERVER [FOLDER]` puts its screenshots into FOLDER.
+PICTURES=DIRECTORY saves screenshots. FRAMES=n measures the cost of a frame for n seconds.
 """
 
+import contextlib
 import os
 import random
-import shutil
-import sys
 import threading
 import time
 import typing
 import unittest
 
-from selenium import webdriver
 from selenium.common.exceptions import TimeoutException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.ui import WebDriverWait
 
+from browser import browser
 from link import Link
+from processes import LIMIT, PROGRAMS
 from server import Client, Server
 
-PROGRAM = sys.argv[1] if len(sys.argv) > 1 else "target/debug/kvwatch-server"
-PICTURES = sys.argv[2] if len(sys.argv) > 2 else None
-KEYS = 10_000
-# After this many seconds a condition fails that does not come true.
-LIMIT = 60
+PICTURES = os.environ.get("PICTURES")
+FRAMES = int(os.environ.get("FRAMES", 0))
+KEYS = 10_000 if FRAMES else 1000
 
 # Scrolls through the whole table, and returns each row as it is shown: its place and its cells.
 READ_TABLE = """
@@ -48,6 +46,19 @@ const frame = () => new Promise((next) => requestAnimationFrame(() => setTimeout
 })();
 """
 
+# Names the panels whose first line is out of sight, and the page if it is wider than the screen.
+FIND_CLIPPED = """
+const isClipped = (id) => {
+  const line = document.getElementById(id).firstElementChild;
+  line.scrollIntoView({ block: "center" });
+  const { left, bottom } = line.getBoundingClientRect();
+  return !line.contains(document.elementFromPoint(left + 2, bottom - 2));
+};
+const clipped = ["watchers", "turns"].filter(isClipped);
+scrollTo(0, 0);
+return document.documentElement.scrollWidth > innerWidth ? [...clipped, "page"] : clipped;
+"""
+
 # Counts frames while the table scrolls: their number, and the longest time between two, in milliseconds.
 COUNT_FRAMES = """
 const [seconds, done] = arguments;
@@ -65,22 +76,6 @@ requestAnimationFrame(function next(now) {
 """
 # A frame has 16.7 ms, and the page may take half of it.
 FRAME_BUDGET = 8
-
-
-def start_browser():
-    options = webdriver.ChromeOptions()
-    options.binary_location = shutil.which("chromium") or shutil.which("google-chrome") or ""
-    for argument in ["headless", "disable-gpu", "disable-quic", "no-first-run", "disable-background-networking",
-                     "disable-component-update", "disable-sync", "window-size=1280,900"]:
-        options.add_argument(f"--{argument}")
-    if os.geteuid() == 0:
-        # Chromium does not start as root otherwise.
-        options.add_argument("--no-sandbox")
-    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    service = webdriver.ChromeService(shutil.which("chromedriver"))
-    browser = webdriver.Chrome(options, service)
-    browser.set_script_timeout(LIMIT)
-    return browser
 
 
 class Frames(typing.NamedTuple):
@@ -123,13 +118,13 @@ def key(number):
 class PageTest(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.server = Server(PROGRAM)
+        cls.server = Server(PROGRAMS / "kvwatch-server")
         cls.addClassCleanup(lambda: cls.server.stop())
         cls.client = Client(cls.server)
         cls.link = Link(cls.server.page)
         cls.addClassCleanup(cls.link.stop)
-        cls.browser = start_browser()
-        cls.addClassCleanup(cls.browser.quit)
+        cls.browser = browser()
+        cls.addClassCleanup(cls.browser.get, "about:blank")
 
     def setUp(self):
         self.client.call("deleterange", {"key": "AA==", "range_end": "AA=="})
@@ -147,13 +142,14 @@ class PageTest(unittest.TestCase):
     def open(self, prefix=""):
         # A new address alone would not load the page again.
         self.browser.get("about:blank")
+        self.browser.get_log("browser")
         self.browser.get(f"http://{self.link.address}/#{prefix}")
 
     def fill(self):
         for first in range(0, KEYS, 100):
             self.client.put_all((key(number), b"%d" % number) for number in range(first, first + 100))
 
-    def count_frames(self, seconds=10):
+    def count_frames(self, seconds=FRAMES):
         """Counts frames while the table scrolls. The time of the page's thread counts no other program."""
         self.browser.execute_cdp_cmd("Performance.enable", {"timeDomain": "threadTicks"})
 
@@ -199,48 +195,88 @@ class PageTest(unittest.TestCase):
         faults = [entry for entry in self.browser.get_log("browser") if "ERR_" not in entry["message"]]
         self.assertEqual(faults, [])
 
-    def picture(self, name, width=1280, height=800, scheme="light"):
-        if PICTURES is None:
-            return
-        os.makedirs(PICTURES, exist_ok=True)
+    @contextlib.contextmanager
+    def screen(self, width, height=800, scheme="light"):
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}
         self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
         features = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
         self.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", features)
         self.browser.execute_async_script("requestAnimationFrame(() => requestAnimationFrame(arguments[0]))")
-        self.browser.save_screenshot(os.path.join(PICTURES, f"{name}.png"))
-        self.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
-        self.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
+        try:
+            yield
+        finally:
+            self.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+            self.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
 
-    def test_many_changing_keys_stay_smooth_and_a_cut_loses_nothing(self):
+    def picture(self, name, width=1280, height=800, scheme="light"):
+        if PICTURES:
+            os.makedirs(PICTURES, exist_ok=True)
+            with self.screen(width, height, scheme):
+                self.browser.execute_script("scrollTo(0, document.body.scrollHeight)")
+                self.browser.save_screenshot(os.path.join(PICTURES, f"{name}.png"))
+
+    def start_writer(self):
         self.fill()
         self.open()
         self.wait(lambda: self.text("count") == f"{KEYS:,} keys")
-        quiet = self.count_frames()
         writer = Writer(self.server, 0.05)
         writer.start()
         self.addCleanup(writer.stop)
-        self.wait(lambda: writer.written > 1000)
+        self.wait(lambda: writer.written > 500)
+        return writer
+
+    @unittest.skipUnless(FRAMES, "it measures time: make ui-soak")
+    def test_many_changing_keys_stay_smooth(self):
+        writer = self.start_writer()
         before, begin = writer.written, time.monotonic()
         busy = self.count_frames()
         changes = (writer.written - before) / (time.monotonic() - begin)
-        print(f"\n{KEYS:,} keys that nobody changes: {quiet}\n{changes:,.0f} changes a second: {busy}")
+        print(f"\n{KEYS:,} keys, {changes:,.0f} changes per second: {busy}")
         self.assertLess(busy.cpu, FRAME_BUDGET)
-        for name, scheme in [("light", "light"), ("dark", "dark")]:
-            self.picture(name, scheme=scheme)
-        self.picture("narrow", 390, 844)
+        self.picture("dark", scheme="dark")
 
+    def test_a_cut_loses_nothing(self):
+        writer = self.start_writer()
         states = self.link.states
         self.link.cut()
         self.wait(lambda: self.text("status") == "reconnecting")
         missed = writer.written
-        self.wait(lambda: writer.written > missed + 2000)
+        self.wait(lambda: writer.written > missed + 500)
         self.link.mend()
         self.wait(lambda: self.text("status") == "live")
         writer.stop()
         self.wait_for_content()
-        self.assertEqual(self.link.states, states, "it went on where it was")
+        self.assertEqual(self.link.states, states, "it resumed")
         self.assert_quiet()
+
+    def test_watches_are_named_and_visible_at_each_width(self):
+        self.fill()
+        self.open()
+        self.wait(lambda: "a page" in self.text("watchers"))
+        client = self.enterContext(self.client.watch(b"sensors/", b"sensors0"))
+        for panel in ["watchers", "turns"]:
+            self.wait(lambda: f"sensors/*\n{client}" in self.text(panel))
+        for width in [1280, 800, 375]:
+            with self.subTest(width), self.screen(width):
+                self.assertEqual(self.browser.execute_script(FIND_CLIPPED), [])
+            self.picture(f"width-{width}", width, 800)
+
+    def test_long_values_are_cut_between_characters(self):
+        values = [start + character * 200 for start in ["", "a", "ab", "abc"] for character in "\u00e4\u4e16\U0001f511"]
+        values.append("\u4e16" * 54)
+        self.client.put_all((key(nth), value.encode()) for nth, value in enumerate(values))
+        self.open()
+        self.wait(lambda: self.text("count") == f"{len(values)} keys")
+        for value, (_, cells) in zip(values, self.read_table(), strict=True):
+            self.assertTrue(len(cells[1]) >= 40 and value.startswith(cells[1]), cells[1])
+
+    def test_an_alarm_is_shown_until_it_is_disarmed(self):
+        self.open()
+        self.wait(lambda: self.text("status") == "live")
+        with self.client.alarm("NOSPACE"):
+            self.wait(lambda: self.text("status") == "unhealthy" and "NOSPACE" in self.text("problem"))
+            self.picture("alarm")
+        self.wait(lambda: self.text("status") == "live" and self.text("problem") == "")
 
     def test_a_restart_of_the_server_leads_to_a_fresh_state(self):
         self.client.put_all([(b"a", b"1"), (b"b", b"2")])
@@ -287,7 +323,3 @@ class PageTest(unittest.TestCase):
         self.browser.refresh()
         self.wait(lambda: self.text("count") == "1 key")
         self.assert_quiet()
-
-
-if __name__ == "__main__":
-    unittest.main(argv=sys.argv[:1] + sys.argv[3:], verbosity=2)

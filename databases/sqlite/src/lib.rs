@@ -80,6 +80,8 @@ mod settings;
 mod stamps;
 mod start;
 mod state;
+#[doc(hidden)]
+pub mod status;
 mod tokens;
 mod transaction;
 mod triggers;

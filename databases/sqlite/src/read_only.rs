@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvwatch::{Builder, Hub, Lineage};
+use rusqlite::Connection;
 
 pub use self::driver::ReadOnlyDriver;
 use self::poller::Poller;
@@ -24,6 +25,14 @@ const POLL: Duration = Duration::from_millis(50);
 const MAX_BYTES: usize = 32 << 20;
 /// How long the start waits for a writer's lock.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Calls `read` in a read transaction that leaves no trace, maybe more than once.
+pub(crate) fn read<T>(
+    path: &Path,
+    read: impl Fn(&Connection) -> Result<T, Error>,
+) -> Result<T, Error> {
+    file::read(path, PATIENCE, read)
+}
 
 /// Watches small tables of a database without writing to it.
 ///
@@ -67,7 +76,7 @@ impl ReadOnly {
         if path == Path::new(":memory:") {
             return Err(Error::NotAFile);
         }
-        file::read(path, PATIENCE, |_| Ok(()))?;
+        read(path, |_| Ok(()))?;
         let tables = Tables {
             // The program may change its working directory.
             path: path::absolute(path).unwrap_or_else(|_| path.to_owned()),
@@ -86,7 +95,7 @@ impl ReadOnly {
     /// # Errors
     /// Those of [`Watched::table`](crate::Watched::table).
     pub fn table(mut self, name: &str) -> Result<Self, Error> {
-        let table = file::read(&self.tables.path, PATIENCE, |it| Table::inspect(it, name))?;
+        let table = read(&self.tables.path, |it| Table::inspect(it, name))?;
         if !self.tables.names.contains(&table.name) {
             self.tables.names.push(table.name);
         }

@@ -1,10 +1,11 @@
 //! What the services of a server share: the history that they serve, and what bounds them.
 
 use std::fmt;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kvwatch::Hub;
+use kvwatch::{Hub, Watcher};
 
 use super::event_cache::EventCache;
 use super::quota::Quota;
@@ -58,6 +59,7 @@ pub(crate) struct Bounds {
     pub(crate) quota: Arc<Quota>,
     pub(crate) waiters: Waiters,
     pub(crate) progress_interval: Duration,
+    pub(crate) observer: Observer,
 }
 
 impl Bounds {
@@ -67,6 +69,19 @@ impl Bounds {
             quota: Arc::default(),
             waiters: Waiters::default(),
             progress_interval,
+            observer: Observer::default(),
         }
+    }
+}
+
+/// Learns the watcher and the client of each new watch, once it is set.
+#[derive(Clone, Default)]
+pub(crate) struct Observer(pub(crate) Arc<OnceLock<Observe>>);
+
+type Observe = Box<dyn Fn(&Watcher, Option<SocketAddr>) + Send + Sync>;
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Observer").finish_non_exhaustive()
     }
 }

@@ -1,8 +1,10 @@
 //! The state and helpers that all services share.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kvwatch::Watcher;
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
@@ -82,6 +84,12 @@ impl<S> Clone for Etcd<S> {
 }
 
 impl<S: Store> Etcd<S> {
+    /// Calls `observe` for each new watch, for the page of `kvwatch-server`. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn on_watch(&self, observe: impl Fn(&Watcher, Option<SocketAddr>) + Send + Sync + 'static) {
+        let _later = self.bounds.observer.0.set(Box::new(observe));
+    }
+
     /// A complete header with the hub's current revision.
     pub(crate) fn header(&self) -> Option<ResponseHeader> {
         self.history.header()

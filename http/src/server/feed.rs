@@ -17,8 +17,15 @@ use tokio::sync::Semaphore;
 use super::grant::Grant;
 use super::guard::{Guard, guard};
 use super::timers::Shutdown;
-use super::watch::{Authorize, Shared, Source, watch};
+use super::watch::{Authorize, OnWatch, Shared, Source, watch};
 use crate::protocol::PATH;
+
+const MODULE_HEADERS: [(&str, &str); 3] = [
+    ("content-type", "text/javascript; charset=utf-8"),
+    // The module must match the server, also after an upgrade.
+    ("cache-control", "no-cache"),
+    ("x-content-type-options", "nosniff"),
+];
 
 /// Builds a read-only axum router that serves a hub at `/v1/watch`, as server-sent events.
 ///
@@ -53,6 +60,9 @@ pub struct Feed {
     heartbeat: Duration,
     max_streams: usize,
     shutdown: Option<Shutdown>,
+    /// Further routes behind the same guard.
+    page: Router,
+    on_watch: Option<OnWatch>,
 }
 
 impl Feed {
@@ -81,6 +91,8 @@ impl Feed {
             heartbeat: Duration::from_secs(15),
             max_streams: 10_000,
             shutdown: None,
+            page: Router::new(),
+            on_watch: None,
         }
     }
 
@@ -136,6 +148,18 @@ impl Feed {
         self
     }
 
+    /// Adds the routes of the live page, and labels each watch for it.
+    #[cfg(feature = "page")]
+    #[doc(hidden)]
+    pub fn page(mut self, routes: Router, labels: crate::page::Labels) -> Self {
+        self.page = routes;
+        self.on_watch = Some(Box::new(move |watcher, request| {
+            let client = request.extensions.get::<axum::extract::ConnectInfo<_>>();
+            labels.add(watcher, client.map(|address| address.0));
+        }));
+        self
+    }
+
     /// Returns a router that lets everybody who can connect read every key.
     pub fn public<S: Clone + Send + Sync + 'static>(self) -> Router<S> {
         self.authorize(|_| ready(Ok(Grant::new(Selector::all()))))
@@ -181,10 +205,14 @@ impl Feed {
             shutdown: self.shutdown,
             slots: Arc::new(Semaphore::new(self.max_streams)),
             frames: Arc::default(),
+            on_watch: self.on_watch,
         };
         let preflight = async || StatusCode::NO_CONTENT;
+        let module = async || (MODULE_HEADERS, include_str!("../../js/kvwatch.js"));
         Router::new()
             .route(PATH, get(watch).post(watch).options(preflight))
+            .route("/v1/kvwatch.js", get(module))
+            .merge(self.page.with_state(()))
             .route_layer(from_fn_with_state(Arc::new(self.guard), guard))
             .with_state(Arc::new(shared))
     }

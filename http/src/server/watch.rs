@@ -30,6 +30,7 @@ const RESUME_ATTEMPTS: usize = 3;
 pub(super) type Source = Box<dyn Fn() -> (Hub, Option<Mirror>) + Send + Sync>;
 pub(super) type Authorize =
     Box<dyn Fn(Parts) -> BoxFuture<'static, Result<Grant, StatusCode>> + Send + Sync>;
+pub(super) type OnWatch = Box<dyn Fn(&Watcher, &Parts) + Send + Sync>;
 
 /// What all requests of a feed share.
 pub(super) struct Shared {
@@ -39,6 +40,7 @@ pub(super) struct Shared {
     pub(super) shutdown: Option<Shutdown>,
     pub(super) slots: Arc<Semaphore>,
     pub(super) frames: Arc<Frames>,
+    pub(super) on_watch: Option<OnWatch>,
 }
 
 pub(super) async fn watch(
@@ -64,7 +66,7 @@ pub(super) async fn watch(
         ("x-accel-buffering", "no"),
         ("x-content-type-options", "nosniff"),
     ];
-    Ok((headers, shared.open(&query, &grant, slot)?).into_response())
+    Ok((headers, shared.open(&parts, &query, &grant, slot)?).into_response())
 }
 
 async fn read_query(parts: &Parts, body: Body) -> Result<Query, Refusal> {
@@ -102,6 +104,7 @@ async fn read_query(parts: &Parts, body: Body) -> Result<Query, Refusal> {
 impl Shared {
     fn open(
         &self,
+        request: &Parts,
         query: &Query,
         grant: &Grant,
         slot: OwnedSemaphorePermit,
@@ -127,6 +130,9 @@ impl Shared {
             }
             Err(error) => return Err(Refusal::bad_request(error)),
         };
+        if let Some(on_watch) = &self.on_watch {
+            on_watch(&started.0, request);
+        }
         let chosen = || Query {
             keys: Some(keys.clone()),
             ..Query::default()

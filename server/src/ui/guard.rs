@@ -7,6 +7,7 @@ use kvwatch_etcd::wire::etcdserverpb::auth_server::Auth as _;
 use kvwatch_etcd::wire::etcdserverpb::kv_server::Kv as _;
 use kvwatch_etcd::wire::etcdserverpb::{AuthenticateRequest, RangeRequest};
 use kvwatch_etcd::{Etcd, KeyRange};
+use kvwatch_http::page::Refusal;
 use tonic::{Code, Request, Status};
 
 use crate::config::ListenAddress;
@@ -40,17 +41,6 @@ impl Allowed {
             .check_token(&self.keys, self.token.as_deref())
             .await
     }
-}
-
-/// Why somebody sees nothing.
-#[derive(Debug)]
-pub(super) enum Refusal {
-    /// A name and a password are missing or wrong.
-    LogIn,
-    /// The user lacks the permission for these keys.
-    Denied(String),
-    /// Nobody sees the store now, for this reason.
-    Closed(String),
 }
 
 impl Guard {

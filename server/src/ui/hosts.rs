@@ -6,8 +6,11 @@
 
 use std::net::IpAddr;
 
-use axum::http::Uri;
+use axum::extract::{Request, State};
 use axum::http::uri::Authority;
+use axum::http::{StatusCode, Uri, Version, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
 
 use crate::config::{ListenAddress, Place};
 
@@ -39,7 +42,7 @@ impl Hosts {
     }
 
     /// Whether `host`, with or without a port, names this server.
-    pub(super) fn contain(&self, host: &str) -> bool {
+    fn contain(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else {
             return false;
         };
@@ -52,6 +55,24 @@ impl Hosts {
             _ => self.names.contains(&host),
         }
     }
+}
+
+/// Refuses requests that name another host.
+pub(super) async fn check_host(
+    State(hosts): State<Hosts>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let host = request.headers().get(header::HOST);
+    let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
+    // In HTTP/2, connections change the host before it can be read here.
+    if request.version() <= Version::HTTP_11 && hosts.contain(host) {
+        return next.run(request).await;
+    }
+    let remedy =
+        "open the page under the address of --ui, or name this host in --advertise-client-urls";
+    let reason = format!("this server is not called {host:?}: {remedy}\n");
+    (StatusCode::MISDIRECTED_REQUEST, reason).into_response()
 }
 
 #[cfg(test)]

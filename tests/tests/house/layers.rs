@@ -59,6 +59,7 @@ pub const PACKAGES: &[(&str, Layers)] = &[
     (
         "databases/sqlite",
         &[
+            "status",
             "watched read_only transaction",
             "driver start",
             "follower rows",
@@ -82,7 +83,7 @@ pub const PACKAGES: &[(&str, Layers)] = &[
             "error header identity keys leases limits random record refusal system transaction wire",
         ],
     ),
-    ("http", &["server client", "protocol"]),
+    ("http", &["server client", "page protocol"]),
     (
         "server",
         &[

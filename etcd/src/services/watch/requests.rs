@@ -224,6 +224,9 @@ impl<H: Host> WatchStream<H> {
         };
         match watched {
             Ok(watcher) => {
+                if let Some(observe) = self.host.bounds().observer.0.get() {
+                    observe(&watcher, self.client);
+                }
                 // A client that loses its connection before the first event resumes after this revision.
                 let revision = match requested {
                     0 => watcher.start_revision() - 1,

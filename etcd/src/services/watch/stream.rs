@@ -14,6 +14,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::mem;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -56,6 +57,7 @@ pub(crate) struct WatchStream<H> {
     /// Checked by each create request, which is refused by itself if it is not valid.
     pub(super) token: Token,
     pub(super) permit: StreamPermit,
+    pub(super) client: Option<SocketAddr>,
     /// `None` once the client has closed its side. The watches go on.
     pub(super) requests: Option<Streaming<WatchRequest>>,
     pub(super) watches: HashMap<i64, Watch>,
@@ -111,6 +113,7 @@ impl<H: Host> WatchStream<H> {
             history: host.history(),
             token,
             permit,
+            client: request.remote_addr(),
             requests: Some(request.into_inner()),
             watches: HashMap::new(),
             next_id: 0,

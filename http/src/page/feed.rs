@@ -18,25 +18,19 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::sse::Event;
 use bytes::Bytes;
 use flume::Sender;
 use kvwatch::{Batch, Bookmark, Hub, RecvError, Selector, WatchError, WatchOptions, Watcher};
-use kvwatch_etcd::{KeyRange, StoreError};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
-use super::guard::{Allowed, Refusal};
+use super::labels::Client;
 use super::monitor::{Monitor, Reports};
 use super::rows::Row;
-use super::state;
-use crate::store::Store;
-
-/// The most keys that are sent. The page asks for a longer prefix if there are more.
-const KEYS: usize = 50_000;
+use super::store::{KEYS, Refusal, Store};
 
 /// The shortest time between two messages with changes. Those that come in between share one.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -48,11 +42,11 @@ const PART: usize = 1000;
 const REVISIONS_BEHIND: u64 = 100_000;
 
 /// What the stream of a browser needs.
-pub(super) struct Feed<'a> {
-    pub(super) store: &'a Arc<Store>,
+pub(super) struct Feed<'a, S: Store> {
+    pub(super) store: &'a S,
     pub(super) monitor: &'a Monitor,
     pub(super) prefix: Bytes,
-    pub(super) allowed: Allowed,
+    pub(super) viewer: S::Viewer,
     pub(super) messages: Sender<Result<Event, Infallible>>,
 }
 
@@ -64,12 +58,6 @@ enum End {
     Refused(String),
 }
 
-impl From<StoreError> for End {
-    fn from(error: StoreError) -> Self {
-        Self::Refused(format!("the store cannot be read: {error}"))
-    }
-}
-
 impl From<Refusal> for End {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(match refusal {
@@ -79,7 +67,7 @@ impl From<Refusal> for End {
     }
 }
 
-impl Feed<'_> {
+impl<S: Store> Feed<'_, S> {
     /// Sends everything after `last`, until the browser leaves or the store stops.
     pub(super) async fn run(self, last: Option<Bookmark>) {
         if let Err(End::Refused(reason)) = self.send_all(last).await {
@@ -92,7 +80,7 @@ impl Feed<'_> {
         loop {
             let after = match last.take() {
                 Some(last) => last,
-                None => self.send_state(hub.bookmark()).await?,
+                None => self.send_state().await?,
             };
             let options = WatchOptions::new().after(after);
             match hub.watch_with(Selector::prefix(self.prefix.clone()), options) {
@@ -125,26 +113,23 @@ impl Feed<'_> {
             .map_err(|_| End::Quiet)
     }
 
-    /// Sends all keys as they are at `bookmark`, or later if they are compacted meanwhile. Returns where
-    /// their changes begin.
-    async fn send_state(&self, mut bookmark: Bookmark) -> Result<Bookmark, End> {
-        let prefix = KeyRange::prefix(self.prefix.clone());
+    /// Sends the current keys, and returns the bookmark after which their changes begin.
+    async fn send_state(&self) -> Result<Bookmark, End> {
         'state: loop {
-            let count = state::count(self.store, prefix.clone()).await?;
-            self.send("begin", None, &(KEYS, count)).await?;
-            let (mut sent, mut keys) = (0, Some(prefix.clone()));
-            while let Some(rest) = keys.take_if(|_| sent < KEYS) {
-                let page = state::read(self.store, rest, bookmark.revision).await?;
-                let Some(page) = page else {
-                    bookmark = self.store.hub().bookmark();
+            let keys = self.store.begin(&self.prefix).await?;
+            self.send("begin", None, &(KEYS, keys.count)).await?;
+            let (mut sent, mut rest) = (0, Some(keys.cursor));
+            while let Some(cursor) = rest.take_if(|_| sent < KEYS) {
+                let Some(part) = self.store.read(cursor).await? else {
                     continue 'state;
                 };
-                sent += page.rows.len();
-                self.send("keys", None, &page.rows).await?;
-                keys = page.rest;
+                sent += part.rows.len();
+                self.send("keys", None, &part.rows).await?;
+                rest = part.rest;
             }
-            self.send("ready", Some(bookmark), &keys.is_some()).await?;
-            return Ok(bookmark);
+            let is_cut = rest.is_some();
+            self.send("ready", Some(keys.bookmark), &is_cut).await?;
+            return Ok(keys.bookmark);
         }
     }
 
@@ -155,7 +140,8 @@ impl Feed<'_> {
         mut watcher: Watcher,
         reports: &mut Reports,
     ) -> Result<(), End> {
-        let _own = self.monitor.mark_own(watcher.id());
+        self.monitor.labels.insert(&watcher, Client::Page);
+        let visible = watcher.selector().clone();
         let mut next = Instant::now();
         loop {
             let ready = async {
@@ -169,8 +155,8 @@ impl Feed<'_> {
                     Err(RecvError::Closed(_)) => return Err(End::Quiet),
                 },
                 report = reports.next() => {
-                    self.allowed.check().await?;
-                    self.send("report", None, &*report).await?;
+                    self.store.check(&self.viewer).await?;
+                    self.send("report", None, &report.to_json(&visible)).await?;
                     continue;
                 }
             }
@@ -190,9 +176,10 @@ impl Feed<'_> {
     /// Sends the newest state of each changed key in parts, and returns the last part.
     async fn send_parts(&self, batch: &Batch<'_>) -> Result<Vec<Row>, End> {
         let newest: BTreeMap<_, _> = batch.iter().map(|event| (event.key(), event)).collect();
-        let mut newest = newest.into_values().map(Row::of_event);
+        let mut newest = newest.into_values();
         loop {
-            let part = newest.by_ref().take(PART).collect();
+            let part = newest.by_ref().take(PART);
+            let part = part.filter_map(|event| self.store.row(event)).collect();
             if newest.len() == 0 {
                 return Ok(part);
             }

@@ -1,28 +1,40 @@
 // The table of keys. It holds all of them, and draws those that are in view, once a frame at most.
 
-import { show } from "./text.js";
+import { cut, element, show } from "./text.js";
 
 // How long a change is marked, in milliseconds.
 const FRESH = 600;
 // Longer values are cut in the table.
 const SHOWN = 160;
 
-const element = (id) => document.getElementById(id);
+/** @typedef {[key: string, value: string, length: number, revision: number, lease: string]} Put */
+/** @typedef {Put | [key: string]} Change */
+/** @typedef {{ value: string, length: number, revision: number, lease: string, changed: number }} Entry */
+/** @typedef {{ element: HTMLElement, cells: HTMLElement[], key: string | null, entry: Entry | null, place: number }} Row */
 
-/** What is known of a key. Each change makes a new one. */
+/**
+ * What is known of a key. Each change makes a new one.
+ * @type {(put: Put, changed: number) => Entry}
+ */
 const entry = ([, value, length, revision, lease], changed) => ({ value, length, revision, lease, changed });
 
 export class Table {
   #scroller = element("table");
   #body = element("rows");
+  /** @type {Map<string, Entry>} */
   #entries = new Map();
-  // The keys in order, as they were drawn last, and those that came since.
+  /** @type {string[]} The keys in order, as they were drawn last. */
   #order = [];
+  /** @type {string[]} The keys that came since. */
   #added = [];
   #removed = false;
+  /** @type {Row[]} */
   #rows = [];
+  /** @type {string | null} */
   #chosen = null;
-  #frame = 0;
+  /** @type {Entry | string | null} What the details show: an entry, or a deleted key. */
+  #described = null;
+  #isScheduled = false;
   #rowHeight = 28;
   #headHeight = 0;
   #timer = 0;
@@ -39,7 +51,10 @@ export class Table {
     return this.#entries.size;
   }
 
-  /** Replaces all keys. */
+  /**
+   * Replaces all keys.
+   * @param {Put[]} rows
+   */
   replace(rows) {
     this.#entries = new Map(rows.map((row) => [row[0], entry(row, 0)]));
     this.#order = [...this.#entries.keys()];
@@ -48,7 +63,11 @@ export class Table {
     this.#schedule();
   }
 
-  /** Applies changes. A new key must be accepted. */
+  /**
+   * Applies changes.
+   * @param {Change[]} rows
+   * @param {(key: string) => boolean} accepts Whether a new key belongs into the table.
+   */
   change(rows, accepts) {
     const now = performance.now();
     for (const row of rows) {
@@ -68,8 +87,12 @@ export class Table {
   }
 
   #schedule() {
-    this.#frame ||= requestAnimationFrame(() => {
-      this.#frame = 0;
+    if (this.#isScheduled) {
+      return;
+    }
+    this.#isScheduled = true;
+    requestAnimationFrame(() => {
+      this.#isScheduled = false;
       this.#draw();
     });
   }
@@ -84,8 +107,10 @@ export class Table {
       return;
     }
     const added = this.#added.filter((key) => this.#entries.has(key)).sort();
+    /** @type {string[]} */
     const merged = [];
     let next = 0;
+    /** @param {string} key */
     const push = (key) => {
       // A key that was deleted and came back can be there twice.
       if (merged.at(-1) !== key) {
@@ -110,13 +135,13 @@ export class Table {
       this.#rowHeight = height;
       this.#rows.forEach((row) => (row.place = -1));
     }
-    this.#headHeight = this.#scroller.firstElementChild.offsetHeight;
+    this.#headHeight = element("head").offsetHeight;
     const { scrollTop, clientHeight } = this.#scroller;
     const count = Math.ceil(clientHeight / this.#rowHeight) + 2;
     const first = Math.max(0, Math.min(Math.floor(scrollTop / this.#rowHeight), this.#order.length - count));
     const last = Math.min(first + count, this.#order.length);
     this.#body.style.height = `${this.#order.length * this.#rowHeight}px`;
-    this.#scroller.setAttribute("aria-rowcount", this.#order.length + 1);
+    this.#scroller.setAttribute("aria-rowcount", `${this.#order.length + 1}`);
     const now = performance.now();
     let hasFresh = false;
     for (let place = first; place < last; place++) {
@@ -140,7 +165,10 @@ export class Table {
     this.#describe();
   }
 
-  /** The element of a row, made when it is needed first. */
+  /**
+   * The element of a row, made when it is needed first.
+   * @param {number} number
+   */
   #row(number) {
     while (this.#rows.length <= number) {
       const row = document.createElement("div");
@@ -159,15 +187,20 @@ export class Table {
     return this.#rows[number];
   }
 
-  /** Shows the key at a place in the order. Returns whether it has just changed. */
+  /**
+   * Shows the key at a place in the order. Returns whether it has just changed.
+   * @param {Row} row
+   * @param {number} place
+   * @param {number} now
+   */
   #fill(row, place, now) {
     const key = this.#order[place];
-    const current = this.#entries.get(key);
+    const current = /** @type {Entry} */ (this.#entries.get(key));
     const [name, value, revision, lease] = row.cells;
     row.element.hidden = false;
     if (row.place !== place) {
       row.element.style.transform = `translateY(${place * this.#rowHeight}px)`;
-      row.element.setAttribute("aria-rowindex", place + 2);
+      row.element.setAttribute("aria-rowindex", `${place + 2}`);
       row.place = place;
     }
     if (row.key !== key) {
@@ -175,20 +208,23 @@ export class Table {
       row.key = key;
     }
     if (row.entry !== current) {
-      show(value, current.value.slice(0, SHOWN));
-      revision.textContent = current.revision;
+      show(value, cut(current.value, SHOWN));
+      revision.textContent = `${current.revision}`;
       lease.textContent = current.lease;
+      if (current.lease) {
+        element("keys").classList.add("leases");
+      }
       row.entry = current;
     }
     const isFresh = current.changed > 0 && now - current.changed < FRESH;
     row.element.classList.toggle("fresh", isFresh);
-    row.element.setAttribute("aria-selected", key === this.#chosen);
+    row.element.setAttribute("aria-selected", `${key === this.#chosen}`);
     return isFresh;
   }
 
   /** Shows all that is known of the chosen key. */
   #describe() {
-    const chosen = this.#entries.get(this.#chosen);
+    const chosen = this.#chosen === null ? undefined : this.#entries.get(this.#chosen);
     const detail = element("detail");
     detail.hidden = this.#chosen === null;
     const row = this.#rows.find((row) => this.#chosen !== null && row.key === this.#chosen);
@@ -197,33 +233,37 @@ export class Table {
     } else {
       this.#scroller.removeAttribute("aria-activedescendant");
     }
-    if (detail.hidden || detail.entry === (chosen ?? this.#chosen)) {
+    if (this.#chosen === null || this.#described === (chosen ?? this.#chosen)) {
       return;
     }
-    detail.entry = chosen ?? this.#chosen;
+    this.#described = chosen ?? this.#chosen;
     show(element("detail-key"), this.#chosen);
     show(element("detail-value"), chosen?.value ?? "");
     const length = (chosen?.length ?? 0).toLocaleString("en");
     const isCut = chosen && chosen.value.length < chosen.length;
-    const cut = isCut ? `, of which the first ${chosen.value.length} are shown` : "";
-    element("detail-length").textContent = chosen ? `${length} bytes${cut}` : "the key is deleted";
-    element("detail-revision").textContent = chosen?.revision ?? "";
+    const rest = isCut ? `, of which the first ${chosen.value.length} are shown` : "";
+    element("detail-length").textContent = chosen ? `${length} bytes${rest}` : "the key is deleted";
+    element("detail-revision").textContent = `${chosen?.revision ?? ""}`;
     element("detail-lease").textContent = chosen?.lease || "none";
   }
 
+  /** @param {string | null} key */
   #choose(key) {
     this.#chosen = key;
     this.#schedule();
   }
 
+  /** @param {MouseEvent} event */
   #click(event) {
-    const clicked = event.target.closest(".row");
+    const clicked = /** @type {Element} */ (event.target).closest(".row");
     const key = this.#rows.find((row) => row.element === clicked)?.key ?? null;
     this.#choose(key === this.#chosen ? null : key);
   }
 
+  /** @param {KeyboardEvent} event */
   #press(event) {
     const screen = Math.max(1, Math.floor(this.#scroller.clientHeight / this.#rowHeight) - 2);
+    /** @type {Record<string, number>} */
     const steps = { ArrowDown: 1, ArrowUp: -1, PageDown: screen, PageUp: -screen, Home: -Infinity, End: Infinity };
     if (event.key === "Escape") {
       this.#choose(null);
@@ -236,11 +276,14 @@ export class Table {
 
   /** The place of the chosen key, or the one before the first in view. */
   #place() {
-    const place = this.#order.indexOf(this.#chosen);
+    const place = this.#chosen === null ? -1 : this.#order.indexOf(this.#chosen);
     return place >= 0 ? place : Math.ceil(this.#scroller.scrollTop / this.#rowHeight) - 1;
   }
 
-  /** Chooses the key at a place, and scrolls until it is in view. */
+  /**
+   * Chooses the key at a place, and scrolls until it is in view.
+   * @param {number} place
+   */
   #reveal(place) {
     const top = place * this.#rowHeight;
     const bottom = top + this.#rowHeight + this.#headHeight - this.#scroller.clientHeight;

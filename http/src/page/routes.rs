@@ -4,112 +4,105 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 
 use axum::Router;
-use axum::extract::{Query, Request, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
-use axum::middleware::{self, Next};
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
+use axum::middleware::map_response;
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use kvwatch::Bookmark;
-use kvwatch_etcd::KeyRange;
 use serde::Deserialize;
 use tokio::sync::{Semaphore, watch};
 
 use super::feed::Feed;
-use super::guard::{Guard, Refusal};
-use super::hosts::Hosts;
+use super::labels::Labels;
 use super::monitor::Monitor;
-use crate::store::Store;
+use super::store::{Refusal, Store};
+
+/// The most pages that are open at a time. Each takes some memory.
+const PAGES: usize = 100;
 
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const JS: &str = "text/javascript; charset=utf-8";
+const SVG: &str = "image/svg+xml";
 
 /// The files beside the page, which have nothing of the store.
 const FILES: [(&str, &str, &str); 6] = [
-    ("/page.css", CSS, include_str!("page/page.css")),
-    ("/page.js", JS, include_str!("page/page.js")),
-    ("/table.js", JS, include_str!("page/table.js")),
-    ("/load.js", JS, include_str!("page/load.js")),
-    ("/text.js", JS, include_str!("page/text.js")),
-    ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
+    ("/page.css", CSS, include_str!("../../page/page.css")),
+    ("/page.js", JS, include_str!("../../page/page.js")),
+    ("/table.js", JS, include_str!("../../page/table.js")),
+    ("/load.js", JS, include_str!("../../page/load.js")),
+    ("/text.js", JS, include_str!("../../page/text.js")),
+    ("/icon.svg", SVG, include_str!("../../page/icon.svg")),
 ];
 
-/// For every answer. Nothing of another host is loaded, no other page can embed this one or its data, and
-/// nothing stays in the browser's cache.
-const HEADERS: [(header::HeaderName, &str); 6] = [
+/// For every response. The page loads nothing from another host, no other page can embed it or its data, and
+/// nothing stays in a cache or in the buffer of a proxy.
+const HEADERS: [(HeaderName, &str); 7] = [
     (
         header::CONTENT_SECURITY_POLICY,
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
     ),
     (
-        header::HeaderName::from_static("cross-origin-resource-policy"),
+        HeaderName::from_static("cross-origin-resource-policy"),
         "same-origin",
     ),
     (
-        header::HeaderName::from_static("cross-origin-opener-policy"),
+        HeaderName::from_static("cross-origin-opener-policy"),
         "same-origin",
     ),
+    (HeaderName::from_static("x-accel-buffering"), "no"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::REFERRER_POLICY, "no-referrer"),
-    (header::CACHE_CONTROL, "no-store"),
+    (header::CACHE_CONTROL, "no-store, no-transform"),
 ];
 
-/// What the answers need while the page is open.
-pub(super) struct Shared {
-    pub(super) guard: Guard,
-    pub(super) store: Arc<Store>,
-    pub(super) monitor: Monitor,
+/// What the responses need while the page is open.
+struct Shared<S> {
+    store: S,
+    monitor: Monitor,
     /// A permit for each page that may be opened.
-    pub(super) pages: Arc<Semaphore>,
+    pages: Arc<Semaphore>,
     /// Fails once the page is closed.
-    pub(super) closed: watch::Receiver<()>,
+    closed: watch::Receiver<()>,
 }
 
-/// Everything that a browser can ask for.
-pub(super) fn of(shared: Weak<Shared>, hosts: Hosts) -> Router {
+/// Returns the routes of the page, and a future that keeps it open. The caller checks the `Host` header.
+///
+/// Dropping the future ends all streams, and releases the store even if a browser does not read.
+pub fn open<S: Store>(store: S, labels: Labels) -> (Router, impl Future<Output = Infallible>) {
+    let (open, closed) = watch::channel(());
+    let shared = Arc::new(Shared {
+        store,
+        monitor: Monitor::new(labels),
+        pages: Arc::new(Semaphore::new(PAGES)),
+        closed,
+    });
     let mut routes = Router::new()
-        .route("/", get(page))
-        .route("/events", get(events));
+        .route("/", get(page::<S>))
+        .route("/events", get(events::<S>));
     for (path, kind, text) in FILES {
         let file = async move || ([(header::CONTENT_TYPE, kind)], text);
         routes = routes.route(path, get(file));
     }
-    let check = move |request, next| check_host(hosts.clone(), request, next);
-    routes.layer(middleware::from_fn(check)).with_state(shared)
+    let add_headers = map_response(async |response: Response| (HEADERS, response));
+    let routes = routes.route_layer(add_headers);
+    (routes.with_state(Arc::downgrade(&shared)), async move {
+        let _open = open;
+        shared.monitor.run(&shared.store).await
+    })
 }
 
-/// Refuses requests that name another host, and sets the headers of every answer.
-async fn check_host(hosts: Hosts, request: Request, next: Next) -> Response {
-    let host = request.headers().get(header::HOST);
-    let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
-    // In HTTP/2, connections change the host before it can be read here.
-    let is_readable = request.version() <= Version::HTTP_11;
-    let mut response = if is_readable && hosts.contain(host) {
-        next.run(request).await
-    } else {
-        let remedy =
-            "open the page under the address of --ui, or name this host in --advertise-client-urls";
-        let reason = format!("this server is not called {host:?}: {remedy}\n");
-        (StatusCode::MISDIRECTED_REQUEST, reason).into_response()
-    };
-    for (name, value) in HEADERS {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
-    }
-    response
-}
-
-async fn page(State(shared): State<Weak<Shared>>, headers: HeaderMap) -> Response {
+async fn page<S: Store>(State(shared): State<Weak<Shared<S>>>, headers: HeaderMap) -> Response {
     let Some(shared) = shared.upgrade() else {
         return refuse(Refusal::Closed("the server stops".to_owned()));
     };
-    match shared.guard.check_login(&headers).await {
+    match shared.store.log_in(&headers).await {
         Ok(()) => {
-            let page = include_str!("page/page.html");
+            let page = include_str!("../../page/page.html");
             ([(header::CONTENT_TYPE, HTML)], page).into_response()
         }
         Err(refusal) => refuse(refusal),
@@ -121,12 +114,8 @@ fn refuse(refusal: Refusal) -> Response {
         Refusal::LogIn => {
             let ask = "Basic realm=\"kvwatch\", charset=\"UTF-8\"";
             let reason = "log in with a name and a password of the store\n";
-            (
-                StatusCode::UNAUTHORIZED,
-                [(header::WWW_AUTHENTICATE, ask)],
-                reason,
-            )
-                .into_response()
+            let ask = [(header::WWW_AUTHENTICATE, ask)];
+            (StatusCode::UNAUTHORIZED, ask, reason).into_response()
         }
         Refusal::Denied(reason) => (StatusCode::FORBIDDEN, reason + "\n").into_response(),
         Refusal::Closed(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n").into_response(),
@@ -142,15 +131,15 @@ struct Wanted {
 /// Browsers show no reason if a stream is refused, so it is the only event of a stream.
 fn refused_stream(reason: &str) -> Response {
     let event = Event::default().event("refused");
-    let event = event.json_data(reason).unwrap_or_default();
+    let event = event.data(serde_json::Value::from(reason).to_string());
     let (messages, stream) = flume::bounded::<Result<_, Infallible>>(1);
-    // There is room for it.
+    // The channel is empty.
     let _sent = messages.try_send(Ok(event));
     Sse::new(stream.into_stream()).into_response()
 }
 
-async fn events(
-    State(shared): State<Weak<Shared>>,
+async fn events<S: Store>(
+    State(shared): State<Weak<Shared<S>>>,
     Query(wanted): Query<Wanted>,
     headers: HeaderMap,
 ) -> Response {
@@ -158,9 +147,8 @@ async fn events(
         return refuse(Refusal::Closed("the server stops".to_owned()));
     };
     let prefix = Bytes::from(wanted.prefix);
-    let keys = KeyRange::prefix(prefix.clone());
-    let allowed = match shared.guard.check(&headers, &keys).await {
-        Ok(allowed) => allowed,
+    let viewer = match shared.store.admit(&headers, &prefix).await {
+        Ok(viewer) => viewer,
         Err(Refusal::Denied(reason) | Refusal::Closed(reason)) => return refused_stream(&reason),
         Err(refusal) => return refuse(refusal),
     };
@@ -177,7 +165,7 @@ async fn events(
             store: &shared.store,
             monitor: &shared.monitor,
             prefix,
-            allowed,
+            viewer,
             messages,
         };
         tokio::select! {

@@ -5,8 +5,16 @@
 const PLAIN = /^[ -~]*$/;
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
+/** @type {(number: number, digits: number) => string} */
 const hex = (number, digits) => number.toString(16).padStart(digits, "0");
 
+/** @type {Record<number, string | undefined>} */
+const ESCAPES = { 9: "\\t", 10: "\\n", 13: "\\r" };
+
+/** @param {string} id */
+export const element = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/** @param {string} bytes */
 function decode(bytes) {
   try {
     return utf8.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
@@ -15,7 +23,24 @@ function decode(bytes) {
   }
 }
 
-/** Splits bytes into texts and codes, which take turns. The first is a text. */
+/**
+ * Cuts bytes to at most `length`, between two characters.
+ * @param {string} bytes
+ * @param {number} length
+ */
+export function cut(bytes, length) {
+  let end = length;
+  // A character of UTF-8 has up to three continuation bytes.
+  while (end > length - 3 && (bytes.charCodeAt(end) & 0xc0) === 0x80) {
+    end--;
+  }
+  return bytes.slice(0, end);
+}
+
+/**
+ * Splits bytes into texts and codes, which take turns. The first is a text.
+ * @param {string} bytes
+ */
 export function split(bytes) {
   if (PLAIN.test(bytes)) {
     return [bytes];
@@ -25,20 +50,24 @@ export function split(bytes) {
     const parts = bytes.split(/([^ -~]+)/);
     return parts.map((part, n) => (n % 2 ? part.replace(/[^]/g, (byte) => `\\x${hex(byte.charCodeAt(0), 2)}`) : part));
   }
+  /** @param {string} character */
   const name = (character) => {
-    const code = character.codePointAt(0);
-    const known = { 9: "\\t", 10: "\\n", 13: "\\r" }[code];
-    return known ?? (code < 256 ? `\\x${hex(code, 2)}` : `\\u{${hex(code, 4)}}`);
+    const code = character.codePointAt(0) ?? 0;
+    return ESCAPES[code] ?? (code < 256 ? `\\x${hex(code, 2)}` : `\\u{${hex(code, 4)}}`);
   };
   const parts = text.split(/([\p{C}\p{Zl}\p{Zp}]+)/u);
   return parts.map((part, n) => (n % 2 ? Array.from(part, name).join("") : part));
 }
 
-/** Makes bytes the only content of an element. They never become markup. */
-export function show(element, bytes) {
+/**
+ * Makes bytes the only content of an element. They never become markup.
+ * @param {HTMLElement} target
+ * @param {string} bytes
+ */
+export function show(target, bytes) {
   const parts = split(bytes);
   if (parts.length === 1) {
-    element.textContent = parts[0];
+    target.textContent = parts[0];
     return;
   }
   const nodes = parts.map((part, n) => {
@@ -50,5 +79,5 @@ export function show(element, bytes) {
     code.textContent = part;
     return code;
   });
-  element.replaceChildren(...nodes);
+  target.replaceChildren(...nodes);
 }

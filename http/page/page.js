@@ -5,33 +5,57 @@
 
 import { report } from "./load.js";
 import { Table } from "./table.js";
+import { element } from "./text.js";
 
-// The wait before a stream that was refused is asked for again, in milliseconds.
+// The wait before a refused stream is requested again, in milliseconds.
 const RETRY = 3000;
 // The wait for the next letter of a prefix.
 const TYPING = 200;
 
-const element = (id) => document.getElementById(id);
 const table = new Table();
-const prefix = element("prefix");
+const prefix = /** @type {HTMLInputElement} */ (element("prefix"));
 
+/** @type {EventSource | null} */
 let source = null;
 let retry = 0;
-// The keys that have arrived of a new state.
+/** @type {import("./table.js").Put[]} The keys that have arrived of a new state. */
 let arriving = [];
-// The most keys that the server sends, the number of all, and the last one if there are more.
+// The most keys that the server sends, and the number of all.
 let most = 0;
 let total = 0;
+/** @type {string | null} The last key that is shown, if there are more. */
 let last = null;
+/** @type {string[]} The problems of the store, as last reported. */
+let problems = [];
 
+/**
+ * @param {"live" | "lost"} state
+ * @param {string} text
+ */
 function say(state, text) {
   element("status").className = state;
-  element("status").textContent = text;
+  // Screen readers announce every assignment.
+  if (element("status").textContent !== text) {
+    element("status").textContent = text;
+  }
 }
 
+/** @param {string} reason */
 function complain(reason) {
-  element("problem").textContent = reason;
+  if (element("problem").textContent !== reason) {
+    element("problem").textContent = reason;
+  }
   element("problem").hidden = reason === "";
+}
+
+/** A connected page is live only if the store works. */
+function sayConnected() {
+  complain(problems.join("\n"));
+  if (problems.length === 0) {
+    say("live", "live");
+  } else {
+    say("lost", "unhealthy");
+  }
 }
 
 function count() {
@@ -45,6 +69,7 @@ function connect() {
   source?.close();
   const current = new EventSource(`events?${new URLSearchParams({ prefix: prefix.value })}`);
   source = current;
+  /** @type {(name: string, take: (data: any) => void) => void} */
   const on = (name, take) =>
     current.addEventListener(name, (event) => {
       if (source === current) {
@@ -53,7 +78,7 @@ function connect() {
     });
   current.onopen = () => {
     arriving = [];
-    say("live", "live");
+    sayConnected();
   };
   current.onerror = () => {
     say("lost", "reconnecting");
@@ -69,10 +94,9 @@ function connect() {
     arriving = arriving.concat(rows);
   });
   on("ready", (isCut) => {
-    last = isCut ? arriving.at(-1)[0] : null;
+    last = isCut ? (arriving.at(-1)?.[0] ?? null) : null;
     table.replace(arriving);
     arriving = [];
-    complain("");
     count();
   });
   on("changes", (rows) => {
@@ -83,7 +107,11 @@ function connect() {
       connect();
     }
   });
-  on("report", report);
+  on("report", (data) => {
+    problems = data.problems;
+    sayConnected();
+    report(data);
+  });
   on("refused", (reason) => {
     current.close();
     complain(reason);

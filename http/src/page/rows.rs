@@ -3,9 +3,6 @@
 //! They are bytes, and JSON has only text: each byte becomes the character with its number. The page orders
 //! keys as the store does, tells all of them apart, and decodes only those that it shows.
 
-use kvwatch::EventRef;
-use kvwatch_etcd::record;
-use kvwatch_etcd::wire::mvccpb::KeyValue;
 use serde::Serialize;
 
 /// The bytes of a value that the page gets.
@@ -14,29 +11,29 @@ const VALUE_BYTES: usize = 512;
 /// A key, and its state if it exists.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-pub(super) enum Row {
-    /// The key, the begin of its value, the length of the whole value, its revision, and its lease in
+pub enum Row {
+    /// The key, the start of its value, the length of the whole value, its revision, and its lease in
     /// hexadecimal, as `etcdctl` prints it. Without a lease it is empty.
-    Exists(String, String, usize, i64, String),
+    Exists(String, String, usize, u64, String),
+    /// The key alone.
     Deleted([String; 1]),
 }
 
 impl Row {
-    pub(super) fn of(kv: &KeyValue) -> Self {
-        let lease = match kv.lease {
+    /// A key that exists. Lease 0 means none.
+    #[must_use]
+    pub fn put(key: &[u8], value: &[u8], revision: u64, lease: i64) -> Self {
+        let lease = match lease {
             0 => String::new(),
             lease => format!("{lease:016x}"),
         };
-        let value = text(begin(&kv.value));
-        Self::Exists(text(&kv.key), value, kv.value.len(), kv.mod_revision, lease)
+        Self::Exists(text(key), text(begin(value)), value.len(), revision, lease)
     }
 
-    pub(super) fn of_event(event: EventRef<'_>) -> Self {
-        let kv = |value| record::decode(event.key_bytes(), value);
-        match event.value_bytes().and_then(kv) {
-            Some(kv) => Self::of(&kv),
-            None => Self::Deleted([text(event.key())]),
-        }
+    /// A key that was deleted.
+    #[must_use]
+    pub fn delete(key: &[u8]) -> Self {
+        Self::Deleted([text(key)])
     }
 }
 
@@ -45,7 +42,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 /// The first bytes of a value, without a part of a character at their end.
-fn begin(value: &[u8]) -> &[u8] {
+pub(super) fn begin(value: &[u8]) -> &[u8] {
     if value.len() <= VALUE_BYTES {
         return value;
     }
@@ -58,15 +55,8 @@ fn begin(value: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    fn json(key: &'static [u8], value: &[u8], lease: i64) -> String {
-        let kv = KeyValue {
-            key: key.into(),
-            value: value.to_vec().into(),
-            mod_revision: 7,
-            lease,
-            ..KeyValue::default()
-        };
-        serde_json::to_string(&Row::of(&kv)).unwrap()
+    fn json(key: &[u8], value: &[u8], lease: i64) -> String {
+        serde_json::to_string(&Row::put(key, value, 7, lease)).unwrap()
     }
 
     #[test]

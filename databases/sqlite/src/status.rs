@@ -1,0 +1,73 @@
+//! What a database has of this crate, for the `kvwatch` command. It is no part of the public API.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use crate::error::{Doing as _, Error};
+use crate::schema::query;
+use crate::settings::Settings;
+use crate::state::{self, Health, Position};
+use crate::{install, read_only};
+
+/// The tables of a database, and the state of its log.
+#[derive(Debug)]
+pub struct Status {
+    /// The tables of the application.
+    pub tables: Vec<String>,
+    /// The watched tables. A migration may have dropped some.
+    pub watched: Vec<WatchedTable>,
+    /// Whether the database has any table or trigger of this crate.
+    pub is_installed: bool,
+    /// Whether another release has written the log, in another format.
+    pub has_other_format: bool,
+    /// The number of rows in the log. `None` if it is missing or damaged.
+    pub log_rows: Option<u64>,
+}
+
+/// A table whose changes are to be logged.
+#[derive(Debug)]
+pub struct WatchedTable {
+    /// Its name.
+    pub name: String,
+    /// The chosen columns. `None` for all.
+    pub columns: Option<Vec<String>>,
+    /// Whether it has its triggers. A migration may drop them.
+    pub has_triggers: bool,
+}
+
+impl Status {
+    /// Reads the status. Like [`ReadOnly`](crate::ReadOnly), it writes nothing and creates no file.
+    ///
+    /// # Errors
+    /// [`File`](Error::File) if there is no such file, and [`Sqlite`](Error::Sqlite) if SQLite cannot read it.
+    pub fn read(path: &Path) -> Result<Self, Error> {
+        read_only::read(path, |it| Self::of(it).doing("read the database"))
+    }
+
+    fn of(connection: &Connection) -> rusqlite::Result<Self> {
+        let own = state::tables(connection)?;
+        let sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*' ORDER BY name";
+        let mut tables: Vec<String> = query(connection, sql, [], |row| row.get(0))?;
+        tables.retain(|table| !own.contains(table));
+        let triggers = install::existing(connection)?;
+        let choices = Settings::salvage(connection, Settings::default())?.tables;
+        let watched = choices.into_iter().map(|choice| {
+            let insert = format!("kvwatch_insert_{}", choice.table);
+            WatchedTable {
+                has_triggers: triggers.iter().any(|(name, _)| *name == insert),
+                name: choice.table,
+                columns: choice.columns,
+            }
+        });
+        let health = Health::check(connection)?;
+        let log = (health == Health::Intact).then(|| Position::read(connection));
+        Ok(Self {
+            tables,
+            watched: watched.collect(),
+            is_installed: !own.is_empty() || !triggers.is_empty(),
+            has_other_format: matches!(health, Health::OtherFormat(_)),
+            log_rows: log.transpose()?.map(|log| log.last.abs_diff(log.floor)),
+        })
+    }
+}

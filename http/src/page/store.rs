@@ -1,0 +1,83 @@
+//! What the page needs from the program that serves it.
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use kvwatch::{Bookmark, EventRef, Hub};
+
+use super::rows::Row;
+
+/// The most keys that a browser gets. The page asks for a longer prefix if there are more.
+pub const KEYS: usize = 50_000;
+
+/// The keys that a page shows, and who may see them.
+pub trait Store: Send + Sync + 'static {
+    /// A browser that was admitted.
+    type Viewer: Send + Sync;
+    /// The position in a read of keys.
+    type Cursor: Send;
+
+    /// Returns the hub that has the changes of the keys.
+    fn hub(&self) -> Hub;
+
+    /// Checks that the sender of these headers may open the page.
+    fn log_in(&self, headers: &HeaderMap) -> impl Future<Output = Result<(), Refusal>> + Send;
+
+    /// Checks that the sender of these headers may read the keys with this prefix.
+    fn admit(
+        &self,
+        headers: &HeaderMap,
+        prefix: &Bytes,
+    ) -> impl Future<Output = Result<Self::Viewer, Refusal>> + Send;
+
+    /// Fails once a viewer may no longer read its keys.
+    fn check(&self, viewer: &Self::Viewer) -> impl Future<Output = Result<(), Refusal>> + Send;
+
+    /// Begins to read the current keys with this prefix.
+    fn begin(
+        &self,
+        prefix: &Bytes,
+    ) -> impl Future<Output = Result<Keys<Self::Cursor>, Refusal>> + Send;
+
+    /// Reads the next keys. Returns `None` if the store no longer has the state that the read began with.
+    fn read(
+        &self,
+        cursor: Self::Cursor,
+    ) -> impl Future<Output = Result<Option<Part<Self::Cursor>>, Refusal>> + Send;
+
+    /// Converts an event. Returns `None` if the page must not show its key.
+    fn row(&self, event: EventRef<'_>) -> Option<Row>;
+
+    /// Lists the reasons why the store does not work normally.
+    fn problems(&self) -> Vec<String>;
+}
+
+/// The start of a read of keys.
+#[derive(Debug)]
+pub struct Keys<C> {
+    /// The state that is read.
+    pub bookmark: Bookmark,
+    /// The number of keys.
+    pub count: u64,
+    /// The position before the first key.
+    pub cursor: C,
+}
+
+/// Some keys, in order.
+#[derive(Debug)]
+pub struct Part<C> {
+    /// The keys and their values.
+    pub rows: Vec<Row>,
+    /// The position after them. `None` after the last key.
+    pub rest: Option<C>,
+}
+
+/// Why a browser sees nothing.
+#[derive(Debug)]
+pub enum Refusal {
+    /// A name and a password are missing or wrong.
+    LogIn,
+    /// The user lacks the permission for these keys.
+    Denied(String),
+    /// Nobody sees the store now, for this reason.
+    Closed(String),
+}

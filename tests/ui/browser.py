@@ -1,0 +1,27 @@
+"""Headless Chromium, shared by all tests."""
+
+import atexit
+import functools
+import os
+import shutil
+
+from selenium import webdriver
+
+from processes import LIMIT
+
+
+@functools.cache
+def browser():
+    options = webdriver.ChromeOptions()
+    options.binary_location = shutil.which("chromium") or shutil.which("google-chrome") or ""
+    for argument in ["headless", "disable-gpu", "disable-quic", "no-first-run", "disable-background-networking",
+                     "disable-component-update", "disable-sync", "window-size=1280,900"]:
+        options.add_argument(f"--{argument}")
+    if os.geteuid() == 0:
+        # Chromium does not start as root otherwise.
+        options.add_argument("--no-sandbox")
+    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+    driver = webdriver.Chrome(options, webdriver.ChromeService(shutil.which("chromedriver")))
+    driver.set_script_timeout(LIMIT)
+    atexit.register(driver.quit)
+    return driver

@@ -1,0 +1,148 @@
+"""The programs under test and beside them. Each runs on loopback, in a temporary directory."""
+
+import contextlib
+import json
+import os
+import pathlib
+import queue
+import re
+import shutil
+import socket
+import sqlite3
+import subprocess
+import tempfile
+import threading
+import time
+import unittest
+
+# After this many seconds a condition fails that does not come true.
+LIMIT = 60
+PROGRAMS = pathlib.Path(os.environ.get("PROGRAMS", "target/debug")).resolve()
+KVWATCH = str(PROGRAMS / "kvwatch")
+
+
+def eventually(condition, explain=lambda: ""):
+    deadline = time.monotonic() + LIMIT
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"never happened: {explain()}"
+        time.sleep(0.02)
+    return result
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]
+
+
+def is_listening(port):
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", port)) == 0
+
+
+class Process:
+    """A program whose output is read line by line."""
+
+    def __init__(self, *line, env=None, stdout=subprocess.PIPE):
+        self.process = subprocess.Popen(
+            [str(word) for word in line], stdout=stdout, stderr=subprocess.PIPE, env={**os.environ, **(env or {})}
+        )
+        self.lines, self.messages = queue.Queue(), []
+        pipes = [(self.process.stderr, self.messages.append)]
+        if stdout == subprocess.PIPE:
+            pipes.append((self.process.stdout, self.lines.put))
+        self.readers = [threading.Thread(target=self._read, args=pipe, daemon=True) for pipe in pipes]
+        for reader in self.readers:
+            reader.start()
+
+    @staticmethod
+    def _read(pipe, take):
+        with pipe:
+            for line in pipe:
+                take(line.decode())
+
+    def line(self):
+        try:
+            return self.lines.get(timeout=LIMIT)
+        except queue.Empty:
+            raise AssertionError(f"no more output: {self.messages}") from None
+
+    def json(self, *fields):
+        line = json.loads(self.line())
+        return tuple(line.get(field) for field in fields)
+
+    def says(self, pattern):
+        return eventually(lambda: re.search(pattern, "".join(self.messages)), lambda: self.messages)
+
+    def wait(self):
+        status = self.process.wait(LIMIT)
+        for reader in self.readers:
+            reader.join()
+        return status
+
+    def terminate(self):
+        self.process.terminate()
+        return self.wait()
+
+    def kill(self):
+        self.process.kill()
+        self.wait()
+
+
+class CommandTest(unittest.TestCase):
+    """Each test has a database with the tables `settings` and `users`."""
+
+    def setUp(self):
+        self.directory = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.file = self.directory / "my app.db"
+        self.sql("PRAGMA journal_mode = WAL")
+        self.sql("CREATE TABLE settings(name TEXT PRIMARY KEY, value)")
+        self.sql("CREATE TABLE users(id INTEGER PRIMARY KEY, name, password)")
+
+    def connect(self, file=None):
+        return contextlib.closing(sqlite3.connect(file or self.file, timeout=LIMIT, isolation_level=None))
+
+    def sql(self, statement, *parameters):
+        with self.connect() as connection:
+            return connection.execute(statement, parameters).fetchall()
+
+    def set(self, name, value):
+        self.sql("REPLACE INTO settings VALUES(?, ?)", name, value)
+
+    def copy(self, source, target):
+        """Backs a database up, or restores it."""
+        with self.connect(source) as reader, self.connect(target) as writer:
+            reader.backup(writer)
+
+    def start(self, *line, **options):
+        process = Process(*line, **options)
+        self.addCleanup(process.kill)
+        return process
+
+    def kvwatch(self, *arguments, status=0):
+        """Runs the command to its end, and returns all that it has written."""
+        done = subprocess.run([KVWATCH, *map(str, arguments)], capture_output=True, text=True, timeout=LIMIT)
+        self.assertEqual(done.returncode, status, done.stderr)
+        return done.stdout + done.stderr
+
+    def tail(self, *arguments, **options):
+        tail = self.start(KVWATCH, "tail", *arguments, **options)
+        tail.says("watching")
+        return tail
+
+    def serve(self, *arguments, port=0, **options):
+        server = self.start(KVWATCH, "serve", *arguments, "--listen", port, **options)
+        server.url = re.fullmatch(r"listening on (\S+)/\n", server.line())[1]
+        return server
+
+    def nginx(self, upstream):
+        """Starts nginx with its default proxy settings, and returns its URL."""
+        port, config = free_port(), self.directory / "nginx.conf"
+        paths = "".join(f"{name}_temp_path temp;" for name in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
+        config.write_text(f"""
+            daemon off; master_process off; pid nginx.pid; events {{}}
+            http {{ access_log off; {paths} server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass {upstream}; }} }} }}
+        """)
+        program = shutil.which("nginx") or "/usr/sbin/nginx"
+        nginx = self.start(program, "-e", "stderr", "-p", self.directory, "-c", config)
+        eventually(lambda: is_listening(port), lambda: nginx.messages)
+        return f"http://127.0.0.1:{port}"
