@@ -1,49 +1,16 @@
-//! Browsers that watch a prefix, over server-sent events:
+//! A hub for browsers and scripts, over server-sent events:
 //!
 //! ```text
 //! cargo run --example sse --features web -- 127.0.0.1:8080
-//! curl -N http://127.0.0.1:8080/watch/clock/
+//! curl -N 'http://127.0.0.1:8080/v1/watch?prefix=clock/'
 //! ```
 
 use std::error::Error;
 use std::{env, thread, time::Duration};
 
-use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::{BoxError, Router, response::IntoResponse, routing::get};
-use futures::{StreamExt, future::ready, stream};
-use kvwatch::{Builder, Change, Hub, Selector, WatchOptions};
-
-async fn watch(
-    State(hub): State<Hub>,
-    Path(prefix): Path<String>,
-    headers: HeaderMap,
-) -> Result<impl IntoResponse, (StatusCode, String)> {
-    // A browser that has lost the connection sends the last id, and goes on after it. To go on after a
-    // restart of this program too, keep a lineage and a log, as the example `replay` does.
-    let last = headers
-        .get("last-event-id")
-        .map(|id| id.to_str().unwrap_or_default().parse());
-    let options = match last {
-        None => WatchOptions::new(),
-        Some(Ok(bookmark)) => WatchOptions::new().after(bookmark),
-        Some(Err(error)) => return Err((StatusCode::BAD_REQUEST, format!("{error}"))),
-    };
-    // Refused if the store no longer has what came after the id, or has lost what came before it.
-    let watcher = hub.watch_with(Selector::prefix(prefix), options);
-    let watcher = watcher.map_err(|error| (StatusCode::GONE, error.to_string()))?;
-    // The first message has only an id, so that a browser which loses the connection now misses nothing.
-    let start = Event::default().id(watcher.bookmark().to_string());
-    // Each other message is a whole transaction, so no id is in the middle of one.
-    let messages = watcher.transactions().map(|received| {
-        let events = received?;
-        let id = events[0].bookmark().to_string();
-        Ok::<_, BoxError>(Event::default().id(id).json_data(events)?)
-    });
-    let messages = stream::once(ready(Ok(start))).chain(messages);
-    Ok(Sse::new(messages).keep_alive(KeepAlive::default()))
-}
+use kvwatch::{Builder, Change};
+use kvwatch_http::{Feed, Listener};
+use tokio::net::TcpListener;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -57,8 +24,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     });
 
-    let app = Router::new().route("/watch/{*prefix}", get(watch));
-    let listener = tokio::net::TcpListener::bind(address).await?;
+    let app: axum::Router = Feed::new(hub).public();
+    let listener = TcpListener::bind(address).await?;
     println!("listening on http://{}", listener.local_addr()?);
-    Ok(axum::serve(listener, app.with_state(hub)).await?)
+    Ok(axum::serve(Listener::new(listener), app).await?)
 }

@@ -3,7 +3,7 @@
 mod config_reload;
 mod controller;
 #[cfg(feature = "web")]
-mod flags_redb;
+mod flags;
 mod lock_wait;
 mod pages;
 mod quickstart;

@@ -130,7 +130,7 @@ mod servers {
         let last = last.map_or(String::new(), |id| format!("Last-Event-ID: {id}\r\n"));
         write!(
             stream,
-            "GET /watch/clock/ HTTP/1.1\r\nHost: {address}\r\n{last}\r\n"
+            "GET /v1/watch?prefix=clock/ HTTP/1.1\r\nHost: {address}\r\n{last}\r\n"
         )
         .unwrap();
         let lines = BufReader::new(stream).lines().map(|line| line.unwrap());
