@@ -77,13 +77,19 @@ impl<S: Store> Feed<'_, S> {
 
     async fn send_all(&self, mut last: Option<Bookmark>) -> Result<Infallible, End> {
         let (hub, mut reports) = (self.store.hub(), self.monitor.reports());
+        let wanted = Selector::prefix(&self.prefix);
+        // The hub of a relay refuses keys that it does not follow.
+        let watched = match hub.followed_keys() {
+            followed if followed.covers(&wanted) => &wanted,
+            followed => followed,
+        };
         loop {
             let after = match last.take() {
                 Some(last) => last,
                 None => self.send_state().await?,
             };
             let options = WatchOptions::new().after(after);
-            match hub.watch_with(Selector::prefix(self.prefix.clone()), options) {
+            match hub.watch_with(watched, options) {
                 Ok(watcher) => self.send_changes(&hub, watcher, &mut reports).await?,
                 Err(WatchError::Closed(_)) => return Err(End::Quiet),
                 Err(
@@ -141,7 +147,7 @@ impl<S: Store> Feed<'_, S> {
         reports: &mut Reports,
     ) -> Result<(), End> {
         self.monitor.labels.insert(&watcher, Client::Page);
-        let visible = watcher.selector().clone();
+        let visible = Selector::prefix(&self.prefix);
         let mut next = Instant::now();
         loop {
             let ready = async {
@@ -175,7 +181,8 @@ impl<S: Store> Feed<'_, S> {
 
     /// Sends the newest state of each changed key in parts, and returns the last part.
     async fn send_parts(&self, batch: &Batch<'_>) -> Result<Vec<Row>, End> {
-        let newest: BTreeMap<_, _> = batch.iter().map(|event| (event.key(), event)).collect();
+        let events = batch.iter().filter(|it| it.key().starts_with(&self.prefix));
+        let newest: BTreeMap<_, _> = events.map(|event| (event.key(), event)).collect();
         let mut newest = newest.into_values();
         loop {
             let part = newest.by_ref().take(PART);
