@@ -85,6 +85,15 @@ pub const PACKAGES: &[(&str, Layers)] = &[
     ),
     ("http", &["server client", "page protocol"]),
     (
+        "cli",
+        &[
+            "serve tail triggers",
+            "source stop",
+            "database",
+            "args error terminal",
+        ],
+    ),
+    (
         "server",
         &[
             "cli",

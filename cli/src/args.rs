@@ -1,0 +1,103 @@
+//! The command line.
+
+use std::path::PathBuf;
+
+use clap::{Args, Parser};
+
+const CREDENTIALS: &str = "\
+Credentials of the source:
+  KVWATCH_TOKEN                              the token of a kvwatch server
+  ETCDCTL_USER, ETCDCTL_PASSWORD             a user of etcd
+  ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY  certificate files for etcds://";
+
+/// Follow a SQLite file, an etcd cluster or a kvwatch server.
+#[derive(Debug, Parser)]
+#[command(name = "kvwatch", version)]
+pub(crate) enum Command {
+    /// Print each change: readable on a terminal, and as JSON lines in a pipe
+    #[command(after_help = CREDENTIALS)]
+    Tail(Tail),
+    /// Serve keys and their changes over HTTP, with a live page
+    #[command(after_help = CREDENTIALS)]
+    Serve(Serve),
+    /// Add triggers and a log to a SQLite file, so that no change is missed
+    Install(Install),
+    /// Show the tables of a SQLite file, and which of them have triggers
+    Status {
+        /// The database
+        file: PathBuf,
+    },
+    /// Remove the triggers and the log from a SQLite file
+    Remove(Remove),
+}
+
+/// What to follow.
+#[derive(Debug, Args)]
+pub(crate) struct Keys {
+    /// A SQLite file, etcd://HOST:PORT[,HOST:PORT], etcds://HOST:PORT, or the http(s):// URL of a kvwatch server
+    pub(crate) source: PathBuf,
+    /// Follow this table. May be repeated
+    #[arg(long = "table", value_name = "NAME")]
+    pub(crate) tables: Vec<String>,
+    /// Follow the keys that start with this text. May be repeated
+    #[arg(long = "prefix", value_name = "TEXT")]
+    pub(crate) prefixes: Vec<String>,
+}
+
+impl Keys {
+    /// Whether the user has named any table or prefix.
+    pub(crate) fn are_named(&self) -> bool {
+        !self.tables.is_empty() || !self.prefixes.is_empty()
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Tail {
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+    /// Print the current keys first, and again whenever changes are missing
+    #[arg(long)]
+    pub(crate) state: bool,
+    /// Keep the position in this file, and resume from it
+    #[arg(long, value_name = "FILE")]
+    pub(crate) position: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Serve {
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+    /// The address. One that other machines reach needs --token-file
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8080")]
+    pub(crate) listen: String,
+    /// Admit only clients that send the token in this file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Also answer under this host name. May be repeated
+    #[arg(long = "allow-host", value_name = "NAME")]
+    pub(crate) hosts: Vec<String>,
+    /// Let pages of this origin watch, such as http://localhost:3000. May be repeated
+    #[arg(long = "allow-origin", value_name = "URL")]
+    pub(crate) origins: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Install {
+    /// The database
+    pub(crate) file: PathBuf,
+    /// Log the changes of this table. May be repeated
+    #[arg(long = "table", value_name = "NAME")]
+    pub(crate) tables: Vec<String>,
+    /// Log only the primary key and these columns of one table, to keep secrets and blobs out
+    #[arg(long, value_name = "A,B", value_delimiter = ',', requires = "tables")]
+    pub(crate) columns: Option<Vec<String>>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Remove {
+    /// The database
+    pub(crate) file: PathBuf,
+    /// Remove only the triggers of this table. May be repeated
+    #[arg(long = "table", value_name = "NAME")]
+    pub(crate) tables: Vec<String>,
+}

@@ -1,0 +1,136 @@
+//! The tables of a SQLite file, and its errors in the terms of this command.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use kvwatch_sqlite::Error as SqliteError;
+use kvwatch_sqlite::rusqlite::ErrorCode;
+use kvwatch_sqlite::status::{Status, WatchedTable};
+
+use crate::error::Error;
+use crate::terminal::quote;
+
+/// The most tables that a message lists.
+const LISTED: usize = 20;
+
+/// A SQLite file, as it was when it was inspected.
+pub(crate) struct Database<'a> {
+    pub(crate) path: &'a Path,
+    pub(crate) status: Status,
+}
+
+impl<'a> Database<'a> {
+    /// Reads the tables of a file. Writes nothing, and creates no file.
+    pub(crate) fn inspect(path: &'a Path) -> Result<Self, Error> {
+        let name = path.display();
+        let remedy = "name an existing SQLite file, etcd://HOST:PORT or http://HOST:PORT";
+        match path.metadata() {
+            Ok(found) if found.is_file() => {}
+            Ok(_) => return Err(format!("{name} is no regular file: {remedy}").into()),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let text = format!("{name} does not exist: {remedy}");
+                return Err(Error::Unavailable(text));
+            }
+            Err(error) => return Err(format!("{name}: {error}").into()),
+        }
+        let status = Status::read(path).map_err(|error| explain(path, &[], &error))?;
+        Ok(Self { path, status })
+    }
+
+    /// Returns the name of a table as it was created: SQLite ignores the case, and keys do not.
+    pub(crate) fn spell(&self, table: &str) -> String {
+        let mut tables = self.status.tables.iter();
+        let found = tables.find(|name| name.eq_ignore_ascii_case(table));
+        found.map_or(table, String::as_str).to_owned()
+    }
+
+    pub(crate) fn watched(&self, table: &str) -> Option<&WatchedTable> {
+        let mut watched = self.status.watched.iter();
+        watched.find(|watched| watched.name.eq_ignore_ascii_case(table))
+    }
+
+    pub(crate) fn watched_names(&self) -> Vec<String> {
+        let watched = self.status.watched.iter();
+        watched.map(|watched| watched.name.clone()).collect()
+    }
+
+    /// Returns the command that installs the triggers of these tables.
+    pub(crate) fn install_command(&self, tables: &[String]) -> String {
+        let flags = tables.iter().map(|it| format!(" --table {}", quote(it)));
+        let file = quote(self.path.display());
+        format!("kvwatch install {file}{}", String::from_iter(flags))
+    }
+
+    pub(crate) fn no_table_named(&self) -> Error {
+        format!("name a table with --table: {}", list(&self.status.tables)).into()
+    }
+
+    pub(crate) fn explain(&self, error: &SqliteError) -> Error {
+        explain(self.path, &self.status.tables, error)
+    }
+}
+
+fn list(tables: &[String]) -> String {
+    match tables.split_at(tables.len().min(LISTED)) {
+        ([], _) => "the database has no tables yet".to_owned(),
+        (all, []) => format!("the database has {}", all.join(", ")),
+        (first, rest) => format!(
+            "the database has {} and {} more, which `kvwatch status` lists",
+            first.join(", "),
+            rest.len()
+        ),
+    }
+}
+
+/// Whether the user lacks the permission to write the database or the files beside it.
+pub(crate) fn is_denied(error: &SqliteError) -> bool {
+    use ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+
+    match error {
+        SqliteError::File { source, .. } => {
+            matches!(source.kind(), PermissionDenied | ReadOnlyFilesystem)
+        }
+        _ => matches!(
+            code(error),
+            Some(ErrorCode::ReadOnly | ErrorCode::CannotOpen)
+        ),
+    }
+}
+
+fn code(error: &SqliteError) -> Option<ErrorCode> {
+    match error {
+        SqliteError::Sqlite { source, .. } => source.sqlite_error_code(),
+        _ => None,
+    }
+}
+
+/// Replaces the remedies that name functions of the library.
+fn explain(path: &Path, tables: &[String], error: &SqliteError) -> Error {
+    let reason = match error {
+        SqliteError::NoSuchTable { table } => format!("no table `{table}`: {}", list(tables)),
+        SqliteError::TooLarge { table, limit } => format!(
+            "with table `{table}`, the rows exceed the {} MiB of the read-only mode: use `kvwatch install`",
+            limit >> 20
+        ),
+        SqliteError::TooManyColumns { table, columns } => format!(
+            "table `{table}` has {columns} columns, too many for the log: choose some with `kvwatch install --columns`"
+        ),
+        SqliteError::MaybeRenamed { missing, table } => format!(
+            "table `{missing}` has chosen columns and is missing, so `{table}` may be its new name: choose the \
+             columns with --columns, or give the choice up with `kvwatch remove --table`"
+        ),
+        SqliteError::InUse => {
+            "a program follows the database, such as `kvwatch tail` or `kvwatch serve`: stop it first".to_owned()
+        }
+        _ if code(error) == Some(ErrorCode::NotADatabase) => {
+            "this is no SQLite database, or an encrypted one: check the path".to_owned()
+        }
+        _ if is_denied(error) => format!("{error}: check the permissions of the file and its directory"),
+        _ => error.to_string(),
+    };
+    let text = format!("{}: {reason}", path.display());
+    match error.is_retryable() {
+        true => Error::Unavailable(text),
+        false => Error::Failed(text),
+    }
+}

@@ -1,0 +1,68 @@
+//! The `kvwatch` command.
+//!
+//! ```text
+//!   args        the command line
+//!   tail        prints changes
+//!   serve       serves them over HTTP, with a page
+//!     source      a hub for a SQLite file, an etcd cluster or a kvwatch server
+//!     stop        SIGINT and SIGTERM
+//!   triggers    install, status and remove
+//!     database    the tables of a SQLite file, and its errors in the terms of this command
+//! ```
+
+#![forbid(unsafe_code)]
+
+mod args;
+mod database;
+mod error;
+mod serve;
+mod source;
+mod stop;
+mod tail;
+mod terminal;
+mod triggers;
+
+use std::io;
+use std::process::ExitCode;
+
+use clap::Parser as _;
+use tokio::runtime::Runtime;
+
+use crate::args::Command;
+use crate::error::Error;
+use crate::stop::Stop;
+
+fn main() -> ExitCode {
+    let command = Command::parse();
+    tracing_subscriber::fmt()
+        .with_max_level(tracing::Level::WARN)
+        .with_writer(io::stderr)
+        .with_target(false)
+        .log_internal_errors(false)
+        .init();
+    let result = match command {
+        Command::Tail(args) => until_stopped(|stop| tail::run(args, stop)),
+        Command::Serve(args) => until_stopped(|stop| serve::run(args, stop)),
+        Command::Install(args) => triggers::install(&args),
+        Command::Status { file } => triggers::status(&file),
+        Command::Remove(args) => triggers::remove(&args),
+    };
+    match result {
+        Ok(()) | Err(Error::ClosedPipe) => ExitCode::SUCCESS,
+        Err(error) => {
+            terminal::say(error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs a command on this thread. It may block, because signals and connections have the runtime's threads.
+fn until_stopped<F>(run: impl FnOnce(Stop) -> F) -> Result<(), Error>
+where
+    F: Future<Output = Result<(), Error>>,
+{
+    let runtime = Runtime::new().map_err(|error| format!("cannot start threads: {error}"))?;
+    let result = runtime.block_on(async { run(Stop::on_signal()?).await });
+    runtime.shutdown_background();
+    result
+}

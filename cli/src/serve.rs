@@ -1,0 +1,150 @@
+//! The command `serve`.
+
+mod page;
+mod token;
+
+use std::future::ready;
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::serve::ListenerExt as _;
+use kvwatch_http::page::Labels;
+use kvwatch_http::{Feed, Grant, Listener};
+use tokio::net::{TcpListener, lookup_host};
+use tokio::sync::watch;
+use tower::ServiceExt as _;
+
+use self::page::Served;
+use self::token::{HOW_TO_MAKE, Token};
+use crate::args::Serve;
+use crate::error::Error;
+use crate::source::{Mirrored, Retry, Source, Start};
+use crate::stop::Stop;
+use crate::terminal::say;
+
+struct Server {
+    args: Serve,
+    token: Token,
+    stop: Stop,
+    /// The routes of the current hub.
+    routes: watch::Sender<Router>,
+}
+
+pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
+    if !args.keys.are_named() {
+        let remedy =
+            "name them with --table or --prefix; `kvwatch status` lists the tables of a file";
+        return Err(format!("serve shows only the keys that you choose: {remedy}").into());
+    }
+    let token = args.token_file.as_deref().map(Token::read).transpose()?;
+    let (listener, address) = bind(&args.listen, token.is_some()).await?;
+    let open = async {
+        let source = Source::open(&args.keys, Start::default()).await?;
+        Ok::<_, Error>((source.mirror(Retry::Never).await?, source))
+    };
+    let Some((mirrored, source)) = stop.or(open).await.transpose()? else {
+        return Ok(());
+    };
+    let (routes, current) = watch::channel(Router::new());
+    let server = Server {
+        args,
+        token: token.unwrap_or_default(),
+        stop: stop.clone(),
+        routes,
+    };
+    let first = server.publish(source, mirrored);
+    let app = Router::new().fallback(move |request: Request| {
+        let routes = current.borrow().clone();
+        routes.oneshot(request)
+    });
+    // `tap_io` makes axum pass the client's address on.
+    let listener = Listener::new(listener).tap_io(|_| ());
+    let app = app.into_make_service_with_connect_info::<SocketAddr>();
+    let serving = axum::serve(listener, app).with_graceful_shutdown(stop.clone().requested());
+    let serving = tokio::spawn(serving.into_future());
+    let _closed = writeln!(io::stdout(), "listening on http://{address}/");
+    stop.or(server.follow(first)).await.transpose()?;
+    let _ended = serving.await;
+    Ok(())
+}
+
+/// Binds the address, unless strangers could then read without a token.
+async fn bind(address: &str, has_token: bool) -> Result<(TcpListener, SocketAddr), Error> {
+    let failed = |reason: String| Error::from(format!("--listen {address}: {reason}"));
+    let full = address
+        .trim()
+        .trim_start_matches("http://")
+        .trim_end_matches('/');
+    let full = match full.strip_prefix(':') {
+        Some(port) => format!("0.0.0.0:{port}"),
+        None if full.parse::<u16>().is_ok() => format!("127.0.0.1:{full}"),
+        None => full.to_owned(),
+    };
+    let found = lookup_host(full).await;
+    let found = found
+        .map_err(|error| failed(format!("{error}: write HOST:PORT, such as 127.0.0.1:8080")))?;
+    let found: Vec<_> = found.collect();
+    if !has_token && !found.iter().all(|it| it.ip().is_loopback()) {
+        let reason = "every machine that reaches this address could read the keys";
+        return Err(failed(format!(
+            "{reason}: use 127.0.0.1, or add --token-file and {HOW_TO_MAKE}"
+        )));
+    }
+    let listener = TcpListener::bind(&found[..]).await;
+    let bound = listener.and_then(|it| it.local_addr().map(|address| (it, address)));
+    bound.map_err(|error| failed(format!("{error}: choose another address or port")))
+}
+
+impl Server {
+    /// Opens the source again whenever its hub has ended. Returns only errors.
+    async fn follow(&self, first: impl Future<Output = ()>) -> Result<(), Error> {
+        first.await;
+        loop {
+            say("the source was restored or has failed: opening it again");
+            let source = Source::reopen(&self.args.keys, Start::default()).await?;
+            let mirrored = source.mirror(Retry::Always).await?;
+            self.publish(source, mirrored).await;
+        }
+    }
+
+    /// Sends new requests to this source. The future keeps it open, and completes when its hub has ended.
+    fn publish(&self, source: Source, mut mirrored: Mirrored) -> impl Future<Output = ()> + use<> {
+        let (keys, token) = (source.selector.clone(), self.token.clone());
+        let served = Served {
+            source,
+            mirror: mirrored.mirror.clone(),
+            token: token.clone(),
+        };
+        let labels = Labels::default();
+        let (page, monitor) = kvwatch_http::page::open(served, labels.clone());
+        let feed = Feed::with_state(mirrored.mirror.clone()).page(page, labels);
+        let feed = self
+            .args
+            .hosts
+            .iter()
+            .fold(feed, |feed, it| feed.allow_host(it));
+        let feed = self
+            .args
+            .origins
+            .iter()
+            .fold(feed, |feed, it| feed.allow_origin(it));
+        let routes = feed
+            .shutdown(self.stop.clone().requested())
+            .authorize(move |request| {
+                let grant = token
+                    .admits(&request.headers)
+                    .then(|| Grant::new(keys.clone()));
+                ready(grant.ok_or(StatusCode::UNAUTHORIZED))
+            });
+        drop(self.routes.send_replace(routes));
+        async move {
+            tokio::select! {
+                never = monitor => match never {},
+                () = mirrored.ended() => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The served keys, for the live page.
+
+use std::vec;
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use kvwatch::mirror::Mirror;
+use kvwatch::{EventRef, Hub, Revision};
+use kvwatch_http::page::{KEYS, Keys, Part, Refusal, Row, Store};
+
+use super::token::Token;
+use crate::source::Source;
+
+/// The most keys in one message.
+const PART: usize = 1000;
+
+pub(super) struct Served {
+    pub(super) source: Source,
+    pub(super) mirror: Mirror,
+    pub(super) token: Token,
+}
+
+impl Store for Served {
+    type Viewer = ();
+    /// The remaining keys, with their values and revisions. They share the bytes of the mirror.
+    type Cursor = vec::IntoIter<(Bytes, Bytes, Revision)>;
+
+    fn hub(&self) -> Hub {
+        self.source.hub.clone()
+    }
+
+    async fn log_in(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        self.token
+            .admits(headers)
+            .then_some(())
+            .ok_or(Refusal::LogIn)
+    }
+
+    async fn admit(&self, headers: &HeaderMap, _: &Bytes) -> Result<(), Refusal> {
+        self.log_in(headers).await
+    }
+
+    async fn check(&self, (): &()) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    async fn begin(&self, prefix: &Bytes) -> Result<Keys<Self::Cursor>, Refusal> {
+        // An older state could lie before the lag that the page has just met.
+        let current = self.mirror.wait_for_async(self.source.hub.revision()).await;
+        let view = current.map_err(|error| Refusal::Closed(error.to_string()))?;
+        let mut keys = view.prefix(prefix);
+        let first = keys.by_ref().take(KEYS + 1).filter_map(|(key, value)| {
+            Some((key.clone(), value.clone(), view.entry(key)?.revision()))
+        });
+        let first: Vec<_> = first.collect();
+        Ok(Keys {
+            bookmark: view.bookmark(),
+            count: (first.len() + keys.count()) as u64,
+            cursor: first.into_iter(),
+        })
+    }
+
+    async fn read(&self, mut keys: Self::Cursor) -> Result<Option<Part<Self::Cursor>>, Refusal> {
+        let part = keys.by_ref().take(PART);
+        let rows = part.map(|(key, value, revision)| Row::put(&key, &value, revision, 0));
+        let rows = rows.collect();
+        let rest = (keys.len() > 0).then_some(keys);
+        Ok(Some(Part { rows, rest }))
+    }
+
+    fn row(&self, event: EventRef<'_>) -> Option<Row> {
+        let key = event.key();
+        // The log of a database also has the tables that other programs follow.
+        self.source
+            .selector
+            .matches(key)
+            .then(|| match event.value() {
+                Some(value) => Row::put(key, value, event.revision(), 0),
+                None => Row::delete(key),
+            })
+    }
+
+    fn problems(&self) -> Vec<String> {
+        Vec::from_iter(self.source.problem())
+    }
+}

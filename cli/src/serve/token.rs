@@ -1,0 +1,58 @@
+//! The token that clients must send.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, header};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use subtle::ConstantTimeEq as _;
+
+use crate::error::Error;
+
+const MAX_BYTES: usize = 4096;
+
+pub(super) const HOW_TO_MAKE: &str = "create one with `openssl rand -hex 32 > token`";
+
+/// Admits everybody if it has no token.
+#[derive(Clone, Default)]
+pub(super) struct Token(Option<Arc<[u8]>>);
+
+impl Token {
+    pub(super) fn read(path: &Path) -> Result<Self, Error> {
+        let failed = |reason| format!("--token-file {}: {reason}: {HOW_TO_MAKE}", path.display());
+        let mut bytes = Vec::new();
+        let limit = 2 * MAX_BYTES as u64;
+        let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
+        read.map_err(|error| failed(error.to_string()))?;
+        let token = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let token = token.trim_ascii();
+        if !(1..=MAX_BYTES).contains(&token.len()) || !token.iter().all(u8::is_ascii_graphic) {
+            let reason = format!("a token is one word of 1 to {MAX_BYTES} ASCII characters");
+            return Err(failed(reason).into());
+        }
+        Ok(Self(Some(token.into())))
+    }
+
+    /// Whether the request has the token: as a bearer token, or as the password that a browser has asked for.
+    pub(super) fn admits(&self, headers: &HeaderMap) -> bool {
+        let is_sent = |token: &[u8]| sent(headers).is_some_and(|sent| sent.ct_eq(token).into());
+        self.0.as_deref().is_none_or(is_sent)
+    }
+}
+
+fn sent(headers: &HeaderMap) -> Option<Vec<u8>> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, credentials) = value.split_once(' ')?;
+    match &*scheme.to_ascii_lowercase() {
+        "bearer" => Some(credentials.trim().into()),
+        "basic" => {
+            let login = BASE64_STANDARD.decode(credentials.trim()).ok()?;
+            let password = login.splitn(2, |byte| *byte == b':').nth(1);
+            password.map(Vec::from)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,127 @@
+//! A hub for a SQLite file, an etcd cluster or a kvwatch server.
+
+mod etcd;
+mod http;
+mod mirrored;
+mod sqlite;
+
+use std::time::Duration;
+
+use kvwatch::{Bookmark, Hub, Selector};
+use kvwatch_etcd::source::{Cursor, SourceState};
+use kvwatch_sqlite::ReadOnlyDriver;
+
+pub(crate) use self::mirrored::{Mirrored, Retry};
+use crate::args::Keys;
+use crate::error::Error;
+use crate::terminal::say;
+
+/// The pause between two attempts to open a source again.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// Where a consumer stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Position {
+    pub(crate) bookmark: Bookmark,
+    /// The proof that an etcd cluster still has the history of the bookmark.
+    pub(crate) cursor: Option<Cursor>,
+}
+
+/// Where the consumer of a source starts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Start {
+    pub(crate) after: Option<Position>,
+    /// Whether a later run must be able to resume.
+    pub(crate) is_durable: bool,
+}
+
+/// A source that is followed until it is dropped, or until its store is restored.
+pub(crate) struct Source {
+    pub(crate) hub: Hub,
+    /// The keys that the user has asked for. The hub may have more.
+    pub(crate) selector: Selector,
+    /// Whether values are rows of SQLite.
+    pub(crate) has_rows: bool,
+    driver: Driver,
+}
+
+enum Driver {
+    Log(kvwatch_sqlite::Driver),
+    ReadOnly(ReadOnlyDriver),
+    Etcd(etcd::Driver),
+    Http(kvwatch_http::Client),
+}
+
+impl Source {
+    pub(crate) async fn open(keys: &Keys, start: Start) -> Result<Self, Error> {
+        let url = keys.source.to_str().map(str::trim).unwrap_or_default();
+        let Some((scheme, rest)) = url.split_once("://") else {
+            return sqlite::open(keys, start);
+        };
+        match &*scheme.to_ascii_lowercase() {
+            "etcd" => etcd::open("http", rest, keys, start).await,
+            "etcds" => etcd::open("https", rest, keys, start).await,
+            scheme @ ("http" | "https") => http::open(scheme, rest, keys, start).await,
+            _ => Err(format!(
+                "{scheme}:// is no kind of source: name the path of a SQLite file, etcd://HOST:PORT or http://HOST:PORT"
+            )
+            .into()),
+        }
+    }
+
+    /// Opens a source again after its hub has ended. Waits while it is unavailable, as during a restore.
+    pub(crate) async fn reopen(keys: &Keys, start: Start) -> Result<Self, Error> {
+        let mut said = String::new();
+        loop {
+            tokio::time::sleep(RETRY).await;
+            match Self::open(keys, start).await {
+                Err(Error::Unavailable(reason)) if reason == said => {}
+                Err(Error::Unavailable(reason)) => {
+                    say(format_args!("waiting, because {reason}"));
+                    said = reason;
+                }
+                opened => return opened,
+            }
+        }
+    }
+
+    /// Whether the hub has only recent changes, and the source can send older ones again.
+    pub(crate) fn is_remote(&self) -> bool {
+        matches!(self.driver, Driver::Etcd(_) | Driver::Http(_))
+    }
+
+    /// Completes a bookmark of the hub.
+    pub(crate) fn position(&self, bookmark: Bookmark) -> Position {
+        let cursor = match &self.driver {
+            Driver::Etcd(driver) => driver.handle.cursor(),
+            _ => None,
+        };
+        Position { bookmark, cursor }
+    }
+
+    /// Reads the selected keys, and keeps them current.
+    pub(crate) async fn mirror(&self, retry: Retry) -> Result<Mirrored, Error> {
+        let (hub, keys) = (&self.hub, self.selector.clone());
+        match &self.driver {
+            Driver::Log(driver) => Mirrored::load(hub, keys, driver.reader(), retry).await,
+            Driver::ReadOnly(driver) => Mirrored::load(hub, keys, driver.reader(), retry).await,
+            Driver::Etcd(driver) => {
+                Mirrored::load(hub, keys, driver.handle.snapshot(), retry).await
+            }
+            Driver::Http(client) => Mirrored::load(hub, keys, client.reader(), retry).await,
+        }
+    }
+
+    /// Returns why the hub gets no changes at the moment.
+    pub(crate) fn problem(&self) -> Option<String> {
+        match &self.driver {
+            Driver::Log(driver) => driver.error().map(|error| error.to_string()),
+            Driver::ReadOnly(driver) => driver.error().map(|error| error.to_string()),
+            Driver::Etcd(driver) => match driver.handle.status().state {
+                SourceState::Away { error, .. } => Some(format!("etcd is unreachable: {error}")),
+                _ => None,
+            },
+            Driver::Http(client) => client.error().map(|error| error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! An etcd cluster as a source, with the credentials that `etcdctl` takes from the environment.
+
+use std::time::Duration;
+use std::{env, fs, io};
+
+use kvwatch::Selector;
+use kvwatch_etcd::source::{ConnectError, EtcdSource, SourceHandle, SourceState};
+use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+
+use super::{Position, Source, Start};
+use crate::args::Keys;
+use crate::error::Error;
+
+const PORT: u16 = 2379;
+
+/// How long the first watch may take to open.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Closes the source when it is dropped.
+pub(super) struct Driver {
+    pub(super) handle: SourceHandle,
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.handle.close();
+    }
+}
+
+pub(super) async fn open(
+    scheme: &str,
+    members: &str,
+    keys: &Keys,
+    start: Start,
+) -> Result<Source, Error> {
+    if !keys.tables.is_empty() {
+        return Err("etcd has no tables: choose keys with --prefix".into());
+    }
+    let mut source = EtcdSource::to(endpoints(scheme, members)?);
+    // A source has one range.
+    source = source.prefix(common_prefix(&keys.prefixes).to_vec());
+    if let Some((name, password)) = user() {
+        source = source.user(name, password);
+    }
+    if scheme == "https" {
+        read_tls().map_err(|error| error.to_string())?;
+        source = source.tls_from(read_tls);
+    }
+    if let Some(Position {
+        bookmark,
+        cursor: Some(cursor),
+    }) = start.after
+    {
+        source = source.resume(cursor, [bookmark]);
+    }
+    let (hub, handle, driver) = source.connect().await.map_err(explain)?;
+    tokio::spawn(driver.run());
+    let mut driver = Driver { handle };
+    wait_for_watch(&mut driver.handle).await?;
+    Ok(Source {
+        hub,
+        selector: match keys.are_named() {
+            true => Selector::any(keys.prefixes.iter().map(Selector::prefix)),
+            false => Selector::all(),
+        },
+        has_rows: false,
+        driver: super::Driver::Etcd(driver),
+    })
+}
+
+/// Converts `a:2379,b` to URLs. Each member may repeat the scheme.
+fn endpoints(scheme: &str, members: &str) -> Result<Vec<String>, Error> {
+    if members.contains('@') {
+        return Err(
+            "other users can read the command line: set ETCDCTL_USER=NAME:PASSWORD instead".into(),
+        );
+    }
+    let endpoint = |member: &str| {
+        let member = member.split_once("://").map_or(member, |(_, rest)| rest);
+        let member = member.trim().trim_end_matches('/');
+        if member.is_empty() || member.contains('/') {
+            return Err("write etcd://HOST:PORT, and choose keys with --prefix".into());
+        }
+        Ok(match member.contains(':') && !member.ends_with(']') {
+            true => format!("{scheme}://{member}"),
+            false => format!("{scheme}://{member}:{PORT}"),
+        })
+    };
+    members.split(',').map(endpoint).collect()
+}
+
+fn common_prefix(prefixes: &[String]) -> &[u8] {
+    let common = prefixes.iter().map(String::as_bytes).reduce(|one, other| {
+        let equal = one.iter().zip(other).take_while(|(a, b)| a == b);
+        &one[..equal.count()]
+    });
+    common.unwrap_or_default()
+}
+
+fn user() -> Option<(String, String)> {
+    let user = env::var("ETCDCTL_USER").ok().filter(|it| !it.is_empty())?;
+    if let Ok(password) = env::var("ETCDCTL_PASSWORD") {
+        return Some((user, password));
+    }
+    let (name, password) = user.split_once(':').unwrap_or((&user, ""));
+    Some((name.to_owned(), password.to_owned()))
+}
+
+fn read_tls() -> io::Result<ClientTlsConfig> {
+    let read = |variable: &str| {
+        let unset =
+            || io::Error::other(format!("etcds:// needs a PEM file: name it in {variable}"));
+        let path = env::var_os(variable).ok_or_else(unset)?;
+        let unreadable =
+            |error| io::Error::other(format!("{variable}: {}: {error}", path.display()));
+        fs::read(&path).map_err(unreadable)
+    };
+    let authority = Certificate::from_pem(read("ETCDCTL_CACERT")?);
+    let config = ClientTlsConfig::new().ca_certificate(authority);
+    if env::var_os("ETCDCTL_CERT").is_none() {
+        return Ok(config);
+    }
+    let identity = Identity::from_pem(read("ETCDCTL_CERT")?, read("ETCDCTL_KEY")?);
+    Ok(config.identity(identity))
+}
+
+/// Waits until the source has a cursor, without which no position can be stored.
+async fn wait_for_watch(handle: &mut SourceHandle) -> Result<(), Error> {
+    let opened = async {
+        while handle.cursor().is_none() {
+            handle.status_changed().await;
+        }
+    };
+    let _late = tokio::time::timeout(TIMEOUT, opened).await;
+    match handle.status().state {
+        SourceState::Away { error, .. } if handle.cursor().is_none() => {
+            Err(Error::Unavailable(format!("etcd opens no watch: {error}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn explain(error: ConnectError) -> Error {
+    match error {
+        ConnectError::InvalidEndpoint { endpoint } => {
+            format!("{endpoint:?} is no member of a cluster: write etcd://HOST:PORT").into()
+        }
+        _ if error.is_away() => Error::Unavailable(format!(
+            "{error}: check the address and that etcd runs, and write etcds:// for TLS"
+        )),
+        ConnectError::Failed { .. } => format!(
+            "{error}: set ETCDCTL_USER=NAME:PASSWORD, and a --prefix that this user may read"
+        )
+        .into(),
+        _ => error.to_string().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn completes_members_as_people_write_them() {
+        let found = endpoints("http", "a, b:1/,etcd://[::1]").unwrap();
+        assert_eq!(found, ["http://a:2379", "http://b:1", "http://[::1]:2379"]);
+        for wrong in ["", "a,", "a/app", "root:secret@a"] {
+            assert!(endpoints("http", wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Another kvwatch server as a source.
+
+use std::env;
+
+use kvwatch::Selector;
+use kvwatch_http::{ClientError, HttpSource};
+use kvwatch_sqlite::table;
+
+use super::{Driver, Source, Start};
+use crate::args::Keys;
+use crate::error::Error;
+
+pub(super) async fn open(
+    scheme: &str,
+    rest: &str,
+    keys: &Keys,
+    start: Start,
+) -> Result<Source, Error> {
+    let tables = keys.tables.iter().map(|name| table(name));
+    let mut source = HttpSource::to(format!("{scheme}://{rest}"));
+    if keys.are_named() {
+        let prefixes = keys.prefixes.iter().map(Selector::prefix);
+        source = source.keys(Selector::any(tables.chain(prefixes)));
+    }
+    if let Some(token) = env::var("KVWATCH_TOKEN").ok().filter(|it| !it.is_empty()) {
+        source = source.token(token.trim());
+    }
+    if let Some(position) = start.after {
+        source = source.resume([position.bookmark]);
+    }
+    let client = source.connect().await.map_err(|error| explain(&error))?;
+    Ok(Source {
+        hub: client.hub(),
+        selector: client.keys().clone(),
+        has_rows: !keys.tables.is_empty() && keys.prefixes.is_empty(),
+        driver: Driver::Http(client),
+    })
+}
+
+fn explain(error: &ClientError) -> Error {
+    match error {
+        ClientError::Refused { status: 401, .. } => format!("{error} in KVWATCH_TOKEN").into(),
+        ClientError::Unreachable { .. } | ClientError::Refused { status: 500.., .. } => {
+            Error::Unavailable(error.to_string())
+        }
+        _ => error.to_string().into(),
+    }
+}

@@ -1,0 +1,88 @@
+//! A SQLite file as a source: through its log if the tables have triggers, and read-only otherwise.
+
+use kvwatch::{Hub, Selector};
+use kvwatch_sqlite::{ReadOnly, RowKey, Watched, table};
+
+use super::{Driver, Source, Start};
+use crate::args::Keys;
+use crate::database::{Database, is_denied};
+use crate::error::Error;
+use crate::terminal::say;
+
+pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
+    let database = Database::inspect(&keys.source)?;
+    let (tables, selector) = select(&database, keys)?;
+    let install = database.install_command(&tables);
+    let is_logged = tables.iter().all(|it| database.watched(it).is_some());
+    let (hub, driver) = if is_logged && !database.status.has_other_format {
+        // Without `table`, this follows the log and adds nothing to it.
+        match Watched::open(database.path).and_then(Watched::spawn) {
+            Ok((hub, driver)) => (hub, Driver::Log(driver)),
+            Err(error) if is_denied(&error) => {
+                let remedy = "get write access to the file and its directory";
+                read_only(&database, &tables, start, remedy)?
+            }
+            Err(error) => return Err(database.explain(&error)),
+        }
+    } else {
+        read_only(&database, &tables, start, &format!("run `{install}`"))?
+    };
+    Ok(Source {
+        hub,
+        selector,
+        has_rows: true,
+        driver,
+    })
+}
+
+/// Returns the tables that the flags name, and their selected keys. Without flags, these are the logged tables.
+fn select(database: &Database<'_>, keys: &Keys) -> Result<(Vec<String>, Selector), Error> {
+    let mut tables = match keys.are_named() {
+        true => keys.tables.iter().map(|it| database.spell(it)).collect(),
+        false => database.watched_names(),
+    };
+    let mut selectors: Vec<_> = tables.iter().map(|name| table(name)).collect();
+    for prefix in &keys.prefixes {
+        let wrong =
+            || format!("--prefix {prefix:?} names no table: write TABLE/KEY, or use --table");
+        let (name, rest) = prefix.split_once('/').ok_or_else(wrong)?;
+        let key = RowKey::parse(format!("{name}/").as_bytes()).map_err(|_| wrong())?;
+        let name = database.spell(key.table());
+        let start = RowKey::new(&name).to_bytes();
+        selectors.push(Selector::prefix([&start, rest.as_bytes()].concat()));
+        tables.push(name);
+    }
+    tables.sort();
+    tables.dedup();
+    match tables.is_empty() {
+        true => Err(database.no_table_named()),
+        false => Ok((tables, Selector::any(selectors))),
+    }
+}
+
+/// Opens the read-only mode, and says so. The `remedy` leads to the other mode.
+fn read_only(
+    database: &Database<'_>,
+    tables: &[String],
+    start: Start,
+    remedy: &str,
+) -> Result<(Hub, Driver), Error> {
+    let explain = |error| database.explain(&error);
+    let opened = ReadOnly::open(database.path).map_err(explain)?;
+    let opened = tables.iter().try_fold(opened, |it, name| it.table(name));
+    let opened = opened.map_err(explain)?;
+    if start.is_durable {
+        return Err(format!("--position needs the log of changes: {remedy}").into());
+    }
+    let mut watched = tables.iter().filter_map(|name| database.watched(name));
+    if let Some(table) = watched.find(|table| table.columns.is_some()) {
+        let name = &table.name;
+        let reason = format!("the read-only mode would show the columns that `{name}` leaves out");
+        return Err(format!("{reason}: {remedy}").into());
+    }
+    let (hub, driver) = opened.spawn().map_err(explain)?;
+    say(format_args!(
+        "read-only mode: it compares states, so quick changes of a row may merge. To get each one, {remedy}"
+    ));
+    Ok((hub, Driver::ReadOnly(driver)))
+}

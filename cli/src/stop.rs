@@ -1,0 +1,63 @@
+//! The graceful end on SIGINT and SIGTERM.
+
+use std::time::Duration;
+use std::{io, process};
+
+use tokio::sync::watch;
+
+use crate::error::Error;
+
+/// How long a command may take to finish. A reader that does not read would hold it for ever.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// The request to stop.
+#[derive(Clone, Debug)]
+pub(crate) struct Stop(watch::Receiver<bool>);
+
+impl Stop {
+    pub(crate) fn on_signal() -> Result<Self, Error> {
+        let signal = signal().map_err(|error| format!("cannot handle signals: {error}"))?;
+        let (stop, stopped) = watch::channel(false);
+        tokio::spawn(async move {
+            signal.await;
+            stop.send_replace(true);
+            tokio::time::sleep(GRACE).await;
+            process::exit(0);
+        });
+        Ok(Self(stopped))
+    }
+
+    /// Waits for the request.
+    pub(crate) async fn requested(mut self) {
+        let _closed = self.0.wait_for(|is_requested| *is_requested).await;
+    }
+
+    /// Runs a future until the request, and returns `None` then.
+    pub(crate) async fn or<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.clone().requested() => None,
+            output = future => Some(output),
+        }
+    }
+}
+
+#[cfg(unix)]
+fn signal() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+#[cfg(windows)]
+fn signal() -> io::Result<impl Future<Output = ()>> {
+    let mut interrupt = tokio::signal::windows::ctrl_c()?;
+    Ok(async move { _ = interrupt.recv().await })
+}

@@ -1,0 +1,148 @@
+//! The file of `--position`: one JSON object, which is replaced at once.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use kvwatch::{Selector, SelectorPart};
+use kvwatch_etcd::source::Cursor;
+use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
+
+use crate::error::Error;
+use crate::source::Position;
+
+/// A longer file is no position.
+const MAX_BYTES: u64 = 4 << 20;
+
+/// Version 1 of the file. A later one has a field `version`, which this one refuses.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Stored {
+    bookmark: String,
+    /// A bookmark is valid only for the keys that it came with.
+    keys: Vec<Keys>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
+}
+
+/// A part of a selector, with escapes for bytes that are not ASCII. It is only compared, never parsed.
+type Keys = String;
+
+pub(super) struct PositionFile {
+    path: PathBuf,
+    stored: Option<(Position, Vec<Keys>)>,
+}
+
+impl PositionFile {
+    /// Reads the file. One that is missing or empty has no position yet.
+    pub(super) fn open(path: PathBuf) -> Result<Self, Error> {
+        let failed = |reason: &str| Error::from(format!("--position {}: {reason}", path.display()));
+        // The file is replaced, which must happen neither to a link nor to a device.
+        let target = path.canonicalize().unwrap_or_else(|_| path.clone());
+        if target.metadata().is_ok_and(|found| !found.is_file()) {
+            return Err(failed("this is no regular file: name a new file"));
+        }
+        if let Err(error) = NamedTempFile::new_in(directory(&target)) {
+            let reason = format!(
+                "cannot create a file ({}): choose a writable directory",
+                error.kind()
+            );
+            return Err(failed(&reason));
+        }
+        let bytes = read(&target).map_err(|error| failed(&error.to_string()))?;
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let foreign = || failed("this is no position of `kvwatch tail`: name a new file");
+        let stored = match bytes.trim_ascii() {
+            [] => None,
+            bytes => Some(parse(bytes).ok_or_else(foreign)?),
+        };
+        Ok(Self {
+            path: target,
+            stored,
+        })
+    }
+
+    pub(super) fn position(&self) -> Option<Position> {
+        self.stored.as_ref().map(|(position, _)| *position)
+    }
+
+    /// Refuses keys whose earlier changes the output has never had.
+    pub(super) fn check_keys(&self, selector: &Selector) -> Result<(), Error> {
+        match &self.stored {
+            Some((_, known)) if !describe(selector).iter().all(|it| known.contains(it)) => {
+                Err(format!(
+                    "--position {} belongs to other keys ({}): follow these, or name a new file",
+                    self.path.display(),
+                    known.join(", ")
+                )
+                .into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Replaces the file. A crash leaves the old position or the new one.
+    pub(super) fn store(&mut self, position: Position, selector: &Selector) -> Result<(), Error> {
+        let stored = Stored {
+            bookmark: position.bookmark.to_string(),
+            keys: describe(selector),
+            cursor: position
+                .cursor
+                .map(|it| BASE64_STANDARD.encode(it.to_bytes())),
+        };
+        let replace = || -> io::Result<()> {
+            let mut file = NamedTempFile::new_in(directory(&self.path))?;
+            file.write_all((serde_json::to_string(&stored)? + "\n").as_bytes())?;
+            file.as_file().sync_all()?;
+            file.persist(&self.path)?;
+            // Without the first position, a restart would begin later. An old one only repeats lines.
+            if cfg!(unix) && self.stored.is_none() {
+                File::open(directory(&self.path))?.sync_all()?;
+            }
+            Ok(())
+        };
+        replace().map_err(|error| format!("--position {}: {error}", self.path.display()))?;
+        self.stored = Some((position, stored.keys));
+        Ok(())
+    }
+}
+
+fn directory(path: &Path) -> &Path {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
+}
+
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    match File::open(path) {
+        Ok(file) => file.take(MAX_BYTES).read_to_end(&mut bytes).map(|_| bytes),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(bytes),
+        Err(error) => Err(error),
+    }
+}
+
+fn parse(bytes: &[u8]) -> Option<(Position, Vec<Keys>)> {
+    let stored: Stored = serde_json::from_slice(bytes).ok()?;
+    let cursor = match stored.cursor {
+        Some(text) => Some(Cursor::from_bytes(&BASE64_STANDARD.decode(text).ok()?).ok()?),
+        None => None,
+    };
+    let bookmark = stored.bookmark.parse().ok()?;
+    Some((Position { bookmark, cursor }, stored.keys))
+}
+
+fn describe(selector: &Selector) -> Vec<Keys> {
+    let describe = |part| match part {
+        SelectorPart::Exact(key) => format!("key {}", key.escape_ascii()),
+        SelectorPart::Prefix(prefix) => format!("prefix {}", prefix.escape_ascii()),
+        SelectorPart::Range(start, end) => {
+            format!("from {} to {}", start.escape_ascii(), end.escape_ascii())
+        }
+        SelectorPart::FromKey(start) => format!("from {}", start.escape_ascii()),
+        _ => "all".to_owned(),
+    };
+    selector.parts().map(describe).collect()
+}

@@ -1,0 +1,65 @@
+//! Text for people. Keys, values and table names may have any bytes, and must not control the terminal.
+
+use std::fmt::{self, Display, Write as _};
+use std::io::{self, Write as _};
+
+/// Displays bytes as one line, with escapes for control characters and for bytes that are not UTF-8.
+pub(crate) struct Escaped<'a>(pub(crate) &'a [u8]);
+
+impl Display for Escaped<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for chunk in self.0.utf8_chunks() {
+            for character in chunk.valid().chars() {
+                match character.is_control() || changes_layout(character) {
+                    true => character.escape_default().fmt(f)?,
+                    false => f.write_char(character)?,
+                }
+            }
+            chunk.invalid().escape_ascii().fmt(f)?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether the character breaks the line, or reverses the text around it.
+fn changes_layout(character: char) -> bool {
+    matches!(
+        character,
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+    )
+}
+
+/// Writes a message to the standard error, which may be closed.
+pub(crate) fn say(message: impl Display) {
+    let line = format!("kvwatch: {}\n", Escaped(message.to_string().as_bytes()));
+    let _closed = io::stderr().write_all(line.as_bytes());
+}
+
+/// Quotes a word for a command that the user may copy into a shell.
+pub(crate) fn quote(word: impl Display) -> String {
+    let word = word.to_string();
+    let is_plain = |character: char| character.is_alphanumeric() || "_-./".contains(character);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word,
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escapes_only_what_controls_a_terminal() {
+        let text = "\x1b[2J\n\u{9b}\u{202e} \"世\" हिंदी";
+        let expected = r#"\u{1b}[2J\n\u{9b}\u{202e} "世" हिंदी\xff"#;
+        let bytes = [text.as_bytes(), b"\xff"].concat();
+        assert_eq!(Escaped(&bytes).to_string(), expected);
+    }
+
+    #[test]
+    fn quotes_words_for_a_shell() {
+        assert_eq!(quote("data/app.db"), "data/app.db");
+        assert_eq!(quote("ann's $db"), r"'ann'\''s $db'");
+    }
+}

@@ -1,0 +1,105 @@
+//! The commands `install`, `status` and `remove`.
+
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use kvwatch_sqlite::Watched;
+use kvwatch_sqlite::status::WatchedTable;
+
+use crate::args::{Install, Remove};
+use crate::database::Database;
+use crate::error::Error;
+use crate::terminal::{Escaped, quote};
+
+/// Installs the triggers of the named tables, and repairs those of the others.
+pub(crate) fn install(args: &Install) -> Result<(), Error> {
+    let database = Database::inspect(&args.file)?;
+    if args.tables.is_empty() && database.status.watched.is_empty() {
+        return Err(database.no_table_named());
+    }
+    if args.columns.is_some() && args.tables.len() > 1 {
+        return Err("--columns belongs to one table: install each table by itself".into());
+    }
+    let add = |watched: Watched, table: &String| match &args.columns {
+        Some(columns) => {
+            let columns = columns.iter().map(|column| column.trim());
+            let columns: Vec<_> = columns.filter(|column| !column.is_empty()).collect();
+            watched.table_columns(table, &columns)
+        }
+        None => watched.table(table),
+    };
+    let installed = Watched::open(&args.file)
+        .and_then(|watched| args.tables.iter().try_fold(watched, add))
+        .and_then(Watched::spawn);
+    drop(installed.map_err(|error| database.explain(&error))?);
+    let installed = Database::inspect(&args.file)?;
+    for table in &installed.status.watched {
+        print(&format!("{}: {}", table.name, describe(&installed, table)))?;
+    }
+    print(&format!(
+        "SQLite refuses to drop a logged column. Before such a migration, run `kvwatch remove {}`.",
+        quote(args.file.display())
+    ))
+}
+
+pub(crate) fn status(file: &Path) -> Result<(), Error> {
+    let database = Database::inspect(file)?;
+    let status = &database.status;
+    let log = match status.log_rows {
+        _ if !status.is_installed => "not installed, so tail and serve only read it".to_owned(),
+        _ if status.has_other_format => "installed by another release of kvwatch".to_owned(),
+        Some(1) => "installed, with 1 entry in the log".to_owned(),
+        Some(rows) => format!("installed, with {rows} entries in the log"),
+        None => format!(
+            "the log is damaged, and writes may fail: run `{}`",
+            database.install_command(&[])
+        ),
+    };
+    print(&format!("{}: {log}", file.display()))?;
+    for table in &status.watched {
+        print(&format!("  {}: {}", table.name, describe(&database, table)))?;
+    }
+    let others = status.tables.iter();
+    let mut others = others.filter(|table| database.watched(table).is_none());
+    others.try_for_each(|table| print(&format!("  {table}: not logged")))
+}
+
+fn describe(database: &Database<'_>, table: &WatchedTable) -> String {
+    match &table.columns {
+        _ if !database.status.tables.contains(&table.name) => "the table is missing".to_owned(),
+        _ if !table.has_triggers => format!(
+            "its triggers are missing: run `{}`",
+            database.install_command(&[])
+        ),
+        Some(columns) => format!("logged, with the columns {}", columns.join(", ")),
+        None => "logged, with all columns".to_owned(),
+    }
+}
+
+/// Removes the triggers of the named tables. With the last table, or without a name, the log goes too.
+pub(crate) fn remove(args: &Remove) -> Result<(), Error> {
+    let database = Database::inspect(&args.file)?;
+    let (file, mut kept) = (args.file.display(), database.watched_names());
+    for table in &args.tables {
+        let unknown = || format!("{file}: table `{table}` is not logged: see `kvwatch status`");
+        let watched = database.watched(table).ok_or_else(unknown)?;
+        kept.retain(|name| *name != watched.name);
+    }
+    if !database.status.is_installed {
+        return print(&format!("{file}: not installed, so nothing was removed"));
+    }
+    let explain = |error| database.explain(&error);
+    let watched = Watched::open(&args.file).map_err(explain)?;
+    if args.tables.is_empty() || kept.is_empty() {
+        watched.remove().map_err(explain)?;
+        return print(&format!("{file}: removed all triggers and the log"));
+    }
+    let tables = args.tables.iter();
+    let watched = tables.fold(watched, |watched, table| watched.unwatch_table(table));
+    drop(watched.spawn().map_err(explain)?);
+    print(&format!("{file}: still logged: {}", kept.join(", ")))
+}
+
+fn print(line: &str) -> Result<(), Error> {
+    writeln!(io::stdout(), "{}", Escaped(line.as_bytes())).map_err(Error::output)
+}

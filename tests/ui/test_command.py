@@ -1,0 +1,191 @@
+"""The command `kvwatch`, as a user runs it."""
+
+import json
+import os
+import pty
+import signal
+import subprocess
+
+import httpx
+
+from processes import KVWATCH, CommandTest, eventually, free_port, is_listening
+
+
+class SqliteTest(CommandTest):
+    def test_read_only_mode_writes_nothing(self):
+        self.set("port", 2**53 + 1)
+        before = self.file.read_bytes()
+        tail = self.tail(self.file, "--table", "SETTINGS", "--state")
+        tail.says("read-only mode.*kvwatch install '.*my app.db' --table settings")
+        self.assertEqual([tail.json("type", "key", "row") for _ in range(3)], [
+            ("reset", None, None), ("state", "settings/port", {"name": "port", "value": 2**53 + 1}), ("ready", None, None),
+        ])
+        self.assertIn("not installed", self.kvwatch("status", self.file))
+        self.assertEqual((self.file.read_bytes(), os.listdir(self.directory)), (before, [self.file.name]))
+        self.sql("DELETE FROM settings")
+        self.assertEqual(tail.json("type", "revision", "key"), ("delete", "1", "settings/port"))
+        tail.process.send_signal(signal.SIGINT)
+        self.assertEqual(tail.wait(), 0)
+
+    def test_mistakes_get_a_remedy_and_create_nothing(self):
+        self.sql("CREATE TABLE notes(text)")
+        other, position = self.directory / "other.txt", self.directory / "position"
+        other.write_text("no database, " * 100)
+        settings, nobody = [self.file, "--table", "settings"], f"127.0.0.1:{free_port()}"
+        for remedy, *arguments in [
+            *[("name an existing SQLite file", it, self.directory / "no.db") for it in ["tail", "install", "status", "remove"]],
+            ("no regular file", "status", self.directory),
+            ("no SQLite database", "install", other, "--table", "settings"),
+            ("has notes, settings, users", "tail", self.file),
+            ("has notes, settings, users", "install", self.file, "--table", "setting"),
+            ("has notes, settings, users", "serve", self.file, "--table", "setting", "--listen", 0),
+            ("INTEGER PRIMARY KEY", "tail", self.file, "--table", "notes"),
+            ("no column `nam`", "install", *settings, "--columns", "nam"),
+            ("write TABLE/KEY", "tail", self.file, "--prefix", "set"),
+            ("kvwatch install", "tail", *settings, "--position", position),
+            ("name a new file", "tail", *settings, "--position", self.file),
+            ("writable directory", "tail", *settings, "--position", position / "inner"),
+            ("--table or --prefix", "serve", self.file),
+            ("--token-file", "serve", *settings, "--listen", "0.0.0.0:0"),
+            ("one word", "serve", *settings, "--token-file", other),
+            ("HOST:PORT", "serve", *settings, "--listen", "localhost"),
+            ("etcd://HOST:PORT", "tail", f"redis://{nobody}"),
+            ("check the address", "tail", f"etcd://{nobody}", "--position", position),
+            ("ETCDCTL_CACERT", "tail", f"etcds://{nobody}"),
+            (nobody, "tail", f"http://{nobody}", "--position", position),
+        ]:
+            with self.subTest(arguments):
+                self.assertIn(remedy, self.kvwatch(*arguments, status=1))
+                self.assertEqual(sorted(os.listdir(self.directory)), [self.file.name, other.name])
+
+    def test_remove_undoes_install(self):
+        schema = self.sql("SELECT sql FROM sqlite_master")
+        self.kvwatch("install", self.file, "--table", "settings")
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        self.assertIn("users: logged, with the columns id, name\n", self.kvwatch("status", self.file))
+        tail = self.tail(self.file)
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        self.assertEqual(tail.json("row"), ({"id": 1, "name": "ann"},))
+        self.assertIn("stop it first", self.kvwatch("remove", self.file, status=1))
+        self.assertEqual(tail.terminate(), 0)
+        self.assertIn("still logged: users", self.kvwatch("remove", self.file, "--table", "settings"))
+        # The read-only mode has no choice of columns.
+        self.assertIn("leaves out", self.kvwatch("tail", self.file, "--table", "users", "--table", "settings", status=1))
+        self.sql("DROP TRIGGER kvwatch_insert_users")
+        self.assertIn("triggers are missing", self.kvwatch("status", self.file))
+        self.assertIn("users: logged, with the columns id, name\n", self.kvwatch("install", self.file))
+        self.kvwatch("remove", self.file)
+        self.assertEqual((self.sql("SELECT sql FROM sqlite_master"), os.listdir(self.directory)), (schema, [self.file.name]))
+
+    def test_position_resumes_after_signals_and_kills(self):
+        self.kvwatch("install", self.file, "--table", "settings", "--table", "users")
+        position = ["--position", self.directory / "position"]
+        line = [self.file, "--table", "settings", *position]
+        self.tail(*line).kill()
+        for value in range(3):
+            self.set("n", value)
+            self.set("n", -value)
+            tail = self.tail(*line)
+            self.assertEqual([tail.json("row")[0]["value"] for _ in range(2)], [value, -value])
+            self.assertEqual((tail.terminate(), tail.lines.qsize()), (0, 0))
+        self.assertIn("belongs to other keys", self.kvwatch("tail", self.file, *position, status=1))
+
+    def test_a_restore_brings_a_reset_and_the_state(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        self.set("kept", 1)
+        self.copy(self.file, self.directory / "backup")
+        tail = self.tail(self.file, "--state")
+        self.set("lost", 1)
+        self.assertEqual([tail.json("type")[0] for _ in range(4)], ["reset", "state", "ready", "put"])
+        self.copy(self.directory / "backup", self.file)
+        self.assertEqual([tail.json("type", "key") for _ in range(3)], [("reset", None), ("state", "settings/kept"), ("ready", None)])
+
+    def test_a_terminal_gets_no_control_characters(self):
+        reader, writer = pty.openpty()
+        self.addCleanup(os.close, writer)
+        self.tail(self.file, "--prefix", "settings/a", stdout=writer)
+        self.set("b", 1)
+        self.set("a\x1b[2J", "\x9b世")
+        with open(reader, encoding="utf-8") as terminal:
+            expected = ["put", r"settings/a\u{1b}[2J", r'{"name":"a\u001b[2J","value":"\u{9b}世"}']
+            self.assertEqual(terminal.readline().split()[1:], expected)
+
+    def test_a_closed_pipe_ends_quietly_and_loses_nothing(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        line = [self.file, "--position", self.directory / "position"]
+        reader, writer = os.pipe()
+        tail = self.tail(*line, stdout=writer)
+        os.close(reader)
+        os.close(writer)
+        self.set("a", 1)
+        self.assertEqual((tail.wait(), tail.messages[1:]), (0, []))
+        self.assertEqual(self.tail(*line).json("key"), ("settings/a",))
+
+
+class ServeTest(CommandTest):
+    def test_serves_only_named_tables_to_its_own_hosts(self):
+        self.kvwatch("install", self.file, "--table", "settings", "--table", "users")
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        server = self.serve(self.file, "--table", "settings", "--allow-host", "app.example")
+        self.assertEqual(httpx.get(f"{server.url}/v1/watch?prefix=users/").status_code, 403)
+        for path in ["/", "/events", "/v1/watch"]:
+            self.assertEqual(httpx.get(server.url + path, headers={"host": "other.example"}).status_code, 403)
+        self.assertEqual(httpx.get(server.url, headers={"host": "app.example"}).status_code, 200)
+        readers = [self.start("curl", "-sN", server.url + path) for path in ["/events", "/v1/watch?state=true"]]
+        for name, reader in zip(["first", "second"], readers):
+            received = ""
+            while "event: ready" not in received:
+                received += reader.line()
+            self.sql("UPDATE users SET name = ?", name)
+            self.set(name, 1)
+            while f"settings/{name}" not in received:
+                received += reader.line()
+            self.assertNotIn("secret", received)
+        self.assertEqual([server.terminate(), *(reader.wait() for reader in readers)], [0, 0, 0])
+
+    def test_a_relay_needs_the_token_and_resumes(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        token, env = self.directory / "token", {"KVWATCH_TOKEN": "s3:cret"}
+        token.write_bytes("\ufeffs3:cret\r\n".encode())
+        server = self.serve(self.file, "--table", "settings", "--token-file", token)
+        for path in ["/", "/events", "/v1/watch"]:
+            for headers in [{}, {"authorization": "Bearer s3"}]:
+                self.assertEqual(httpx.get(server.url + path, headers=headers).status_code, 401)
+        self.assertEqual(httpx.get(server.url, auth=("", "s3:cret")).status_code, 200)
+        self.assertIn("KVWATCH_TOKEN", self.kvwatch("tail", server.url, status=1))
+        self.set("a", 1)
+        direct = self.tail(server.url, "--state", env=env)
+        self.assertIn(("settings/a",), [direct.json("key") for _ in range(3)])
+        relay = self.serve(server.url, "--table", "settings", env=env)
+        line = [relay.url, "--table", "settings", "--position", self.directory / "position"]
+        self.assertEqual(self.tail(*line).terminate(), 0)
+        self.set("b", 2**63 - 1)
+        self.assertEqual(self.tail(*line).json("row"), ({"name": "b", "value": 2**63 - 1},))
+
+
+class EtcdTest(CommandTest):
+    def test_follows_and_serves_a_real_etcd(self):
+        port = free_port()
+        url = f"http://127.0.0.1:{port}"
+        self.start("etcd", "--data-dir", self.directory / "etcd", "--listen-client-urls", url,
+                   "--advertise-client-urls", url, "--listen-peer-urls", f"http://127.0.0.1:{free_port()}")
+        eventually(lambda: is_listening(port))
+
+        def etcdctl(*words):
+            line = ["etcdctl", "--endpoints", url, "--command-timeout=60s", *words]
+            subprocess.run(line, env={**os.environ, "ETCDCTL_API": "3"}, check=True, capture_output=True)
+
+        etcdctl("put", "app/a", "1")
+        keys = [f"etcd://127.0.0.1:{port}", "--prefix", "app/", "--prefix", "api/"]
+        line = [*keys, "--state", "--position", self.directory / "position"]
+        tail = self.tail(*line)
+        self.assertEqual([tail.json("type", "value") for _ in range(3)], [("reset", None), ("state", "1"), ("ready", None)])
+        self.assertEqual(tail.terminate(), 0)
+        etcdctl("put", "apt/other", "1")
+        etcdctl("put", b"api/\xff", b"\x80")
+        etcdctl("del", "app/a")
+        tail = self.tail(*line)
+        self.assertEqual(json.loads(tail.line()), {"type": "put", "revision": "4", "key64": "YXBpL/8=", "value64": "gA=="})
+        self.assertEqual(tail.json("type", "key"), ("delete", "app/a"))
+        tail = self.tail(self.serve(*keys).url, "--state")
+        self.assertEqual([tail.json("key64")[0] for _ in range(3)], [None, "YXBpL/8=", None])
