@@ -1,7 +1,6 @@
 //! Errors of requests, with the messages that etcd's clients compare, and errors of the store.
 
 use std::error::Error;
-use std::fmt;
 
 use tonic::{Code, Status};
 
@@ -20,7 +19,8 @@ use crate::refusal::Refusal;
 /// assert_eq!(status.code(), Code::OutOfRange);
 /// assert_eq!(status.message(), RequestError::FutureRevision.message());
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[error("{}", self.message())]
 #[non_exhaustive]
 pub enum RequestError {
     /// The key is empty.
@@ -243,14 +243,6 @@ impl RequestError {
     }
 }
 
-impl fmt::Display for RequestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.message())
-    }
-}
-
-impl Error for RequestError {}
-
 impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
         Self::new(error.code(), error.message())
@@ -276,24 +268,30 @@ impl From<RequestError> for Status {
 /// let status = Status::from(store_error(ErrorKind::StorageFull.into()));
 /// assert_eq!(status.code(), Code::ResourceExhausted);
 /// ```
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// The store is shut down. Clients receive [`RequestError::Stopped`].
+    #[error("the store is shut down")]
     Closed,
     /// The store has as many operations waiting as it accepts, and did nothing. Clients receive
     /// [`RequestError::TooManyRequests`] and may try again later.
+    #[error("too many operations wait for the store")]
     Busy,
     /// The disk has no room for the operation, and nothing was written. Clients receive
     /// [`RequestError::NoSpace`]. Later operations succeed once there is room.
+    #[error("the disk is full")]
     Full,
     /// The store does not have what the operation needs, such as leases. Clients receive UNIMPLEMENTED.
+    #[error("the store does not support this")]
     Unsupported,
     /// What the operation reads is not what was once written. Clients receive DATA_LOSS without the reason,
     /// which is logged with `tracing`.
-    Damaged(Box<dyn Error + Send + Sync>),
+    #[error("the store is damaged")]
+    Damaged(#[source] Box<dyn Error + Send + Sync>),
     /// The store failed. Clients receive INTERNAL without the reason, which is logged with `tracing`.
-    Failed(Box<dyn Error + Send + Sync>),
+    #[error("the store failed")]
+    Failed(#[source] Box<dyn Error + Send + Sync>),
 }
 
 impl StoreError {
@@ -331,28 +329,6 @@ impl StoreError {
     /// ```
     pub fn damaged(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::Damaged(reason.into())
-    }
-}
-
-impl fmt::Display for StoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Closed => "the store is shut down",
-            Self::Busy => "too many operations wait for the store",
-            Self::Full => "the disk is full",
-            Self::Unsupported => "the store does not support this",
-            Self::Damaged(_) => "the store is damaged",
-            Self::Failed(_) => "the store failed",
-        })
-    }
-}
-
-impl Error for StoreError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Failed(reason) | Self::Damaged(reason) => Some(&**reason),
-            Self::Closed | Self::Busy | Self::Full | Self::Unsupported => None,
-        }
     }
 }
 

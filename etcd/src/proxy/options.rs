@@ -1,6 +1,5 @@
 //! The options of a proxy.
 
-use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,31 +58,15 @@ pub struct EtcdProxy {
 /// assert!(matches!(refused, ProxyError::Connect(ConnectError::InvalidEndpoint { .. })));
 /// # }
 /// ```
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProxyError {
     /// The certificates cannot be used.
+    #[error(transparent)]
     Tls(InvalidTls),
     /// etcd could not be reached, or refuses the proxy.
+    #[error(transparent)]
     Connect(ConnectError),
-}
-
-impl fmt::Display for ProxyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tls(error) => error.fmt(f),
-            Self::Connect(error) => error.fmt(f),
-        }
-    }
-}
-
-impl Error for ProxyError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Tls(error) => error.source(),
-            Self::Connect(error) => error.source(),
-        }
-    }
 }
 
 impl EtcdProxy {

@@ -1,6 +1,5 @@
 //! TLS towards etcd. The certificates are read for each new connection, so that they can be replaced.
 
-use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, fs, io};
@@ -48,10 +47,11 @@ pub struct UpstreamTls {
 /// assert!(matches!(refused, Err(ProxyError::Tls(InvalidTls::Unreadable { .. }))));
 /// # }
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidTls {
     /// A file cannot be read, or has no certificates, or the key does not belong to them.
+    #[error("cannot use {file}: {reason}")]
     Unreadable {
         /// The file.
         file: PathBuf,
@@ -60,29 +60,15 @@ pub enum InvalidTls {
     },
     /// The proxy's certificate has a common name. etcd takes that for a user, so every client without a
     /// token would have this user's permissions. Use a certificate without one.
+    #[error(
+        "the certificate in {file} has a common name, which etcd takes for a user: clients without a token \
+         would have its permissions. Use a certificate without one"
+    )]
     CommonName {
         /// The file.
         file: PathBuf,
     },
 }
-
-impl fmt::Display for InvalidTls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreadable { file, reason } => {
-                write!(f, "cannot use {}: {reason}", file.display())
-            }
-            Self::CommonName { file } => write!(
-                f,
-                "the certificate in {} has a common name, which etcd takes for a user: clients without \
-                 a token would have its permissions. Use a certificate without one",
-                file.display()
-            ),
-        }
-    }
-}
-
-impl Error for InvalidTls {}
 
 fn unreadable(file: &Path) -> impl Fn(&dyn fmt::Display) -> InvalidTls + '_ {
     |error| InvalidTls::Unreadable {

@@ -1,8 +1,5 @@
 //! The cursor: the place where a source continues after a restart.
 
-use std::error::Error;
-use std::fmt;
-
 use kvwatch::Revision;
 
 use super::prints::KeysPrint;
@@ -134,23 +131,14 @@ impl Cursor {
 /// let refused = Cursor::from_bytes(&[1; 20]).unwrap_err();
 /// assert!(refused.to_string().starts_with("these 20 bytes are no cursor"));
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "these {len} bytes are no cursor: one has {} bytes, of which the first is {VERSION}",
+    Cursor::LEN
+)]
 pub struct InvalidCursor {
     len: usize,
 }
-
-impl fmt::Display for InvalidCursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let expected = Cursor::LEN;
-        write!(
-            f,
-            "these {} bytes are no cursor: one has {expected} bytes, of which the first is {VERSION}",
-            self.len
-        )
-    }
-}
-
-impl Error for InvalidCursor {}
 
 #[cfg(test)]
 mod tests {

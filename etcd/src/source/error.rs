@@ -1,6 +1,5 @@
 //! The errors and ends of a source.
 
-use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
@@ -22,12 +21,14 @@ use super::answers::is_refusal;
 /// let refused = source.connect_blocking().unwrap_err();
 /// assert!(matches!(refused, ConnectError::FenceOutside { key } if key == "fence"));
 /// ```
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
     /// No endpoint was given.
+    #[error("no endpoint was given: name at least one member")]
     NoEndpoint,
     /// An endpoint is not a URL such as `http://10.0.0.1:2379`, or `https://10.0.0.1:2379` with certificates.
+    #[error("{endpoint:?} {}", endpoint_remedy(endpoint))]
     InvalidEndpoint {
         /// The endpoint as it was given.
         endpoint: String,
@@ -35,26 +36,33 @@ pub enum ConnectError {
     /// The source has no range, or one that holds no key. Use [`prefix`](super::EtcdSource::prefix),
     /// [`range`](super::EtcdSource::range), [`key`](super::EtcdSource::key) or
     /// [`everything`](super::EtcdSource::everything).
+    #[error("the source has no range: set a prefix, a range, a key, or everything")]
     NoRange,
     /// The fence is not within the range, so its events would not arrive.
+    #[error("the fence {key:?} is outside of the range: choose a key within it")]
     FenceOutside {
         /// The fence.
         key: Bytes,
     },
     /// An [audit](super::EtcdSource::audit) compares keys, and the source keeps none:
     /// [`SourceCache::Nothing`](super::SourceCache::Nothing).
+    #[error("an audit needs the keys of the range: let the source keep them (SourceCache::Keys)")]
     NothingToAudit,
     /// No member could be used. This is the last error.
+    #[error("no member of the cluster could be used; {endpoint} said {:?}: {}", status.code(), status.message())]
     Failed {
         /// The member.
         endpoint: String,
         /// Its answer, or why there was none.
+        #[source]
         status: Box<tonic::Status>,
     },
     /// The engine could not be built with the builder that was set.
-    Build(BuildError),
+    #[error("the engine could not be built")]
+    Build(#[source] BuildError),
     /// [`connect_blocking`](super::EtcdSource::connect_blocking) could not start a runtime.
-    Runtime(std::io::Error),
+    #[error("no runtime could be started for the source")]
+    Runtime(#[source] std::io::Error),
 }
 
 impl ConnectError {
@@ -78,62 +86,16 @@ impl ConnectError {
     }
 }
 
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoEndpoint => f.write_str("no endpoint was given: name at least one member"),
-            Self::InvalidEndpoint { endpoint } => write_invalid_endpoint(f, endpoint),
-            Self::NoRange => {
-                f.write_str("the source has no range: set a prefix, a range, a key, or everything")
-            }
-            Self::FenceOutside { key } => write!(
-                f,
-                "the fence {key:?} is outside of the range: choose a key within it"
-            ),
-            Self::NothingToAudit => f.write_str(
-                "an audit needs the keys of the range: let the source keep them (SourceCache::Keys)",
-            ),
-            Self::Failed { endpoint, status } => write!(
-                f,
-                "no member of the cluster could be used; {endpoint} said {:?}: {}",
-                status.code(),
-                status.message()
-            ),
-            Self::Build(_) => f.write_str("the engine could not be built"),
-            Self::Runtime(_) => f.write_str("no runtime could be started for the source"),
-        }
-    }
-}
-
-impl Error for ConnectError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Failed { status, .. } => Some(status),
-            Self::Build(error) => Some(error),
-            Self::Runtime(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
 /// Says what is missing for an endpoint that was refused.
-fn write_invalid_endpoint(f: &mut fmt::Formatter<'_>, endpoint: &str) -> fmt::Result {
+fn endpoint_remedy(endpoint: &str) -> &'static str {
     let url = endpoint.parse::<Uri>().ok().filter(|url| url.path() == "/");
     match url.as_ref().and_then(Uri::scheme_str) {
         // Otherwise these are members.
-        Some("https") => write!(
-            f,
-            "{endpoint:?} needs certificates: set them with `tls`, or name the member as http://"
-        ),
-        Some("http") => write!(
-            f,
-            "{endpoint:?} is not encrypted, and certificates are set: name the member as https://"
-        ),
-        _ => write!(
-            f,
-            "{endpoint:?} is no endpoint: name a member as http://10.0.0.1:2379, or with certificates \
-             as https://10.0.0.1:2379"
-        ),
+        Some("https") => "needs certificates: set them with `tls`, or name the member as http://",
+        Some("http") => "is not encrypted, and certificates are set: name the member as https://",
+        _ => {
+            "is no endpoint: name a member as http://10.0.0.1:2379, or with certificates as https://10.0.0.1:2379"
+        }
     }
 }
 
@@ -156,7 +118,11 @@ fn write_invalid_endpoint(f: &mut fmt::Formatter<'_>, endpoint: &str) -> fmt::Re
 /// }
 /// # assert_eq!(key_too_large(&tonic::Status::ok("")), None);
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the value of {key:?} at revision {revision} does not fit into a message of {limit} bytes: raise \
+     EtcdSource::message_bytes, or choose a range without this key"
+)]
 #[non_exhaustive]
 pub struct ValueTooLarge {
     /// The key.
@@ -166,23 +132,6 @@ pub struct ValueTooLarge {
     /// The largest message that the source takes, in bytes.
     pub limit: usize,
 }
-
-impl fmt::Display for ValueTooLarge {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            key,
-            revision,
-            limit,
-        } = self;
-        write!(
-            f,
-            "the value of {key:?} at revision {revision} does not fit into a message of {limit} bytes: raise \
-             EtcdSource::message_bytes, or choose a range without this key"
-        )
-    }
-}
-
-impl Error for ValueTooLarge {}
 
 impl From<ValueTooLarge> for Status {
     fn from(error: ValueTooLarge) -> Self {
@@ -346,24 +295,32 @@ impl fmt::Display for SourceEnd {
 ///     }
 /// }
 /// ```
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SyncError {
     /// etcd did not answer the read.
-    Etcd(Box<tonic::Status>),
+    #[error("etcd did not say where it is: {:?}: {}", .0.code(), .0.message())]
+    Etcd(#[source] Box<tonic::Status>),
     /// The hub has ended before it had the revision, or etcd's history was replaced meanwhile.
-    Hub(WaitError),
+    #[error("{0}")]
+    Hub(#[source] WaitError),
     /// The mirror has ended before it had the revision.
-    Mirror(MirrorWaitError),
+    #[error("{0}")]
+    Mirror(#[source] MirrorWaitError),
     /// The watch did not reach this revision [in time](super::EtcdSource::silence), and the member does not say
     /// whether it has more to send. [`EtcdSource::fence`](super::EtcdSource::fence) helps: see
     /// [which servers need it](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd-source.md#waiting-for-a-revision).
+    #[error(
+        "etcd does not say whether its watch has reached revision {wanted}: give the source a key to \
+         write, with EtcdSource::fence"
+    )]
     NoProgress {
         /// The revision that etcd had.
         wanted: Revision,
     },
     /// The mirror has a key whose value is too large to be read.
-    ValueTooLarge(ValueTooLarge),
+    #[error("{0}")]
+    ValueTooLarge(#[source] ValueTooLarge),
 }
 
 impl SyncError {
@@ -378,38 +335,5 @@ impl SyncError {
             _ => return false,
         };
         *reason == EndReason::SourceReset
-    }
-}
-
-impl fmt::Display for SyncError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Etcd(status) => write!(
-                f,
-                "etcd did not say where it is: {:?}: {}",
-                status.code(),
-                status.message()
-            ),
-            Self::Hub(error) => error.fmt(f),
-            Self::Mirror(error) => error.fmt(f),
-            Self::NoProgress { wanted } => write!(
-                f,
-                "etcd does not say whether its watch has reached revision {wanted}: give the source a key to \
-                 write, with EtcdSource::fence"
-            ),
-            Self::ValueTooLarge(error) => error.fmt(f),
-        }
-    }
-}
-
-impl Error for SyncError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Etcd(status) => Some(status),
-            Self::Hub(error) => Some(error),
-            Self::Mirror(error) => Some(error),
-            Self::ValueTooLarge(error) => Some(error),
-            Self::NoProgress { .. } => None,
-        }
     }
 }

@@ -237,13 +237,6 @@ impl<'w, 'f> Walk<'w, 'f> {
 }
 
 /// A node is not what bbolt writes.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("a page is damaged")]
 struct Malformed;
-
-impl std::fmt::Display for Malformed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a page is damaged")
-    }
-}
-
-impl std::error::Error for Malformed {}

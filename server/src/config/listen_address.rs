@@ -1,6 +1,5 @@
 //! Where a server listens, as people write it.
 
-use std::error::Error;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -49,7 +48,8 @@ pub(crate) enum Place {
 }
 
 /// Why a text is no [`ListenAddress`], and what to write instead.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct InvalidAddress(String);
 
 impl ListenAddress {
@@ -152,14 +152,6 @@ impl fmt::Display for ListenAddress {
         }
     }
 }
-
-impl fmt::Display for InvalidAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl Error for InvalidAddress {}
 
 #[cfg(test)]
 mod tests {

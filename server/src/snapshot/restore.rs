@@ -73,16 +73,9 @@ pub(crate) fn restore(
 }
 
 /// An error of the snapshot, and not of the new store.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct FromSnapshot(AnyError);
-
-impl std::fmt::Display for FromSnapshot {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::error::Error for FromSnapshot {}
 
 /// Fills a new data file. Returns the last revision and the number of keys.
 fn fill(
