@@ -1,7 +1,9 @@
-//! The encoding of certificates and keys, as far as names, public keys and revocation lists need it.
+//! The values in the DER of certificates and revocation lists.
+//!
+//! Clients send certificates that nothing has verified. `yasna`, which encodes our keys, panics when it skips a value
+//! whose length overflows, and webpki reads neither version 1 nor a subject's names.
 
 pub(crate) const INTEGER: u8 = 0x02;
-pub(super) const OCTET_STRING: u8 = 0x04;
 pub(crate) const SEQUENCE: u8 = 0x30;
 /// The tag of a certificate's version, which may be missing.
 pub(super) const VERSION: u8 = 0xa0;
@@ -29,15 +31,4 @@ impl<'a> Iterator for Values<'a> {
         self.0 = rest;
         Some((tag, value))
     }
-}
-
-/// Encodes a value of at most 65,535 bytes. Its length takes as few bytes as possible.
-pub(super) fn encode(tag: u8, value: &[u8]) -> Vec<u8> {
-    let [high, low] = (value.len() as u16).to_be_bytes();
-    let length: &[u8] = match (high, low) {
-        (0, ..0x80) => &[low],
-        (0, _) => &[0x81, low],
-        _ => &[0x82, high, low],
-    };
-    [&[tag], length, value].concat()
 }

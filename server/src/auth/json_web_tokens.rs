@@ -12,10 +12,15 @@ use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::crypto::ring::sign;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
+use yasna::models::ObjectIdentifier;
 
-use super::der::{self, Values};
 use crate::config::duration;
 use crate::error::AnyError;
+
+/// The object identifiers of a key's type and of its curves.
+const ELLIPTIC_CURVES: &[u64] = &[1, 2, 840, 10045, 2, 1];
+const P256: &[u64] = &[1, 2, 840, 10045, 3, 1, 7];
+const P384: &[u64] = &[1, 3, 132, 0, 34];
 
 /// How long a token is valid if the option does not say.
 const LIFETIME: Duration = Duration::from_secs(5 * 60);
@@ -210,10 +215,13 @@ fn keys(
 fn public_of(key: &PrivateKeyDer<'static>) -> Option<Vec<u8>> {
     let key = sign::any_supported_type(key).ok()?;
     let info = key.public_key()?;
-    let (_, info) = Values(&info).next()?;
-    let (_, bits) = Values(info).nth(1)?;
-    // The first byte counts the unused bits of the last one.
-    Some(bits.get(1..)?.to_vec())
+    let bits = yasna::parse_der(&info, |info| {
+        info.read_sequence(|fields| {
+            let _algorithm = fields.next().read_der()?;
+            fields.next().read_bitvec_bytes()
+        })
+    });
+    Some(bits.ok()?.0)
 }
 
 /// A key for elliptic curves in the only form that is signed with, PKCS #8. `openssl ecparam` writes another.
@@ -221,14 +229,23 @@ fn wrapped(key: &PrivateKeyDer<'static>, algorithm: Algorithm) -> Vec<u8> {
     let PrivateKeyDer::Sec1(key) = key else {
         return key.secret_der().to_vec();
     };
-    // The version, and the identifiers of elliptic curves and of this one.
-    let kind: &[u8] = if algorithm == Algorithm::ES384 {
-        b"\x02\x01\x00\x30\x10\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x05\x2b\x81\x04\x00\x22"
+    let curve = if algorithm == Algorithm::ES384 {
+        P384
     } else {
-        b"\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07"
+        P256
     };
-    let key = der::encode(der::OCTET_STRING, key.secret_sec1_der());
-    der::encode(der::SEQUENCE, &[kind, &key].concat())
+    yasna::construct_der(|info| {
+        info.write_sequence(|fields| {
+            // The version.
+            fields.next().write_u8(0);
+            fields.next().write_sequence(|kind| {
+                for name in [ELLIPTIC_CURVES, curve] {
+                    kind.next().write_oid(&ObjectIdentifier::from_slice(name));
+                }
+            });
+            fields.next().write_bytes(key.secret_sec1_der());
+        });
+    })
 }
 
 #[cfg(test)]
