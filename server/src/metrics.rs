@@ -4,7 +4,7 @@
 //!   metrics    Metrics: the names, and where each value is read
 //!     calls      counts the calls of gRPC and of the JSON API
 //!     process    what the system knows of the process
-//!     text       the format
+//!     scrape     collects the values
 //! ```
 //!
 //! Names that etcd has too mean the same, so that its dashboards and alerts work. Those of its parts that this
@@ -12,17 +12,18 @@
 
 mod calls;
 mod process;
-mod text;
+mod scrape;
 
 use std::sync::Arc;
 
 use kvwatch::Hub;
 use kvwatch_etcd::{KeyRange, ReadTransaction, Store as _};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+use prometheus::{IntGauge, Opts, Result};
 
 use self::calls::Calls;
 pub(crate) use self::calls::CountCalls;
-use self::text::Text;
+use self::scrape::Scrape;
 use crate::net::connection::Traffic;
 use crate::net::http::release_of;
 use crate::store::writer::state::Condition;
@@ -83,103 +84,111 @@ impl Metrics {
     }
 
     /// All metrics as they are now. Reads the store.
-    pub(crate) fn text(&self) -> String {
-        let mut text = Text::default();
+    pub(crate) fn text(&self) -> Result<String> {
+        let scrape = &mut Scrape::default();
         let hub = (self.hub)();
-        self.write_clients(&mut text, &hub);
+        self.write_versions(scrape)?;
+        self.write_clients(scrape, &hub)?;
         if let Some(store) = &self.store {
-            write_leader(&mut text, store);
-            write_data(&mut text, store);
+            write_leader(scrape, store)?;
+            write_data(scrape, store)?;
         }
         if self.quota > 0 {
             let help = "The most bytes that the store may have.";
-            text.gauge("etcd_server_quota_backend_bytes", help, self.quota);
+            scrape.gauge("etcd_server_quota_backend_bytes", help, self.quota)?;
         }
-        self.calls.write(&mut text);
-        process::write(&mut text);
+        self.calls.write(scrape);
+        process::write(scrape)?;
         metrics::with_local_recorder(&self.recorder, || kvwatch::metrics::record(&hub, "store"));
-        text.0 + &self.recorder.handle().render()
+        Ok(scrape.text()? + &self.recorder.handle().render())
     }
 
-    fn write_clients(&self, text: &mut Text, hub: &Hub) {
-        let version = format!("{{server_version=\"{}\"}}", self.version);
+    fn write_versions(&self, scrape: &mut Scrape) -> Result<()> {
         let help = "The version of etcd that clients are told.";
-        text.all("gauge", "etcd_server_version", help, [(version, 1)]);
-        let release = release_of(&self.version);
-        let cluster = format!("{{cluster_version=\"{release}\"}}");
+        let server = Opts::new("etcd_server_version", help);
         let help = "The version that all members of the cluster have at least.";
-        text.all("gauge", "etcd_cluster_version", help, [(cluster, 1)]);
+        let cluster = Opts::new("etcd_cluster_version", help);
+        for options in [
+            server.const_label("server_version", &self.version),
+            cluster.const_label("cluster_version", release_of(&self.version)),
+        ] {
+            let gauge = IntGauge::with_opts(options)?;
+            gauge.set(1);
+            scrape.add(&gauge);
+        }
+        Ok(())
+    }
+
+    fn write_clients(&self, scrape: &mut Scrape, hub: &Hub) -> Result<()> {
         let help = "Bytes of the messages that clients sent in calls.";
         let bytes = self.calls.received();
-        text.counter("etcd_network_client_grpc_received_bytes_total", help, bytes);
+        scrape.counter("etcd_network_client_grpc_received_bytes_total", help, bytes)?;
         let help = "Bytes of the messages that clients received in calls.";
         let bytes = self.calls.sent();
-        text.counter("etcd_network_client_grpc_sent_bytes_total", help, bytes);
+        scrape.counter("etcd_network_client_grpc_sent_bytes_total", help, bytes)?;
         let help = "Bytes received on all connections.";
-        text.counter(
+        scrape.counter(
             "kvwatch_received_bytes_total",
             help,
             self.traffic.received(),
-        );
+        )?;
         let help = "Bytes sent on all connections.";
-        text.counter("kvwatch_sent_bytes_total", help, self.traffic.sent());
+        scrape.counter("kvwatch_sent_bytes_total", help, self.traffic.sent())?;
         let help = "Watches that are open.";
-        let watches = hub.stats().watchers.total;
-        text.gauge("etcd_debugging_mvcc_watcher_total", help, watches);
+        let watches = hub.stats().watchers.total as u64;
+        scrape.gauge("etcd_debugging_mvcc_watcher_total", help, watches)?;
         let help = "Watch streams that are open.";
         let streams = self.calls.open(WATCH);
-        text.gauge("etcd_debugging_mvcc_watch_stream_total", help, streams);
+        scrape.gauge("etcd_debugging_mvcc_watch_stream_total", help, streams)
     }
 }
 
 /// The server is a cluster of its own, and leads it while it can write.
-fn write_leader(text: &mut Text, store: &Store) {
+fn write_leader(scrape: &mut Scrape, store: &Store) -> Result<()> {
     let leads = !matches!(*store.conditions().borrow(), Condition::Failed(_));
     let help = "Whether the server can be written.";
-    text.gauge("etcd_server_has_leader", help, u8::from(leads));
+    scrape.gauge("etcd_server_has_leader", help, leads.into())?;
     let help = "Whether the server is the leader of its cluster.";
-    text.gauge("etcd_server_is_leader", help, u8::from(leads));
+    scrape.gauge("etcd_server_is_leader", help, leads.into())?;
     let help = "The number of leaders seen: this server alone.";
-    text.counter("etcd_server_leader_changes_seen_total", help, 1);
+    scrape.counter("etcd_server_leader_changes_seen_total", help, 1)?;
     let committed = store.hub().stats().published_transactions;
     let help = "Transactions that were committed since the start.";
-    text.counter("etcd_server_proposals_committed_total", help, committed);
+    scrape.counter("etcd_server_proposals_committed_total", help, committed)?;
     let help = "Transactions that were applied since the start.";
-    text.counter("etcd_server_proposals_applied_total", help, committed);
+    scrape.counter("etcd_server_proposals_applied_total", help, committed)?;
     let writes = store.writes();
     let help = "Writes that wait for their commit.";
-    text.gauge("etcd_server_proposals_pending", help, writes.pending());
+    scrape.gauge("etcd_server_proposals_pending", help, writes.pending())?;
     let help = "Writes that the store could not commit since the start.";
-    text.counter("etcd_server_proposals_failed_total", help, writes.failed());
+    scrape.counter("etcd_server_proposals_failed_total", help, writes.failed())
 }
 
-fn write_data(text: &mut Text, store: &Store) {
+fn write_data(scrape: &mut Scrape, store: &Store) -> Result<()> {
     let size = store.size();
     let help = "The size of the data file in bytes.";
-    text.gauge("etcd_mvcc_db_total_size_in_bytes", help, size.allocated);
+    scrape.gauge("etcd_mvcc_db_total_size_in_bytes", help, size.allocated)?;
     // Older dashboards know it by this name.
-    text.gauge(
+    scrape.gauge(
         "etcd_debugging_mvcc_db_total_size_in_bytes",
         help,
         size.allocated,
-    );
+    )?;
     let help = "The part of the data file that is in use, in bytes.";
-    text.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, size.used);
+    scrape.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, size.used)?;
     let [puts, deletes] = store.writes().changes();
     let help = "Keys that were put since the start.";
-    text.counter("etcd_mvcc_put_total", help, puts);
+    scrape.counter("etcd_mvcc_put_total", help, puts)?;
     let help = "Keys that were deleted since the start.";
-    text.counter("etcd_mvcc_delete_total", help, deletes);
+    scrape.counter("etcd_mvcc_delete_total", help, deletes)?;
     // A damaged store has no number: the other metrics tell that something is wrong.
     let keys = ReadView::of(&store.database())
         .and_then(|snapshot| snapshot.count(&KeyRange::all(), snapshot.revision()));
     if let Ok(keys) = keys {
         let help = "The number of keys.";
-        text.gauge("etcd_debugging_mvcc_keys_total", help, keys);
+        scrape.gauge("etcd_debugging_mvcc_keys_total", help, keys)?;
     }
-    let [syncs, commits] = store.durations();
-    let help = "Seconds to write a commit to the journal, and to sync it.";
-    text.histogram("etcd_disk_wal_fsync_duration_seconds", help, &syncs);
-    let help = "Seconds to commit to the data file, and to sync it when the journal is full.";
-    text.histogram("etcd_disk_backend_commit_duration_seconds", help, &commits);
+    scrape.add(&store.durations().syncs);
+    scrape.add(&store.durations().commits);
+    Ok(())
 }

@@ -58,8 +58,7 @@ use self::replay::ReplayLog;
 use self::tables::is_final;
 pub(crate) use self::view::ReadView;
 use self::writer::Writer;
-use self::writer::counters::Writes;
-use self::writer::durations::Counted;
+use self::writer::counters::{Durations, Writes};
 use self::writer::queue::Queue;
 use self::writer::state::{Condition, WriterState};
 use crate::error::{catch, run_blocking};
@@ -176,9 +175,8 @@ impl Store {
         self.database.get()
     }
 
-    /// How long writes to the journal took, and commits to the data file.
-    pub(crate) fn durations(&self) -> [Counted; 2] {
-        [self.state.syncs.counted(), self.state.commits.counted()]
+    pub(crate) fn durations(&self) -> &Durations {
+        &self.state.durations
     }
 
     pub(crate) fn writes(&self) -> &Writes {

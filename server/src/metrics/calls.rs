@@ -1,6 +1,5 @@
 //! Counts calls, whether they come as gRPC or as JSON.
 
-use std::array;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -11,12 +10,13 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use kvwatch_etcd::gateway;
+use prometheus::{IntCounter, IntCounterVec, Opts};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
-use super::text::Text;
+use super::scrape::Scrape;
 
 /// The status codes of gRPC, in the order of their numbers, as Prometheus's libraries write them.
 const CODES: [&str; 17] = [
@@ -44,6 +44,8 @@ const CODES: [&str; 17] = [
 #[derive(Debug)]
 pub(super) struct Calls {
     of_paths: HashMap<&'static str, Counts>,
+    started: IntCounterVec,
+    handled: IntCounterVec,
     /// Bytes of the messages from clients.
     received: AtomicU64,
     /// Bytes of the messages to clients.
@@ -53,20 +55,36 @@ pub(super) struct Calls {
 #[derive(Debug)]
 struct Counts {
     call: gateway::Call,
-    started: AtomicU64,
+    started: IntCounter,
     /// By the number of their status.
-    handled: [AtomicU64; CODES.len()],
+    handled: [IntCounter; CODES.len()],
 }
 
 impl Default for Calls {
     fn default() -> Self {
-        let counts = |call: gateway::Call| Counts {
-            call,
-            started: AtomicU64::new(0),
-            handled: array::from_fn(|_| AtomicU64::new(0)),
+        let family = |name: &str, help: &str, labels: &[&str]| {
+            IntCounterVec::new(Opts::new(name, help), labels).expect("the names are valid")
+        };
+        let names = ["grpc_code", "grpc_method", "grpc_service", "grpc_type"];
+        let help = "Total number of RPCs started on the server.";
+        let started = family("grpc_server_started_total", help, &names[1..]);
+        let help =
+            "Total number of RPCs completed on the server, regardless of success or failure.";
+        let handled = family("grpc_server_handled_total", help, &names);
+        // Every code is there from the start, so that a rate counts its first call too.
+        let counts = |call| {
+            let [method, service, kind] = labels(call);
+            Counts {
+                call,
+                started: started.with_label_values(&[method, service, kind]),
+                handled: CODES
+                    .map(|code| handled.with_label_values(&[code, method, service, kind])),
+            }
         };
         Self {
             of_paths: gateway::calls().map(|it| (it.path, counts(it))).collect(),
+            started,
+            handled,
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
         }
@@ -76,7 +94,7 @@ impl Default for Calls {
 impl Calls {
     fn count_end(&self, path: &str, code: Code) {
         if let Some(counts) = self.of_paths.get(path) {
-            counts.handled[code as usize].fetch_add(1, Relaxed);
+            counts.handled[code as usize].inc();
         }
     }
 
@@ -84,8 +102,8 @@ impl Calls {
     pub(super) fn open(&self, path: &str) -> u64 {
         self.of_paths.get(path).map_or(0, |counts| {
             // Read before the starts, so that there are never fewer of those.
-            let ended: u64 = counts.handled.iter().map(|it| it.load(Relaxed)).sum();
-            counts.started.load(Relaxed).saturating_sub(ended)
+            let ended: u64 = counts.handled.iter().map(IntCounter::get).sum();
+            counts.started.get().saturating_sub(ended)
         })
     }
 
@@ -97,32 +115,14 @@ impl Calls {
         self.sent.load(Relaxed)
     }
 
-    pub(super) fn write(&self, text: &mut Text) {
-        let mut all: Vec<_> = self.of_paths.values().collect();
-        all.sort_by_key(|counts| counts.call.path);
-        let started = all.iter().map(|counts| {
-            let labels = format!("{{{}}}", labels(counts.call));
-            (labels, counts.started.load(Relaxed))
-        });
-        let help = "Total number of RPCs started on the server.";
-        text.all("counter", "grpc_server_started_total", help, started);
-        // Every code is there from the start, so that a rate counts its first call too.
-        let handled = all.iter().flat_map(|counts| {
-            let labels = labels(counts.call);
-            let codes = CODES.iter().zip(&counts.handled);
-            codes.map(move |(code, count)| {
-                let labels = format!("{{grpc_code=\"{code}\",{labels}}}");
-                (labels, count.load(Relaxed))
-            })
-        });
-        let help =
-            "Total number of RPCs completed on the server, regardless of success or failure.";
-        text.all("counter", "grpc_server_handled_total", help, handled);
+    pub(super) fn write(&self, scrape: &mut Scrape) {
+        scrape.add(&self.started);
+        scrape.add(&self.handled);
     }
 }
 
-/// In the order of their names, as etcd writes them.
-fn labels(call: gateway::Call) -> String {
+/// The method, the service and the type of a call.
+fn labels(call: gateway::Call) -> [&'static str; 3] {
     let path = call.path.trim_start_matches('/');
     let (service, method) = path.split_once('/').unwrap_or((path, ""));
     let kind = match (call.takes_stream, call.gives_stream) {
@@ -131,7 +131,7 @@ fn labels(call: gateway::Call) -> String {
         (true, false) => "client_stream",
         (true, true) => "bidi_stream",
     };
-    format!("grpc_method=\"{method}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"")
+    [method, service, kind]
 }
 
 /// A service whose calls are counted.
@@ -160,7 +160,7 @@ where
             return Box::pin(self.service.call(request));
         };
         if let Some(counts) = counts {
-            counts.started.fetch_add(1, Relaxed);
+            counts.started.inc();
         }
         let mut end = End {
             calls: Arc::clone(&self.calls),

@@ -2,34 +2,41 @@
 
 use std::fs;
 
-use super::text::Text;
+use prometheus::{Counter, Gauge, Result};
+
+use super::scrape::Scrape;
 
 /// The ticks of a second in `/proc`, on every machine of today.
 const TICKS: f64 = 100.0;
 
-pub(super) fn write(text: &mut Text) {
+pub(super) fn write(scrape: &mut Scrape) -> Result<()> {
     if let Some(bytes) = memory("VmRSS:") {
         let help = "Resident memory size in bytes.";
-        text.gauge("process_resident_memory_bytes", help, bytes);
+        scrape.gauge("process_resident_memory_bytes", help, bytes)?;
     }
     if let Some(bytes) = memory("VmSize:") {
         let help = "Virtual memory size in bytes.";
-        text.gauge("process_virtual_memory_bytes", help, bytes);
+        scrape.gauge("process_virtual_memory_bytes", help, bytes)?;
     }
     if let Some((processor, start)) = times() {
         let help = "Total user and system CPU time spent in seconds.";
-        text.counter("process_cpu_seconds_total", help, processor);
+        let counter = Counter::new("process_cpu_seconds_total", help)?;
+        counter.inc_by(processor);
+        scrape.add(&counter);
         let help = "Start time of the process since unix epoch in seconds.";
-        text.gauge("process_start_time_seconds", help, start);
+        let gauge = Gauge::new("process_start_time_seconds", help)?;
+        gauge.set(start);
+        scrape.add(&gauge);
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
         let help = "Number of open file descriptors.";
-        text.gauge("process_open_fds", help, open.count());
+        scrape.gauge("process_open_fds", help, open.count() as u64)?;
     }
     if let Some(most) = most_descriptors() {
         let help = "Maximum number of open file descriptors.";
-        text.gauge("process_max_fds", help, most);
+        scrape.gauge("process_max_fds", help, most)?;
     }
+    Ok(())
 }
 
 /// A line of `/proc/self/status`, in bytes.

@@ -16,7 +16,6 @@
 pub(crate) mod checkpoint;
 mod clean;
 pub(crate) mod counters;
-pub(crate) mod durations;
 pub(crate) mod queue;
 pub(crate) mod state;
 pub(crate) mod transaction;
@@ -192,7 +191,10 @@ impl Writer {
             self.is_half_way = true;
             let start = Instant::now();
             checkpoint(&self.database, &mut self.journal).map_err(|error| error.1)?;
-            self.state.commits.record(start.elapsed());
+            self.state
+                .durations
+                .commits
+                .observe(start.elapsed().as_secs_f64());
             self.is_half_way = false;
             self.check_space(was_full)?;
         }
@@ -241,7 +243,10 @@ impl Writer {
         if outcome.changed {
             let start = Instant::now();
             transaction.commit().map_err(failed)?;
-            self.state.commits.record(start.elapsed());
+            self.state
+                .durations
+                .commits
+                .observe(start.elapsed().as_secs_f64());
         }
         self.is_half_way = false;
         let removed = cleaning.removed - self.cleaning.removed;
@@ -265,7 +270,10 @@ impl Writer {
         }
         let start = Instant::now();
         let appended = self.journal.append(number, rows);
-        self.state.syncs.record(start.elapsed());
+        self.state
+            .durations
+            .syncs
+            .observe(start.elapsed().as_secs_f64());
         let appended = self.check_journal(appended);
         if let Err(StoreError::Full) = appended {
             // A smaller commit may still have room.

@@ -467,8 +467,14 @@ const PANELS: [(&str, &[&str]); 20] = [
     ("grpc_server_handled_total", LEASES),
     ("etcd_mvcc_db_total_size_in_bytes", &[]),
     ("etcd_debugging_mvcc_db_total_size_in_bytes", &[]),
-    ("etcd_disk_wal_fsync_duration_seconds_bucket", &["le="]),
-    ("etcd_disk_backend_commit_duration_seconds_bucket", &["le="]),
+    (
+        "etcd_disk_wal_fsync_duration_seconds_bucket",
+        &[r#"le="0.001""#],
+    ),
+    (
+        "etcd_disk_backend_commit_duration_seconds_bucket",
+        &[r#"le="8.192""#],
+    ),
     ("process_resident_memory_bytes", &[]),
     ("etcd_network_client_grpc_received_bytes_total", &[]),
     ("etcd_network_client_grpc_sent_bytes_total", &[]),

@@ -11,6 +11,7 @@ use tokio::task;
 
 use super::probes::{Health, probes};
 use super::refusal::Refusal;
+use crate::error::AnyError;
 
 /// The pages of a server that reports this version of etcd.
 ///
@@ -18,7 +19,7 @@ use super::refusal::Refusal;
 pub(crate) fn pages(
     version: &str,
     health: Arc<dyn Health>,
-    text: impl Fn() -> String + Clone + Send + Sync + 'static,
+    text: impl Fn() -> prometheus::Result<String> + Clone + Send + Sync + 'static,
 ) -> Router {
     let cluster = format!("{}.0", release_of(version));
     let version = Json(json!({"etcdserver": version, "etcdcluster": cluster}));
@@ -38,9 +39,10 @@ pub(crate) fn release_of(version: &str) -> &str {
         .map_or(version, |(release, _)| release)
 }
 
-/// A figure is read from the store, and so outside the threads that serve clients.
-async fn metrics(text: impl Fn() -> String + Send + 'static) -> Response {
-    match task::spawn_blocking(text).await {
+/// A metric is read from the store, and so outside the threads that serve clients.
+async fn metrics(text: impl Fn() -> prometheus::Result<String> + Send + 'static) -> Response {
+    let text = task::spawn_blocking(text).await.map_err(AnyError::from);
+    match text.and_then(|text| Ok(text?)) {
         Ok(text) => {
             let prometheus = HeaderValue::from_static("text/plain; version=0.0.4");
             ([(header::CONTENT_TYPE, prometheus)], text).into_response()

@@ -1,4 +1,4 @@
-//! Counts what is written.
+//! Counts and times what is written.
 
 use std::future::Future;
 use std::sync::atomic::AtomicU64;
@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kvwatch::{Change, EventKind};
 use kvwatch_etcd::StoreError;
+use prometheus::{Histogram, HistogramOpts, exponential_buckets};
 
 /// The writes of a store since its start.
 #[derive(Debug, Default)]
@@ -60,6 +61,36 @@ struct Pending<'a>(&'a AtomicU64);
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+/// How long the disk takes, in seconds.
+#[derive(Debug)]
+pub(crate) struct Durations {
+    pub(crate) syncs: Histogram,
+    pub(crate) commits: Histogram,
+}
+
+impl Default for Durations {
+    fn default() -> Self {
+        // With etcd's names and buckets.
+        let histogram = |name: &str, help: &str| {
+            let buckets = exponential_buckets(0.001, 2.0, 14);
+            let options = buckets.map(|buckets| HistogramOpts::new(name, help).buckets(buckets));
+            options
+                .and_then(Histogram::with_opts)
+                .expect("the options are valid")
+        };
+        Self {
+            syncs: histogram(
+                "etcd_disk_wal_fsync_duration_seconds",
+                "Seconds to write a commit to the journal, and to sync it.",
+            ),
+            commits: histogram(
+                "etcd_disk_backend_commit_duration_seconds",
+                "Seconds to commit to the data file, and to sync it when the journal is full.",
+            ),
+        }
     }
 }
 

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::counters::Writes;
-use super::durations::Durations;
+use super::counters::{Durations, Writes};
 use crate::store::tables::used::Used;
 
 /// Whether the store can be written, and whether compactions still have work. Shared by the writer
@@ -17,10 +16,7 @@ pub(crate) struct WriterState {
     is_cleaning: watch::Sender<bool>,
     pub(crate) used: Arc<Used>,
     pub(crate) writes: Writes,
-    /// Writes of commits to the journal.
-    pub(crate) syncs: Durations,
-    /// Commits to the data file.
-    pub(crate) commits: Durations,
+    pub(crate) durations: Durations,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
