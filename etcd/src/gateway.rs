@@ -76,7 +76,7 @@
 //! | header | meaning |
 //! | --- | --- |
 //! | `Authorization` | the token of a login, with or without `Bearer` |
-//! | `Grpc-Timeout` | a deadline such as `500m` or `2S`. It cancels the call with status 504, and ends a stream with an error line. In a tonic server it needs [`Etcd::layer`] |
+//! | `Grpc-Timeout` | a deadline such as `500m` or `2S`. It cancels the call with status 504, and ends a stream with an error line. In tonic's `Server` it needs [`Etcd::layer`], and under load that server may respond first, with status 200 and no body. `axum::serve` and hyper never do |
 //! | `Grpc-Metadata-NAME` | the gRPC metadata `NAME` |
 //!
 //! Each response of a stream is one line and one HTTP chunk, as in etcd. Long lines that clients have not read yet

@@ -1,7 +1,6 @@
 //! The layer that bounds what requests and answers hold while they are on their way.
 
 mod answer;
-#[cfg(feature = "gateway")]
 mod deadline;
 mod gzip;
 mod kind;
@@ -15,6 +14,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use tokio::time;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Extensions, Request, Response};
 use tonic::codegen::{BoxFuture, Service};
@@ -43,7 +44,7 @@ const ENCODING: &str = "grpc-encoding";
 /// ([`Limits::partial_bytes_per_connection`], [`Limits::partial_bytes_in_total`]), and of answers
 /// that clients have not received ([`Limits::answer_bytes_in_total`]). Made by [`Etcd::layer`].
 ///
-/// It is a [`tower_layer::Layer`], so it works without tonic's server too:
+/// It is a [`tower_layer::Layer`], so it works without tonic's server too, and enforces `grpc-timeout` there:
 ///
 /// ```
 /// use tonic::service::Routes;
@@ -167,10 +168,18 @@ where
             // The gateway counts the text, and passes the messages through this layer.
             return Box::pin(self.inner.call(request));
         }
+        // As in tonic's `Server`, which ignores an invalid header too. Other servers enforce no timeout.
+        let timeout = deadline::timeout_of(request.headers()).unwrap_or_default();
         let (request, kept) = self.layer.bound(request);
         let response = self.inner.call(request);
         Box::pin(async move {
-            let response = response.await?;
+            let response = match timeout {
+                None => response.await?,
+                Some(timeout) => match time::timeout(timeout, response).await {
+                    Ok(response) => response?,
+                    Err(_) => return Ok(Status::cancelled("Timeout expired").into_http()),
+                },
+            };
             if let Some(refusal) = kept.and_then(|receipt| receipt.take_refusal()) {
                 return Ok(refusal.into_http());
             }

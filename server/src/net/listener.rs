@@ -2,14 +2,18 @@
 
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_core::Stream;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
-use tonic::transport::Server;
+use tonic::transport::server::Connected as _;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
@@ -144,7 +148,7 @@ impl Listener {
         let (serving, accepting) = self.start(service, async { drop(stopping.await) });
         tokio::pin!(serving);
         let end = tokio::select! {
-            served = &mut serving => return Ok(served?),
+            () = &mut serving => return Ok(()),
             never = accepting => match never {},
             end = end => end,
         };
@@ -165,21 +169,82 @@ impl Listener {
         self,
         service: impl Served,
         stop: impl Future<Output = ()>,
-    ) -> (
-        impl Future<Output = Result<(), tonic::transport::Error>>,
-        impl Future<Output = Infallible>,
-    ) {
+    ) -> (impl Future<Output = ()>, impl Future<Output = Infallible>) {
         let (connections, accepting) = accept(self.incoming);
         let rules = self.rules;
-        let serving = Server::builder()
-            // A client of HTTP/1.1 has 30 seconds for the headers of a request, and between two requests.
-            .accept_http1(true)
-            .max_concurrent_streams(self.max_concurrent_streams)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .http2_keepalive_interval(Some(PING_AFTER))
-            .http2_keepalive_timeout(Some(PING_TIMEOUT))
-            .serve_with_incoming_shutdown(Gate { rules, service }, connections, stop);
+        let (gate, http) = (
+            Gate { rules, service },
+            http_server(self.max_concurrent_streams),
+        );
+        let serving = async move {
+            let stopping = watch::Sender::new(());
+            let mut stop = pin!(stop);
+            loop {
+                let connection = tokio::select! {
+                    () = &mut stop => break,
+                    Ok(connection) = connections.recv_async() => connection,
+                };
+                let (http, gate) = (http.clone(), gate.clone());
+                tokio::spawn(serve_connection(
+                    http,
+                    connection,
+                    gate,
+                    stopping.subscribe(),
+                ));
+            }
+            drop(connections);
+            stopping.send_replace(());
+            stopping.closed().await;
+        };
         (serving, accepting)
+    }
+}
+
+/// The settings of HTTP/1.1 and HTTP/2.
+///
+/// tonic's `Server` would enforce `Grpc-Timeout` on every request with status 200, which a JSON client takes for
+/// success: for a lock that it does not hold, for example.
+fn http_server(max_concurrent_streams: u32) -> Builder<TokioExecutor> {
+    let mut http = Builder::new(TokioExecutor::new());
+    // With a timer, a client has 30 seconds for the headers of a request, and between two requests.
+    http.http1().timer(TokioTimer::new());
+    http.http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(max_concurrent_streams)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        // One client's failed requests must not close a connection that a proxy shares among many.
+        .max_local_error_reset_streams(None)
+        .keep_alive_interval(PING_AFTER)
+        .keep_alive_timeout(PING_TIMEOUT);
+    http
+}
+
+/// Serves a connection. Once `stopping` changes or closes, the connection closes after its open requests.
+async fn serve_connection(
+    http: Builder<TokioExecutor>,
+    connection: Connection,
+    service: impl Served,
+    mut stopping: watch::Receiver<()>,
+) {
+    let peer = connection.connect_info();
+    let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(peer.clone());
+        let mut service = service.clone();
+        async move {
+            poll_fn(|cx| service.poll_ready(cx)).await?;
+            service.call(request.map(Body::new)).await
+        }
+    });
+    let mut serving = pin!(http.serve_connection(TokioIo::new(connection), service));
+    let served = tokio::select! {
+        served = &mut serving => served,
+        _ = stopping.changed() => {
+            serving.as_mut().graceful_shutdown();
+            serving.await
+        }
+    };
+    if let Err(error) = served {
+        tracing::debug!(%error, "a connection failed");
     }
 }
 
@@ -187,7 +252,7 @@ impl Listener {
 fn accept(
     incoming: Vec<(Incoming, Handshake)>,
 ) -> (
-    impl Stream<Item = Result<Connection, Infallible>>,
+    flume::Receiver<Connection>,
     impl Future<Output = Infallible>,
 ) {
     let (ready, connections) = flume::bounded(READY_CONNECTIONS);
@@ -202,5 +267,5 @@ fn accept(
         }
         Poll::Pending
     });
-    (connections.into_stream(), accepting)
+    (connections, accepting)
 }

@@ -94,6 +94,23 @@ async fn expired_waits_respond_with_504() {
 }
 
 #[tokio::test]
+async fn timeouts_never_give_an_empty_success() {
+    let server = ServerProcess::start(PROGRAM, &[]);
+    let address = server.address();
+    hold_lock(address).await;
+    for _ in 0..20 {
+        let (request, body) = WAITERS[0];
+        assert_eq!(
+            call(address, request, &["Grpc-Timeout: 1m"], body).await.0,
+            504
+        );
+        // No timer of ours precedes the timeout here.
+        let (_, page) = call(address, "GET /metrics", &["Grpc-Timeout: 1n"], "").await;
+        assert!(page.as_str().unwrap().contains("etcd_server_has_leader"));
+    }
+}
+
+#[tokio::test]
 async fn deadlines_end_streams_and_queued_requests() {
     let server = ServerProcess::start(PROGRAM, &["--max-concurrent-streams=1"]);
     let address = server.address();

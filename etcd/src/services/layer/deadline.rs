@@ -1,35 +1,44 @@
-//! The deadline of an HTTP request that has a `Grpc-Timeout` header.
-//!
-//! tonic's server enforces that header for every request, outside of all layers, and responds with HTTP status
-//! 200 as gRPC does. A JSON client would take that for success, so the gateway has to respond first.
+//! The deadline of a request that has a `Grpc-Timeout` header.
 
 use std::time::Duration;
 
+#[cfg(feature = "gateway")]
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
-/// How far the deadline precedes tonic's, so that the two timers do not race.
+/// How far the deadline of a JSON request precedes its timeout. tonic's `Server` enforces the header too, outside of
+/// all layers and with HTTP status 200, so there the gateway has to respond first.
+#[cfg(feature = "gateway")]
 const LEAD: Duration = Duration::from_millis(5);
 
-/// When a request expires.
+/// When a JSON request expires.
+#[cfg(feature = "gateway")]
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline(pub(crate) Instant);
 
+#[cfg(feature = "gateway")]
 impl Deadline {
     /// The deadline of a request that arrives now, if it has one.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Status> {
-        let Some(header) = headers.get("grpc-timeout") else {
-            return Ok(None);
-        };
-        let timeout = header.to_str().ok().and_then(parse).ok_or_else(|| {
-            Status::invalid_argument(format!(
-                "invalid grpc-timeout: {header:?}: write a number and one of the units H, M, S, m, u, n"
-            ))
-        })?;
-        let timeout = timeout - LEAD.min(timeout / 2);
-        Ok(Instant::now().checked_add(timeout).map(Self))
+        let early = timeout_of(headers)?.map(|timeout| timeout - LEAD.min(timeout / 2));
+        Ok(early
+            .and_then(|early| Instant::now().checked_add(early))
+            .map(Self))
     }
+}
+
+/// The timeout of a request, if it has one.
+pub(super) fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+    let Some(header) = headers.get("grpc-timeout") else {
+        return Ok(None);
+    };
+    let timeout = header.to_str().ok().and_then(parse).ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "invalid grpc-timeout: {header:?}: write a number and one of the units H, M, S, m, u, n"
+        ))
+    })?;
+    Ok(Some(timeout))
 }
 
 fn parse(text: &str) -> Option<Duration> {

@@ -195,3 +195,32 @@ async fn large_answer_arrives_whole() {
     let (status, first) = call("KV/Range", "identity", &framed(0, &range.encode_to_vec())).await;
     assert_eq!((status.code(), first.len()), (Code::Ok, 64 * 1024));
 }
+
+#[tokio::test(start_paused = true)]
+async fn timeouts_end_requests_without_tonics_server() {
+    let (_publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
+    let etcd = Etcd::builder(hub, Arc::new(OneKey)).build();
+    let request = Request::post("http://a:1/etcdserverpb.KV/Range")
+        .header("grpc-timeout", "1S")
+        .body(Body::new(Silent))
+        .unwrap();
+    let response = etcd.layer().layer(etcd.kv()).call(request);
+    let response = time::timeout(std::time::Duration::from_secs(2), response).await;
+    let status = Status::from_header_map(response.unwrap().unwrap().headers());
+    assert_eq!(status.unwrap().code(), Code::Cancelled);
+}
+
+/// A body that never arrives.
+struct Silent;
+
+impl http_body::Body for Silent {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: std::pin::Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Poll::Pending
+    }
+}

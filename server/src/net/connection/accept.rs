@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) async fn accept(
     mut incoming: Incoming,
     handshake: Handshake,
-    ready: Sender<Result<Connection, Infallible>>,
+    ready: Sender<Connection>,
 ) -> Infallible {
     // Each handshake has a task of its own, so that a silent client delays no other.
     let mut handshakes = JoinSet::new();
@@ -47,7 +47,7 @@ pub(crate) async fn accept(
                 handshakes.spawn(async move {
                     let address = peer.remote_addr.map(field::display);
                     match handshake.run(stream, peer).await {
-                        Ok(connection) => drop(ready.send_async(Ok(connection)).await),
+                        Ok(connection) => drop(ready.send_async(connection).await),
                         Err(error) if error.kind() == ErrorKind::InvalidData => {
                             return Err((address, error));
                         }
