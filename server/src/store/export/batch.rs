@@ -2,6 +2,7 @@
 //!
 //! Many small records share a page. To look each one up would search the tree, and read the page, once per record.
 
+use std::array;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -16,9 +17,11 @@ use crate::store::tables::{VersionKey, failed, verified};
 /// The mean size from which records gain less from a batch than its copy costs.
 const LARGE_BYTES: u64 = 1024;
 /// The memory for a version besides its key and record.
-const VERSION_BYTES: usize = size_of::<Wanted>() + size_of::<(&[u8], Revision, usize)>();
+const VERSION_BYTES: usize = size_of::<Wanted>() + size_of::<Ranked>();
 /// A search of the tree takes as long as so many steps from row to row.
 const STEPS: u64 = 24;
+/// The words of 8 bytes by which keys are sorted before they are compared whole.
+const WORDS: usize = 8;
 
 pub(super) type Versions = ReadOnlyTable<VersionKey, &'static [u8]>;
 
@@ -118,15 +121,15 @@ impl<'b, 'v> Batch<'b, 'v> {
 
     /// Reads as many records as fit. Leaves a missing one to [`look_up`], which reports it.
     fn read_records(&mut self) -> Result<(), StoreError> {
-        let named =
-            |(nth, wanted): (usize, &Wanted)| (part(&self.keys, &wanted.key), wanted.revision, nth);
-        let mut sorted: Vec<_> = self.wanted.iter().enumerate().map(named).collect();
-        sorted.sort_unstable();
+        let version = |wanted: &Wanted| (part(&self.keys, &wanted.key), wanted.revision);
+        let mut sorted: Vec<Ranked> = (0..self.wanted.len()).map(|nth| (0, nth)).collect();
+        sort(&mut sorted, 0, &|nth| version(&self.wanted[nth]));
         // In a sparse batch, only keys that were written in order are neighbours.
         let is_dense = self.total <= sorted.len() as u64 * STEPS / 2;
         let steps = if is_dense { STEPS } else { 1 };
         let mut rows = self.versions.iter().map_err(failed)?;
-        for (key, revision, nth) in sorted {
+        for (_, nth) in sorted {
+            let (key, revision) = version(&self.wanted[nth]);
             let mut found = step_to(&mut rows, (key, revision), steps)?;
             if found.is_none() {
                 rows = self.versions.range((key, revision)..).map_err(failed)?;
@@ -140,6 +143,27 @@ impl<'b, 'v> Batch<'b, 'v> {
             }
         }
         Ok(())
+    }
+}
+
+/// A word of a version's key, and the version's place in the batch.
+type Ranked = (u64, usize);
+
+/// Sorts versions whose keys are equal before the word `depth`.
+///
+/// Comparing whole keys would miss the CPU's cache at each step. This reads a key once per word.
+fn sort<'k>(ranked: &mut [Ranked], depth: usize, version: &impl Fn(usize) -> (&'k [u8], Revision)) {
+    if ranked.len() < 4 || depth == WORDS {
+        return ranked.sort_unstable_by_key(|(_, nth)| version(*nth));
+    }
+    for (word, nth) in ranked.iter_mut() {
+        let rest = version(*nth).0.get(8 * depth..).unwrap_or_default();
+        let padded = || array::from_fn(|at| rest.get(at).copied().unwrap_or(0));
+        *word = u64::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(padded));
+    }
+    ranked.sort_unstable_by_key(|(word, _)| *word);
+    for equal in ranked.chunk_by_mut(|one, next| one.0 == next.0) {
+        sort(equal, depth + 1, version);
     }
 }
 
@@ -182,4 +206,25 @@ fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<u32> {
 
 fn part<'b>(buffer: &'b [u8], range: &Range<u32>) -> &'b [u8] {
     &buffer[range.start as usize..range.end as usize]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sorts_like_whole_keys_and_revisions() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut version = |revision| {
+            let mut key = vec![0; random.choice([0, 5, 8, 16, 60, 70]).unwrap()];
+            key.extend((0..random.usize(..6)).map(|_| random.choice([0, 1, 255]).unwrap()));
+            (key, revision)
+        };
+        let versions: Vec<(Vec<u8>, Revision)> = (0..5000).map(&mut version).collect();
+        let mut ranked: Vec<Ranked> = (0..versions.len()).map(|nth| (0, nth)).collect();
+        sort(&mut ranked, 0, &|nth| {
+            (&versions[nth].0[..], versions[nth].1)
+        });
+        assert!(ranked.is_sorted_by_key(|(_, nth)| &versions[*nth]));
+    }
 }

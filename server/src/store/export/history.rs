@@ -4,28 +4,24 @@
 //! compaction are left, and nothing has their order. They are collected in memory and sorted, or a part at a
 //! time if they need too much of it.
 
-use std::collections::BTreeSet;
-
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata};
+use redb5::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::batch::{Batch, Versions};
-use super::survey::Survey;
+use super::survey::{Older, Positions, Survey};
 use super::version::Visit;
 use crate::bolt::Extent;
-use crate::store::tables::{
-    COMPACTED, LOG, POSITIONS, REVISION, STATE, VERSIONS, VersionKey, failed, number,
-};
+use crate::store::tables::{COMPACTED, LOG, POSITIONS, REVISION, STATE, VERSIONS, failed, number};
 
-/// The most bytes of older keys in memory, and of a batch of records.
+/// The most bytes of older keys in memory. With a batch of records they take twice as much.
 const MEMORY_BYTES: usize = 64 * 1024 * 1024;
 
 /// The history of one state of a store.
 pub(crate) struct History {
     versions: Versions,
     log: ReadOnlyTable<(Revision, u32), &'static [u8]>,
-    positions: ReadOnlyTable<VersionKey, u32>,
+    positions: Positions,
     revision: Revision,
     compacted: Revision,
     /// The first revision in the log. It is below `compacted` until the compaction has removed its rows.
@@ -74,14 +70,30 @@ impl History {
     }
 
     fn survey_from(&self, start: Revision) -> Result<Survey, StoreError> {
-        Survey::of(&self.versions, self.compacted, start, self.memory_bytes)
+        Survey::of(
+            &self.versions,
+            &self.positions,
+            self.compacted,
+            start,
+            self.memory_bytes,
+        )
     }
 
     /// Calls `visit` with every version that a readable revision shows, and every change from the compacted
     /// revision on.
     pub(crate) fn visit(&mut self, visit: &mut Visit<'_>) -> Result<(), StoreError> {
         let first = self.first_survey()?;
-        let mut batch = Batch::new(&self.versions, first.extent, self.memory_bytes, visit);
+        // Each batch of small records scans the table, so it takes the memory that the older keys leave.
+        let spare = match first.end {
+            None => self.memory_bytes.saturating_sub(first.bytes),
+            Some(_) => 0,
+        };
+        let mut batch = Batch::new(
+            &self.versions,
+            first.extent,
+            self.memory_bytes + spare,
+            visit,
+        );
         let mut next = self.visit_older(first, &mut batch)?;
         while let Some(start) = next {
             next = self.visit_older(self.survey_from(start)?, &mut batch)?;
@@ -97,59 +109,49 @@ impl History {
     /// Visits the older keys of a survey. Returns the revision at which the next survey starts.
     fn visit_older(
         &self,
-        survey: Survey,
+        mut survey: Survey,
         batch: &mut Batch<'_, '_>,
     ) -> Result<Option<Revision>, StoreError> {
-        let has_positions = !self.positions.is_empty().map_err(failed)?;
-        for group in survey.older.chunk_by(|one, next| one.0 == next.0) {
-            let revision = group[0].0;
-            let keys = group.iter().map(|key| &key.1[..]);
-            if has_positions || revision >= self.first_logged {
-                for (position, key) in self.placed(revision, &keys.collect::<Vec<_>>())? {
-                    batch.push(revision, position, key)?;
-                }
-            } else {
-                for (position, key) in (0..).zip(keys) {
-                    batch.push(revision, position, key)?;
-                }
+        for group in survey
+            .older
+            .chunk_by_mut(|one, next| one.revision == next.revision)
+        {
+            self.place(group)?;
+            for older in group {
+                batch.push(older.revision, older.position.unwrap_or(0), &older.key)?;
             }
         }
         Ok(survey.end)
     }
 
-    /// The keys of one old transaction, with their positions in it.
+    /// Gives each key of one old transaction its position, and sorts them by it.
     ///
     /// Those whose position is 0 have none any more. Earlier releases kept no positions at all, so keys without
     /// one take those that are free.
-    fn placed<'k>(
-        &self,
-        revision: Revision,
-        keys: &[&'k [u8]],
-    ) -> Result<Vec<(u32, &'k [u8])>, StoreError> {
-        let mut placed = Vec::with_capacity(keys.len());
-        let rows = self.log.range((revision, 0)..=(revision, u32::MAX));
-        for row in rows.map_err(failed)? {
-            let (position, key) = row.map_err(failed)?;
-            if let Ok(nth) = keys.binary_search(&key.value()) {
-                placed.push((position.value().1, keys[nth]));
+    fn place(&self, group: &mut [Older]) -> Result<(), StoreError> {
+        let revision = group[0].revision;
+        if revision >= self.first_logged {
+            let rows = self.log.range((revision, 0)..=(revision, u32::MAX));
+            for row in rows.map_err(failed)? {
+                let (position, key) = row.map_err(failed)?;
+                if let Ok(nth) = group.binary_search_by_key(&key.value(), |older| &*older.key) {
+                    group[nth].position = Some(position.value().1);
+                }
             }
         }
-        for key in keys {
-            if let Some(found) = self.positions.get((*key, revision)).map_err(failed)? {
-                placed.push((found.value(), *key));
-            }
+        group.sort_by_key(|older| older.position);
+        let (unplaced, placed) =
+            group.split_at_mut(group.partition_point(|older| older.position.is_none()));
+        let is_free = |position: &u32| {
+            placed
+                .binary_search_by_key(&Some(*position), |older| older.position)
+                .is_err()
+        };
+        for (older, position) in unplaced.iter_mut().zip((0..).filter(is_free)) {
+            older.position = Some(position);
         }
-        let mut taken: BTreeSet<u32> = placed.iter().map(|placed| placed.0).collect();
-        let known: BTreeSet<&[u8]> = placed.iter().map(|placed| placed.1).collect();
-        let mut next = 0;
-        for key in keys.iter().filter(|key| !known.contains(*key)) {
-            while !taken.insert(next) {
-                next += 1;
-            }
-            placed.push((next, key));
-        }
-        placed.sort_unstable();
-        Ok(placed)
+        group.sort_by_key(|older| older.position);
+        Ok(())
     }
 }
 
