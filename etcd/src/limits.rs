@@ -106,7 +106,8 @@ pub struct Limits {
     /// While an answer is encoded it takes this memory twice. A store whose clients read more than this at a
     /// time, for example all keys at once, needs a larger limit. Default: 256 MiB.
     pub answer_bytes_in_total: usize,
-    /// Bytes that the store may use. The first write beyond them raises the NOSPACE alarm. Until it is
+    /// Bytes that the store may use. The NOSPACE alarm is raised by the first write whose data exceeds them, or
+    /// that finds the store's [disk space](crate::Size::allocated) grown beyond them. Until it is
     /// disarmed, everything that makes the store larger is refused: [`NoSpace`](crate::RequestError::NoSpace).
     /// Default: no limit.
     pub store_bytes: u64,

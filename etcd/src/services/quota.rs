@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 
 use parking_lot::Mutex;
@@ -22,6 +22,8 @@ pub(crate) struct Quota {
     pub(crate) partial_requests: Arc<PartialRequests>,
     pub(crate) answers: Arc<AnswerQuota>,
     pub(crate) store_turns: StoreTurns,
+    /// The disk space of the store at the last write that the quota checked. 0: unknown.
+    pub(super) store_allocated: AtomicU64,
 }
 
 /// The watches that may read from the store at a time.

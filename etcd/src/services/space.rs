@@ -1,5 +1,7 @@
 //! What alarms refuse, and the quota that raises one of them.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use tonic::Status;
 
 use super::etcd::Etcd;
@@ -46,18 +48,18 @@ impl<S: Store> Etcd<S> {
         if records.contains_key(Alarm::Corrupt.record()) {
             return Err(RequestError::Corrupt.into());
         }
-        if growth == 0 {
-            return Ok(());
-        }
         if records.contains_key(Alarm::NoSpace.record()) {
-            return Err(RequestError::NoSpace.into());
+            // The space that the remedy takes must not raise the alarm again.
+            self.bounds.quota.store_allocated.store(0, Relaxed);
+            if growth > 0 {
+                return Err(RequestError::NoSpace.into());
+            }
         }
         let quota = self.bounds.limits.store_bytes;
-        let fits = |used: u64| used.saturating_add(growth as u64) < quota;
-        // The size is known at once, and never less than the bytes that the quota counts.
-        if quota == u64::MAX || fits(self.store.size().used) || fits(self.store.used().await?) {
+        if growth == 0 || quota == u64::MAX || self.fits(growth as u64, quota).await? {
             return Ok(());
         }
+        self.bounds.quota.store_allocated.store(0, Relaxed);
         tracing::warn!(
             quota,
             "the store has reached its quota, so puts are refused"
@@ -65,5 +67,23 @@ impl<S: Store> Etcd<S> {
         let own = self.history.identity.member_id;
         self.write(Alarm::NoSpace.set(own, own, true)).await?;
         Err(RequestError::NoSpace.into())
+    }
+
+    /// Whether both the data and the disk space stay within the quota.
+    ///
+    /// Disk space above the quota counts only when it grows. After a compaction, writes reuse it.
+    async fn fits(&self, growth: u64, quota: u64) -> Result<bool, Status> {
+        let size = self.store.size();
+        let before = self
+            .bounds
+            .quota
+            .store_allocated
+            .swap(size.allocated, Relaxed);
+        if before != 0 && size.allocated > before.max(quota) {
+            return Ok(false);
+        }
+        let fits = |used: u64| used.saturating_add(growth) < quota;
+        // The size is known at once, and never less than the bytes that the quota counts.
+        Ok(fits(size.used) || fits(self.store.used().await?))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   stream    a snapshot on its way to a client
+//!     turns     how many are made at a time
 //!     whole     the snapshot from its start to its end
 //!       logins    whether anybody can administer it
 //!   hash      etcd's hashes of the same rows
@@ -21,6 +22,7 @@ mod logins;
 mod rows;
 mod stream;
 mod survey;
+mod turns;
 mod version;
 mod whole;
 
@@ -28,6 +30,7 @@ pub(crate) use self::history::History;
 pub(crate) use self::leases::Lease;
 pub(crate) use self::logins::Logins;
 pub(crate) use self::rows::{Buckets, put_all};
-pub(crate) use self::stream::{Turns, stream};
+pub(crate) use self::stream::stream;
+pub(crate) use self::turns::Turns;
 pub(crate) use self::version::EtcdRow;
 pub(crate) use self::whole::{Backup, HASH};

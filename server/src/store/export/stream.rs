@@ -2,18 +2,16 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use flume::SendTimeoutError;
 use flume::r#async::RecvStream;
 use futures_core::Stream;
 use kvwatch_etcd::{SnapshotFile, StoreError};
 use redb5::Database;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
+use super::turns::Turns;
 use super::whole::Backup;
 use crate::error::{catch, run_blocking};
 
@@ -21,73 +19,15 @@ use crate::error::{catch, run_blocking};
 const PART: usize = 256 * 1024;
 /// The parts that wait for a slow client.
 const PARTS: usize = 2;
-/// The snapshots that are made at a time; others wait. Each has keys in memory.
-const SNAPSHOTS: usize = 2;
-/// How long a client may read nothing while other snapshots wait for its turn.
-const CONTENDED_PAUSE: Duration = Duration::from_secs(5);
-/// How long it may read nothing otherwise. The data file cannot reuse the pages of its snapshot meanwhile.
-const LONGEST_PAUSE: Duration = Duration::from_secs(600);
-
-/// The turns that snapshots take.
-pub(crate) struct Turns {
-    permits: Arc<Semaphore>,
-    waiting: AtomicUsize,
-}
-
-impl Default for Turns {
-    fn default() -> Self {
-        Self {
-            permits: Arc::new(Semaphore::new(SNAPSHOTS)),
-            waiting: AtomicUsize::new(0),
-        }
-    }
-}
-
-impl Turns {
-    async fn take(&self) -> Result<OwnedSemaphorePermit, StoreError> {
-        struct Waiting<'w>(&'w AtomicUsize);
-
-        impl Drop for Waiting<'_> {
-            fn drop(&mut self) {
-                self.0.fetch_sub(1, Ordering::Relaxed);
-            }
-        }
-
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _waiting = Waiting(&self.waiting);
-        let permit = Arc::clone(&self.permits).acquire_owned().await;
-        permit.map_err(|_| StoreError::Closed)
-    }
-
-    /// Sends a part, unless the client has left or pauses for too long.
-    fn send(&self, parts: &flume::Sender<Bytes>, mut part: Bytes) -> Result<(), StoreError> {
-        let start = Instant::now();
-        loop {
-            part = match parts.send_timeout(part, CONTENDED_PAUSE) {
-                Ok(()) => return Ok(()),
-                Err(SendTimeoutError::Disconnected(_)) => return Err(StoreError::Closed),
-                Err(SendTimeoutError::Timeout(part)) => part,
-            };
-            let paused = start.elapsed();
-            if self.waiting.load(Ordering::Relaxed) > 0 || paused >= LONGEST_PAUSE {
-                tracing::warn!(
-                    ?paused,
-                    "cancelled a snapshot that its client does not read"
-                );
-                return Err(StoreError::Busy);
-            }
-        }
-    }
-}
 
 /// Makes a snapshot of the newest state, part by part as the client takes them. It ends with
-/// [`StoreError::Busy`] if the client stops reading.
+/// [`StoreError::Busy`] if the client stops reading, or is too slow while others wait.
 pub(crate) async fn stream(
     database: Arc<Database>,
     turns: Arc<Turns>,
 ) -> Result<SnapshotFile, StoreError> {
-    let permit = turns.take().await?;
-    let (backup, permit) = run_blocking(move || Ok((Backup::of(&database)?, permit))).await?;
+    let turn = turns.take().await?;
+    let (backup, mut turn) = run_blocking(move || Ok((Backup::of(&database)?, turn))).await?;
     if let Some(warning) = backup.warning() {
         tracing::warn!("{warning}");
     }
@@ -95,17 +35,20 @@ pub(crate) async fn stream(
     let (sender, parts) = flume::bounded(PARTS);
     let (fail, failure) = oneshot::channel();
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = catch(|| write(backup, |part| turns.send(&sender, part))) {
+        if let Err(error) = catch(|| write(backup, |part| turn.send(&sender, part))) {
             // If the client has left, nobody needs to know.
             drop(fail.send(error));
         }
-        drop((sender, permit));
+        drop((sender, turn));
     });
     let parts = parts.into_stream();
     Ok(SnapshotFile::new(bytes, Parts { parts, failure }))
 }
 
-fn write(backup: Backup, send: impl Fn(Bytes) -> Result<(), StoreError>) -> Result<(), StoreError> {
+fn write(
+    backup: Backup,
+    mut send: impl FnMut(Bytes) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
     let mut part = BytesMut::with_capacity(PART);
     backup.write(&mut |mut bytes| {
         while !bytes.is_empty() {

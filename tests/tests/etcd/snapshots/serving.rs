@@ -1,11 +1,17 @@
-//! The sizes that a server reports, and snapshots that nobody reads.
+//! The sizes that a server reports, and snapshots that are read slowly.
 
+use std::time::Duration;
+
+use kvwatch_etcd::wire::etcdserverpb::alarm_request::AlarmAction;
 use kvwatch_etcd::wire::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, SnapshotRequest, StatusRequest,
+    AlarmRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, SnapshotRequest,
+    SnapshotResponse, StatusRequest,
 };
 use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::{Client, ServerProcess};
-use tonic::{Code, Status};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::{Code, Streaming};
 
 use super::SERVER;
 
@@ -59,21 +65,68 @@ async fn sizes_show_what_a_defragmentation_frees() {
     assert!(size < 8 * MB && used > size * 8 / 10, "{used} of {size}");
 }
 
-#[tokio::test]
-async fn sizes_stay_near_the_quota() {
+/// Puts values until the quota of 30 MB refuses one.
+async fn fill_quota(value_bytes: usize) -> (ServerProcess, Client) {
     let server = ServerProcess::start(SERVER, &["--quota-backend-bytes=30000000"]);
     let client = Client::connect(server.address()).await;
-    let value = "v".repeat(250_000);
+    let value = "v".repeat(value_bytes);
     let mut key = 0;
     while client.put(&format!("key{key}"), &value).await.is_ok() {
         key += 1;
     }
+    (server, client)
+}
+
+#[tokio::test]
+async fn sizes_stay_near_the_quota() {
+    let (_server, client) = fill_quota(250_000).await;
     let (size, used) = sizes(&client).await;
     assert!(29 * MB <= used && size < 36 * MB, "{used} of {size}");
 }
 
+#[tokio::test]
+async fn quota_bounds_a_file_of_half_empty_pages() {
+    let (_server, client) = fill_quota(132_000).await;
+    let (size, _) = sizes(&client).await;
+    assert!(30 * MB < size && size < 40 * MB, "{size}");
+    // Without a defragmentation, writes reuse the space that a compaction frees.
+    let delete = DeleteRangeRequest {
+        key: "key".into(),
+        range_end: "kez".into(),
+        ..DeleteRangeRequest::default()
+    };
+    client.kv().delete_range(delete).await.unwrap();
+    let compaction = CompactionRequest {
+        revision: client.revision().await.unwrap(),
+        physical: true,
+    };
+    client.kv().compact(compaction).await.unwrap();
+    let mut maintenance = client.maintenance();
+    let alarms = maintenance.alarm(AlarmRequest::default()).await.unwrap();
+    let alarm = &alarms.get_ref().alarms[0];
+    let disarm = AlarmRequest {
+        action: AlarmAction::Deactivate.into(),
+        member_id: alarm.member_id,
+        alarm: alarm.alarm,
+    };
+    maintenance.alarm(disarm).await.unwrap();
+    for _ in 0..20 {
+        client.put("key", &"v".repeat(132_000)).await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_snapshots_give_way_to_others() {
+    third_snapshot_gets_through(HANG).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slowly_read_snapshots_give_way_to_others() {
+    third_snapshot_gets_through(Duration::from_millis(400)).await;
+}
+
+/// Two clients pause before each part until the snapshot of a third one starts.
+async fn third_snapshot_gets_through(pause: Duration) {
     let server = ServerProcess::start(SERVER, &[]);
     let connect = async || Client::connect(server.address()).await;
     let client = connect().await;
@@ -89,22 +142,29 @@ async fn unread_snapshots_give_way_to_others() {
             .unwrap()
             .into_inner()
     };
-    let mut snapshots = vec![begin().await, begin().await];
-    let third = tokio::time::timeout(HANG, begin()).await;
-    snapshots.insert(0, third.expect("the third snapshot starts"));
-    let mut ends = Vec::new();
-    for mut snapshot in snapshots {
-        let end = async {
-            let mut remaining = None;
-            while let Some(part) = snapshot.message().await? {
-                remaining = Some(part.remaining_bytes);
+    let (hurry, hurries) = watch::channel(false);
+    let read = async |mut snapshot: Streaming<SnapshotResponse>| {
+        let (mut hurries, mut remaining) = (hurries.clone(), None);
+        loop {
+            drop(timeout(pause, hurries.wait_for(|hurries| *hurries)).await);
+            match snapshot.message().await {
+                Ok(Some(part)) => remaining = Some(part.remaining_bytes),
+                Ok(None) => return Ok(remaining),
+                Err(refused) => return Err(refused.code()),
             }
-            Ok::<_, Status>(remaining)
-        };
-        ends.push(end.await.map_err(|refused| refused.code()));
-    }
+        }
+    };
+    let third = async {
+        let third = timeout(HANG, begin()).await;
+        hurry.send_replace(true);
+        read(third.expect("the third snapshot starts")).await
+    };
+    let (first, second) = (begin().await, begin().await);
+    let ends = tokio::join!(third, read(first), read(second));
     // A snapshot that was cancelled never looks complete.
     let (whole, cancelled) = (Ok(Some(0)), Err(Code::ResourceExhausted));
-    assert!(ends[0] == whole && ends.contains(&cancelled), "{ends:?}");
-    assert!(ends.iter().all(|end| [whole, cancelled].contains(end)));
+    assert!(
+        [(whole, whole, cancelled), (whole, cancelled, whole)].contains(&ends),
+        "{ends:?}"
+    );
 }
