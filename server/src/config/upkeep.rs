@@ -11,7 +11,7 @@ use super::duration;
 #[derive(Clone, Debug, clap::Args)]
 #[non_exhaustive]
 pub struct UpkeepOptions {
-    /// The most bytes that all kept versions of all keys may take. The first write beyond them raises the alarm
+    /// The most bytes of the data file, and of all kept versions of all keys. Growth beyond them raises the alarm
     /// NOSPACE, which refuses puts and leases until it is disarmed. 0: no limit.
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     pub quota_backend_bytes: u64,
