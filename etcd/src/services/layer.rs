@@ -168,8 +168,7 @@ where
             // The gateway counts the text, and passes the messages through this layer.
             return Box::pin(self.inner.call(request));
         }
-        // As in tonic's `Server`, which ignores an invalid header too. Other servers enforce no timeout.
-        let timeout = deadline::timeout_of(request.headers()).unwrap_or_default();
+        let timeout = deadline::grpc_timeout(request.headers());
         let (request, kept) = self.layer.bound(request);
         let response = self.inner.call(request);
         Box::pin(async move {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
+use tonic::codegen::http::header::CONTENT_TYPE;
 
 /// How far the deadline of a JSON request precedes its timeout. tonic's `Server` enforces the header too, outside of
 /// all layers and with HTTP status 200, so there the gateway has to respond first.
@@ -28,8 +29,17 @@ impl Deadline {
     }
 }
 
+/// The timeout of a gRPC request. An invalid one is ignored, as in tonic's `Server`.
+///
+/// Other requests have none: gRPC reports an expiry with HTTP status 200, which they would take for success.
+pub(super) fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let timeout = timeout_of(headers).ok()??;
+    let kind = headers.get(CONTENT_TYPE)?.as_bytes();
+    kind.starts_with(b"application/grpc").then_some(timeout)
+}
+
 /// The timeout of a request, if it has one.
-pub(super) fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(header) = headers.get("grpc-timeout") else {
         return Ok(None);
     };

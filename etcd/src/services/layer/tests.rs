@@ -201,6 +201,7 @@ async fn timeouts_end_requests_without_tonics_server() {
     let (_publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
     let etcd = Etcd::builder(hub, Arc::new(OneKey)).build();
     let request = Request::post("http://a:1/etcdserverpb.KV/Range")
+        .header("content-type", "application/grpc")
         .header("grpc-timeout", "1S")
         .body(Body::new(Silent))
         .unwrap();
