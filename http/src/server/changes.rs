@@ -1,5 +1,7 @@
 //! A watcher's events, in chunks of bounded size. What a chunk does not take stays in the watcher.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvwatch::{Bookmark, Event, Revision, Transaction, Watcher};
 
@@ -23,7 +25,7 @@ impl Changes {
     }
 
     /// Encodes the next events of a watcher that is ready. The result is empty if the client has them all.
-    pub(super) fn take(&mut self, frames: &Frames, epoch: u64) -> Bytes {
+    pub(super) fn take(&mut self, frames: &Arc<Frames>, epoch: u64) -> Bytes {
         if self.remaining == 0 {
             let whole = self.take_transactions(frames, epoch);
             if self.remaining == 0 {
@@ -34,7 +36,7 @@ impl Changes {
     }
 
     /// Takes small transactions. If a large one comes first, takes nothing and sets `remaining`.
-    fn take_transactions(&mut self, frames: &Frames, epoch: u64) -> Bytes {
+    fn take_transactions(&mut self, frames: &Arc<Frames>, epoch: u64) -> Bytes {
         let Ok(batch) = self.watcher.try_recv_batch() else {
             return Bytes::new();
         };
@@ -63,7 +65,7 @@ impl Changes {
         bytes
     }
 
-    fn take_part(&mut self, frames: &Frames, epoch: u64) -> Bytes {
+    fn take_part(&mut self, frames: &Arc<Frames>, epoch: u64) -> Bytes {
         let (mut events, mut bytes) = (Vec::new(), 0);
         while bytes < CHUNK_BYTES && self.remaining > 0 {
             let event = self.watcher.try_recv();

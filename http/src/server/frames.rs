@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hash, Hasher};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -96,9 +97,11 @@ pub(super) struct Frames {
 }
 
 impl Frames {
-    pub(super) fn chunk(&self) -> Chunk<'_> {
+    pub(super) fn chunk(self: &Arc<Self>) -> Chunk<'_> {
+        // The router holds one reference, and each stream another.
+        let has_other_streams = Arc::strong_count(self) > 2;
         Chunk {
-            frames: self,
+            frames: has_other_streams.then_some(&**self),
             cache: None,
             first: Bytes::new(),
             joined: Vec::new(),
@@ -115,17 +118,14 @@ impl Frames {
         hasher.finish()
     }
 
-    fn encode<'a, I>(&self, fingerprint: u64, place: Place, events: impl Fn() -> I) -> Bytes
+    fn add<'a, I>(&self, fingerprint: u64, place: Place, events: impl Fn() -> I) -> Bytes
     where
         I: Iterator<Item = EventRef<'a>>,
     {
-        let mut encoder =
-            Encoder::with_capacity(OVERHEAD_BYTES + events().map(size).sum::<usize>());
-        encoder.changes(place.at, events(), place.has_more);
         let frame = Frame {
             place,
             changes: events().map(|event| event.to_change()).collect(),
-            bytes: encoder.finish().into(),
+            bytes: encode(place, &events),
         };
         let bytes = frame.bytes.clone();
         let mut cache = self.cache.write();
@@ -139,6 +139,12 @@ impl Frames {
     }
 }
 
+fn encode<'a, I: Iterator<Item = EventRef<'a>>>(place: Place, events: &impl Fn() -> I) -> Bytes {
+    let mut encoder = Encoder::with_capacity(OVERHEAD_BYTES + events().map(size).sum::<usize>());
+    encoder.changes(place.at, events(), place.has_more);
+    encoder.finish().into()
+}
+
 /// About the encoded size of an event.
 pub(super) fn size(event: EventRef<'_>) -> usize {
     let prev = match event.prev_value() {
@@ -150,7 +156,8 @@ pub(super) fn size(event: EventRef<'_>) -> usize {
 
 /// Frames for one write. A single frame is not copied.
 pub(super) struct Chunk<'a> {
-    frames: &'a Frames,
+    /// `None` if no other stream could reuse a frame.
+    frames: Option<&'a Frames>,
     /// Kept between lookups, so that a batch takes the lock once.
     cache: Option<RwLockReadGuard<'a, Cache>>,
     first: Bytes,
@@ -166,7 +173,9 @@ impl Chunk<'_> {
     where
         I: Iterator<Item = EventRef<'a>>,
     {
-        let frames = self.frames;
+        let Some(frames) = self.frames else {
+            return append(&mut self.first, &mut self.joined, &encode(place, &events));
+        };
         let fingerprint = frames.fingerprint(place, events());
         let cache = self.cache.get_or_insert_with(|| frames.cache.read());
         let found = cache.frames.get(&fingerprint);
@@ -175,19 +184,11 @@ impl Chunk<'_> {
             Some(frame) => &frame.bytes,
             None => {
                 self.cache = None;
-                encoded = frames.encode(fingerprint, place, events);
+                encoded = frames.add(fingerprint, place, events);
                 &encoded
             }
         };
-        if self.first.is_empty() {
-            self.first = bytes.clone();
-            return;
-        }
-        if self.joined.is_empty() {
-            self.joined.reserve(CHUNK_BYTES + bytes.len());
-            self.joined.extend_from_slice(&self.first);
-        }
-        self.joined.extend_from_slice(bytes);
+        append(&mut self.first, &mut self.joined, bytes);
     }
 
     pub(super) fn finish(self) -> Bytes {
@@ -197,6 +198,17 @@ impl Chunk<'_> {
             self.joined.into()
         }
     }
+}
+
+fn append(first: &mut Bytes, joined: &mut Vec<u8>, frame: &Bytes) {
+    if first.is_empty() {
+        return first.clone_from(frame);
+    }
+    if joined.is_empty() {
+        joined.reserve(CHUNK_BYTES + frame.len());
+        joined.extend_from_slice(first);
+    }
+    joined.extend_from_slice(frame);
 }
 
 #[cfg(test)]
@@ -212,16 +224,22 @@ mod tests {
         watcher.recv().unwrap()
     }
 
-    fn frame(frames: &Frames, revision: u64, event: &Event) -> Bytes {
+    /// The references of a router and two streams.
+    fn shared() -> [Arc<Frames>; 3] {
+        let frames = Arc::default();
+        [Arc::clone(&frames), Arc::clone(&frames), frames]
+    }
+
+    fn frame(frames: &[Arc<Frames>], revision: u64, event: &Event) -> Bytes {
         let (at, has_more) = (Bookmark { epoch: 1, revision }, false);
-        let mut chunk = frames.chunk();
+        let mut chunk = frames[0].chunk();
         chunk.push(Place { at, has_more }, || [event.as_ref()].into_iter());
         chunk.finish()
     }
 
     #[test]
     fn shares_frames_only_between_equal_events() {
-        let frames = Frames::default();
+        let frames = shared();
         let first = frame(&frames, 1, &event("1"));
         assert_eq!(frame(&frames, 1, &event("1")).as_ptr(), first.as_ptr());
         assert_ne!(frame(&frames, 1, &event("2")), first);
@@ -229,12 +247,12 @@ mod tests {
 
     #[test]
     fn keeps_old_frames_only_while_in_flight() {
-        let (frames, large) = (Frames::default(), event("x".repeat(1 << 20)));
+        let (frames, large) = (shared(), event("x".repeat(1 << 20)));
         let held = frame(&frames, 1, &large);
         (2..10).for_each(|revision| drop(frame(&frames, revision, &large)));
         assert_eq!(frame(&frames, 1, &large).as_ptr(), held.as_ptr());
         drop(held);
         drop(frame(&frames, 10, &large));
-        assert_eq!(frames.cache.read().frames.len(), 3);
+        assert_eq!(frames[0].cache.read().frames.len(), 3);
     }
 }

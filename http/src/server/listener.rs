@@ -12,6 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Sleep, sleep};
 
+/// Linux otherwise queues megabytes for each client that does not read. Bytes in flight do not count.
+#[cfg(target_os = "linux")]
+const MAX_UNSENT_BYTES: u32 = 128 * 1024;
+
 /// A TCP listener for [`axum::serve`] that sends each event at once, and disconnects clients that stop reading.
 ///
 /// With a plain listener, Nagle's algorithm delays events, and such clients keep their streams and block a graceful
@@ -59,8 +63,10 @@ impl axum::serve::Listener for Listener {
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         let (socket, address) = axum::serve::Listener::accept(&mut self.listener).await;
-        // It fails only for a connection that is already closed.
+        // These fail only for a connection that is already closed.
         let _ = socket.set_nodelay(true);
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
         let connection = Connection {
             socket,
             write_timeout: self.write_timeout,

@@ -23,7 +23,7 @@ use crate::server::{HANG, SOON, Server, Store, eventually, mirror_of, source};
 fn assert_lags(watcher: &mut Watcher, expected: (u64, u64, bool)) {
     match watcher.recv_timeout(HANG) {
         Err(RecvTimeoutError::Lagged(lag)) => {
-            assert_eq!((lag.first, lag.last, lag.heals), expected)
+            assert_eq!((lag.first, lag.last, lag.heals), expected);
         }
         other => panic!("{other:?} is no lag"),
     }
