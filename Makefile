@@ -172,8 +172,9 @@ ui-soak: ## `ui-test` with 20 kills of the server under a browser (KILLS=n), and
 	KILLS=$(or $(KILLS),20) FRAMES=10 $(MAKE) ui-test
 
 .PHONY: histories
-histories: ## 2,000 random histories of each embedded source (HISTORIES=n, SEED=n), and 100 of the etcd source
-	HISTORIES=$(or $(HISTORIES),2000) $(TEST) --test sources -- --skip etcd_source
+histories: ## 2,000 random histories of each embedded source (HISTORIES=n, SEED=n), 300 over HTTP and 100 of the etcd source
+	HISTORIES=$(or $(HISTORIES),2000) $(TEST) --test sources -- --skip etcd_source --skip http
+	HISTORIES=$(or $(HTTP_HISTORIES),300) $(TEST) --test sources -- http
 	HISTORIES=$(or $(ETCD_HISTORIES),100) $(TEST) --test sources -- etcd_source
 
 .PHONY: sqlite-twins
@@ -260,6 +261,11 @@ bench: ## kvwatch beside its peers: writes docs/benchmarks.md (W=w3 for one work
 .PHONY: bench-etcd
 bench-etcd: etcd-and-server ## the server beside a real etcd (W=idle for one workload); also bench-source, -proxy, -compaction, -defragment
 	$(CARGO) run --release -p kvwatch-bench-etcd -- $(W)
+
+.PHONY: bench-http
+bench-http: ## the HTTP router beside axum's broadcast and nginx with Nchan (W=peers, latency, slow or state for a part)
+	@$(MAKE) -s packages DEBIAN_PACKAGES='nginx-light libnginx-mod-nchan'
+	ulimit -n 16384 && $(CARGO) run --release -p kvwatch-bench-http -- $(W)
 
 # A source with 100,000 local watchers, and a watch proxy beside etcd's own.
 .PHONY: bench-source bench-proxy

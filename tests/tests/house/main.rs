@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use self::layers::{Layers, PACKAGES};
 
 /// The programs that measure.
-const BENCHES: [&str; 2] = ["benches", "benches/etcd"];
+const BENCHES: [&str; 3] = ["benches", "benches/etcd", "benches/http"];
 
 /// Modules that exist only for tests.
 const TEST_MODULES: [&str; 2] = ["models", "random"];
