@@ -67,6 +67,10 @@ function count() {
 function connect() {
   clearTimeout(retry);
   source?.close();
+  // Browsers allow six connections to a host, for all tabs together.
+  if (document.hidden) {
+    return;
+  }
   const current = new EventSource(`events?${new URLSearchParams({ prefix: prefix.value })}`);
   source = current;
   /** @type {(name: string, take: (data: any) => void) => void} */
@@ -140,4 +144,5 @@ function readAddress() {
 }
 
 addEventListener("hashchange", readAddress);
+document.addEventListener("visibilitychange", connect);
 readAddress();

@@ -159,7 +159,12 @@ class ServeTest(CommandTest):
         relay = self.serve(server.url, "--table", "settings", env=env)
         line = [relay.url, "--table", "settings", "--position", self.directory / "position"]
         self.assertEqual(self.tail(*line).terminate(), 0)
+        page = self.start("curl", "-sN", f"{relay.url}/events")
+        while page.line() != "event: ready\n":
+            pass
         self.set("b", 2**63 - 1)
+        while "settings/b" not in page.line():
+            pass
         self.assertEqual(self.tail(*line).json("row"), ({"name": "b", "value": 2**63 - 1},))
 
 

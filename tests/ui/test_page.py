@@ -249,6 +249,18 @@ class PageTest(unittest.TestCase):
         self.assertEqual(self.link.states, states, "it resumed")
         self.assert_quiet()
 
+    def test_hidden_tabs_leave_connections_to_the_others(self):
+        first = self.browser.current_window_handle
+        self.open()
+        self.wait(lambda: self.text("count") == "0 keys")
+        self.browser.switch_to.new_window("tab")
+        self.open()
+        self.wait(lambda: self.text("watches") == "1")
+        self.client.put_all([(b"a", b"1")])
+        self.browser.close()
+        self.browser.switch_to.window(first)
+        self.wait(lambda: self.text("count") == "1 key")
+
     def test_watches_are_named_and_visible_at_each_width(self):
         self.fill()
         self.open()
