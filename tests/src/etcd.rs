@@ -1,5 +1,6 @@
 //! Servers and clients of etcd's API, ours and etcd's own, for the tests.
 
+mod capture;
 mod certificates;
 mod clock;
 mod cluster;
@@ -19,6 +20,7 @@ mod raw;
 mod unread;
 mod writer;
 
+pub use capture::capture_log;
 pub use certificates::Certificates;
 pub use clock::PausedClock;
 pub use cluster::Cluster;

@@ -233,8 +233,10 @@ fn command(line: &[String], upstream_user: Option<&str>) -> Command {
 fn spawn(mut command: Command) -> (Child, String) {
     let mut child = command
         .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .spawn()
         .expect("the program starts");
+    super::capture_log(&mut child);
     let stdout = child.stdout.take().expect("it is piped");
     let mut line = String::new();
     BufReader::new(stdout).read_line(&mut line).expect("text");

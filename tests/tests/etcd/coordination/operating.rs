@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 
 use kvwatch_tests::HANG;
-use kvwatch_tests::etcd::{Certificates, Etcdctl};
+use kvwatch_tests::etcd::{Certificates, Etcdctl, capture_log};
 use tempfile::TempDir;
 
 /// A server that ends with the test, and the address that it listens on.
@@ -13,7 +13,14 @@ struct Program(Child, String);
 
 impl Program {
     fn start(command: &mut Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut program = Self::start_keeping_log(command);
+        capture_log(&mut program.0);
+        program
+    }
+
+    fn start_keeping_log(command: &mut Command) -> Self {
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
         let mut line = String::new();
         let output = child.stdout.take().unwrap();
         BufReader::new(output).read_line(&mut line).unwrap();
@@ -112,9 +119,8 @@ fn logs_in_json_what_has_no_effect() {
             "--listen=127.0.0.1:0",
             "--snapshot-count=5",
         ])
-        .arg(format!("-data-dir={data}"))
-        .stderr(Stdio::piped());
-    let mut program = Program::start(&mut command);
+        .arg(format!("-data-dir={data}"));
+    let mut program = Program::start_keeping_log(&mut command);
     let mut line = String::new();
     let log = program.0.stderr.take().unwrap();
     BufReader::new(log).read_line(&mut line).unwrap();
