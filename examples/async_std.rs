@@ -1,6 +1,6 @@
-//! A watcher in a task of async-std: `cargo run --example async_std`.
+//! A watcher in an async-std task: `cargo run --example async_std`.
 //!
-//! async-std is discontinued. New programs are better off with smol, as in the example `smol`.
+//! async-std is discontinued. For new programs, see the `smol` example.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A watcher on a thread of its own, which has other work too, and is stopped from outside:
+//! A watcher on a worker thread that has other work too, and is stopped by another thread:
 //! `cargo run --example blocking`.
 
 use std::error::Error;
@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         loop {
             match jobs.recv_timeout(Duration::from_millis(10)) {
                 Ok(job) => println!("{} with {:?}", job.key(), job.value()),
-                // No job came: time for other work.
+                // No job arrived, so there is time for other work.
                 Err(RecvTimeoutError::Timeout) => {}
                 // Only if the history has moved past this watcher.
                 Err(RecvTimeoutError::Lagged(missed)) => println!("read the store again: {missed}"),

@@ -1,8 +1,8 @@
-//! A controller: it keeps as many workers running as the store says, in the keys `deploy/NAME`:
+//! A controller that runs as many workers as each key `deploy/NAME` asks for:
 //! `cargo run --example controller`.
 //!
-//! It looks at each key that has changed, and compares the world with the state, whatever has
-//! happened in between. What fails is tried again, later each time.
+//! It reconciles each changed key with its current state, however often the key has changed, and
+//! retries failures with backoff.
 
 use std::error::Error;
 use std::thread;
@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Calls `scale` for each deployment with the number of workers that it should have, until the
-/// store ends and everything is as it should be.
+/// store ends and every deployment is reconciled.
 pub(crate) fn control(
     mut events: StateWatcher,
     mut scale: impl FnMut(&Bytes, u32) -> Result<(), Box<dyn Error>>,
@@ -43,7 +43,7 @@ pub(crate) fn control(
             None => events.recv().map_err(Into::into),
         };
         match received {
-            // Also after a lag: then only what has changed is looked at.
+            // After a lag too, only the changed keys are queued.
             Ok(StateEvent::State(view)) => {
                 view.diff(&state).for_each(|it| queue.add(it.key.clone()));
                 state = view;

@@ -1,4 +1,4 @@
-//! Prints the keys of an etcd cluster that start with a prefix, and then what changes:
+//! Prints the keys of an etcd cluster that start with a prefix, and then their changes:
 //!
 //! ```text
 //! cargo run --example etcd_source --features etcd -- http://127.0.0.1:2379 app/
@@ -27,7 +27,7 @@ pub(crate) async fn follow(
     count: usize,
     out: &mut impl Write,
 ) -> Result<(), Box<dyn Error>> {
-    // One watch at etcd. Any number of watchers and mirrors in this process hang on the hub.
+    // All watchers and mirrors in this process share one watch on etcd.
     let source = EtcdSource::to([endpoint]).prefix(prefix.to_owned());
     let (hub, source, driver) = source.connect().await?;
     tokio::spawn(driver.run());
@@ -40,7 +40,7 @@ pub(crate) async fn follow(
         writeln!(out, "{} = {}", key.escape_ascii(), value.escape_ascii())?;
     }
 
-    // From exactly there on.
+    // Resumes exactly after that state.
     let options = WatchOptions::new().after(view.bookmark());
     let watcher = hub.watch_with(Selector::all(), options)?;
     let mut events = watcher.take(count);

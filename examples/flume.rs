@@ -1,4 +1,4 @@
-//! A pool of workers that share the events of one watch, through a channel of flume:
+//! A pool of workers that share the events of one watch through a flume channel:
 //! `cargo run --example flume`.
 
 use std::error::Error;
@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (mut publisher, hub) = Builder::new().spawn()?;
     let jobs = hub.watch(Selector::prefix("job/"))?;
 
-    // While the channel is full, the watcher falls behind and reads on from the history later.
+    // While the channel is full, the watcher falls behind and catches up from the history later.
     let (sender, receiver) = flume::bounded(16);
     let forwarding = thread::spawn(|| forward(jobs, sender));
     let workers = [1, 2, 3].map(|worker| {

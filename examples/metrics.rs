@@ -1,4 +1,4 @@
-//! The figures of a hub, as Prometheus reads them:
+//! A hub's metrics in Prometheus's text format:
 //! `cargo run --example metrics --features metrics`.
 
 use std::error::Error;
@@ -18,7 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     publisher.flush(Duration::from_secs(5))?;
 
-    // A server does this for each request of `/metrics`. How far the slowest watcher is behind is
+    // A server does this for each request to `/metrics`. The lag of the slowest watcher is
     // `kvwatch_lag_revisions`.
     metrics::record(&hub, "settings");
     print!("{}", prometheus.render());

@@ -1,12 +1,12 @@
 //! The apply path of a replicated store, and a client that moves to another node:
-//! `cargo run --example raft`. The demonstration `raft_cluster` runs a real Raft.
+//! `cargo run --example raft`. The `raft_cluster` demo runs a real Raft cluster.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 
 use kvwatch::{Builder, Change, Publisher, RecvError, Revision, Selector, WatchOptions};
 
-/// The same on every node, so that a bookmark of one is good on all of them.
+/// The same on every node, so that a bookmark from one node is valid on all of them.
 const CLUSTER: u64 = 0x5eed;
 
 type State = BTreeMap<&'static str, &'static str>;
@@ -61,7 +61,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     two.apply(&[entry])?;
     println!("node one: {:?}", watcher.recv_batch()?);
 
-    // The client goes on at the other node, which has missed the entries 2 to 8.
+    // The client resumes on the other node, which has missed entries 2 to 8.
     let options = WatchOptions::new().after(watcher.bookmark());
     let mut watcher = hub_of_two.watch_with(Selector::all(), options)?;
     two.install_snapshot(9, State::from([("port", "443")]))?;

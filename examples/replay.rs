@@ -1,5 +1,5 @@
-//! Jobs that are done although the program is killed, with a store that has its own log:
-//! `cargo run --example replay -- FOLDER`. Kill it, and start it again.
+//! A job queue that survives being killed, on a store that has its own log:
+//! `cargo run --example replay -- DIR`. Kill it, and start it again.
 
 use std::sync::Arc;
 use std::{env, error::Error, thread};
@@ -9,13 +9,13 @@ use kvwatch::{Builder, Change, Lineage, Selector, WatchOptions};
 use kvwatch::{Replay, ReplayError, ReplayRequest, Replayed, Revision};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-/// The job that was added at each revision, and at 0 the lineage of the store.
+/// The job that was added at each revision, and the store's lineage at 0.
 const LOG: TableDefinition<Revision, &str> = TableDefinition::new("log");
 
 struct Log(Arc<Database>);
 
 impl Replay for Log {
-    /// Nothing is ever removed, so any watch can start at 1, also while the log is empty.
+    /// Nothing is ever removed, so any watch can start at 1, even while the log is empty.
     fn oldest(&self) -> Revision {
         1
     }
@@ -31,7 +31,7 @@ impl Replay for Log {
                 let change = Change::put(job.value().to_owned(), "");
                 transactions.push((revision.value(), vec![change]));
             }
-            // The next step reads on after this.
+            // The next step starts after this revision.
             let upto = transactions.last().map_or(request.to, |last| last.0);
             Ok(Replayed { transactions, upto })
         };
@@ -49,14 +49,14 @@ fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let last = log.last()?.map_or(0, |job| job.0.value());
     let lineage: Lineage = log.get(0)?.map_or("".parse(), |it| it.value().parse())?;
 
-    // What was committed and not published before a crash is in the log, and is read from there.
+    // The log also serves commits that a crash kept from being published.
     let engine = Builder::new().start_revision(last).continues(lineage);
     let (mut publisher, hub) = engine.replay(Log(Arc::clone(&database))).spawn()?;
     log.insert(0, hub.lineage().to_string().as_str())?;
     drop(log);
     start.commit()?;
 
-    // From the first job on, and after a restart from the last one that was acknowledged.
+    // Starts at the first job, or after the last acknowledged one.
     let (all, from_first) = (Selector::all(), WatchOptions::new().start_revision(1));
     let mut worker = Subscription::open(&hub, "worker", all, from_first, positions)?;
     let working = thread::spawn(move || -> Result<(), Box<dyn Error + Send + Sync>> {

@@ -26,7 +26,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     });
 
     for port in 80..85 {
-        // Waits for room, if the dispatcher cannot keep up, without blocking a thread.
+        // If the dispatcher falls behind, this waits without blocking the thread.
         publisher
             .publish_async(Change::put("app/port", port.to_string()))
             .await?;

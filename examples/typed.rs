@@ -18,7 +18,7 @@ struct Server {
 fn main() -> Result<(), Box<dyn Error>> {
     let (mut publisher, hub) = Builder::new().spawn()?;
     let read = |_: SnapshotRequest| Ok::<_, Infallible>(Snapshot::at(0));
-    // A value that does not decode is kept as its error: readers see both.
+    // If a value fails to decode, readers see the raw value and the error.
     let decode = |_: &[u8], value: &[u8]| Some(serde_json::from_slice::<Server>(value));
     let (all, options) = (Selector::prefix("server/"), MirrorOptions::new());
     let (servers, mut driver) = Mirror::watch_decoded(&hub, all, options, read, decode)?;

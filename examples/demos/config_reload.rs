@@ -51,7 +51,7 @@ pub struct Args {
     /// The port to listen on, on the loopback address; a free one if not given
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub port: u16,
-    /// The store's folder, which is kept; a temporary folder if not given
+    /// The store's directory, which is kept; a temporary directory if not given
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
 }

@@ -1,6 +1,5 @@
-//! Programs that show kvwatch at work, and what they share: [`store`], a small key-value store
-//! that publishes what it commits, [`input`], where changes come from, and [`Folder`], where a
-//! store is.
+//! Programs that show kvwatch at work, and their shared parts: a small watched [`store`], the
+//! [`input`] that changes come from, and the [`Folder`] that holds a store.
 
 pub mod config_reload;
 pub mod input;
@@ -15,10 +14,10 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Whatever went wrong: these are programs, and say it and stop.
+/// Any error. These programs print it and exit.
 pub type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// How a program ends: what went wrong is said on standard error, with the program's name.
+/// Prints an error to standard error with the program's name, and returns the exit code.
 pub fn exit(program: &str, result: Result<(), impl Display>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -29,21 +28,20 @@ pub fn exit(program: &str, result: Result<(), impl Display>) -> ExitCode {
     }
 }
 
-/// Where a program keeps its store: the folder that the user named, which stays, or else a
-/// temporary one, which is removed with this.
+/// Where a program keeps its store: the directory that the user named, or a temporary one.
 #[derive(Debug)]
 pub enum Folder {
-    /// The user's.
+    /// Kept after the program ends.
     Named(PathBuf),
-    /// Nobody's.
+    /// Removed on drop.
     Temporary(tempfile::TempDir),
 }
 
 impl Folder {
-    /// Makes the folder if it is not there.
+    /// Creates the directory if it is missing.
     ///
     /// # Errors
-    /// If it cannot be made.
+    /// If the directory cannot be created.
     pub fn open(named: Option<&Path>) -> std::io::Result<Self> {
         match named {
             Some(path) => {
@@ -54,7 +52,7 @@ impl Folder {
         }
     }
 
-    /// A file in it.
+    /// The path of a file in the directory.
     #[must_use]
     pub fn file(&self, name: &str) -> PathBuf {
         match self {

@@ -40,7 +40,7 @@ pub struct Args {
     /// How long a worker waits for the lock at most, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 10_000)]
     pub timeout: u64,
-    /// The store's folder, which is kept; a temporary folder if not given
+    /// The store's directory, which is kept; a temporary directory if not given
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
 }

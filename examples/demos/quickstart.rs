@@ -58,7 +58,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, Default, Parser)]
 #[command(name = "quickstart", after_help = EXAMPLES)]
 pub struct Args {
-    /// A folder in the git repository to read
+    /// A directory in the git repository to read
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub repo: PathBuf,
     /// A file of changes to read instead
@@ -67,13 +67,13 @@ pub struct Args {
     /// The maximum number of transactions to load
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     pub limit: usize,
-    /// The store's folder, which is kept; a temporary folder if not given
+    /// The store's directory, which is kept; a temporary directory if not given
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// The key to watch; the key that changes most often if not given
     #[arg(long)]
     pub key: Option<String>,
-    /// The prefix to watch; the folder that changes most often if not given
+    /// The prefix to watch; the directory that changes most often if not given
     #[arg(long)]
     pub prefix: Option<String>,
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   write ─▶ leader ─▶ the log of every node ─▶ apply ────────────▶ publish_transactions ─▶ watchers, mirrors
-//!                └───▶ a node that was away for too long ─▶ install_snapshot ─▶ resync ─▶ the same
+//!                └───▶ a node that fell too far behind ─▶ install_snapshot ─▶ resync ─▶ the same
 //! ```
 //!
 //! [`state_machine`] is the part that a store on Raft needs; `docs/raft.md` explains it. The rest is a
@@ -99,7 +99,7 @@ async fn miss_a_snapshot(
     )?;
     cluster.network.mend(follower);
 
-    // All of them: a client amid the revisions that the snapshot replaced could not go on at that node.
+    // All of them: a client amid the revisions that the snapshot replaced could not resume on that node.
     for client in clients {
         let lags = client.receive_until(written, out).await?;
         if client.node == follower && lags != 1 {
@@ -109,7 +109,7 @@ async fn miss_a_snapshot(
     Ok(())
 }
 
-/// Cuts the leader off. Its client goes on at the next leader, right where it stands.
+/// Cuts the leader off. Its client resumes on the next leader, at the same position.
 async fn change_the_leader(
     cluster: &Cluster,
     clients: &mut [Client],
@@ -149,7 +149,7 @@ impl Client {
         })
     }
 
-    /// Goes on at another node, after the last event that was received.
+    /// Resumes on another node, after the last event that was received.
     fn move_to(&mut self, id: u64, node: &Node) -> Result<(), AnyError> {
         let options = WatchOptions::new().after(self.watch.get_ref().bookmark());
         let watcher = node.hub.watch_with(Selector::prefix(PREFIX), options)?;

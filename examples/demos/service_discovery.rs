@@ -43,7 +43,7 @@ pub struct Args {
     /// How long a server may send no heartbeat before its entry is deleted, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(10..))]
     pub silence: u64,
-    /// The store's folder, which is kept; a temporary folder if not given
+    /// The store's directory, which is kept; a temporary directory if not given
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! A Python program takes orders in SQLite, and this program keeps the stock. It is stopped halfway, and goes on
+//! A Python program takes orders in SQLite, and this program keeps the stock. It is stopped halfway, and resumes
 //! with the first order that it has not handled:
 //!
 //! ```text
