@@ -32,15 +32,16 @@ quickstart: ## the main job: a small store on redb, watched in every way (CHANGE
 	$(CARGO) run --release --example quickstart $(CHANGES:%=-- --changes %)
 
 .PHONY: server
-server: ## a single-node server for etcd's clients (DATA=folder, LISTEN=address)
+server: ## a single-node server for etcd's clients (DATA=directory, LISTEN=address)
 	$(CARGO) run --release -p kvwatch-server -- --data $(or $(DATA),target/server) \
 	  --listen $(or $(LISTEN),127.0.0.1:2379)
 
 ##@ Test
 
+# Unoptimized and incremental, so that it answers soon after an edit.
 .PHONY: quick
 quick: ## the unit and doc tests of the library; needs only Rust
-	$(CARGO) test -p kvwatch-core -p kvwatch --all-features
+	$(CARGO) test --profile dev -p kvwatch-core -p kvwatch --all-features
 
 .PHONY: test
 test: models test-workspace ## every test; installs the Debian packages they need if they are missing
@@ -49,13 +50,13 @@ test: models test-workspace ## every test; installs the Debian packages they nee
 test-workspace: packages python rust-client
 	RUST_TEST_THREADS=$(TEST_THREADS) $(TEST) $(LIMITED) --no-fail-fast
 
+MODELS := $(CARGO) test $(LIMITED) -p kvwatch-core --lib
+
 .PHONY: models
 models: export KVWATCH_TEST_LIMIT := 1200
 models: ## the engine under loom (every schedule of its parts) and shuttle (random schedules of all)
-	RUSTFLAGS="--cfg kvwatch_loom" CARGO_TARGET_DIR=target/loom CARGO_PROFILE_RELEASE_LTO=off \
-	  $(CARGO) test $(LIMITED) --release -p kvwatch-core --lib models -- --nocapture
-	RUSTFLAGS="--cfg kvwatch_shuttle" CARGO_TARGET_DIR=target/shuttle CARGO_PROFILE_RELEASE_LTO=off \
-	  $(CARGO) test $(LIMITED) --release -p kvwatch-core --lib models
+	RUSTFLAGS="--cfg kvwatch_loom" $(MODELS) --profile loom models -- --nocapture
+	RUSTFLAGS="--cfg kvwatch_shuttle" $(MODELS) --profile shuttle models
 
 .PHONY: ui-test
 ui-test: ## the command and the page with Chromium, curl, Python and nginx (T=test_page for some, PICTURES=directory); installs them
@@ -70,14 +71,15 @@ ui-test: ## the command and the page with Chromium, curl, Python and nginx (T=te
 # `package` documents the published crates.
 .PHONY: check
 check: DOCUMENTED_ELSEWHERE := $(PUBLISHED)
-check: fmt lint doc features package ## formatting, clippy, docs, features and packages
+check: fmt lint doc features package ## all static checks; or one of: make fmt, lint, doc, features, package
 
 .PHONY: fmt
 fmt:
 	$(CARGO) fmt --all --check
 
+# Clippy on all code, which includes the frozen API of each release.
 .PHONY: lint
-lint: ## clippy on all code, which includes the frozen API of each release
+lint:
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
 
 .PHONY: js
@@ -86,20 +88,23 @@ js: ## the types, the linter and the tests of the JavaScript; installs the first
 	  || { echo "Node is not at hand: the JavaScript is not checked (install Node 20 or newer, with npm)"; exit 0; }; \
 	cd http && npm ci --no-audit --no-fund --loglevel error && npm test
 
+# The documentation of every crate, of the tests too.
 .PHONY: doc
-doc: ## the documentation of every crate, of the tests too
+doc:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace $(DOCUMENTED_ELSEWHERE:%=--exclude %) --no-deps --all-features
 
+# Clippy on each feature alone, and what each feature depends on.
 .PHONY: features
-features: ## clippy on each feature alone, and what each feature depends on
+features:
 	CARGO="$(CARGO)" .ci/features
 
+# Package every published crate, and build and document it as users and docs.rs do.
 .PHONY: package
-package: ## package every published crate, and build and document it as users and docs.rs do
+package:
 	.ci/package
 
 .PHONY: readme
-readme: ## each program of the README in an empty folder, with the README's install lines
+readme: ## the install lines of all docs and the README's program, as written
 	$(MAKE) -s packages DEBIAN_PACKAGES=etcd-client
 	.ci/readme
 
@@ -111,7 +116,7 @@ msrv: ## build with the oldest Rust that Cargo.toml promises
 	elif rustup toolchain list 2>/dev/null | grep -q "^$$stated"; then \
 	  $(CARGO) "+$$(rustup toolchain list | grep -o "^$$stated[^ ]*" | head -1)" check -q --workspace --all-features; \
 	else \
-	  echo "Rust $$stated is not at hand: not checked (rustup toolchain install $$stated)"; \
+	  echo "Rust $$stated is not installed: not checked (rustup toolchain install $$stated)"; \
 	fi
 
 .PHONY: platforms
@@ -123,7 +128,7 @@ platforms: ## check the types for every target that rustup has installed
 .PHONY: deny
 deny: ## licences and advisories of every dependency
 	@command -v cargo-deny >/dev/null \
-	  || { echo "cargo-deny is not at hand: not checked (cargo install cargo-deny)"; exit 0; }; \
+	  || { echo "cargo-deny is not installed: not checked (cargo install cargo-deny)"; exit 0; }; \
 	$(CARGO) deny --log-level error check licenses bans sources || exit 1; \
 	if $(CARGO) deny --log-level off fetch db; then $(CARGO) deny check advisories; \
 	else echo "the advisories cannot be fetched here: not checked"; fi
@@ -138,8 +143,8 @@ released: ## the API, the programs and the data of each release, with the crates
 RELEASED = $(or $(shell git describe --tags --abbrev=0 --match 'v*' 2>/dev/null),1d494a8)
 SEMVER_CHECKS := 0.51.0
 
-# Its own optimizations would take longer than they save. All crates share a folder, in which both versions of
-# a crate write the same file, so each run builds ours anew.
+# Its own optimizations would take longer than they save. All crates share a directory, in which both versions of
+# a crate write the same file, so each run rebuilds ours.
 .PHONY: semver
 semver: ## compare the public API with the released one, beyond what `make released` checks; installs cargo-semver-checks
 	@command -v cargo-semver-checks >/dev/null \
@@ -212,7 +217,7 @@ fuzz: ## ten minutes of each fuzz target (SECONDS=n for more); needs nightly Rus
 	done
 
 .PHONY: mutants
-mutants: ## look whether the tests notice 400 single faults (FAULTS=n), another choice with SEED=n; hours
+mutants: ## check that the tests notice 400 seeded bugs (FAULTS=n), another choice with SEED=n; hours
 	@command -v cargo-mutants >/dev/null || $(CARGO) install --locked cargo-mutants
 	@command -v cargo-nextest >/dev/null || $(CARGO) install --locked cargo-nextest
 	tests/mutants $(or $(FAULTS),400) $(or $(SEED),1)
@@ -258,37 +263,31 @@ bench: ## kvwatch beside its peers: writes docs/benchmarks.md (W=w3 for one work
 	$(CARGO) run --release --manifest-path benches/peers/Cargo.toml \
 	  --target-dir target/peers -- $(or $(W),--page docs) --out target/bench
 
+BENCH_ETCD := $(CARGO) run --release -p kvwatch-bench-etcd --
+
 .PHONY: bench-etcd
-bench-etcd: etcd-and-server ## the server beside a real etcd (W=idle for one workload); also bench-source, -proxy, -compaction, -defragment
-	$(CARGO) run --release -p kvwatch-bench-etcd -- $(W)
+bench-etcd: etcd-and-server ## the server beside a real etcd (W=idle for one workload); also bench-source, -proxy, -compaction, -defragment, -snapshot
+	$(BENCH_ETCD) $(W)
+
+# A source with 100,000 local watchers; a watch proxy beside etcd's own; puts while the server compacts or
+# defragments its store; the CPU time of a snapshot (KEYS=n, VALUE_BYTES=n). ROUNDS=n sets the rounds.
+BENCHES := $(addprefix bench-,source proxy compaction defragment snapshot)
+.PHONY: $(BENCHES)
+bench-snapshot: CONTENT = --keys $(or $(KEYS),1000000) --value-bytes $(or $(VALUE_BYTES),1000)
+$(BENCHES): bench-%: etcd-and-server
+	$(BENCH_ETCD) --$* $(ROUNDS:%=--rounds %) $(CONTENT)
 
 .PHONY: bench-http
 bench-http: ## the HTTP router beside axum's broadcast and nginx with Nchan (W=peers, latency, slow or state for a part)
 	@$(MAKE) -s packages DEBIAN_PACKAGES='nginx-light libnginx-mod-nchan'
 	ulimit -n 16384 && $(CARGO) run --release -p kvwatch-bench-http -- $(W)
 
-# A source with 100,000 local watchers, and a watch proxy beside etcd's own.
-.PHONY: bench-source bench-proxy
-bench-source bench-proxy: bench-%: etcd-and-server
-	$(CARGO) run --release -p kvwatch-bench-etcd -- --$* --rounds $(or $(ROUNDS),3)
-
-# Puts while the server compacts its store, or defragments it.
-.PHONY: bench-compaction bench-defragment
-bench-compaction bench-defragment: bench-%:
-	$(BUILD_SERVER)
-	$(CARGO) run --release -p kvwatch-bench-etcd -- --$*
-
-.PHONY: bench-snapshot
-bench-snapshot: etcd-and-server ## the CPU time of a snapshot beside a real etcd (KEYS=n, VALUE_BYTES=n)
-	$(CARGO) run --release -p kvwatch-bench-etcd -- --snapshot --keys $(or $(KEYS),1000000) \
-	  --value-bytes $(or $(VALUE_BYTES),1000)
-
 .PHONY: compare
 compare: ## two builds of the benchmarks, in turns (BEFORE=binary AFTER=binary W="w1 w3")
 	benches/compare $(BEFORE) $(or $(AFTER),target/release/bench) $(W)
 
 .PHONY: instructions
-instructions: ## instructions an event under callgrind (BEFORE=binary AFTER=binary); installs valgrind
+instructions: ## instructions per event under callgrind (BEFORE=binary AFTER=binary); installs valgrind
 	$(MAKE) packages DEBIAN_PACKAGES=valgrind
 	benches/count-instructions $(BEFORE) $(AFTER)
 
@@ -297,16 +296,9 @@ memory: ## resident bytes of a watcher, with 100,000 of them
 	$(CARGO) run --release -p kvwatch-benches --bin bench -- memory --rounds 1
 
 .PHONY: bounds
-bounds: ## the most memory that large values, transactions and replays take, in the engine and the server
+bounds: ## the most memory that large values, transactions, replays and clients that do not read take
 	$(TEST) --test memory --test etcd_memory -- --nocapture --test-threads 1
-
-.PHONY: crowd
-crowd: ## 2,000 watch streams, alone and beside clients that do not read: time and memory
 	$(TEST) --test etcd -- crowd:: --nocapture
-
-.PHONY: doc-examples
-doc-examples: ## the share of the public API that has an example
-	$(TEST) -q --test house -- most_public_items --nocapture
 
 # Debian's LLVM reads what Rust's writes as long as their formats agree.
 LLVM := 19
@@ -329,7 +321,7 @@ coverage: ## which lines of core/src the tests reach; installs Debian's llvm-19 
 ##@ Generate
 
 .PHONY: proto
-proto: ## write the generated code of the etcd services anew, from etcd/proto
+proto: ## write the generated code of the etcd services again, from etcd/proto
 	$(CARGO) run -q -p kvwatch-proto
 
 # What the targets above need.
