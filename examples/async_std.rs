@@ -5,21 +5,20 @@
 use std::error::Error;
 use std::time::Duration;
 
-use async_std::task;
-use kvwatch::async_std::WatchStream;
-use kvwatch::{Builder, Change, RecvTimeoutError, Selector};
+use async_std::{future::timeout, task};
+use kvwatch::{Builder, Change, RecvError, Selector};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let (mut publisher, hub) = Builder::new().spawn()?;
-    let mut events = WatchStream::new(hub.watch(Selector::prefix("app/"))?);
+    let mut watcher = hub.watch(Selector::prefix("app/"))?;
     let watching = task::spawn(async move {
         loop {
-            // The timeout runs on async-std's timers.
-            match events.recv_timeout(Duration::from_secs(60)).await {
-                Ok(event) => println!("{event:?}"),
-                Err(RecvTimeoutError::Timeout) => println!("still watching"),
-                Err(RecvTimeoutError::Lagged(missed)) => println!("read the store again: {missed}"),
-                Err(RecvTimeoutError::Closed(reason)) => return reason,
+            // A receive that times out has consumed nothing.
+            match timeout(Duration::from_secs(60), watcher.recv_async()).await {
+                Ok(Ok(event)) => println!("{event:?}"),
+                Ok(Err(RecvError::Lagged(missed))) => println!("read the store again: {missed}"),
+                Ok(Err(RecvError::Closed(reason))) => return reason,
+                Err(_) => println!("still watching"),
             }
         }
     });

@@ -40,7 +40,7 @@ impl Replay for Log {
 }
 
 fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
-    let folder = env::args().nth(1).ok_or("usage: replay FOLDER [JOBS]")?;
+    let folder = env::args().nth(1).ok_or("usage: replay DIR [JOBS]")?;
     let jobs: u64 = env::args().nth(2).map_or(Ok(100), |jobs| jobs.parse())?;
     let positions = FilePositions::open(&folder)?;
     let database = Arc::new(Database::create(format!("{folder}/log.redb"))?);

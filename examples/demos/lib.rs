@@ -1,10 +1,8 @@
-//! Programs that show kvwatch at work, and their shared parts: a small watched [`store`], the
-//! [`input`] that changes come from, and the [`Folder`] that holds a store.
+//! Programs that show kvwatch at work, and their shared parts: a small watched [`store`] and
+//! the [`Folder`] that holds a store.
 
 pub mod config_reload;
-pub mod input;
 pub mod lock_wait;
-pub mod quickstart;
 #[cfg(feature = "raft")]
 pub mod raft_cluster;
 pub mod service_discovery;

@@ -7,6 +7,7 @@ mod flags;
 mod lock_wait;
 mod pages;
 mod quickstart;
+mod quickstart_lines;
 #[cfg(feature = "raft")]
 mod raft_cluster;
 mod replay;

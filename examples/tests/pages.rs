@@ -23,8 +23,7 @@ fn each_example_is_one_page_and_needs_no_other() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     for file in fs::read_dir(folder).unwrap() {
         let path = file.unwrap().path();
-        // The quickstart is a demonstration.
-        if path.extension().is_none_or(|end| end != "rs") || path.ends_with("quickstart.rs") {
+        if path.extension().is_none_or(|end| end != "rs") {
             continue;
         }
         let text = fs::read_to_string(&path).unwrap();

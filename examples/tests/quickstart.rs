@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kvwatch_examples::quickstart::run;
+use kvwatch_quickstart::run;
 
 /// Runs the example with these arguments. Returns its output, or the error.
 fn quickstart(arguments: &[&str]) -> Result<String, String> {
@@ -105,7 +105,7 @@ fn watchers_of_the_sample_receive_what_the_store_has() {
     let everything = column(&out, "everything", 1);
     // Four of its 331 changes delete a file that is not there.
     assert_eq!(everything, 327);
-    for other in ["tokio", "async-std", "slow"] {
+    for other in ["tokio", "slow"] {
         assert_eq!(column(&out, other, 1), everything);
     }
     assert!(column(&out, "late", 1) < everything);

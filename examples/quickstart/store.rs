@@ -1,11 +1,14 @@
 //! The files of the input, in a watched table of redb.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
+use std::{env, process};
 
 use bytes::Bytes;
 use kvwatch::{Builder, Event, Hub, Revision, Selector, WatchOptions};
+use kvwatch_redb::redb::backends::FileBackend;
 use kvwatch_redb::redb::{Database, Durability, ReadableTable, TableDefinition, TableError};
 use kvwatch_redb::{Options, Retention, WatchedDatabase, revision, selector, watched_key};
 
@@ -22,15 +25,31 @@ pub(super) struct Store {
     pub(super) hub: Hub,
 }
 
+/// A file that disappears when it is closed. The crate `tempfile` would add seconds to the first build.
+fn temporary_file() -> Result<FileBackend, AnyError> {
+    let (id, now) = (process::id(), UNIX_EPOCH.elapsed()?.as_nanos());
+    let path = env::temp_dir().join(format!("kvwatch-quickstart-{id}-{now}"));
+    let file = File::create_new(&path)?;
+    fs::remove_file(path)?;
+    Ok(FileBackend::new(file))
+}
+
 impl Store {
-    /// Opens the store in this file, or makes a new one. `history` is the number of events that the engine keeps
-    /// in memory.
-    pub(super) fn open(file: &Path, history: usize) -> Result<Self, AnyError> {
+    /// Opens or creates the store in this directory, or else in a temporary file. `history` is the number of
+    /// events that the engine keeps in memory.
+    pub(super) fn open(directory: Option<&Path>, history: usize) -> Result<Self, AnyError> {
+        let file = match directory {
+            Some(directory) => {
+                fs::create_dir_all(directory)?;
+                Database::create(directory.join("quickstart.redb"))?
+            }
+            None => Database::builder().create_with_backend(temporary_file()?)?,
+        };
         let options = Options::new()
             .retention(Retention::unlimited())
             .prev_values(true)
             .engine(Builder::new().history_events(history));
-        let (database, hub) = WatchedDatabase::open(Database::create(file)?, options)?;
+        let (database, hub) = WatchedDatabase::open(file, options)?;
         Ok(Self { database, hub })
     }
 

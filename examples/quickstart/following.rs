@@ -1,6 +1,5 @@
 //! Receives from a watcher until its end, on a thread or in a task.
 
-use futures::stream::{Stream, StreamExt};
 use kvwatch::{Event, Lagged, RecvError, Revision, Selector, Watcher};
 
 use crate::AnyError;
@@ -34,17 +33,6 @@ impl Followed {
         Ok(())
     }
 
-    /// Receives from a stream until its end, on any runtime.
-    async fn push_all(
-        mut self,
-        mut stream: impl Stream<Item = Result<Event, RecvError>> + Unpin,
-    ) -> Result<Self, RecvError> {
-        while let Some(item) = stream.next().await {
-            self.push(item)?;
-        }
-        Ok(self)
-    }
-
     /// The first and the last event's revision.
     pub(crate) fn span(&self) -> Option<(Revision, Revision)> {
         let (first, last) = (self.events.first()?, self.events.last()?);
@@ -68,19 +56,15 @@ pub(crate) fn follow(mut watcher: Watcher) -> Result<Followed, RecvError> {
 ///
 /// # Errors
 /// See [`follow`].
-pub(crate) fn follow_with_tokio(watcher: Watcher) -> Result<Followed, AnyError> {
+pub(crate) fn follow_with_tokio(mut watcher: Watcher) -> Result<Followed, AnyError> {
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-    let followed = Followed::new(&watcher);
-    let stream = kvwatch::tokio::WatchStream::new(watcher);
-    Ok(runtime.block_on(followed.push_all(stream))?)
-}
-
-/// [`follow`] in an async-std task.
-///
-/// # Errors
-/// See [`follow`].
-pub(crate) fn follow_with_async_std(watcher: Watcher) -> Result<Followed, AnyError> {
-    let followed = Followed::new(&watcher);
-    let stream = kvwatch::async_std::WatchStream::new(watcher);
-    Ok(async_std::task::block_on(followed.push_all(stream))?)
+    let mut followed = Followed::new(&watcher);
+    runtime.block_on(async {
+        loop {
+            match watcher.recv_async().await {
+                Err(RecvError::Closed(reason)) if reason.is_normal() => return Ok(followed),
+                item => followed.push(item)?,
+            }
+        }
+    })
 }

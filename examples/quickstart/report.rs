@@ -8,12 +8,11 @@ use super::check::Outcome;
 use crate::AnyError;
 
 /// How each watcher receives.
-const WATCHERS: [(&str, &str); 7] = [
+const WATCHERS: [(&str, &str); 6] = [
     ("key", "on a thread, with previous values"),
     ("prefix", "on a thread"),
     ("everything", "on a thread"),
     ("tokio", "in a tokio task"),
-    ("async-std", "in an async-std task"),
     ("slow", "began late, with a small queue"),
     ("late", "began after the end, in the middle"),
 ];

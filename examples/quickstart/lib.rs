@@ -6,7 +6,6 @@
 //!                                                      ├▶ a prefix
 //!                                                      ├▶ everything
 //!                                                      ├▶ everything, in a tokio task
-//!                                                      ├▶ everything, in an async-std task
 //!                                                      ├▶ everything, slow: falls behind, catches up
 //!                                                      └▶ late: replays from a past revision
 //! ```
@@ -14,6 +13,7 @@
 mod check;
 mod choice;
 mod following;
+pub mod input;
 mod report;
 mod store;
 
@@ -26,13 +26,15 @@ use clap::Parser;
 use kvwatch::{Revision, Selector, WatchOptions};
 use kvwatch_redb::{selector, watched_key};
 
-use crate::input::{Git, InputError, Transaction, files_of, read_lines};
-use crate::{AnyError, Folder};
 use check::{Outcome, State, check};
 use choice::choose;
-use following::{follow, follow_with_async_std, follow_with_tokio};
+use following::{follow, follow_with_tokio};
+use input::{Git, InputError, Transaction, files_of, read_lines};
 use report::{Progress, report};
 use store::{FILES, Store};
+
+/// Any error. The program prints it and exits.
+pub type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Events that the engine keeps in memory. Most inputs have more, so that the late watcher reads
 /// the store's own log, and the slow watcher reads a part of it.
@@ -67,7 +69,7 @@ pub struct Args {
     /// The maximum number of transactions to load
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     pub limit: usize,
-    /// The store's directory, which is kept; a temporary directory if not given
+    /// The store's directory, which is kept; a temporary file if not given
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// The key to watch; the key that changes most often if not given
@@ -96,8 +98,7 @@ impl Args {
 /// # Errors
 /// If there is no input, the store fails, or a watcher did not receive what the store has.
 pub fn run(args: &Args, out: &mut impl Write) -> Result<(), AnyError> {
-    let folder = Folder::open(args.data.as_deref())?;
-    let store = Store::open(&folder.file("quickstart.redb"), HISTORY)?;
+    let store = Store::open(args.data.as_deref(), HISTORY)?;
     let (before, position) = store.last()?;
     let input = args.read(position.as_deref())?;
     match (&position, input.len()) {
@@ -156,7 +157,7 @@ fn watch_while_loading(
     let prefix = hub.watch(Selector::prefix(&prefix))?;
     let files = || selector(FILES);
     let everything = hub.watch(files())?;
-    let (tokio, async_std) = (hub.watch(files())?, hub.watch(files())?);
+    let tokio = hub.watch(files())?;
     let small_queue = WatchOptions::new().capacity(SLOW_QUEUE);
     let slow = hub.watch_with(files(), small_queue)?;
     let mut threads = vec![
@@ -164,10 +165,6 @@ fn watch_while_loading(
         ("prefix", thread::spawn(|| Ok(follow(prefix)?))),
         ("everything", thread::spawn(|| Ok(follow(everything)?))),
         ("tokio", thread::spawn(|| follow_with_tokio(tokio))),
-        (
-            "async-std",
-            thread::spawn(|| follow_with_async_std(async_std)),
-        ),
     ];
     // The slow watcher receives nothing before half of the input is loaded.
     let (slow_hub, half) = (hub.clone(), before + (last - before) / 2);
