@@ -1,10 +1,10 @@
 //! The packages that users depend on, and the layers of their top-level modules.
 
 /// A module may import the modules of its own line and of the lines below it.
-pub type Layers = &'static [&'static str];
+pub(crate) type Layers = &'static [&'static str];
 
 /// The directory of each package, with its layers.
-pub const PACKAGES: &[(&str, Layers)] = &[
+pub(crate) const PACKAGES: &[(&str, Layers)] = &[
     (
         "core",
         &[
