@@ -133,7 +133,11 @@ impl Consumer {
             return Ok(());
         }
         let details = format!("{key} was {before:?}, but its previous value is {previous:?}");
-        Err(Failure::new(Kind::PreviousValue, details))
+        let kind = match before {
+            Some(_) => Kind::PreviousValue,
+            None => Kind::UnseenRow,
+        };
+        Err(Failure::new(kind, details))
     }
 }
 

@@ -18,8 +18,12 @@ pub(crate) enum Exception {
     PinnedRow,
     /// With any trigger, an `INSERT` counts the orphan that it gives a parent against its own violation, and passes.
     RepairedOrphan,
-    /// With any trigger, SQLite checks a foreign key that matches no parent key before the violated one.
-    MismatchFirst,
+    /// With any trigger, an `INSERT` of one row checks the foreign keys that name its table, and fails if one of them
+    /// matches no unique key.
+    MismatchedKey,
+    /// A foreign key changes a row whose key is being updated, and a trigger then moves the row on. The first event
+    /// under the key in between has a previous value.
+    PassingKey,
 }
 
 impl Exception {
@@ -27,7 +31,7 @@ impl Exception {
     pub(crate) fn diverges(self) -> bool {
         !matches!(
             self,
-            Self::DropColumn | Self::LastInsertRowid | Self::MismatchFirst
+            Self::DropColumn | Self::LastInsertRowid | Self::PassingKey
         )
     }
 }
@@ -60,23 +64,33 @@ pub(crate) fn explain(sql: &str, watched: &Outcome, twin: &Outcome) -> Option<Ex
     fails_with(watched, "cannot store").then_some(Exception::StrictTypesFirst)
 }
 
-/// The exception for a statement that a foreign key refuses in the twin, if a key was broken there before.
+/// The exception for an `INSERT` into a database whose foreign keys were broken before.
 pub(crate) fn explain_by_broken_key(
     sql: &str,
     watched: &Outcome,
     twin: &Outcome,
     application: &Application,
 ) -> Option<Exception> {
-    if !fails_with(twin, "FOREIGN KEY constraint failed") {
+    if !sql.starts_with("INSERT") {
         return None;
     }
-    let mismatch = "foreign key mismatch";
+    let (mismatch, violation) = ("foreign key mismatch", "FOREIGN KEY constraint failed");
     match execute(&application.connection, "PRAGMA foreign_key_check") {
-        Ok(orphans) => (!orphans.is_empty() && sql.starts_with("INSERT") && watched.result.is_ok())
-            .then_some(Exception::RepairedOrphan),
+        Ok(orphans) => {
+            (!orphans.is_empty() && fails_with(twin, violation) && watched.result.is_ok())
+                .then_some(Exception::RepairedOrphan)
+        }
         Err(error) => (error.to_string().contains(mismatch) && fails_with(watched, mismatch))
-            .then_some(Exception::MismatchFirst),
+            .then_some(Exception::MismatchedKey),
     }
+}
+
+/// Whether the schema has what [`Exception::PassingKey`] needs.
+pub(crate) fn may_pass_keys(twin: &Application) -> bool {
+    let sql = "SELECT 1 FROM sqlite_master AS own, pragma_foreign_key_list(own.tbl_name) AS reference \
+               WHERE own.type = 'trigger' AND own.sql LIKE '% SET k = %' AND reference.\"table\" = own.tbl_name \
+               AND reference.on_update NOT IN ('NO ACTION', 'RESTRICT')";
+    execute(&twin.connection, sql).is_ok_and(|found| !found.is_empty())
 }
 
 /// Whether SQLite's choice of order may decide the result of a statement.

@@ -24,12 +24,12 @@ pub(crate) enum Kind {
     Mirror,
     /// The previous value of an event is not the value of the event before it.
     PreviousValue,
+    /// The first event of a key has a previous value.
+    UnseenRow,
     /// The consumer had to read the tables again, though nothing was migrated.
     Lag,
     /// The follower fails to start, or delivers nothing.
     Follower,
-    /// Shrinking has left a transaction open.
-    Invalid,
 }
 
 #[derive(Debug)]
@@ -145,11 +145,10 @@ impl Run {
             Step::SaveTriggers => self.on_both(Application::save_triggers),
             Step::DropTriggers(pattern) => self.on_both(|it| it.drop_triggers(pattern)),
             Step::RecreateTriggers => self.on_both(|it| it.recreate_triggers()),
+            // Shrinking leaves transactions open, and so does a refused commit that the generator could not foresee.
             _ if !self.watched.connection.is_autocommit() => {
-                return Err(Failure::new(
-                    Kind::Invalid,
-                    "a transaction is open".to_owned(),
-                ));
+                self.on_both(|it| _ = it.run("ROLLBACK"));
+                return self.step(step);
             }
             Step::Backup(statements) => {
                 let (watched, twin) = (self.watched.backup(), self.twin.backup());
@@ -240,7 +239,16 @@ impl Run {
             };
             match received {
                 // Until a migration is reported, events may have the old columns.
-                Err(failure) if self.is_migrated && failure.kind == Kind::PreviousValue => {}
+                Err(Failure {
+                    kind: Kind::PreviousValue | Kind::UnseenRow,
+                    ..
+                }) if self.is_migrated => {}
+                Err(Failure {
+                    kind: Kind::UnseenRow,
+                    ..
+                }) if exceptions::may_pass_keys(&self.twin) => {
+                    self.tally.note(Exception::PassingKey);
+                }
                 received => received?,
             }
         }
