@@ -243,7 +243,8 @@ impl fmt::Display for WatchError {
 
 impl Error for WatchError {}
 
-/// The input of [`publish_transactions`]: revisions with their changes.
+/// The input of [`publish_transactions`](crate::Publisher::publish_transactions):
+/// revisions with their changes.
 pub type Entries = Vec<(Revision, Vec<Change>)>;
 
 /// The error returned by a failed publish. [`into_input`](Self::into_input) returns the changes.

@@ -47,7 +47,8 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// [`Timeout`]: the shutdown continues in the background. [`Closed`]: the dispatcher had already stopped.
+    /// [`Timeout`](WaitError::Timeout): the shutdown continues in the background.
+    /// [`Closed`](WaitError::Closed): the dispatcher had already stopped.
     pub fn shutdown(mut self, timeout: Duration) -> Result<(), WaitError> {
         self.close(timeout)
     }
