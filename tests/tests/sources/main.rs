@@ -21,6 +21,8 @@ mod etcd;
 mod files;
 mod fjall;
 mod history;
+#[cfg(feature = "etcd")]
+mod http;
 mod ledger;
 mod options;
 mod plain;
@@ -81,4 +83,17 @@ fn sqlite() {
 #[test]
 fn etcd_source() {
     run::<etcd::Etcd>(4, &["resumed"]);
+}
+
+/// The tests over HTTP share the link that fails with those of etcd.
+#[cfg(feature = "etcd")]
+#[test]
+fn http_client() {
+    run::<http::Http<false>>(12, &["resumed"]);
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn http_relay() {
+    run::<http::Http<true>>(8, &["resumed"]);
 }

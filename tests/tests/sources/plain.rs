@@ -32,7 +32,7 @@ struct Data {
 }
 
 #[derive(Clone, Default)]
-struct Store(Arc<Mutex<Data>>);
+pub(crate) struct Store(Arc<Mutex<Data>>);
 
 impl Replay for Store {
     fn oldest(&self) -> Revision {
@@ -84,7 +84,7 @@ impl<const IS_ASYNC: bool> Plain<IS_ASYNC> {
         self.publisher.as_mut().expect("it runs")
     }
 
-    fn driver(&mut self, keys: Selector) -> MirrorDriver<Store> {
+    pub(crate) fn driver(&mut self, keys: Selector) -> MirrorDriver<Store> {
         let hub = self.publisher().hub();
         let mirror = Mirror::watch(&hub, keys, self.store.clone());
         mirror.unwrap().1
