@@ -263,8 +263,8 @@ impl Builder {
     /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the
     /// dispatcher, and publishing continues until the ingress is full.
     ///
-    /// At very high event rates, an idle watcher may spin for a few microseconds before it sleeps. Only
-    /// a bounded number of watchers spin at a time.
+    /// Dispatching takes less than half of the publisher's time. Above about 250,000 events per second, a
+    /// blocking watcher spins between events instead of sleeping. At most half of the cores spin.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

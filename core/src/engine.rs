@@ -2,8 +2,8 @@
 //!
 //! An event passes the files of this folder in this order: `sender` and `chunk` (the publisher's
 //! side), `ingress`, `dispatch` with `scratch`, and `receiver` with `catch_up` (the watcher's
-//! side). `pace`, `scheduling` and `parker` decide which thread dispatches, and when; `revisions`
-//! and `waiters` tell how far dispatching is.
+//! side). `pace`, `hints`, `scheduling` and `parker` decide which thread dispatches, and when;
+//! `revisions` and `waiters` tell how far dispatching is.
 //!
 //! A thread takes locks in this order: dispatch, registry, then one of: history, a queue, the
 //! ingress' open batch, revision waiters. Between claiming and publishing a revision the publisher
@@ -17,6 +17,7 @@ pub(crate) mod closing;
 pub(crate) mod config;
 pub(crate) mod deferred;
 pub(crate) mod dispatch;
+pub(crate) mod hints;
 pub(crate) mod ingress;
 pub(crate) mod message_batch;
 pub(crate) mod pace;
@@ -39,6 +40,7 @@ use std::time::{Duration, Instant};
 use crate::end::{End, EndReason};
 use crate::engine::config::Config;
 use crate::engine::deferred::Deferred;
+use crate::engine::hints::Hints;
 use crate::engine::ingress::Ingress;
 use crate::engine::parker::DispatcherParker;
 use crate::engine::revisions::Revisions;
@@ -60,7 +62,7 @@ use crate::sync::{self, AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Mutex, Own
 
 /// The shared state of one engine.
 pub(crate) struct Engine {
-    pub(crate) config: Config,
+    pub(crate) config: OwnLines<Config>,
     pub(crate) ingress: Ingress,
     /// Held from receiving a message until its events are in the queues, so that the events keep
     /// the publisher's order whichever thread dispatches.
@@ -74,11 +76,9 @@ pub(crate) struct Engine {
     pub(crate) waiters: RevisionWaiters,
     pub(crate) parker: DispatcherParker,
     /// Of the receivers that [spin for events](Self::spin_for_events).
-    pub(crate) spinners: Spinners,
-    /// The [mark](sync::thread_mark) of the thread that has left events to others last. A hint, which no
-    /// order depends on.
-    pub(crate) left_by: std::sync::atomic::AtomicUsize,
-    /// Wakes that the publisher leaves to the dispatcher's thread.
+    pub(crate) spinners: OwnLines<Spinners>,
+    pub(crate) hints: Hints,
+    /// Wakes that other threads leave to the dispatcher's thread.
     pub(crate) handed_over: Mutex<Wakes>,
     pub(crate) counters: OwnLines<Counters>,
     pub(crate) revisions: OwnLines<Revisions>,
@@ -120,8 +120,8 @@ impl Engine {
             hasher: KeyHasher::default(),
             waiters: RevisionWaiters::new(),
             parker: DispatcherParker::new(),
-            spinners: Spinners::new(),
-            left_by: std::sync::atomic::AtomicUsize::new(0),
+            spinners: OwnLines(Spinners::new()),
+            hints: Hints::default(),
             handed_over: Mutex::default(),
             counters: OwnLines::default(),
             revisions: OwnLines(Revisions::new(start)),
@@ -130,7 +130,7 @@ impl Engine {
             closing: AtomicU8::new(End::NONE.0),
             abandoned: AtomicBool::new(false),
             ended: AtomicU8::new(End::NONE.0),
-            config,
+            config: OwnLines(config),
         }
     }
 

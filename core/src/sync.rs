@@ -12,10 +12,13 @@ use std::ptr;
 
 pub(crate) use imp::*;
 
-/// Tells this thread from every other one that runs now. Never 0.
+/// Whether a model checker runs the engine. Its few events and watchers must reach every state.
+pub(crate) const IN_CHECKER: bool = cfg!(any(kvwatch_loom, kvwatch_shuttle));
+
+/// Tells this thread from every other one that runs now. Even, and never 0.
 #[inline]
 pub(crate) fn thread_mark() -> usize {
-    thread_local!(static MARK: u8 = const { 0 });
+    thread_local!(static MARK: u16 = const { 0 });
     MARK.with(|mark| ptr::from_ref(mark).addr())
 }
 
@@ -49,14 +52,15 @@ mod imp {
         Instant::now()
     }
 
-    /// Lets other threads run until `is_ready` or until `end`. Returns whether it was ready in
-    /// time.
-    pub(crate) fn yield_until(end: Instant, is_ready: impl Fn() -> bool) -> bool {
+    /// Spins until `is_ready` or until `end`. Returns whether it was ready in time.
+    ///
+    /// It does not yield: on a busy machine, that would give the core away for a whole time slice.
+    pub(crate) fn spin_until(end: Instant, is_ready: impl Fn() -> bool) -> bool {
         while Instant::now() < end {
             if is_ready() {
                 return true;
             }
-            thread::yield_now();
+            hint::spin_loop();
         }
         false
     }
@@ -184,7 +188,7 @@ mod imp {
     }
 
     /// Passes like [`park_timeout`].
-    pub(crate) fn yield_until(_: std::time::Instant, is_ready: impl Fn() -> bool) -> bool {
+    pub(crate) fn spin_until(_: std::time::Instant, is_ready: impl Fn() -> bool) -> bool {
         checker::thread::yield_now();
         is_ready()
     }

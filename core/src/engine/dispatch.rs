@@ -95,13 +95,15 @@ impl Engine {
                 DispatchState::mark(marks, matched, &spans[nth], watcher);
             });
         }
-        let mut queued = 0;
+        let (mut queued, mut runs, mut awaited) = (0, 0, 0);
         let mut cancelled = Vec::new();
         for (watcher, picking) in state.matched.drain(..) {
             state.slot_marks[watcher as usize] = 0;
             let queue = registry.queue(watcher);
             let enqueued = queue.enqueue(Run::new(segment, picking));
             queued += enqueued.queued;
+            runs += usize::from(enqueued.queued > 0);
+            awaited += usize::from(enqueued.awaited);
             deferred.wakes.push(enqueued.waiter);
             if let Some(revision) = enqueued.overflowed {
                 if queue.overflow == Overflow::Cancel {
@@ -115,6 +117,7 @@ impl Engine {
             }
         }
         drop(registry);
+        self.hints.count_runs(runs, awaited);
         self.counters.queued_events.add_unshared(queued);
         self.counters.cancelled.add_unshared(cancelled.len());
         for (watcher, id) in cancelled {

@@ -29,6 +29,8 @@ pub(crate) struct Ingress {
     channel: Channel<MessageBatch>,
     /// Memory for batches to come: of retired segments, and new.
     spare: Channel<Records>,
+    /// The memory of the last small segment that was retired. At a steady rate, the next one fits it.
+    small_spare: SpinThenSleepMutex<Option<Records>>,
     /// The number of batches for which memory was ever allocated.
     allocated: AtomicUsize,
     /// Set if no batch was spare when one was needed: 1 + the bytes of that batch. Memory for more
@@ -84,6 +86,7 @@ impl Ingress {
             })),
             channel: Channel::bounded(capacity),
             spare: Channel::bounded(MAX_SPARE),
+            small_spare: SpinThenSleepMutex::new(None),
             allocated: AtomicUsize::new(0),
             shortage: AtomicUsize::new(0),
             capacity,
@@ -205,14 +208,20 @@ impl Ingress {
     fn take(&self, open: &mut MessageBatch) -> MessageBatch {
         MessageBatch {
             gap: open.gap.take(),
-            records: open
-                .records
-                .take(self.batch_events, |bytes| self.spare(bytes)),
+            records: self.take_records(&mut open.records),
             wanted: mem::take(&mut open.wanted),
             messages: mem::take(&mut open.messages),
             last: open.last,
             ..MessageBatch::default()
         }
+    }
+
+    fn take_records(&self, open: &mut Records) -> Records {
+        if !open.are_few(self.batch_events) {
+            return open.take(self.spare(open.copied_bytes()));
+        }
+        let spare = self.small_spare.lock().take_if(|it| it.is_snug_for(open));
+        open.copy_out(spare.unwrap_or_default())
     }
 
     /// Memory for a batch of about this many bytes.
@@ -229,6 +238,9 @@ impl Ingress {
     /// whenever more batches are under way than ever before.
     #[cold]
     fn allocate_ahead(&self) {
+        if self.shortage.load(Relaxed) == 0 {
+            return;
+        }
         let Some(bytes) = self.shortage.swap(0, Relaxed).checked_sub(1) else {
             return;
         };
@@ -247,6 +259,9 @@ impl Ingress {
         if records.capacity() == self.batch_events {
             // Freed if there are enough.
             drop(self.spare.try_send(records));
+        } else if records.capacity() < self.batch_events {
+            let older = self.small_spare.lock().replace(records);
+            drop(older);
         }
     }
 
@@ -267,7 +282,8 @@ impl Ingress {
     }
 
     fn receive_closed(&self) -> Option<MessageBatch> {
-        let next = self.channel.try_recv()?;
+        // Cheaper than a `try_recv` that finds nothing.
+        let next = self.has_batch().then(|| self.channel.try_recv())??;
         let bytes = next.records.total_bytes() as u64;
         let received = self.received_bytes.load(Relaxed) + bytes;
         self.received_bytes.store(received, Relaxed);
@@ -403,6 +419,17 @@ mod tests {
         // Large batches are not allocated ahead.
         let ingress = Ingress::new(8192, usize::MAX, 4);
         assert!((0..100).all(|_| full(4000, 500, &ingress) == 0));
+    }
+
+    #[test]
+    fn reuses_a_small_segment_only_if_it_fits() {
+        let ingress = Ingress::new(8, usize::MAX, 256);
+        let memory_of = |events| {
+            send(&ingress, 1..=events);
+            ingress.receive().unwrap().records.capacity()
+        };
+        ingress.give_back(Records::with_capacity(20, 40));
+        assert_eq!([2, 21, 16, 16].map(memory_of), [2, 21, 20, 16]);
     }
 
     #[test]

@@ -1,124 +1,106 @@
 //! When the publisher dispatches by itself, and when it leaves events to other threads.
+//!
+//! The publisher dispatches each event at once, with two exceptions:
+//!
+//! - **Rest.** Each dispatch is followed by a rest of its own length plus [`GATHER`], unless the
+//!   publisher has [`CREDIT`] left. The store thus keeps more than half of the publisher's time.
+//! - **Flood.** While [`FLOOD`] events come within [`FAST`], or within [`DENSE`] if few watchers wait
+//!   for them, the publisher dispatches nothing.
 
 use std::mem;
 use std::time::{Duration, Instant};
 
-/// Between two dispatches the publisher gathers events for this long, on average: a watcher that is
-/// woken for each event costs more processor time than all the rest of its way.
-const GATHER: Duration = Duration::from_micros(5);
+use crate::sync;
 
-/// A dispatch that takes long, because many watchers match, is followed by at least this many times
-/// its duration: the store has the rest of the publisher's time.
-const REST: u32 = 4;
+/// The shortest rest. It covers what a dispatch costs afterwards: cache lines that move between cores.
+const GATHER: Duration = Duration::from_micros(3);
 
-/// After a pause, the publisher may dispatch this many times without gathering, so that the events
-/// of a short burst go at once.
-const BURST: u32 = if IN_CHECKER { 2 } else { 8 };
+/// How much rest the publisher may owe. A short burst is thus dispatched at once, and a dispatch that an
+/// interrupt has slowed down delays no later event.
+const CREDIT: Duration = Duration::from_micros(40);
 
-/// If this many events come within [`WINDOW`], they come in a flood: the publisher has no time to
-/// dispatch.
-pub(crate) const FLOOD: usize = if IN_CHECKER { 2 } else { 64 };
+/// The number of wanted events over which the rate is measured. The model checkers run few events,
+/// which must reach a flood too.
+const FLOOD: usize = if sync::IN_CHECKER { 2 } else { 64 };
 
-/// The time in which events are counted to tell a flood.
-pub(crate) const WINDOW: Duration = Duration::from_micros(20);
+/// At [`FLOOD`] events in this time, the publisher has no time to dispatch.
+const FAST: Duration = Duration::from_micros(20);
 
-/// The model checkers run few events. These are to reach every state.
-const IN_CHECKER: bool = cfg!(any(kvwatch_loom, kvwatch_shuttle));
+/// At [`FLOOD`] events in this time, large segments pay off, unless watchers wait for the events.
+const DENSE: Duration = Duration::from_micros(200);
 
 /// The publisher's account of events and time.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// The end of the time in which the publisher gathers events, if no burst were allowed.
-    gathers_until: Instant,
-    /// The number of wanted events since the last dispatch; in a flood, since the clock was last read.
+    /// The number of wanted events since `since`.
     events: usize,
-    /// Since when `in_window` counts wanted events.
-    window: Instant,
-    in_window: usize,
-    flood: Option<Flood>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Flood {
-    /// When the clock was last read.
-    looked: Instant,
-    /// Whether the last [`FLOOD`] events took longer than [`WINDOW`]. Once is no end: the publisher
-    /// may have waited for room.
-    slower: bool,
+    since: Instant,
+    /// The number of slow measurements that end the flood, or 0 without one. A single one does not end
+    /// it: the publisher may have been interrupted.
+    flood: u8,
+    /// Whether wanted events were published since the publisher last dispatched.
+    has_wanted: bool,
+    /// When the publisher will have rested for all of its dispatches.
+    rested: Instant,
 }
 
 impl Pace {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
-            gathers_until: now,
             events: 0,
-            window: now,
-            in_window: 0,
-            flood: None,
+            since: now,
+            flood: 0,
+            has_wanted: false,
+            rested: now,
         }
     }
 
-    /// Whether events come so fast that the publisher leaves all of them to other threads.
+    /// Whether the publisher leaves all events to other threads.
     pub(crate) fn is_flood(&self) -> bool {
-        self.flood.is_some()
+        self.flood > 0
     }
 
-    /// Counts events that were published and that a watcher wants. Returns whether the publisher
-    /// dispatches now.
+    /// Counts published events that a watcher wants. Returns whether the publisher must ask
+    /// [`may_dispatch`](Self::may_dispatch).
     ///
-    /// It always does if no such event waits: no watcher has to be woken, and another thread would
-    /// need more time for the rest, and take some of the publisher's.
-    ///
-    /// In a flood the clock is read once in [`FLOOD`] events: reading it takes a third of the time of
-    /// a publish.
+    /// In a flood it asks once in [`FLOOD`] events: reading the clock takes a third of a publish.
     #[inline(always)]
-    pub(crate) fn must_dispatch(&mut self, wanted: usize, clock: impl Fn() -> Instant) -> bool {
+    pub(crate) fn count(&mut self, wanted: usize) -> bool {
         self.events += wanted;
-        self.in_window += wanted;
-        match (self.is_flood(), self.events) {
-            (true, ..FLOOD) => false,
-            (false, 0) => true,
-            _ => self.look(clock()),
-        }
+        self.has_wanted |= wanted > 0;
+        !self.is_flood() || self.events >= FLOOD
     }
 
-    #[inline(never)]
-    fn look(&mut self, now: Instant) -> bool {
-        if let Some(Flood { looked, slower }) = self.flood {
-            self.events = 0;
-            let is_slow = now.saturating_duration_since(looked) >= WINDOW;
-            if !(is_slow && slower) {
-                self.flood = Some(Flood {
-                    looked: now,
-                    slower: is_slow,
-                });
-                return false;
+    /// Whether the publisher dispatches now. `are_awaited` tells whether watchers wait for the events.
+    ///
+    /// Events that no watcher wants need no rest: they wake nobody, and cost least while they are in the
+    /// publisher's cache.
+    pub(crate) fn may_dispatch(
+        &mut self,
+        now: Instant,
+        are_awaited: impl FnOnce() -> bool,
+    ) -> bool {
+        let elapsed = now.saturating_duration_since(self.since);
+        if self.events >= FLOOD || elapsed >= DENSE {
+            if elapsed < FAST || elapsed < DENSE && !are_awaited() {
+                self.flood = 2;
+                // A flood that only falters must not be taken for a short burst.
+                self.rested = self.rested.max(now + CREDIT);
+            } else if self.events >= FLOOD {
+                self.flood = self.flood.saturating_sub(1);
+            } else {
+                self.flood = 0;
             }
-            self.flood = None;
-            // Events of the flood may wait.
-            self.events = 1;
-            self.in_window = 0;
+            (self.events, self.since) = (0, now);
         }
-        if now.saturating_duration_since(self.window) >= WINDOW {
-            self.window = now;
-            self.in_window = 0;
-        }
-        if self.in_window >= FLOOD {
-            self.events = 0;
-            self.flood = Some(Flood {
-                looked: now,
-                slower: false,
-            });
-            return false;
-        }
-        now + GATHER * (BURST - 1) >= self.gathers_until
+        !self.is_flood() && (!self.has_wanted || self.rested <= now + CREDIT)
     }
 
     /// Called after the publisher has dispatched.
     pub(crate) fn dispatched(&mut self, start: Instant, end: Instant) {
-        if mem::take(&mut self.events) > 0 {
-            let rest = end.saturating_duration_since(start) * REST;
-            self.gathers_until = self.gathers_until.max(end) + rest.max(GATHER);
+        if mem::take(&mut self.has_wanted) {
+            let took = end.saturating_duration_since(start);
+            self.rested = self.rested.max(start) + 2 * took + GATHER;
         }
     }
 }
@@ -128,130 +110,148 @@ impl Pace {
 mod tests {
     use super::*;
 
+    const MICRO: Duration = Duration::from_micros(1);
+
     /// A publisher in virtual time.
     struct Publisher {
         pace: Pace,
         now: Instant,
-        /// When the events were published that were not dispatched yet.
-        left: Vec<Instant>,
+        /// How long a dispatch takes.
+        takes: Duration,
+        are_awaited: bool,
+        /// When the oldest event that it has not dispatched was published.
+        oldest: Option<Instant>,
     }
 
     impl Publisher {
-        fn new() -> Self {
+        fn new(takes: Duration) -> Self {
             let now = Instant::now();
             Self {
                 pace: Pace::new(now),
                 now,
-                left: Vec::new(),
+                takes,
+                are_awaited: true,
+                oldest: None,
             }
         }
 
-        /// Publishes this many events, one after each `gap`. Returns the number of dispatches, and the
-        /// longest time that a dispatched event has waited.
-        fn publish(&mut self, count: usize, gap: Duration) -> (usize, Duration) {
-            let (mut dispatches, mut longest) = (0, Duration::ZERO);
-            for _ in 0..count {
-                self.now += gap;
-                self.left.push(self.now);
-                if self.pace.must_dispatch(1, || self.now) {
-                    self.pace.dispatched(self.now, self.now);
-                    dispatches += 1;
-                    longest = longest.max(self.now - self.left[0]);
-                    self.left.clear();
-                }
-            }
-            (dispatches, longest)
+        /// Publishes one message after `gap`. Returns how long the oldest event has waited, if the
+        /// publisher dispatches.
+        fn message(&mut self, wanted: usize, gap: Duration) -> Option<Duration> {
+            self.now += gap;
+            let start = self.now;
+            let oldest = *self.oldest.get_or_insert(start);
+            // The dispatcher parks in a pause.
+            let must_ask = self.pace.count(wanted) || gap >= DENSE;
+            (must_ask && self.pace.may_dispatch(start, || self.are_awaited)).then(|| {
+                self.now += self.takes;
+                self.pace.dispatched(start, self.now);
+                self.oldest = None;
+                start - oldest
+            })
         }
-    }
 
-    const BURST_EVENTS: usize = BURST as usize;
-
-    #[test]
-    fn events_that_come_alone_and_short_bursts_are_dispatched_at_once() {
-        let mut publisher = Publisher::new();
-        assert_eq!(publisher.publish(100, GATHER), (100, Duration::ZERO));
-        for _ in 0..10 {
-            publisher.publish(1, GATHER * BURST);
-            let rest = BURST_EVENTS - 1;
-            assert_eq!(
-                publisher.publish(rest, Duration::ZERO),
-                (rest, Duration::ZERO)
-            );
+        /// Publishes single events. Returns the number of dispatches, and the longest wait.
+        fn events(&mut self, count: usize, gap: Duration) -> (usize, Duration) {
+            let waits: Vec<_> = (0..count).filter_map(|_| self.message(1, gap)).collect();
+            (waits.len(), waits.into_iter().max().unwrap_or_default())
         }
     }
 
     #[test]
-    fn events_of_a_stream_are_gathered_and_wait_for_no_longer_than_that() {
-        for gap in [500, 1_000, 3_000, 10_000, 20_000].map(Duration::from_nanos) {
-            let mut publisher = Publisher::new();
-            let (dispatches, longest) = publisher.publish(100_000, gap);
-            let most = (gap * 100_000).div_duration_f64(GATHER) as usize + BURST_EVENTS;
-            assert!(dispatches <= most, "{gap:?}: {dispatches} of {most}");
-            assert!(longest <= GATHER + gap, "{gap:?}: {longest:?}");
+    fn dispatches_each_event_while_time_is_spare() {
+        // 100,000 events per second that each wake a thread, and 10,000 that wake 100 tasks.
+        for (takes, gap) in [(3, 7), (20, 80)] {
+            let mut publisher = Publisher::new(takes * MICRO);
+            assert_eq!(publisher.events(999, gap * MICRO), (999, Duration::ZERO));
         }
     }
 
     #[test]
-    fn publisher_leaves_a_flood_to_others_until_it_ends() {
-        let mut publisher = Publisher::new();
-        let (dispatches, _) = publisher.publish(100_000, Duration::from_nanos(100));
-        // One more is due before the window ends.
-        assert_eq!(dispatches, BURST_EVENTS + 1);
-        // It waits for room once.
-        publisher.publish(1, Duration::from_millis(1));
-        assert_eq!(publisher.publish(1_000, Duration::from_nanos(100)).0, 0);
+    fn dispatches_short_bursts_at_once() {
+        let mut publisher = Publisher::new(MICRO);
+        for _ in 0..100 {
+            assert!(publisher.message(1, 2 * CREDIT).is_some());
+            assert_eq!(publisher.events(7, Duration::ZERO), (7, Duration::ZERO));
+        }
+    }
+
+    #[test]
+    fn one_slow_dispatch_delays_no_later_event() {
+        let mut publisher = Publisher::new(30 * MICRO);
+        publisher.events(1, 7 * MICRO);
+        publisher.takes = 3 * MICRO;
+        assert_eq!(publisher.events(100, 7 * MICRO), (100, Duration::ZERO));
+    }
+
+    #[test]
+    fn gathers_a_stream_for_microseconds() {
+        let mut publisher = Publisher::new(MICRO / 2);
+        let (dispatches, longest) = publisher.events(100_000, MICRO);
+        assert!((25_000..30_000).contains(&dispatches), "{dispatches}");
+        assert!(longest <= GATHER + MICRO, "{longest:?}");
+    }
+
+    #[test]
+    fn leaves_a_flood_to_others_until_it_ends() {
+        let mut publisher = Publisher::new(MICRO / 2);
+        let (dispatches, _) = publisher.events(100_000, MICRO / 10);
+        assert!(dispatches < 20, "{dispatches}");
+        // It is interrupted once.
+        publisher.events(1, 2 * FAST);
+        assert_eq!(publisher.events(1_000, MICRO / 10).0, 0);
+        publisher.events(3 * FLOOD, MICRO);
+        let (_, longest) = publisher.events(1_000, MICRO);
+        assert!(longest <= GATHER + MICRO, "{longest:?}");
+    }
+
+    #[test]
+    fn dispatches_the_first_event_after_a_flood() {
+        let mut publisher = Publisher::new(MICRO);
+        publisher.events(100 * FLOOD, MICRO / 10);
         assert!(publisher.pace.is_flood());
-        // The clock is read twice more.
-        publisher.publish(3 * FLOOD, Duration::from_micros(1));
-        let (_, longest) = publisher.publish(1_000, Duration::from_micros(1));
-        assert!(longest <= WINDOW * 2, "{longest:?}");
+        assert_eq!(publisher.events(10, DENSE).0, 10);
     }
 
     #[test]
-    fn unwanted_events_are_dispatched_at_once_and_delay_no_wanted_one() {
-        let mut publisher = Publisher::new();
-        for _ in 0..1_000 {
-            publisher.now += Duration::from_micros(8);
-            let now = publisher.now;
-            assert!(publisher.pace.must_dispatch(0, || now));
-            publisher
-                .pace
-                .dispatched(now, now + Duration::from_micros(4));
-        }
-        publisher.now += Duration::from_micros(8);
-        let burst = publisher.publish(BURST_EVENTS, Duration::ZERO);
-        assert_eq!(burst, (BURST_EVENTS, Duration::ZERO));
-        // Wanted events that are being gathered are not dispatched early with unwanted ones.
-        assert_eq!(publisher.publish(1, Duration::ZERO).0, 0);
-        let now = publisher.now;
-        assert!(!publisher.pace.must_dispatch(0, || now));
+    fn leaves_a_stream_that_nobody_awaits() {
+        let mut publisher = Publisher::new(MICRO);
+        publisher.are_awaited = false;
+        assert_eq!(publisher.events(1_000, 7 * MICRO).0, 1_000);
+        publisher.events(3 * FLOOD, MICRO);
+        assert_eq!(publisher.events(1_000, MICRO).0, 0);
+        publisher.are_awaited = true;
+        publisher.events(3 * FLOOD, MICRO);
+        assert!(!publisher.pace.is_flood());
+    }
+
+    #[test]
+    fn unwanted_events_delay_no_wanted_one() {
+        let mut publisher = Publisher::new(4 * MICRO);
+        assert!((0..1_000).all(|_| publisher.message(0, MICRO).is_some()));
+        publisher.takes = MICRO;
+        assert_eq!(publisher.events(8, Duration::ZERO).0, 8);
+        // Nor do they cut a rest short.
+        while publisher.message(1, Duration::ZERO).is_some() {}
+        assert_eq!(publisher.message(0, Duration::ZERO), None);
     }
 
     #[test]
     fn large_messages_are_no_flood() {
-        let mut now = Instant::now();
-        let mut pace = Pace::new(now);
-        for _ in 0..100 {
-            now += WINDOW;
-            assert!(pace.must_dispatch(10 * FLOOD, || now));
-            pace.dispatched(now, now);
-        }
+        let mut publisher = Publisher::new(MICRO);
+        assert!((0..100).all(|_| publisher.message(10 * FLOOD, FAST).is_some()));
     }
 
     #[test]
-    fn publisher_dispatches_for_a_fifth_of_its_time_at_most() {
-        let start = Instant::now();
-        let (mut pace, mut now, mut dispatching) = (Pace::new(start), start, Duration::ZERO);
-        let took = Duration::from_millis(1);
-        for _ in 0..100_000 {
-            now += GATHER;
-            if pace.must_dispatch(1, || now) {
-                pace.dispatched(now, now + took);
-                dispatching += took;
-                now += took;
+    fn isolated_publisher_keeps_half_of_its_time() {
+        for takes in [1, 10, 100, 1_000].map(|micros| micros * MICRO) {
+            for gap in [MICRO / 2, 5 * MICRO, 50 * MICRO] {
+                let mut publisher = Publisher::new(takes);
+                let (dispatches, _) = publisher.events(100_000, gap);
+                let dispatching = takes * dispatches as u32;
+                assert!(dispatching <= gap * 100_000 + takes + CREDIT, "{takes:?}");
+                assert!(dispatches > 0);
             }
         }
-        let share = dispatching.div_duration_f64(now - start);
-        assert!((0.19..0.21).contains(&share), "{share}");
     }
 }

@@ -12,8 +12,8 @@ use crate::sync::{self, AtomicU8, Mutex, Thread};
 /// | state | meaning | left by |
 /// | --- | --- | --- |
 /// | `ABSENT` | no thread runs the dispatcher yet | the dispatcher, or `Builder::spawn`, to `RUNNING`, when it starts |
-/// | `RUNNING` | it looks for work, or sleeps for [`POLL_INTERVAL`] at most | the dispatcher, to `PARKED`; a publish, to `ASKED`; any thread, to `NOTIFIED` |
-/// | `ASKED` | events were left to it: it looks for work within [`POLL_INTERVAL`] | the dispatcher, to `RUNNING`; any thread, to `NOTIFIED` |
+/// | `RUNNING` | it looks for work, or sleeps between two polls | the dispatcher, to `PARKED`; a publish, to `ASKED`; any thread, to `NOTIFIED` |
+/// | `ASKED` | events were left to it: it looks for work at its next poll | the dispatcher, to `RUNNING`; any thread, to `NOTIFIED` |
 /// | `NOTIFIED` | it looks for work again, at once | the dispatcher, to `RUNNING` |
 /// | `PARKED` | it sleeps until it is woken | a publish, to `ASKED`; any thread, to `NOTIFIED`; both wake it |
 ///
@@ -29,10 +29,6 @@ pub(crate) struct DispatcherParker {
     /// The dispatcher's task, while it sleeps.
     task: WaitCell,
 }
-
-/// The time that the dispatcher's thread sleeps between two looks for work while events are left to
-/// it: what nobody else dispatches waits this long at most.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 const ABSENT: u8 = 0;
 const RUNNING: u8 = 1;
@@ -84,10 +80,10 @@ impl DispatcherParker {
         }
     }
 
-    /// Sleeps until notified, or for [`POLL_INTERVAL`].
-    pub(crate) fn poll_sleep(&self) {
+    /// Sleeps until notified, or for `interval`.
+    pub(crate) fn poll_sleep(&self, interval: Duration) {
         if self.state.load(SeqCst) != NOTIFIED {
-            sync::park_timeout(POLL_INTERVAL);
+            sync::park_timeout(interval);
         }
     }
 
@@ -103,7 +99,7 @@ impl DispatcherParker {
     }
 
     /// Leaves work to the dispatcher, which looks for it soon. Wakes it only if it is parked;
-    /// otherwise this is a load, and once in [`POLL_INTERVAL`] an exchange.
+    /// otherwise this is a load, and once per poll an exchange.
     pub(crate) fn ask(&self) {
         let mut state = self.state.load(SeqCst);
         while let RUNNING | PARKED = state {
@@ -130,6 +126,11 @@ impl DispatcherParker {
         let thread = self.thread.lock();
         let id = thread.as_ref().map(Thread::id);
         id == Some(sync::current().id())
+    }
+
+    /// Whether the dispatcher will look for work without being woken.
+    pub(crate) fn is_awake(&self) -> bool {
+        !matches!(self.state.load(SeqCst), PARKED | ABSENT)
     }
 
     /// Whether no thread runs the dispatcher yet.

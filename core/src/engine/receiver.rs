@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::catch_up::HistoryCursor;
-use crate::engine::pace::FLOOD;
+use crate::engine::spinners::SpinCredit;
 use crate::error::{RecvError, TryRecvError};
 use crate::event::Event;
 use crate::log::runs::Runs;
@@ -60,23 +60,25 @@ impl QueueHandle {
 }
 
 /// What a watcher receives with.
+///
+/// The fields that each receive reads come first: with very many watchers, each cache line is waited for.
+#[repr(C)]
 pub(crate) struct Receiver {
-    pub(crate) handle: QueueHandle,
-    pub(crate) selector: Selector,
-    pub(crate) start: Revision,
     /// Taken out of the queue or read from the history, and not delivered yet.
     ready: Runs,
     /// The number of events of the first ready run that were delivered.
     delivered: u32,
-    /// Whose changes are left out.
-    pub(crate) not_by: Option<Writer>,
-    cursor: HistoryCursor,
-    /// Whether so many events came at once last time that the next ones are worth spinning for.
-    in_flood: bool,
-    /// Whether the watcher has ended as a stream.
-    pub(crate) terminated: bool,
     /// The number of events that a task has received since it let others run.
     pub(crate) in_a_row: u16,
+    spin: SpinCredit,
+    /// Whether the watcher has ended as a stream.
+    pub(crate) terminated: bool,
+    /// Whose changes are left out.
+    pub(crate) not_by: Option<Writer>,
+    pub(crate) handle: QueueHandle,
+    pub(crate) selector: Selector,
+    pub(crate) start: Revision,
+    cursor: HistoryCursor,
 }
 
 /// The outcome of filling `ready`.
@@ -104,7 +106,7 @@ impl Receiver {
             delivered: 0,
             not_by: None,
             cursor,
-            in_flood: false,
+            spin: SpinCredit::ASLEEP,
             terminated: false,
             in_a_row: 0,
         }
@@ -117,15 +119,13 @@ impl Receiver {
         }
         let QueueHandle { engine, queue, .. } = &self.handle;
         let mut taken = queue.take(&mut self.ready, waker);
-        if matches!(taken, Taken::Empty { .. })
-            && (engine.dispatch_batch() || engine.dispatch_own())
+        if matches!(taken, Taken::Empty { .. }) && engine.dispatch_for_receiver(self.spin.wake_up())
         {
             taken = queue.take(&mut self.ready, waker);
         }
         match taken {
             Taken::Runs => {
-                let first = self.ready.front();
-                self.in_flood = first.is_some_and(|run| run.len() >= FLOOD);
+                self.spin.earn(self.ready.front().map_or(0, Run::len));
                 Ok(match self.not_by.clone() {
                     None => Filled::Ready,
                     Some(writer) => self.leave_out(&writer),
@@ -194,9 +194,10 @@ impl Receiver {
                 Filled::Empty { .. } => {}
             }
             let QueueHandle { engine, queue, .. } = &self.handle;
-            if mem::take(&mut self.in_flood) && engine.spin_for_events(queue, deadline) {
+            if engine.spin_for_events(queue, &mut self.spin, deadline) {
                 continue;
             }
+            self.spin = SpinCredit::ASLEEP;
             if queue.wait(Waiter::this_thread()) && !park_until(deadline) {
                 queue.stop_waiting();
                 return Ok(matches!(self.fill(None)?, Filled::Ready));
@@ -217,6 +218,7 @@ impl Receiver {
                 Ok(Filled::Empty { registered: true }) => return Poll::Pending,
                 // The waker is cloned here, outside of the queue's lock.
                 Ok(Filled::Empty { registered: false }) => {
+                    self.spin = SpinCredit::ASLEEP;
                     if self.handle.queue.wait(Waiter::Task(cx.waker().clone())) {
                         return Poll::Pending;
                     }
@@ -299,8 +301,10 @@ impl Receiver {
 
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Waker};
     use std::time::{Duration, Instant};
 
+    use super::SpinCredit;
     use crate::{Builder, Change, RecvTimeoutError};
 
     #[test]
@@ -314,7 +318,15 @@ mod tests {
                 publisher.publish(Change::put(key, "v")).unwrap();
             }
         };
-        let spin = || handle.engine.spin_for_events(&handle.queue, None);
+        let spin_until = |deadline| {
+            let mut credit = SpinCredit::ASLEEP;
+            credit.wake_up();
+            credit.earn(100);
+            handle
+                .engine
+                .spin_for_events(&handle.queue, &mut credit, deadline)
+        };
+        let spin = || spin_until(None);
         // A thread that loses its processor in a spin finds nothing: it spins again.
         let finds = || (0..1_000).any(|_| spin());
         publish("other", 255);
@@ -331,11 +343,7 @@ mod tests {
         assert!(finds(), "it is closed");
         publish("other", 300);
         assert!(finds(), "a batch waits again");
-        let now = Some(Instant::now());
-        assert!(
-            !handle.engine.spin_for_events(&handle.queue, now),
-            "the deadline has passed"
-        );
+        assert!(!spin_until(Some(Instant::now())), "the deadline has passed");
         let others: Vec<_> = std::iter::from_fn(|| handle.engine.spinners.begin()).collect();
         assert!(!spin(), "enough receivers spin");
         drop(others);
@@ -359,6 +367,29 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn woken_receiver_dispatches_what_was_left_meanwhile() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let mut watcher = hub.watch("k").unwrap();
+        let engine = std::sync::Arc::clone(&watcher.receiver.handle.engine);
+        // Another thread leaves an event to a dispatcher that never looks for it.
+        let mut leave = || {
+            let _dispatching = engine.dispatch.lock();
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    engine.parker.adopt();
+                    publisher.publish(Change::put("k", "v")).unwrap();
+                });
+            });
+        };
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(watcher.poll_recv(&mut cx).is_pending());
+        leave();
+        assert!(watcher.poll_recv(&mut cx).is_ready());
+        leave();
+        assert!(watcher.try_recv().is_err(), "it has not slept since");
     }
 
     #[test]

@@ -2,16 +2,25 @@
 //! a receiver that has nothing to receive.
 
 use std::mem;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
-use crate::engine::pace::WINDOW;
+use crate::engine::spinners::SpinCredit;
 use crate::registry::queue::Queue;
 use crate::sync;
+
+/// How long the dispatcher's thread sleeps between two polls while events are left to it.
+const POLL_INTERVAL: Duration = Duration::from_micros(50);
+
+/// Each poll interrupts a busy thread. While the publisher keeps up with a stream, or few watchers wait for
+/// its events, the interval grows by an eighth with each poll, up to this.
+const MAX_POLL_INTERVAL: Duration = Duration::from_micros(500);
+
+/// A receiver stops spinning once nothing was published for this long.
+const PAUSE: Duration = Duration::from_micros(10);
 
 /// What waits after a step of the dispatcher.
 #[derive(PartialEq)]
@@ -30,14 +39,22 @@ impl Engine {
         self.parker.adopt();
         tracing::debug!("dispatcher started");
         let mut deferred = Deferred::default();
-        let mut dispatched = 0;
+        let (mut dispatched, mut interval) = (0, POLL_INTERVAL);
         loop {
             let is_asked = self.parker.begin();
             let before = mem::replace(&mut dispatched, self.revisions.dispatched());
-            if is_asked && dispatched > before {
-                // Another thread dispatches. With few cores, this one would take its time from it.
+            let others_dispatch = is_asked && dispatched > before;
+            let is_flood = self.hints.is_flood();
+            let has_no_hurry = others_dispatch && !is_flood || !self.hints.are_awaited();
+            interval = if has_no_hurry && self.config.inline_dispatch {
+                MAX_POLL_INTERVAL.min(interval + interval / 8)
+            } else {
+                POLL_INTERVAL
+            };
+            if others_dispatch && is_flood {
+                // Receivers dispatch. With few cores, this thread would take their time.
                 self.parker.ask();
-                self.parker.poll_sleep();
+                self.parker.poll_sleep(interval);
                 continue;
             }
             let left = loop {
@@ -52,8 +69,9 @@ impl Engine {
             dispatched = self.revisions.dispatched();
             if is_asked || left == Left::ToReceiver {
                 // More is likely to be left, and waking this thread for it takes the publisher's time.
-                self.parker.poll_sleep();
+                self.parker.poll_sleep(interval);
             } else {
+                interval = POLL_INTERVAL;
                 self.parker.park();
             }
         }
@@ -93,48 +111,81 @@ impl Engine {
         }
     }
 
-    /// Dispatches one full batch, if there is one and no other thread dispatches. Returns whether it
-    /// did. Called by a receiver that has nothing to receive.
-    ///
-    /// So a receiver that keeps up with a flood is not put to sleep and woken for every segment,
-    /// and the dispatcher's thread takes no processor time from either end. A batch that is still
-    /// being filled is left alone: many watchers with few events each would spend more time on it
-    /// than it saves.
-    pub(crate) fn dispatch_batch(&self) -> bool {
-        self.config.inline_dispatch && self.ingress.has_batch() && self.try_dispatch()
-    }
-
-    /// Dispatches what this thread has published and left to others, up to one segment. Returns whether there
-    /// was anything. Called by a receiver that has nothing to receive.
-    ///
-    /// While this thread receives, nobody publishes. So it need not wait for the dispatcher's next look.
-    pub(crate) fn dispatch_own(&self) -> bool {
-        self.left_by.load(Relaxed) == sync::thread_mark()
-            && self.config.inline_dispatch
-            && self.revisions.published() > self.revisions.dispatched()
-            && self.try_dispatch()
-    }
-
-    /// Dispatches what waits, up to one segment, if no other thread does. Returns whether there was
-    /// anything.
-    fn try_dispatch(&self) -> bool {
-        let mut deferred = Deferred::default();
-        let outcome = self.try_step(&mut deferred);
+    /// Takes one step on the publisher's thread or a receiver's, and hands costly wakes over to the
+    /// dispatcher. `None` if another thread dispatches.
+    pub(crate) fn inline_step(&self, deferred: &mut Deferred) -> Option<StepOutcome> {
+        let outcome = self.try_step(deferred)?;
+        if !self.parker.is_absent() && !deferred.wakes.wake_while_cheap() {
+            self.handed_over.lock().append(&mut deferred.wakes);
+            self.parker.notify();
+            if self.ended().is_some() {
+                // The dispatcher may be gone.
+                deferred.wakes.append(&mut self.handed_over.lock());
+            }
+        }
         deferred.run(&self.ingress);
-        outcome.is_some_and(|outcome| outcome != StepOutcome::Idle)
+        Some(outcome)
     }
 
-    /// Waits for more events of a flood for [`WINDOW`], or until the deadline, without sleeping.
-    /// Returns whether there may be some. Called by a receiver that has nothing to receive.
+    /// Dispatches one segment for a receiver that has run out of events. Returns whether it did.
     ///
-    /// Half of the processors may be busy with it: more would take time from the publisher.
-    pub(crate) fn spin_for_events(&self, queue: &Queue, deadline: Option<Instant>) -> bool {
-        let Some(_turn) = self.spinners.begin() else {
+    /// Taking the open batch stalls the publisher, so the receiver takes only:
+    /// - a full batch. It thus keeps up with a flood without a sleep for each segment;
+    /// - what its own thread has published, because nobody publishes meanwhile;
+    /// - what the publisher left, outside of a flood, while the receiver woke up.
+    pub(crate) fn dispatch_for_receiver(&self, has_woken: bool) -> bool {
+        let hints = &self.hints;
+        hints.is_left()
+            && (self.ingress.has_batch()
+                || hints.is_left_by_this_thread()
+                || has_woken && !hints.is_flood())
+            && self.dispatch_left()
+    }
+
+    /// Dispatches one segment of what the publisher has left, unless another thread dispatches. Returns
+    /// whether it did.
+    fn dispatch_left(&self) -> bool {
+        self.config.inline_dispatch
+            && self.hints.is_left()
+            && self.revisions.published() > self.revisions.dispatched()
+            && self
+                .inline_step(&mut Deferred::default())
+                .is_some_and(|outcome| outcome != StepOutcome::Idle)
+    }
+
+    /// Waits for more events without sleeping, while the publisher keeps publishing and `credit` lasts.
+    /// Returns whether there may be some. Called by a receiver that has run out of events.
+    ///
+    /// At most half of the cores spin: more would take time from the publisher.
+    pub(crate) fn spin_for_events(
+        &self,
+        queue: &Queue,
+        credit: &mut SpinCredit,
+        deadline: Option<Instant>,
+    ) -> bool {
+        let Some(longest) = credit.left() else {
             return false;
         };
-        let end = sync::now() + WINDOW;
-        let end = deadline.map_or(end, |deadline| deadline.min(end));
-        sync::yield_until(end, || self.ingress.has_batch() || !queue.is_idle())
-            || self.config.inline_dispatch && self.try_dispatch()
+        let Some(turn) = self.spinners.begin() else {
+            return false;
+        };
+        let start = sync::now();
+        let end = deadline.map_or(start + longest, |deadline| deadline.min(start + longest));
+        let has_events = || self.ingress.has_batch() || !queue.is_idle();
+        let (mut until, mut published) = (start, None);
+        let found = loop {
+            until = end.min(until + PAUSE);
+            if sync::spin_until(until, has_events) {
+                break true;
+            }
+            // Read rarely: the publisher writes it for each event.
+            let before = published.replace(self.revisions.published());
+            if until == end || before == published {
+                break false;
+            }
+        };
+        drop(turn);
+        credit.spend(sync::now().saturating_duration_since(start));
+        found || self.dispatch_left()
     }
 }

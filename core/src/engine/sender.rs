@@ -6,7 +6,6 @@ mod gaps;
 use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -25,10 +24,6 @@ use crate::sync::{
     self,
     wait::{Waiter, park_until},
 };
-
-/// More wakes than this are left to the dispatcher's thread: waking that one thread costs less, and
-/// the store's apply path goes on.
-const MAX_OWN_WAKES: usize = 2;
 
 /// How long a publish waits for room.
 #[derive(Clone, Copy)]
@@ -290,7 +285,7 @@ impl Sender {
             if on_dispatcher {
                 self.engine.drain();
             } else {
-                self.dispatch_on_the_spot();
+                self.dispatch_now(sync::now());
             }
         }
         loop {
@@ -351,66 +346,63 @@ impl Sender {
         self.engine.revisions.mark_published(last);
     }
 
-    /// Has a message that was published dispatched in time: by this thread or by another one.
+    /// Ensures that a published message gets dispatched, by this thread or by another one.
     ///
     /// Events that no watcher wants wait until they fill a batch, or take up the last room.
     #[inline(always)]
     fn have_dispatched(&mut self, wanted: bool, events: usize, closes_batch: bool) {
-        let parker = &self.engine.parker;
         let is_due = wanted || closes_batch || self.room.is_empty();
-        let wanted_events = if wanted { events } else { 0 };
-        let must_dispatch =
-            is_due && (parker.is_absent() || self.pace.must_dispatch(wanted_events, sync::now));
-        if must_dispatch || self.engine.waiters.any_up_to(self.last) {
-            self.dispatch_now();
+        let must_ask = self.pace.count(if wanted { events } else { 0 });
+        if self.engine.waiters.any_up_to(self.last) {
+            self.dispatch_now(sync::now());
+        } else if is_due && (must_ask || !self.engine.parker.is_awake()) {
+            // A parked dispatcher shows that a flood may have ended.
+            self.dispatch_or_leave();
         } else if is_due {
-            let (left_by, mark) = (&self.engine.left_by, sync::thread_mark());
-            if left_by.load(Relaxed) != mark {
-                left_by.store(mark, Relaxed);
-            }
-            parker.ask();
+            self.leave();
         }
     }
 
-    /// Has everything that waits dispatched at once.
     #[inline(never)]
-    fn dispatch_now(&mut self) {
+    fn dispatch_or_leave(&mut self) {
+        let (now, engine) = (sync::now(), &*self.engine);
+        if engine.parker.is_absent() || self.pace.may_dispatch(now, || engine.hints.are_awaited()) {
+            self.dispatch_now(now);
+        } else {
+            self.leave();
+        }
+    }
+
+    /// Leaves the events to a receiver or the dispatcher, whichever comes first.
+    #[inline(always)]
+    fn leave(&self) {
+        self.engine.hints.mark_left(self.pace.is_flood());
+        self.engine.parker.ask();
+    }
+
+    /// Dispatches everything that waits, or makes the dispatcher do so at once.
+    #[inline(never)]
+    fn dispatch_now(&mut self, now: Instant) {
+        self.engine.hints.clear_left();
         if self.engine.config.inline_dispatch {
-            self.dispatch_on_the_spot();
+            self.dispatch_all();
+            self.pace.dispatched(now, sync::now());
         } else {
             self.engine.parker.notify();
         }
     }
 
-    fn dispatch_on_the_spot(&mut self) {
-        let start = sync::now();
-        self.dispatch_all();
-        self.pace.dispatched(start, sync::now());
-    }
-
     fn dispatch_all(&mut self) {
         let engine = &*self.engine;
         loop {
-            let Some(outcome) = engine.try_step(&mut self.deferred) else {
+            match engine.inline_step(&mut self.deferred) {
+                Some(StepOutcome::More) => {}
+                Some(_) => return,
                 // Another thread dispatches, and may have looked at the ingress before the message
                 // came. Without a dispatcher there is no thread to notify.
-                return if engine.parker.is_absent() {
-                    engine.drain();
-                } else {
-                    engine.parker.notify();
-                };
-            };
-            if self.deferred.wakes.len() > MAX_OWN_WAKES && !engine.parker.is_absent() {
-                engine.handed_over.lock().append(&mut self.deferred.wakes);
-                engine.parker.notify();
-                if engine.ended().is_some() {
-                    // The dispatcher may be gone.
-                    self.deferred.wakes.append(&mut engine.handed_over.lock());
-                }
-            }
-            self.deferred.run(&engine.ingress);
-            if outcome != StepOutcome::More {
-                return;
+                None if engine.parker.is_absent() => return engine.drain(),
+                None if engine.waiters.any_up_to(self.last) => return engine.parker.notify(),
+                None => return self.leave(),
             }
         }
     }

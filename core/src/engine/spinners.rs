@@ -1,10 +1,57 @@
-//! The receivers that wait for events without sleeping.
+//! Which receivers wait for events without sleeping, and for how long.
 
 use std::num::NonZeroUsize;
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
+use std::time::Duration;
+
+/// The microseconds of spinning that an event earns: about the CPU time of sleeping and being woken.
+const MICROS_PER_EVENT: usize = 4;
+
+/// The longest spin, in microseconds. A flood fills a batch in this time.
+const MAX_MICROS: usize = 80;
+
+/// How long a receiver may spin. Spinning never costs much more than sleeping for each event would.
+///
+/// The events that end a sleep earn nothing. Only later ones show that events come faster than a thread
+/// wakes up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SpinCredit {
+    micros: u8,
+}
+
+impl SpinCredit {
+    /// The credit from the start of a sleep until the receiver runs out of events again.
+    pub(crate) const ASLEEP: Self = Self { micros: u8::MAX };
+
+    /// Ends the state [`ASLEEP`](Self::ASLEEP). Returns whether the receiver was in it.
+    pub(crate) fn wake_up(&mut self) -> bool {
+        let was_asleep = *self == Self::ASLEEP;
+        if was_asleep {
+            self.micros = 0;
+        }
+        was_asleep
+    }
+
+    pub(crate) fn earn(&mut self, events: usize) {
+        if *self != Self::ASLEEP {
+            let earned = events.saturating_mul(MICROS_PER_EVENT);
+            self.micros = earned.saturating_add(self.micros.into()).min(MAX_MICROS) as u8;
+        }
+    }
+
+    pub(crate) fn left(self) -> Option<Duration> {
+        (self != Self::ASLEEP && self.micros > 0).then(|| Duration::from_micros(self.micros.into()))
+    }
+
+    /// Rounds up, so that spins which bring no event use up the credit.
+    pub(crate) fn spend(&mut self, spun: Duration) {
+        let micros = u8::try_from(spun.as_micros() + 1).unwrap_or(u8::MAX);
+        self.micros = self.micros.saturating_sub(micros);
+    }
+}
 
 /// How many receivers may still spin.
 #[derive(Debug)]
@@ -31,5 +78,34 @@ impl Spinners {
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_add(1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_events_after_a_wake_earn_a_spin() {
+        let mut credit = SpinCredit::ASLEEP;
+        credit.earn(1_000);
+        assert!(credit.wake_up() && !credit.wake_up());
+        assert_eq!(credit.left(), None);
+        credit.earn(2);
+        assert_eq!(credit.left(), Some(Duration::from_micros(8)));
+        credit.earn(usize::MAX);
+        assert_eq!(credit.left(), Some(Duration::from_micros(80)));
+    }
+
+    #[test]
+    fn spins_without_events_use_up_the_credit() {
+        let mut credit = SpinCredit::ASLEEP;
+        credit.wake_up();
+        credit.earn(1);
+        (0..4).for_each(|_| credit.spend(Duration::ZERO));
+        assert_eq!(credit.left(), None);
+        credit.earn(1);
+        credit.spend(Duration::from_secs(1));
+        assert_eq!(credit.left(), None);
     }
 }

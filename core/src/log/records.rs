@@ -275,31 +275,51 @@ impl Records {
     /// Finds the [spans](Self::spans) in advance, for many watchers that are to be matched with these
     /// records. Call it after the last record.
     pub(crate) fn find_spans(&mut self) {
+        if self.list.len() < 2 {
+            return;
+        }
         let mut ends = mem::take(&mut self.span_ends);
         ends.clear();
         ends.extend(self.spans(0).map(|span| span.end));
         self.span_ends = ends;
     }
 
-    /// Moves all records out, in at most a third more memory than they need. `events` is the usual
-    /// number of events. Few records are copied. Many leave in their own memory, and `spare`, which
-    /// gets their number of bytes, makes its replacement.
-    pub(crate) fn take(&mut self, events: usize, spare: impl FnOnce(usize) -> Self) -> Self {
-        if self.list.len() < events * 3 / 4 && self.list.capacity() <= events {
-            return Self {
-                list: self.list.drain(..).collect(),
-                bytes: self.bytes.drain(..).collect(),
-                shared: mem::take(&mut self.shared),
-                shared_bytes: mem::take(&mut self.shared_bytes),
-                span_ends: Vec::new(),
-                epoch: 0,
-            };
-        }
-        let spare = spare(self.bytes.len());
+    /// Whether so few of the usual number of `events` are here that [`copy_out`](Self::copy_out) suits
+    /// them better than [`take`](Self::take).
+    pub(crate) fn are_few(&self, events: usize) -> bool {
+        self.list.len() < events * 3 / 4 && self.list.capacity() <= events
+    }
+
+    /// Whether this memory holds the records of `other` with at most a third to spare.
+    pub(crate) fn is_snug_for(&self, other: &Self) -> bool {
+        let is_snug = |capacity: usize, len| (capacity * 3 / 4..=capacity).contains(&len);
+        is_snug(self.list.capacity(), other.list.len())
+            && is_snug(self.bytes.capacity(), other.bytes.len())
+    }
+
+    /// Copies all records into `empty`, and keeps this memory for later ones.
+    pub(crate) fn copy_out(&mut self, mut empty: Self) -> Self {
+        empty.list.reserve_exact(self.list.len());
+        empty.list.extend_from_slice(&self.list);
+        empty.bytes.reserve_exact(self.bytes.len());
+        empty.bytes.extend_from_slice(&self.bytes);
+        empty.shared = mem::take(&mut self.shared);
+        empty.shared_bytes = self.shared_bytes;
+        self.clear();
+        empty
+    }
+
+    /// Moves all records out, in at most a third more memory than they need, and continues in `spare`.
+    pub(crate) fn take(&mut self, spare: Self) -> Self {
         let mut taken = mem::replace(self, spare);
         trim(&mut taken.list);
         trim(&mut taken.bytes);
         taken
+    }
+
+    /// The bytes of the keys and values that were copied.
+    pub(crate) fn copied_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     pub(crate) fn epoch(&self) -> u64 {
@@ -414,8 +434,11 @@ impl Records {
 
     /// The end of the span that starts with this record. `None` if there is no such record.
     fn span_end(&self, start: u32) -> Option<u32> {
-        let mut records = self.list.iter().skip(start as usize);
+        let mut records = self.list.get(start as usize..)?.iter();
         let first = records.next()?;
+        if records.len() == 0 {
+            return Some(start + 1);
+        }
         let key = self.key(first);
         let same = records.take_while(|record| {
             let next = self.key(record);

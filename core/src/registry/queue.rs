@@ -56,6 +56,8 @@ struct State {
     end: End,
     /// Events at or above `next` were dispatched without this watcher, because it ended first.
     cut_off: bool,
+    /// Whether the watcher found the queue empty when it last looked.
+    awaited: bool,
     /// The number of queued events.
     events: u32,
     /// The first revision that was neither queued nor read from the history.
@@ -107,6 +109,8 @@ pub(crate) struct Enqueued {
     pub(crate) waiter: Option<Waiter>,
     /// The number of events queued.
     pub(crate) queued: usize,
+    /// Whether the watcher had run out of events.
+    pub(crate) awaited: bool,
     /// The revision at which the queue overflowed, if it did just now.
     pub(crate) overflowed: Option<Revision>,
 }
@@ -115,6 +119,7 @@ impl Enqueued {
     const NOTHING: Self = Self {
         waiter: None,
         queued: 0,
+        awaited: false,
         overflowed: None,
     };
 }
@@ -149,6 +154,7 @@ impl Queue {
                 behind: false,
                 end: End::NONE,
                 cut_off: false,
+                awaited: false,
                 waiter: None,
             }),
         }
@@ -208,6 +214,7 @@ impl Queue {
         Enqueued {
             waiter: state.waiter.take(),
             queued: fits,
+            awaited: state.awaited,
             overflowed,
         }
     }
@@ -310,6 +317,7 @@ impl Queue {
     /// Moves all queued runs into `ready`, which must be empty. Called by the watcher.
     pub(crate) fn take(&self, ready: &mut Runs, waker: Option<&Waker>) -> Taken {
         let mut state = self.state.lock();
+        state.awaited = state.runs.is_empty();
         if !state.runs.is_empty() {
             mem::swap(&mut state.runs, ready);
             state.events = 0;

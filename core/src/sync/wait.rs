@@ -6,7 +6,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::sync::{self, Mutex, Thread};
 
@@ -56,6 +56,16 @@ pub(crate) fn park_until(deadline: Option<Instant>) -> bool {
     }
 }
 
+/// Waking a thread takes a system call. With more threads than this, it is cheaper to wake one thread
+/// that wakes the others.
+const CHEAP_THREADS: usize = 2;
+/// Waking a task mostly pushes it to a queue.
+const CHEAP_TASKS: usize = if sync::IN_CHECKER { 2 } else { 256 };
+/// The time in which a few system calls wake an executor's threads.
+const FIRST_WAKES: Duration = Duration::from_micros(8);
+/// If wakers take longer than this on average, each of them wakes a thread, as in `block_on`.
+const CHEAP_WAKE: Duration = Duration::from_nanos(500);
+
 /// Waiters to be woken once every guard was dropped: with [`wake_all`](Self::wake_all), or else by
 /// the drop, so that none waits for ever after a panic.
 #[derive(Debug, Default)]
@@ -76,6 +86,26 @@ impl Wakes {
 
     pub(crate) fn append(&mut self, other: &mut Self) {
         self.0.append(&mut other.0);
+    }
+
+    /// Wakes waiters for as long as that costs little. Returns whether none is left.
+    pub(crate) fn wake_while_cheap(&mut self) -> bool {
+        if self.0.len() <= CHEAP_THREADS {
+            self.wake_all();
+            return true;
+        }
+        let is_thread = |waiter: &&Waiter| matches!(waiter, Waiter::Thread(_));
+        if self.0.len() > CHEAP_TASKS || self.0.iter().filter(is_thread).count() > CHEAP_THREADS {
+            return false;
+        }
+        let (mut end, mut next) = (sync::now() + FIRST_WAKES, CHEAP_THREADS);
+        while !self.0.is_empty() && sync::now() <= end {
+            let count = next.min(self.0.len());
+            self.0.drain(..count).for_each(Waiter::wake);
+            end += CHEAP_WAKE * count as u32;
+            next *= 2;
+        }
+        self.0.is_empty()
     }
 
     pub(crate) fn wake_all(&mut self) {
@@ -104,5 +134,48 @@ impl WaitCell {
 
     pub(crate) fn take(&self) -> Option<Waiter> {
         self.0.lock().take()
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::task::Wake;
+    use std::thread;
+
+    use super::*;
+
+    fn wakes(count: usize, waiter: impl Fn() -> Waiter) -> Wakes {
+        Wakes((0..count).map(|_| waiter()).collect())
+    }
+
+    #[test]
+    fn wakes_two_threads_and_leaves_more() {
+        assert!(wakes(2, Waiter::this_thread).wake_while_cheap());
+        let mut three = wakes(3, Waiter::this_thread);
+        assert!(!three.wake_while_cheap());
+        assert_eq!(three.len(), 3);
+    }
+
+    #[test]
+    fn wakes_a_hundred_tasks_and_leaves_a_crowd() {
+        let task = || Waiter::Task(Waker::noop().clone());
+        // A thread that is interrupted leaves the rest, so it tries again.
+        assert!((0..10_000).any(|_| wakes(100, task).wake_while_cheap()));
+        assert!(!wakes(CHEAP_TASKS + 1, task).wake_while_cheap());
+    }
+
+    #[test]
+    fn isolated_stops_waking_when_wakers_are_slow() {
+        struct Slow;
+        impl Wake for Slow {
+            fn wake(self: Arc<Self>) {
+                thread::sleep(FIRST_WAKES);
+            }
+        }
+        let mut slow = wakes(100, || Waiter::Task(Arc::new(Slow).into()));
+        assert!(!slow.wake_while_cheap());
+        assert!(slow.len() >= 98);
     }
 }

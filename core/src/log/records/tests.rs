@@ -78,7 +78,11 @@ fn taken_records_hold_at_most_a_third_more_memory_than_they_need() {
         for (revision, change) in &changes {
             records.push(*revision, change);
         }
-        let taken = records.take(4, |bytes| Records::with_capacity(4, bytes));
+        let taken = if records.are_few(4) {
+            records.copy_out(Records::default())
+        } else {
+            records.take(Records::with_capacity(4, 0))
+        };
         assert_eq!(read(&taken), changes);
         assert!(taken.list.len() * 4 >= taken.list.capacity() * 3);
         assert!(taken.bytes.len() * 4 >= taken.bytes.capacity() * 3);

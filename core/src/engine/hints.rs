@@ -1,0 +1,96 @@
+//! What the publisher and the receivers learn about each other, so that the right thread dispatches.
+//!
+//! No guarantee depends on a hint: the dispatcher is asked for every event that the publisher leaves.
+//! Each hint is written only when it changes, so that reading it is nearly free.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::sync::{self, OwnLines};
+
+/// Events count as awaited if at least one in this many runs goes to a watcher that has run out of them.
+const AWAITED_SHARE: usize = 3;
+
+/// The number of runs in a row to busy watchers after which events no longer count as awaited.
+const PATIENCE: usize = 32;
+
+/// Added to a [mark](sync::thread_mark) during a flood.
+const IN_FLOOD: usize = 1;
+
+#[derive(Debug, Default)]
+pub(crate) struct Hints {
+    /// The mark of the thread that has left events to others, or 0.
+    left_by: OwnLines<AtomicUsize>,
+    /// Rises with each run, up to [`PATIENCE`], and falls with each awaited one.
+    unawaited: OwnLines<AtomicUsize>,
+}
+
+impl Hints {
+    /// Called by the publisher when it leaves events to other threads.
+    #[inline(always)]
+    pub(crate) fn mark_left(&self, in_flood: bool) {
+        let flood = if in_flood { IN_FLOOD } else { 0 };
+        update(&self.left_by, |_| sync::thread_mark() | flood);
+    }
+
+    /// Called by the publisher when it dispatches everything that waits.
+    pub(crate) fn clear_left(&self) {
+        update(&self.left_by, |_| 0);
+    }
+
+    /// Whether the publisher has left its last events to other threads.
+    pub(crate) fn is_left(&self) -> bool {
+        self.left_by.load(Relaxed) != 0
+    }
+
+    pub(crate) fn is_left_by_this_thread(&self) -> bool {
+        self.left_by.load(Relaxed) & !IN_FLOOD == sync::thread_mark()
+    }
+
+    pub(crate) fn is_flood(&self) -> bool {
+        self.left_by.load(Relaxed) & IN_FLOOD != 0
+    }
+
+    /// Counts the runs of a segment, and how many of them went to a watcher that had run out of events.
+    /// The dispatch lock must be held.
+    pub(crate) fn count_runs(&self, runs: usize, awaited: usize) {
+        update(&self.unawaited, |before| {
+            let after = (before + runs).saturating_sub(awaited * AWAITED_SHARE);
+            after.min(PATIENCE)
+        });
+    }
+
+    /// Whether watchers have waited for the latest events. If not, dispatching sooner gains little.
+    pub(crate) fn are_awaited(&self) -> bool {
+        self.unawaited.load(Relaxed) < PATIENCE
+    }
+}
+
+/// Changes a hint that one thread writes at a time.
+#[inline(always)]
+fn update(hint: &AtomicUsize, change: impl FnOnce(usize) -> usize) {
+    let before = hint.load(Relaxed);
+    let after = change(before);
+    if after != before {
+        hint.store(after, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_awaited_until_most_watchers_are_busy() {
+        let hints = Hints::default();
+        for _ in 0..1_000 {
+            hints.count_runs(1, 0);
+            hints.count_runs(1, 1);
+            assert!(hints.are_awaited());
+        }
+        hints.count_runs(256, 1);
+        assert!(!hints.are_awaited());
+        hints.count_runs(1, 1);
+        assert!(hints.are_awaited());
+    }
+}
