@@ -25,17 +25,20 @@ struct Args {
     #[arg(value_enum)]
     workloads: Vec<Workload>,
     /// The number of rounds; the table shows their median
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// The folder for the table (Markdown and JSON) and the plots (SVG)
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
     /// A folder for a page that shows every workload and peer to readers, with its plots
-    #[arg(long, conflicts_with_all = ["workloads", "peer", "quick"])]
+    #[arg(long, conflicts_with_all = ["workloads", "peer", "quick", "options"])]
     page: Option<PathBuf>,
     /// Measure only this peer, by its name in the table (may be repeated)
     #[arg(long)]
     peer: Vec<String>,
+    /// Also measure kvwatch with options other than its defaults
+    #[arg(long)]
+    options: bool,
     /// A tenth of the events and at most 100,000 watchers: a trial run, whose figures do not count
     #[arg(long)]
     quick: bool,
@@ -154,7 +157,8 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
     let mut report = Report::new(rounds, args.quick);
     for workload in workloads {
         let value = workload.to_possible_value().expect("none is skipped");
-        for (index, group) in workload.groups(scale).iter().enumerate() {
+        for (index, mut group) in workload.groups(scale).into_iter().enumerate() {
+            group.rows.retain(|row| args.options || !row.is_of_option());
             if let Some(row) = group.rows.first() {
                 eprintln!("{}: {} ...", group.workload, row.name);
             }

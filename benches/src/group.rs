@@ -72,7 +72,7 @@ impl Group {
             // Each round starts with the next case, so that none is always first.
             let order = self.cases.iter().enumerate().cycle().skip(round);
             for (index, case) in order.take(self.cases.len()) {
-                if peers.contains(case.peer) {
+                if peers.contains(case.peer) && self.shows(case) {
                     let run = run_case(index)?;
                     readings.entry(&case.label).or_default().push(run);
                 }
@@ -88,6 +88,12 @@ impl Group {
             .iter()
             .map(|row| self.measured(row, |label| estimate(label, row.reading)));
         Ok(rows.collect())
+    }
+
+    /// Whether a row shows this case.
+    fn shows(&self, case: &Case) -> bool {
+        let shows = |row: &RowSpec| row.ours == case.label || row.peers.contains(&case.label);
+        self.rows.iter().any(shows)
     }
 
     fn measured(&self, row: &RowSpec, estimate: impl Fn(&str) -> Option<Estimate>) -> Row {
@@ -109,6 +115,7 @@ impl Group {
             peers: row.peers.iter().map(peer).collect(),
             ours,
             plot: row.plot,
+            headline: row.headline,
         }
     }
 }

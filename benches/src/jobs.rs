@@ -4,6 +4,7 @@
 mod behind;
 mod churn;
 mod fan_out;
+mod in_step;
 mod latency;
 mod many_keys;
 mod memory;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 pub(crate) use behind::Behind;
 pub(crate) use churn::Churn;
 pub(crate) use fan_out::{FanOut, Receiving};
+pub(crate) use in_step::InStep;
 pub(crate) use latency::{Latency, Pace};
 pub(crate) use many_keys::ManyKeys;
 pub(crate) use memory::Memory;
@@ -35,6 +37,7 @@ pub(crate) enum Job {
     Turns(Turns),
     FanOut(FanOut),
     ManyKeys(ManyKeys),
+    InStep(InStep),
     Publish(Publish),
     Latency(Latency),
     Churn(Churn),
@@ -54,6 +57,7 @@ impl Job {
             Self::Turns(job) => job.run(peer, setup),
             Self::FanOut(job) => job.run(peer, setup),
             Self::ManyKeys(job) => job.run(peer, setup),
+            Self::InStep(job) => job.run(peer, setup),
             Self::Publish(job) => job.run(peer, setup),
             Self::Latency(job) => job.run(peer, setup),
             Self::Churn(job) => job.run(peer, setup),

@@ -1,7 +1,7 @@
 //! Measurements of kvwatch beside its peers, in one run.
 //!
 //! ```text
-//!   workloads   the comparison groups of w1 .. w7, growth, memory: cases, rows, goals
+//!   workloads   the comparison groups of w1 .. w8, growth, memory: cases, rows, goals
 //!      │
 //!    group      runs its cases in interleaved rounds and takes medians
 //!      │

@@ -3,6 +3,7 @@
 mod json;
 mod page;
 mod plots;
+mod summary;
 mod table;
 
 use std::fs;
@@ -71,8 +72,9 @@ impl Report {
             name.insert_str(0, "bench-");
         }
         let plots: Vec<&str> = files.iter().map(|file| &*file.0).collect();
-        let page = page::render(&self.rows, &plots, self.rounds);
-        files.push(("benchmarks.md".to_owned(), page));
+        let before = fs::read_to_string(folder.join(page::FILE)).unwrap_or_default();
+        let page = page::render(&self.rows, &plots, self.rounds) + page::kept(&before);
+        files.push((page::FILE.to_owned(), page));
         write_all(folder, files)
     }
 }

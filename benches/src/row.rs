@@ -1,5 +1,6 @@
 //! The rows of the table: first what they compare and the goals, then the measured estimates.
 
+use crate::peers::names;
 use crate::statistics;
 
 /// The unit of a figure.
@@ -17,6 +18,15 @@ impl Unit {
     /// Whether more is better: it is for rates, and not for costs.
     pub(crate) fn is_rate(self) -> bool {
         matches!(self, Self::Events | Self::Deliveries | Self::Registrations)
+    }
+
+    /// A reading as a number that grows with the speed.
+    pub(crate) fn speed(self, reading: f64) -> f64 {
+        if self.is_rate() {
+            reading
+        } else {
+            1.0 / reading
+        }
     }
 
     /// The unit's name in the table, and by how much to divide a reading for it.
@@ -72,6 +82,8 @@ pub(crate) struct RowSpec {
     pub(crate) goals: Vec<Goal>,
     /// The plot that shows it, and its number of watchers there.
     pub(crate) plot: Option<(&'static str, usize)>,
+    /// Its name in the summary of the page, if it is there.
+    pub(crate) headline: Option<&'static str>,
 }
 
 impl RowSpec {
@@ -84,6 +96,7 @@ impl RowSpec {
             peers: Vec::new(),
             goals: Vec::new(),
             plot: None,
+            headline: None,
         }
     }
 
@@ -112,6 +125,16 @@ impl RowSpec {
     pub(crate) fn limit(mut self, limit: f64) -> Self {
         self.goals.push(Goal::Limit(limit));
         self
+    }
+
+    pub(crate) fn headline(mut self, name: impl Into<Option<&'static str>>) -> Self {
+        self.headline = name.into();
+        self
+    }
+
+    /// Whether the row shows the effect of an option. Memory is always measured without a history.
+    pub(crate) fn is_of_option(&self) -> bool {
+        names::OURS_WITH_OPTIONS.contains(&&*self.ours) && self.unit != Unit::Bytes
     }
 
     pub(crate) fn plot(mut self, name: &'static str, watchers: usize) -> Self {
@@ -205,4 +228,5 @@ pub(crate) struct Row {
     pub(crate) peers: Vec<(&'static str, Option<Estimate>)>,
     pub(crate) verdicts: Vec<Verdict>,
     pub(crate) plot: Option<(&'static str, usize)>,
+    pub(crate) headline: Option<&'static str>,
 }

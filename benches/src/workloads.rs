@@ -37,7 +37,7 @@ pub(crate) enum Workload {
     W7,
     /// Latency in a stream of events, at fixed rates
     W8,
-    /// A watcher that reads on from the history
+    /// A watcher that catches up from the history
     Behind,
     /// Events beside watchers that do not match
     Growth,

@@ -8,6 +8,9 @@ pub const OURS_NO_HISTORY: &str = "kvwatch, history(0)";
 pub const OURS_LONG_HISTORY: &str = "kvwatch, history(4M)";
 /// kvwatch whose publisher never dispatches.
 pub const OURS_NOT_INLINE: &str = "kvwatch, inline(false)";
+/// kvwatch in each configuration other than the default.
+pub(crate) const OURS_WITH_OPTIONS: [&str; 3] =
+    [OURS_NO_HISTORY, OURS_LONG_HISTORY, OURS_NOT_INLINE];
 /// The watch engine of d-engine-core, in a package of its own.
 pub const D_ENGINE: &str = "d-engine";
 /// tokio's broadcast channel, with events by value.

@@ -5,23 +5,30 @@ use std::thread;
 
 use clap::ValueEnum;
 
+use super::summary;
 use crate::peers::names;
 use crate::row::{Estimate, Row, Unit};
 use crate::workloads::Workload;
 
-const INTRODUCTION: &str = "\
-Every peer runs the same program: 16-byte keys and 64-byte values, at most 8,192 events under way, and \
-receivers that check that they get each event in order. The peers take turns, so that what disturbs the \
-machine disturbs all of them. Compare the figures of one row with each other, not with another machine's.
+pub(super) const FILE: &str = "benchmarks.md";
 
-- **Watch engines and broadcasts** do the job of kvwatch. [d-engine](https://docs.rs/d-engine-core) and \
-  [sled](https://docs.rs/sled) know which watcher wants which key. tokio's `broadcast` (events by value, or \
-  behind an `Arc`), async-broadcast, bus, multiqueue2 and disruptor deliver every event to every receiver, \
-  which then filters by key.
-- **Bare channels** have one receiver and match nothing. They are the limit, not an alternative. The *pipe* \
-  is two channels and the thread between them, as any engine with a dispatcher has.
-- kvwatch runs with its defaults, a history included, unless a row names an option: `history(0)` keeps none, \
-  and with `inline(false)` the publisher never dispatches.
+/// From this heading on, the page has the results of other commands.
+const OTHER_RESULTS: &str = "\n## The etcd server\n";
+
+const METHOD: &str = "
+## Method
+
+Every peer runs the same program: 16-byte keys and 64-byte values, at most 8,192 events in flight, and receivers that
+check that they get each event in order. The peers take turns, so noise affects all of them. Compare the figures of one
+row with each other, not with another machine's.
+
+- **Watch engines and broadcasts** do the job of kvwatch. [d-engine](https://docs.rs/d-engine-core) and
+  [sled](https://docs.rs/sled) know which watcher wants which key. tokio's `broadcast` (events by value, or behind an
+  `Arc`), async-broadcast, bus, multiqueue2 and disruptor deliver every event to every receiver, which then filters by
+  key. The receiver of disruptor never sleeps.
+- **Bare channels** have one receiver and match nothing. They are the limit, not an alternative. The *pipe* is two
+  channels and the thread between them, as in any engine with a dispatcher.
+- kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
 
 The best of each row, without the bare channels, is **bold**.
 ";
@@ -38,8 +45,9 @@ const CHANNELS: [&str; 5] = [
 /// The page. `plots` are the names of the files beside it.
 pub(super) fn render(rows: &[Row], plots: &[&str], rounds: usize) -> String {
     let mut page = format!(
-        "# Benchmarks\n\nWritten by `make bench`: medians of {rounds} rounds on {}.\n\n{INTRODUCTION}",
-        machine()
+        "# Benchmarks\n\n`make bench` writes the tables of the engine: medians of {rounds} rounds on {}.\n\n{}{METHOD}",
+        machine(),
+        summary::render(rows, |peer| !CHANNELS.contains(&peer)),
     );
     for workload in Workload::value_variants() {
         let value = workload.to_possible_value().expect("none is skipped");
@@ -64,6 +72,11 @@ pub(super) fn render(rows: &[Row], plots: &[&str], rounds: usize) -> String {
         page.push_str(&format!("\n![{title}]({plot})\n"));
     }
     page
+}
+
+/// The part of an earlier page that other commands have measured.
+pub(super) fn kept(page: &str) -> &str {
+    page.find(OTHER_RESULTS).map_or("", |start| &page[start..])
 }
 
 /// The processor and the number of its cores, as far as the system tells.

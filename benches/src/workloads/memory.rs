@@ -13,7 +13,7 @@ pub(super) fn groups(_scale: Scale) -> Vec<Group> {
     // kvwatch without a history, which would add the published events to the watchers' memory.
     let row = |name: &str, reading| {
         let name = format!(
-            "resident bytes a watcher, {name}, {} exact watchers; {OURS_NO_HISTORY}",
+            "resident bytes per watcher, {name}, {} exact watchers; {OURS_NO_HISTORY}",
             abbreviate(WATCHERS)
         );
         RowSpec::new(name, Unit::Bytes, OURS_NO_HISTORY)

@@ -25,17 +25,19 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
     ];
     let all = [&[OURS], &engines[..], &raw[..]].concat();
     let blocking = RowSpec::new("one watcher, blocking", Unit::Events, OURS)
+        .headline("throughput to one thread")
         .beside(all[1..].iter().copied())
         .at_least(0.9, &[PIPE])
         .at_least(8.0, &[D_ENGINE])
         .at_least(1.5, &BROADCASTS);
     let chunked = [OURS, D_ENGINE, BROADCAST, BROADCAST_ARC];
-    let many = RowSpec::new("the same, publish_many of 64", Unit::Events, OURS)
+    let many = RowSpec::new("the same, publish_transactions of 64", Unit::Events, OURS)
         .beside(chunked[1..].iter().copied())
         .at_least(10.0, &[D_ENGINE])
         .at_least(2.0, &BROADCASTS);
     let tasks = [&[OURS], &engines[..], &[FLUME, TOKIO_MPSC]].concat();
     let task = RowSpec::new("one watcher, tokio task", Unit::Events, OURS)
+        .headline("throughput to one task")
         .beside(tasks[1..].iter().copied())
         .at_least(5.0, &[D_ENGINE])
         .at_least(1.8, &BROADCASTS);
@@ -47,7 +49,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
     let fresh = job(Allocation::PerPublish, ReceiverKind::Thread, 1);
     let fresh = Group::new("W1", &fresh, &all).row(
         RowSpec::new(
-            "the same, events made as they are published",
+            "the same, events allocated as they are published",
             Unit::Events,
             OURS,
         )
@@ -70,7 +72,9 @@ fn turns(scale: Scale, peers: &[&'static str]) -> Group {
         turn: 64,
     });
     let name = "one thread publishes 64 events, and then receives them";
-    let row = RowSpec::new(name, Unit::Events, OURS).beside(peers[1..].iter().copied());
+    let row = RowSpec::new(name, Unit::Events, OURS)
+        .beside(peers[1..].iter().copied())
+        .at_least(1.0, &BROADCASTS);
     Group::new("W1", &job, peers).row(row)
 }
 
@@ -84,7 +88,7 @@ fn long_history(scale: Scale) -> Group {
         allocation: Allocation::PerPublish,
     });
     let row = RowSpec::new(
-        "events made as they are published, a history of 4M",
+        "events allocated as they are published, a history of 4M",
         Unit::Events,
         OURS_LONG_HISTORY,
     )

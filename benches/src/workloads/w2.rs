@@ -20,6 +20,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
         Unit::Deliveries,
         OURS,
     )
+    .headline("throughput to 1,000 tasks that watch one key")
     .beside(peers[1..].iter().copied())
     .at_least(7.0, &[D_ENGINE])
     .at_least(1.8, &[BROADCAST, BROADCAST_ARC]);

@@ -2,7 +2,7 @@
 
 use super::scale::{Scale, abbreviate};
 use crate::group::Group;
-use crate::jobs::{Job, ManyKeys, WatchKind};
+use crate::jobs::{InStep, Job, ManyKeys, WatchKind};
 use crate::peers::names::*;
 use crate::row::{RowSpec, Unit};
 
@@ -27,11 +27,14 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                 })
             };
             let mut group = Group::new("W3", &job(200_000, true), &[OURS, D_ENGINE]);
-            let name = format!("one watcher a key, {} keys", abbreviate(watchers));
+            let name = format!("one watcher per key, {} keys", abbreviate(watchers));
             let mut row = RowSpec::new(name, Unit::Events, OURS)
+                .headline(
+                    (watchers == 100_000).then_some("throughput to 100,000 watchers, one per key"),
+                )
                 .beside([D_ENGINE])
                 .at_least(factor, &[D_ENGINE])
-                .plot("One watcher a key: publish, dispatch and drain", watchers);
+                .plot("One watcher per key: publish, dispatch and drain", watchers);
             if watchers == LINEAR_PEERS_KEYS {
                 for linear in [BROADCAST, SLED] {
                     group = group.case(linear, linear, job(20_000, false));
@@ -40,5 +43,18 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             }
             group.row_and_variant(row, OURS_NOT_INLINE, &job(200_000, true))
         })
+        .chain(counts[..3].iter().map(|&watchers| in_step(scale, watchers)))
         .collect()
+}
+
+fn in_step(scale: Scale, watchers: usize) -> Group {
+    let events = scale.of(300_000);
+    let name = format!("the same in a steady stream, {} keys", abbreviate(watchers));
+    let row = RowSpec::new(name, Unit::Events, OURS).beside([D_ENGINE]);
+    Group::new(
+        "W3",
+        &Job::InStep(InStep { watchers, events }),
+        &[OURS, D_ENGINE],
+    )
+    .row(row)
 }

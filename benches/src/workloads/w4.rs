@@ -27,7 +27,12 @@ fn rows(name: &str, job: &Job, ours: &[(&'static str, Option<f64>)]) -> Group {
     let group = Group::new("W4", job, &cases);
     ours.iter().fold(group, |group, &(ours, limit)| {
         let mut row = if ours == OURS {
-            RowSpec::new(name, Unit::Nanoseconds, ours).beside(PEERS)
+            RowSpec::new(name, Unit::Nanoseconds, ours)
+                .beside(PEERS)
+                .headline(
+                    (name == "publish, one matches, busy")
+                        .then_some("cost of a publish under load"),
+                )
         } else {
             RowSpec::new(format!("{name}; {ours}"), Unit::Nanoseconds, ours)
         };
@@ -75,7 +80,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
         matching(1, Load::Idle, None),
         matching(1, Load::Busy, Some(60.0)),
         rows(
-            "publish_many of 64, one matches, busy, an event",
+            "publish_transactions of 64, one matches, busy, per event",
             &job(1, Load::Busy, 64, bursts),
             &[(OURS, Some(36.0)), (OURS_NOT_INLINE, None)],
         ),

@@ -17,11 +17,11 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                 prefixes,
                 lookups: scale.of(200_000),
             };
-            let name = format!("look-up among {} prefixes", abbreviate(prefixes));
+            let name = format!("lookup among {} prefixes", abbreviate(prefixes));
             let row = RowSpec::new(name, Unit::Nanoseconds, OURS)
                 .beside([D_ENGINE])
                 .at_most(0.25, &[D_ENGINE])
-                .plot("Looking a key up among prefixes", prefixes);
+                .plot("Lookup among prefixes", prefixes);
             Group::new("W6", &job, &peers).row(row)
         })
         .collect();

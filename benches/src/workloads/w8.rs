@@ -15,8 +15,10 @@ const LOADS: [(usize, u32); 5] = [
     (100, 10_000),
     (100, 100_000),
 ];
-/// For how long events are published: each round takes this part of a second.
+/// Each round publishes for this part of a second.
 const PART_OF_SECOND: usize = 3;
+/// Rounds with many threads are shorter: peers that cannot keep the rate need seconds for these events.
+const MANY_THREADS_EVENTS: usize = 3_000;
 
 pub(super) fn groups(scale: Scale) -> Vec<Group> {
     let kinds = [
@@ -30,23 +32,48 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
 }
 
 fn group(scale: Scale, watchers: usize, rate: u32, receiver: ReceiverKind, name: &str) -> Group {
+    let mut events = rate as usize / PART_OF_SECOND;
+    if watchers > 1 && receiver == ReceiverKind::Thread {
+        events = MANY_THREADS_EVENTS.min(events / 3);
+    }
     let job = Job::Latency(Latency {
         receiver,
         watchers,
-        events: scale.of(rate as usize / PART_OF_SECOND),
+        events: scale.of(events),
         pace: Pace::Rate(rate),
     });
     let raw: &[&'static str] = if watchers == 1 { &[FLUME] } else { &[] };
     let peers = [&[D_ENGINE, BROADCAST, BROADCAST_ARC], raw].concat();
-    let rate = abbreviate(rate as usize);
-    let name = format!("{watchers} {name}, {rate} events/s");
+    let name = format!("{watchers} {name}, {} events/s", abbreviate(rate as usize));
     let row = |what: &str, unit, reading| {
         RowSpec::new(format!("{name}, {what}"), unit, OURS)
             .reading(reading)
             .beside(peers.iter().copied())
     };
+    let mut p50 = row("p50", Unit::Microseconds, 0).headline(headline(watchers, rate, receiver));
+    let mut p99 = row("p99", Unit::Microseconds, 1);
+    let rivals = &peers[..3];
+    match (watchers, rate, receiver) {
+        (1, 1_000_000, _) => p50 = p50.at_most(2.0, rivals),
+        (1, ..) | (_, 10_000, ReceiverKind::Task) => {
+            p50 = p50.at_most(1.15, rivals);
+            p99 = p99.at_most(1.5, rivals);
+        }
+        _ => p50 = p50.at_most(1.0, rivals),
+    }
     Group::new("W8", &job, &[&[OURS], &peers[..]].concat())
-        .row(row("p50", Unit::Microseconds, 0).at_most(2.0, &[BROADCAST, BROADCAST_ARC]))
-        .row(row("p99", Unit::Microseconds, 1))
-        .row(row("processor time an event", Unit::Nanoseconds, 3))
+        .row(p50)
+        .row(p99)
+        .row(row("CPU time per event", Unit::Nanoseconds, 3))
+}
+
+fn headline(watchers: usize, rate: u32, receiver: ReceiverKind) -> Option<&'static str> {
+    Some(match (watchers, rate, receiver) {
+        (1, 10_000, ReceiverKind::Thread) => "latency to one thread at 10,000 events/s, p50",
+        (1, 100_000, ReceiverKind::Task) => "latency to one task at 100,000 events/s, p50",
+        (1, 1_000_000, ReceiverKind::Thread) => "latency to one thread at 1M events/s, p50",
+        (100, 10_000, ReceiverKind::Task) => "latency to 100 tasks at 10,000 events/s, p50",
+        (100, 10_000, ReceiverKind::Thread) => "latency to 100 threads at 10,000 events/s, p50",
+        _ => return None,
+    })
 }

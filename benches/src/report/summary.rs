@@ -1,0 +1,69 @@
+//! The first table of the page: the rows that matter most, as ratios to the best peer.
+
+use crate::row::{Estimate, Row};
+use crate::statistics;
+
+const HEAD: &str = "\
+## Summary
+
+The ratio is kvwatch's speed divided by that of the best peer: above 1, kvwatch is faster. It is the median over the
+rounds, and the spread is their middle half.
+
+| workload | kvwatch | best peer | ratio | spread |
+| --- | --- | --- | --- | --- |
+";
+
+/// The table. `is_rival` tells the peers that compete from the bare channels.
+pub(super) fn render(rows: &[Row], is_rival: impl Fn(&str) -> bool) -> String {
+    let lines = rows.iter().filter_map(|row| line(row, &is_rival));
+    lines.fold(HEAD.to_owned(), |table, line| table + &line)
+}
+
+fn line(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<String> {
+    let (title, ours) = (row.headline?, row.ours.as_ref()?);
+    let rivals = row.peers.iter().filter(|(name, _)| is_rival(name));
+    let measured = rivals.filter_map(|(name, estimate)| Some((name, estimate.as_ref()?)));
+    let speed = |estimate: &Estimate| row.unit.speed(estimate.median);
+    let (name, best) = measured.max_by(|a, b| speed(a.1).total_cmp(&speed(b.1)))?;
+    let rounds = ours.rounds.iter().zip(&best.rounds);
+    let ratios: Vec<f64> = rounds
+        .map(|(&ours, &best)| row.unit.speed(ours) / row.unit.speed(best))
+        .collect();
+    Some(format!(
+        "| {title} | {} | {name}: {} | **{:.2}** | {:.2} to {:.2} |\n",
+        row.unit.format(ours.median),
+        row.unit.figure(best.median),
+        statistics::median(&ratios),
+        statistics::percentile(&ratios, 0.25),
+        statistics::percentile(&ratios, 0.75),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::row::Unit;
+
+    #[test]
+    fn shows_a_loss_as_a_ratio_below_one() {
+        let estimate = |rounds: [f64; 3]| Estimate::new(rounds.into());
+        let row = Row {
+            workload: "W8",
+            name: "p50".to_owned(),
+            unit: Unit::Microseconds,
+            ours: estimate([8.0, 10.0, 20.0]),
+            peers: vec![
+                ("slow", estimate([50.0; 3])),
+                ("fast", estimate([4.0, 6.0, 5.0])),
+                ("bare", estimate([1.0; 3])),
+            ],
+            verdicts: Vec::new(),
+            plot: None,
+            headline: Some("latency"),
+        };
+        assert_eq!(
+            line(&row, |name| name != "bare").unwrap(),
+            "| latency | 10.0 µs | fast: 5.00 | **0.50** | 0.25 to 0.60 |\n"
+        );
+    }
+}
