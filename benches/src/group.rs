@@ -22,6 +22,7 @@ pub(crate) struct Group {
     pub(crate) workload: &'static str,
     pub(crate) cases: Vec<Case>,
     pub(crate) rows: Vec<RowSpec>,
+    max_rounds: usize,
 }
 
 impl Group {
@@ -31,6 +32,7 @@ impl Group {
             workload,
             cases: Vec::new(),
             rows: Vec::new(),
+            max_rounds: usize::MAX,
         };
         peers
             .iter()
@@ -51,6 +53,14 @@ impl Group {
         self
     }
 
+    /// Limits the rounds if a case has this many watchers: registering a million takes seconds.
+    pub(crate) fn with_watchers(mut self, watchers: usize) -> Self {
+        if watchers >= 1_000_000 {
+            self.max_rounds = 3;
+        }
+        self
+    }
+
     /// Adds the row, and a second one without goals for another configuration of kvwatch.
     pub(crate) fn row_and_variant(self, row: RowSpec, variant: &'static str, job: &Job) -> Self {
         let name = format!("{}; {variant}", row.name);
@@ -68,7 +78,7 @@ impl Group {
         run_case: impl Fn(usize) -> Result<Vec<f64>, String>,
     ) -> Result<Vec<Row>, String> {
         let mut readings: HashMap<&str, Vec<Vec<f64>>> = HashMap::new();
-        for round in 0..rounds {
+        for round in 0..rounds.min(self.max_rounds) {
             // Each round starts with the next case, so that none is always first.
             let order = self.cases.iter().enumerate().cycle().skip(round);
             for (index, case) in order.take(self.cases.len()) {

@@ -30,7 +30,7 @@ row with each other, not with another machine's.
   channels and the thread between them, as in any engine with a dispatcher.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
 
-The best of each row, without the bare channels, is **bold**.
+Comparisons with a million watchers run only three rounds. The best of each row, without the bare channels, is **bold**.
 ";
 
 /// They match no keys and have one receiver.

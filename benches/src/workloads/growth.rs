@@ -37,7 +37,7 @@ fn group(scale: Scale, kind: WatchKind, kind_name: &str, plot: &'static str) -> 
         if count == counts[counts.len() - 1] {
             row = row.at_most(MAX_GROWTH, &[&label(OURS, counts[0])]);
         }
-        group = group.row(row);
+        group = group.with_watchers(count).row(row);
     }
     group
 }

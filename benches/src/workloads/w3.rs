@@ -26,7 +26,8 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                     warm_up,
                 })
             };
-            let mut group = Group::new("W3", &job(200_000, true), &[OURS, D_ENGINE]);
+            let mut group =
+                Group::new("W3", &job(200_000, true), &[OURS, D_ENGINE]).with_watchers(watchers);
             let name = format!("one watcher per key, {} keys", abbreviate(watchers));
             let mut row = RowSpec::new(name, Unit::Events, OURS)
                 .headline(
