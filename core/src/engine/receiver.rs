@@ -124,15 +124,9 @@ impl Receiver {
             taken = queue.take(&mut self.ready, waker);
         }
         match taken {
-            Taken::Runs => {
-                self.spin.earn(self.ready.front().map_or(0, Run::len));
-                Ok(match self.not_by.clone() {
-                    None => Filled::Ready,
-                    Some(writer) => self.leave_out(&writer),
-                })
-            }
-            Taken::Empty { registered } => Ok(Filled::Empty { registered }),
-            Taken::Ended(reason) => Err(RecvError::Closed(reason)),
+            Taken::Runs => {}
+            Taken::Empty { registered } => return Ok(Filled::Empty { registered }),
+            Taken::Ended(reason) => return Err(RecvError::Closed(reason)),
             Taken::Behind(next) => {
                 let lagged =
                     self.cursor
@@ -140,12 +134,13 @@ impl Receiver {
                 if let Some(lagged) = lagged {
                     return Err(RecvError::Lagged(lagged));
                 }
-                Ok(match self.not_by.clone() {
-                    None => self.filled(),
-                    Some(writer) => self.leave_out(&writer),
-                })
             }
         }
+        self.spin.earn(self.ready.front().map_or(0, Run::len));
+        Ok(match self.not_by.clone() {
+            None => self.filled(),
+            Some(writer) => self.leave_out(&writer),
+        })
     }
 
     /// Leaves out the changes of a writer, and says whether `ready` has others.

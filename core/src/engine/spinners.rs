@@ -13,9 +13,12 @@ const MICROS_PER_EVENT: usize = 4;
 /// The longest spin, in microseconds. A flood fills a batch in this time.
 const MAX_MICROS: usize = 80;
 
+/// A run of this many events suggests a flood, whose last batch may still be open.
+const LARGE_RUN: usize = 64;
+
 /// How long a receiver may spin. Spinning never costs much more than sleeping for each event would.
 ///
-/// The events that end a sleep earn nothing. Only later ones show that events come faster than a thread
+/// A few events that end a sleep earn nothing. Only later ones show that events come faster than a thread
 /// wakes up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SpinCredit {
@@ -35,10 +38,13 @@ impl SpinCredit {
         was_asleep
     }
 
+    /// Counts a run of events.
     pub(crate) fn earn(&mut self, events: usize) {
-        if *self != Self::ASLEEP {
-            let earned = events.saturating_mul(MICROS_PER_EVENT);
-            self.micros = earned.saturating_add(self.micros.into()).min(MAX_MICROS) as u8;
+        if events >= LARGE_RUN {
+            self.micros = MAX_MICROS as u8;
+        } else if *self != Self::ASLEEP {
+            let micros = usize::from(self.micros) + events * MICROS_PER_EVENT;
+            self.micros = micros.min(MAX_MICROS) as u8;
         }
     }
 
@@ -88,11 +94,18 @@ mod tests {
     #[test]
     fn only_events_after_a_wake_earn_a_spin() {
         let mut credit = SpinCredit::ASLEEP;
-        credit.earn(1_000);
+        credit.earn(LARGE_RUN - 1);
         assert!(credit.wake_up() && !credit.wake_up());
         assert_eq!(credit.left(), None);
         credit.earn(2);
         assert_eq!(credit.left(), Some(Duration::from_micros(8)));
+        credit.earn(LARGE_RUN - 1);
+        assert_eq!(credit.left(), Some(Duration::from_micros(80)));
+    }
+
+    #[test]
+    fn large_run_earns_a_spin_at_once() {
+        let mut credit = SpinCredit::ASLEEP;
         credit.earn(usize::MAX);
         assert_eq!(credit.left(), Some(Duration::from_micros(80)));
     }
