@@ -98,6 +98,16 @@ impl DispatcherParker {
         }
     }
 
+    /// Like [`notify`](Self::notify), for work that a blocked thread may wait for. That thread may be the
+    /// one that polls the dispatcher's task, so it is woken too. The dispatcher must not be absent.
+    pub(crate) fn rouse(&self) {
+        self.state.store(NOTIFIED, SeqCst);
+        if let Some(task) = self.task.take() {
+            task.wake();
+        }
+        self.unpark();
+    }
+
     /// Leaves work to the dispatcher, which looks for it soon. Wakes it only if it is parked;
     /// otherwise this is a load, and once per poll an exchange.
     pub(crate) fn ask(&self) {
@@ -112,9 +122,13 @@ impl DispatcherParker {
     }
 
     fn wake(&self) {
-        if let Some(task) = self.task.take() {
-            return task.wake();
+        match self.task.take() {
+            Some(task) => task.wake(),
+            None => self.unpark(),
         }
+    }
+
+    fn unpark(&self) {
         let thread = self.thread.lock().clone();
         if let Some(thread) = thread {
             thread.unpark();

@@ -106,9 +106,14 @@ impl Engine {
         }
         match outcome {
             StepOutcome::Idle | StepOutcome::Last => Left::Nothing,
-            StepOutcome::More if wakes_receiver && self.config.inline_dispatch => Left::ToReceiver,
+            StepOutcome::More if wakes_receiver && self.may_leave_to_receiver() => Left::ToReceiver,
             StepOutcome::More => Left::More,
         }
+    }
+
+    /// A woken receiver may be slow, so a revision that a thread waits for is not left to it.
+    fn may_leave_to_receiver(&self) -> bool {
+        self.config.inline_dispatch && !self.waiters.any_up_to(self.revisions.published())
     }
 
     /// Takes one step on the publisher's thread or a receiver's, and hands costly wakes over to the
@@ -117,7 +122,7 @@ impl Engine {
         let outcome = self.try_step(deferred)?;
         if !self.parker.is_absent() && !deferred.wakes.wake_while_cheap() {
             self.handed_over.lock().append(&mut deferred.wakes);
-            self.parker.notify();
+            self.parker.rouse();
             if self.ended().is_some() {
                 // The dispatcher may be gone.
                 deferred.wakes.append(&mut self.handed_over.lock());
@@ -166,10 +171,13 @@ impl Engine {
         let Some(longest) = credit.left() else {
             return false;
         };
+        let start = sync::now();
+        if deadline.is_some_and(|deadline| deadline <= start) {
+            return false;
+        }
         let Some(turn) = self.spinners.begin() else {
             return false;
         };
-        let start = sync::now();
         let end = deadline.map_or(start + longest, |deadline| deadline.min(start + longest));
         let has_events = || self.ingress.has_batch() || !queue.is_idle();
         let (mut until, mut published) = (start, None);
@@ -187,5 +195,92 @@ impl Engine {
         drop(turn);
         credit.spend(sync::now().saturating_duration_since(start));
         found || self.dispatch_left()
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::task::Waker;
+    use std::thread;
+
+    use super::*;
+    use crate::{Builder, Change, Hub, Publisher, Watcher};
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    /// A watcher whose task waits for an event.
+    fn waiting(hub: &Hub) -> Watcher {
+        let mut watcher = hub.watch("k").unwrap();
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(watcher.poll_recv(&mut cx).is_pending());
+        watcher
+    }
+
+    /// Leaves this many events to a dispatcher that never looks for them.
+    fn leave(engine: &Engine, publisher: &mut Publisher, key: &'static str, events: usize) {
+        engine.parker.adopt();
+        let _dispatching = engine.dispatch.lock();
+        for _ in 0..events {
+            publisher.publish(Change::put(key, "v")).unwrap();
+        }
+    }
+
+    #[test]
+    fn handed_over_wake_reaches_the_dispatchers_blocked_thread() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let _crowd: Vec<_> = (0..300).map(|_| waiting(&hub)).collect();
+        let cx = Context::from_waker(Waker::noop());
+        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        // The end of a scoped thread would wake this one.
+        let has_waited = Barrier::new(2);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while !hub.engine.waiters.any_up_to(1) {
+                    thread::yield_now();
+                }
+                // By now the other thread has most likely parked.
+                thread::sleep(Duration::from_millis(20));
+                publisher.publish(Change::put("k", "v")).unwrap();
+                has_waited.wait();
+            });
+            let start = Instant::now();
+            let waited = hub.wait_for(1, LONG);
+            has_waited.wait();
+            waited.unwrap();
+            assert!(start.elapsed() < LONG, "only the timeout woke it");
+        });
+    }
+
+    #[test]
+    fn dispatcher_leaves_no_awaited_revision_to_receivers() {
+        let left_after_a_wake = |is_waited_for| {
+            let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+            let _watcher = waiting(&hub);
+            leave(&hub.engine, &mut publisher, "k", 600);
+            if is_waited_for {
+                hub.engine.request_dispatch(600);
+            }
+            hub.engine.dispatcher_step(&mut Deferred::default())
+        };
+        assert!(left_after_a_wake(false) == Left::ToReceiver);
+        assert!(left_after_a_wake(true) == Left::More);
+    }
+
+    #[test]
+    fn receiver_stops_dispatching_at_its_deadline() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let mut watcher = hub.watch("k").unwrap();
+        let _other = hub.watch("other").unwrap();
+        // It earns the longest spin.
+        assert!(watcher.try_recv().is_err());
+        for _ in 0..20 {
+            publisher.publish(Change::put("k", "v")).unwrap();
+            watcher.try_recv().unwrap();
+        }
+        leave(&hub.engine, &mut publisher, "other", 1_000);
+        assert!(watcher.recv_timeout(Duration::ZERO).is_err());
+        assert!(hub.engine.ingress.has_batch(), "it has dispatched two");
     }
 }

@@ -401,7 +401,7 @@ impl Sender {
                 // Another thread dispatches, and may have looked at the ingress before the message
                 // came. Without a dispatcher there is no thread to notify.
                 None if engine.parker.is_absent() => return engine.drain(),
-                None if engine.waiters.any_up_to(self.last) => return engine.parker.notify(),
+                None if engine.waiters.any_up_to(self.last) => return engine.parker.rouse(),
                 None => return self.leave(),
             }
         }
