@@ -67,4 +67,9 @@ impl Config {
     pub(crate) fn keeps_history(&self) -> bool {
         self.history_events > 0
     }
+
+    /// Whether a watcher can catch up from the history after a full ingress was dispatched at once.
+    pub(crate) fn history_absorbs_bursts(&self) -> bool {
+        self.history_events >= self.ingress_capacity
+    }
 }

@@ -96,6 +96,7 @@ impl Engine {
             });
         }
         let (mut queued, mut runs, mut awaited) = (0, 0, 0);
+        let mut is_urgent = !self.config.history_absorbs_bursts();
         let mut cancelled = Vec::new();
         for (watcher, picking) in state.matched.drain(..) {
             state.slot_marks[watcher as usize] = 0;
@@ -104,6 +105,7 @@ impl Engine {
             queued += enqueued.queued;
             runs += usize::from(enqueued.queued > 0);
             awaited += usize::from(enqueued.awaited);
+            is_urgent |= queue.overflow == Overflow::Cancel;
             deferred.wakes.push(enqueued.waiter);
             if let Some(revision) = enqueued.overflowed {
                 if queue.overflow == Overflow::Cancel {
@@ -117,7 +119,11 @@ impl Engine {
             }
         }
         drop(registry);
-        self.hints.count_runs(runs, awaited);
+        if is_urgent {
+            self.hints.count_urgent();
+        } else {
+            self.hints.count_runs(runs, awaited);
+        }
         self.counters.queued_events.add_unshared(queued);
         self.counters.cancelled.add_unshared(cancelled.len());
         for (watcher, id) in cancelled {

@@ -60,6 +60,12 @@ impl Hints {
         });
     }
 
+    /// Counts a segment for a watcher that loses events if its queue overflows. Large segments could
+    /// cause that, however busy the watchers are. The dispatch lock must be held.
+    pub(crate) fn count_urgent(&self) {
+        update(&self.unawaited, |_| 0);
+    }
+
     /// Whether watchers have waited for the latest events. If not, dispatching sooner gains little.
     pub(crate) fn are_awaited(&self) -> bool {
         self.unawaited.load(Relaxed) < PATIENCE
@@ -76,9 +82,30 @@ fn update(hint: &AtomicUsize, change: impl FnOnce(usize) -> usize) {
     }
 }
 
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Builder, Change, Overflow, WatchOptions};
+
+    #[test]
+    fn events_stay_awaited_where_an_overflow_loses_them() {
+        let are_awaited = |history, overflow| {
+            let built = Builder::new().history_events(history).build();
+            let (mut publisher, hub, _dispatcher) = built.unwrap();
+            let options = WatchOptions::new().overflow(overflow);
+            let _busy: Vec<_> = (0..100).map(|_| hub.watch("k").unwrap()).collect();
+            let _tested = hub.watch_with("k", options).unwrap();
+            for _ in 0..2 * PATIENCE {
+                publisher.publish(Change::put("k", "v")).unwrap();
+            }
+            hub.engine.hints.are_awaited()
+        };
+        assert!(!are_awaited(65_536, Overflow::CatchUp));
+        assert!(are_awaited(65_536, Overflow::Cancel));
+        assert!(are_awaited(0, Overflow::CatchUp));
+        assert!(are_awaited(100, Overflow::CatchUp));
+    }
 
     #[test]
     fn events_are_awaited_until_most_watchers_are_busy() {
