@@ -66,7 +66,7 @@ impl Pace {
     /// In a flood it asks once in [`FLOOD`] events: reading the clock takes a third of a publish.
     #[inline(always)]
     pub(crate) fn count(&mut self, wanted: usize) -> bool {
-        self.events += wanted;
+        self.events = self.events.saturating_add(wanted);
         self.has_wanted |= wanted > 0;
         !self.is_flood() || self.events >= FLOOD
     }
@@ -100,7 +100,8 @@ impl Pace {
     pub(crate) fn dispatched(&mut self, start: Instant, end: Instant) {
         if mem::take(&mut self.has_wanted) {
             let took = end.saturating_duration_since(start);
-            self.rested = self.rested.max(start) + 2 * took + GATHER;
+            // A dispatch that the publisher could not leave to others adds no debt beyond its own rest.
+            self.rested = self.rested.clamp(start, start + CREDIT) + 2 * took + GATHER;
         }
     }
 }
@@ -182,6 +183,25 @@ mod tests {
         publisher.events(1, 7 * MICRO);
         publisher.takes = 3 * MICRO;
         assert_eq!(publisher.events(100, 7 * MICRO), (100, Duration::ZERO));
+    }
+
+    #[test]
+    fn forced_dispatches_pile_up_no_rest() {
+        let mut publisher = Publisher::new(MICRO);
+        // The ingress is full, a thread waits for each revision, or no dispatcher runs yet.
+        for _ in 0..100_000 {
+            let start = publisher.now;
+            publisher.now += MICRO;
+            publisher.pace.count(1);
+            publisher.pace.dispatched(start, publisher.now);
+        }
+        assert_eq!(publisher.events(10, DENSE).0, 10);
+    }
+
+    #[test]
+    fn count_of_events_never_overflows() {
+        let mut pace = Pace::new(Instant::now());
+        assert!(pace.count(usize::MAX) && pace.count(1));
     }
 
     #[test]
