@@ -65,6 +65,8 @@ const CHEAP_TASKS: usize = if sync::IN_CHECKER { 2 } else { 256 };
 const FIRST_WAKES: Duration = Duration::from_micros(8);
 /// If wakers take longer than this on average, each of them wakes a thread, as in `block_on`.
 const CHEAP_WAKE: Duration = Duration::from_nanos(500);
+/// The most wakes between two reads of the clock. All of them may be slow.
+const WAKES_PER_CHECK: usize = 16;
 
 /// Waiters to be woken once every guard was dropped: with [`wake_all`](Self::wake_all), or else by
 /// the drop, so that none waits for ever after a panic.
@@ -103,7 +105,7 @@ impl Wakes {
             let count = next.min(self.0.len());
             self.0.drain(..count).for_each(Waiter::wake);
             end += CHEAP_WAKE * count as u32;
-            next *= 2;
+            next = WAKES_PER_CHECK.min(2 * next);
         }
         self.0.is_empty()
     }
@@ -177,5 +179,13 @@ mod tests {
         let mut slow = wakes(100, || Waiter::Task(Arc::new(Slow).into()));
         assert!(!slow.wake_while_cheap());
         assert!(slow.len() >= 98);
+        // Quick wakers before them earn no long run of slow ones.
+        for _ in 0..20 {
+            let mut mixed = wakes(62, || Waiter::Task(Waker::noop().clone()));
+            mixed.append(&mut wakes(64, || Waiter::Task(Arc::new(Slow).into())));
+            assert!(!mixed.wake_while_cheap());
+            assert!(mixed.len() >= 64 - 16);
+            mixed.0.clear();
+        }
     }
 }
