@@ -70,7 +70,13 @@ impl Spinners {
     pub(crate) fn new() -> Self {
         static CORES: LazyLock<usize> =
             LazyLock::new(|| thread::available_parallelism().map_or(1, NonZeroUsize::get));
-        Self(AtomicUsize::new((*CORES / 2).max(1)))
+        // Tests spin on any machine.
+        Self::for_cores(if cfg!(test) { 2 } else { *CORES })
+    }
+
+    /// None spins on a single core, where the publisher could not run meanwhile.
+    fn for_cores(cores: usize) -> Self {
+        Self(AtomicUsize::new(cores / 2))
     }
 
     pub(crate) fn begin(&self) -> Option<Turn<'_>> {
@@ -90,6 +96,16 @@ impl Drop for Turn<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn at_most_half_of_the_cores_spin() {
+        let turns = |cores| {
+            let spinners = Spinners::for_cores(cores);
+            let turns: Vec<_> = std::iter::from_fn(|| spinners.begin()).collect();
+            turns.len()
+        };
+        assert_eq!([1, 2, 3, 8].map(turns), [0, 1, 1, 4]);
+    }
 
     #[test]
     fn only_events_after_a_wake_earn_a_spin() {
