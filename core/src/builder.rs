@@ -263,8 +263,9 @@ impl Builder {
     /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the
     /// dispatcher, and publishing continues until the ingress is full.
     ///
-    /// Dispatching takes less than half of the publisher's time. Above about 250,000 events per second, a
-    /// blocking watcher spins between events instead of sleeping. At most half of the cores spin.
+    /// Dispatching takes less than half of the publisher's time, unless the ingress is full, a thread waits
+    /// for the revision, or no dispatcher runs. Above about 250,000 events per second, a blocking watcher
+    /// spins between events instead of sleeping. At most half of the cores spin.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -6,10 +6,10 @@
 //! `revisions` and `waiters` tell how far dispatching is.
 //!
 //! A thread takes locks in this order: dispatch, registry, then one of: history, a queue, the
-//! ingress' open batch, revision waiters. Between claiming and publishing a revision the publisher
-//! takes no lock but the open batch's, and waits for no other thread. No user code runs under a
-//! lock: wakers, replay sources, `tracing` and drops of the store's bytes run after every guard was
-//! dropped ([`Deferred`](deferred::Deferred)).
+//! ingress' open batch and then its spare memory, revision waiters. Between claiming and publishing a
+//! revision the publisher takes no lock but the ingress', and waits for no other thread. No user code
+//! runs under a lock: wakers, replay sources, `tracing` and drops of the store's bytes run after every
+//! guard was dropped ([`Deferred`](deferred::Deferred)).
 
 pub(crate) mod catch_up;
 pub(crate) mod chunk;

@@ -28,9 +28,9 @@
 //! [`publish`](crate::Publisher::publish) waits only while the ingress is full, which happens when the
 //! dispatcher falls behind.
 //!
-//! A publish often dispatches its own events and wakes one or two watchers, because that is faster than
-//! waking the dispatcher's thread. A receive can do the same for other watchers. **Wakers therefore run
-//! inside `publish` and inside receives, and must return promptly.**
+//! A publish often dispatches its own events and wakes up to two threads and 256 tasks, because that is
+//! faster than waking the dispatcher's thread. A receive can do the same for other watchers. **Wakers
+//! therefore run inside `publish` and inside receives, and must return promptly.**
 //!
 //! Dispatching can take a while if many watchers match. To keep it off the commit path, set
 //! [`Builder::inline_dispatch(false)`](crate::Builder::inline_dispatch). The dispatcher's thread then

@@ -73,21 +73,22 @@ fn end(watcher: &mut Watcher) -> Option<EndReason> {
     }
 }
 
-/// With more than two watchers to wake, the publisher leaves that to the dispatcher.
+/// With more than 256 tasks to wake, the publisher leaves that to the dispatcher.
 #[::tokio::test]
 async fn reliable_watchers_are_woken_when_the_task_is_dropped_before_it_wakes_them() {
     let (mut publisher, hub, dispatcher) = Builder::new().build().unwrap();
     let mut task = Box::pin(dispatcher.run_async());
     assert!(futures::poll!(task.as_mut()).is_pending());
     let (woken, waker) = CountingWaker::pair();
-    let mut watchers = [(); 3].map(|()| hub.watch("k").unwrap());
+    let mut watchers = [(); 257].map(|()| hub.watch("k").unwrap());
     for watcher in &mut watchers {
         let polled = watcher.poll_recv(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
     }
     publisher.publish(put("k")).unwrap();
+    assert_eq!(woken.calls(), 0, "the wakes are handed over");
     drop(task);
-    assert_eq!(woken.calls(), 3);
+    assert_eq!(woken.calls(), 257);
     for watcher in &mut watchers {
         assert_eq!(watcher.try_recv().unwrap().revision(), 1);
         assert_eq!(end(watcher), Some(EndReason::Failed));
