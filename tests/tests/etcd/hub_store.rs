@@ -194,6 +194,16 @@ fn never_answers_from_a_stale_mirror() {
 }
 
 #[test]
+fn cancels_a_watch_of_unfollowed_keys() {
+    in_time(|| {
+        let builder = Builder::new().followed_keys(Selector::prefix("app/"));
+        let (_publisher, hub) = builder.spawn().unwrap();
+        let (_runtime, etcdctl) = serve(Etcd::for_hub(hub));
+        assert_has(&etcdctl.fail(&["watch", "other"]), "does not follow");
+    });
+}
+
+#[test]
 fn bare_hub_serves_only_watches() {
     in_time(|| {
         let (mut publisher, hub) = Builder::new().spawn().unwrap();

@@ -179,6 +179,10 @@ impl<H: Host> WatchStream<H> {
             Err(WatchError::Closed(EndReason::SourceReset)) => self.create_later(request),
             Err(WatchError::TooManyWatchers { .. }) => Err(RequestError::ServerFull),
             Err(WatchError::EmptyRange { .. }) => Err(RequestError::EmptyWatch),
+            Err(error @ WatchError::NotFollowed) => {
+                self.refuse(format!("kvwatch: {error}"));
+                Ok(())
+            }
             Err(_) => Err(RequestError::Stopped),
         }
     }
