@@ -32,7 +32,7 @@
 /** @typedef {"connecting" | "live" | "paused"} Status */
 
 /**
- * @typedef {object} Options Selectors form a union. Without one, the watch has every key.
+ * @typedef {object} Options Selectors form a union. Without one, the watch has every permitted key.
  * @property {Bytes | Bytes[]} [key]
  * @property {Bytes | Bytes[]} [prefix]
  * @property {{ from: Bytes, to?: Bytes }} [range] From a key up to, but not including, another.
@@ -88,6 +88,7 @@ export async function* watch(url, options = {}) {
   }
   endpoint.pathname = endpoint.pathname.replace(/\/?$/, "/v1/watch");
   const page = options.background ? undefined : globalThis.document;
+  /** @type {Session} */
   const session = { after: options.after, query: encodeQuery(options), failures: 0, wasDenied: false };
   for (;;) {
     if (page?.hidden && !signal?.aborted) {
@@ -123,7 +124,10 @@ export async function* watch(url, options = {}) {
   }
 }
 
-/** @typedef {{ after: string | undefined, query: string, failures: number, wasDenied: boolean }} Session */
+/**
+ * `keys` are those that the server has chosen, and `missed` is the reason of a reset that is still to be reported.
+ * @typedef {{ after?: string, keys?: string, missed?: string, query: string, failures: number, wasDenied: boolean }} Session
+ */
 
 /** @type {(error: RefusedError, options: Options, session: Session) => boolean} */
 function canRetry({ status }, options, session) {
@@ -152,12 +156,18 @@ async function* follow(endpoint, options, session, connection) {
   };
   const token = typeof options.token === "function" ? await options.token() : options.token;
   const reader = await inTime(request(endpoint, { ...options, token, signal: connection.signal }, session));
-  const assemble = assembler();
+  const assemble = assembler(session, options.state === true);
   for await (const message of messages(() => inTime(reader.read()))) {
     connection.signal.throwIfAborted();
     if (message.name === "hello") {
-      [patience, silence] = [2 * JSON.parse(message.data).heartbeat, "the server has missed two heartbeats"];
+      const { heartbeat, keys = session.keys } = JSON.parse(message.data);
+      [patience, silence] = [2 * heartbeat, "the server has missed two heartbeats"];
       session.wasDenied = false;
+      if (keys !== (session.keys ??= keys)) {
+        // A bookmark is valid only for the keys that it came with.
+        Object.assign(session, { keys, after: undefined, missed: "other_keys" });
+        throw new Error("the server permits other keys now");
+      }
       options.onStatus?.("live");
     } else if (message.name === "end") {
       throw new Error(`the server has ended the stream: ${JSON.parse(message.data).reason}`);
@@ -166,7 +176,7 @@ async function* follow(endpoint, options, session, connection) {
     if (update) {
       // A server that fails after each hello must not be hammered.
       session.failures = message.name === "hello" ? Math.min(session.failures, 2) : 0;
-      session.after = update.bookmark;
+      [session.after, session.missed] = [update.bookmark, undefined];
       yield update;
     }
   }
@@ -247,13 +257,14 @@ async function* messages(read) {
  *
  * A reset waits for the bookmark that follows it. A consumer that reloads its data then misses nothing, even if the
  * connection ends in between.
+ * @param {Session} session
+ * @param {boolean} hasState
  * @returns {(message: Message) => Update | undefined}
  */
-function assembler() {
+function assembler(session, hasState) {
   /** @type {any[]} */
   let parts = [];
-  /** @type {string | undefined} */
-  let reason;
+  let reason = session.missed;
   const take = () => parts.splice(0).flat().map(decodeChange);
   return ({ name, id: bookmark, data }) => {
     switch (name) {
@@ -271,9 +282,11 @@ function assembler() {
         parts.push(changes);
         return bookmark ? { type: "changes", bookmark, revision, changes: take() } : undefined;
       }
-      case "lagged":
-        // A lag without an id heals: the next transaction has the net effect.
-        return bookmark ? { type: "reset", bookmark, reason: "lagged" } : undefined;
+      case "lagged": {
+        // A lag without an id heals: the next transaction has the net effect, which is enough for a state.
+        const at = hasState ? undefined : (bookmark ?? session.after);
+        return at ? { type: "reset", bookmark: at, reason: "lagged" } : undefined;
+      }
       case "hello":
       case "progress": {
         if (!bookmark) {

@@ -66,13 +66,32 @@ test("joins characters and lines that arrive byte by byte", async (t) => {
 
 test("reports a reset only with the new start", async (t) => {
   const reset = hello() + event("reset", { reason: "other_epoch" }, "");
-  const lags = event("lagged", { heals: true }) + event("lagged", { heals: false }, "f-9");
-  const { url, afters } = await serve(t, cut(reset), stay(reset + event("progress", {}, "f-1") + lags));
+  const lag = event("lagged", { heals: false }, "f-9");
+  const { url, afters } = await serve(t, cut(reset), stay(reset + event("progress", {}, "f-1") + lag));
   assert.deepEqual(await take(2, watch(url, { after: "e-7" })), [
     { type: "reset", bookmark: "f-1", reason: "other_epoch" },
     { type: "reset", bookmark: "f-9", reason: "lagged" },
   ]);
   assert.deepEqual(afters(), ["e-7", "e-7"]);
+});
+
+test("reports merged changes, unless it follows the state", async (t) => {
+  const stream = stay(hello("e-1") + event("lagged", { heals: true }) + changes(5) + changes(6));
+  const { url } = await serve(t, stream, stream);
+  const heads = async (state) => (await take(3, watch(url, { state }))).map((it) => `${it.type} ${it.bookmark}`);
+  assert.deepEqual(await heads(false), ["progress e-1", "reset e-1", "changes e-5"]);
+  assert.deepEqual(await heads(true), ["progress e-1", "changes e-5", "changes e-6"]);
+});
+
+test("starts anew when the server chooses other keys", async (t) => {
+  const greet = (keys, id) => event("hello", { version: 1, heartbeat: 60_000, keys }, id);
+  const [first, other] = [cut(greet("key=a", "e-1")), stay(greet("key=b", "e-1"))];
+  const changing = await serve(t, first, other, stay(greet("key=b", "e-2")));
+  assert.deepEqual((await take(2, watch(changing.url)))[1], { type: "reset", bookmark: "e-2", reason: "other_keys" });
+  assert.deepEqual(changing.afters(), [null, "e-1", null]);
+
+  const { url } = await serve(t, first, other, stay(greet("key=b") + state(2) + event("progress", {}, "e-3")));
+  assert.deepEqual((await take(3, watch(url, { state: true }))).map(({ type }) => type), ["progress", "state", "progress"]);
 });
 
 test("retries after errors of a proxy and after silence", async (t) => {
