@@ -69,6 +69,8 @@ impl Endpoint {
         let tls = if is_tls {
             let name = ServerName::try_from(host.clone()).map_err(|_| invalid(form))?;
             Some((connector(ca)?, name))
+        } else if ca.is_some() {
+            return Err(invalid("it must start with https:// to use certificates"));
         } else {
             None
         };

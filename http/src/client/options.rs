@@ -117,7 +117,7 @@ impl HttpSource {
         self
     }
 
-    /// Trusts only the certificate authorities in this PEM text. Default: those of the system.
+    /// Trusts only the certificate authorities in this PEM text, and requires `https`. Default: those of the system.
     pub fn ca_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.ca = Some(pem.into());
         self
