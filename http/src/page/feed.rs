@@ -10,7 +10,7 @@
 //! | `refused` | why nothing comes | |
 //!
 //! An id is a [`Bookmark`]. A browser that comes back with it gets the changes since. If the store no longer
-//! has them, or is another one, the keys come again. Until `ready`, the browser keeps what it has.
+//! has them, or the server has restarted, the keys come again. Until `ready`, the browser keeps what it has.
 //!
 //! A browser that reads slowly is sent less, and delays only itself: changes stay in the watcher's queue or in
 //! the store's history, and one message is on its way at a time.

@@ -132,8 +132,8 @@ impl Encoder {
         self.close();
     }
 
-    pub(crate) fn end(&mut self, reason: &str) {
-        self.begin("end\nretry: 1000", None);
+    pub(crate) fn end(&mut self, reason: &str, at: Option<Bookmark>) {
+        self.begin("end\nretry: 1000", at);
         write!(self, r#""reason":"{reason}""#);
         self.close();
     }

@@ -237,7 +237,7 @@ impl Stream {
     }
 
     fn end(&mut self, reason: &str) {
-        self.out.end(reason);
+        self.out.end(reason, None);
         self.phase = Phase::Ended;
     }
 }

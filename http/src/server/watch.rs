@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use http::request::Parts;
-use kvwatch::{Hub, Lineage, Mirror, Selector, WatchError, WatchOptions, Watcher};
+use kvwatch::{Bookmark, Hub, Lineage, Mirror, Selector, WatchError, WatchOptions, Watcher};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -24,6 +24,8 @@ use crate::protocol::query::{Query, QueryError};
 
 const MAX_PARAMETER_BYTES: usize = 256 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits for the hub to reach its bookmark. Clients wait 10 seconds for `hello`.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a client tries to get hold of the oldest events, before it starts with the newest.
 const RESUME_ATTEMPTS: usize = 3;
 
@@ -48,7 +50,7 @@ pub(super) async fn watch(
     request: Request,
 ) -> Result<Response, Refusal> {
     let (parts, body) = request.into_parts();
-    let mut grant = (shared.authorize)(parts.clone()).await.map_err(|status| {
+    let grant = (shared.authorize)(parts.clone()).await.map_err(|status| {
         let message = "the server does not accept the request's credentials: send a valid token";
         Refusal::new(status, "denied", message)
     })?;
@@ -56,9 +58,7 @@ pub(super) async fn watch(
     let slot = Arc::clone(&shared.slots).try_acquire_owned();
     let slot = slot.map_err(|_| Refusal::busy("the server has too many streams: retry later"))?;
     let query = read_query(&parts, body).await?;
-    grant.lifetime = grant
-        .lifetime
-        .map(|it| it.saturating_sub(granted.elapsed()));
+    let body = shared.open(&parts, &query, (&grant, granted), slot).await?;
     let headers = [
         ("content-type", CONTENT_TYPE),
         // Caches must not replay the stream, and proxies must neither compress nor buffer it.
@@ -66,7 +66,7 @@ pub(super) async fn watch(
         ("x-accel-buffering", "no"),
         ("x-content-type-options", "nosniff"),
     ];
-    Ok((headers, shared.open(&parts, &query, &grant, slot)?).into_response())
+    Ok((headers, body).into_response())
 }
 
 async fn read_query(parts: &Parts, body: Body) -> Result<Query, Refusal> {
@@ -102,11 +102,11 @@ async fn read_query(parts: &Parts, body: Body) -> Result<Query, Refusal> {
 }
 
 impl Shared {
-    fn open(
+    async fn open(
         &self,
         request: &Parts,
         query: &Query,
-        grant: &Grant,
+        (grant, granted): (&Grant, Instant),
         slot: OwnedSemaphorePermit,
     ) -> Result<Body, Refusal> {
         let (hub, mirror) = (self.source)();
@@ -116,14 +116,14 @@ impl Shared {
             let message = "the server does not keep the state of all these keys: ask for fewer, or only for changes";
             return Err(Refusal::new(StatusCode::BAD_REQUEST, "no_state", message));
         }
+        let patience = self.heartbeat.min(CATCH_UP_TIMEOUT);
+        let reached = timeout(patience, reach(&hub, mirror.as_ref(), query.after));
+        if reached.await.is_err() {
+            return Ok(only_end("behind", query.after));
+        }
         let started = match start(&hub, keys, query) {
             Ok(started) => started,
-            // An error status would stop a browser's `EventSource` for good.
-            Err(WatchError::Closed(reason)) => {
-                let mut end = Encoder::default();
-                end.end(name_of(reason));
-                return Ok(end.finish().into());
-            }
+            Err(WatchError::Closed(reason)) => return Ok(only_end(name_of(reason), query.after)),
             Err(error @ WatchError::TooManyWatchers { .. }) => return Err(Refusal::busy(error)),
             Err(error @ WatchError::NotFollowed) => {
                 return Err(Refusal::new(StatusCode::BAD_REQUEST, "not_followed", error));
@@ -146,7 +146,10 @@ impl Shared {
         };
         describe(&hub, &mut hello);
         let shutdown = self.shutdown.clone();
-        let timers = Timers::new(self.heartbeat, query.progress, grant.lifetime, shutdown);
+        let lifetime = grant
+            .lifetime
+            .map(|it| it.saturating_sub(granted.elapsed()));
+        let timers = Timers::new(self.heartbeat, query.progress, lifetime, shutdown);
         let (source, frames) = (
             (hub, mirror.filter(|_| query.state)),
             Arc::clone(&self.frames),
@@ -155,6 +158,30 @@ impl Shared {
             source, started, hello, timers, frames, slot,
         )))
     }
+}
+
+/// Waits until the server has reached a bookmark of its epoch, or its hub has ended.
+///
+/// A watch after a later revision would look live while it skips changes. It would also keep the hub of a relay from
+/// adopting the next epoch, which ends the streams of all clients.
+async fn reach(hub: &Hub, mirror: Option<&Mirror>, after: Option<Bookmark>) {
+    let is_ahead = |it: &Bookmark| it.epoch == hub.epoch() && it.revision > hub.revision();
+    let Some(Bookmark { revision, .. }) = after.filter(is_ahead) else {
+        return;
+    };
+    // A mirror may have read a state that its store has not published yet.
+    let state = mirror.and_then(Mirror::view).map(|view| view.revision());
+    if state < Some(revision) {
+        let _ended = hub.wait_for_async(revision).await;
+    }
+}
+
+/// Asks the client to come back. An error status would stop a browser's `EventSource` for good, and by the standard, a
+/// first event without an id would clear the client's position.
+fn only_end(reason: &str, position: Option<Bookmark>) -> Body {
+    let mut end = Encoder::default();
+    end.end(reason, position);
+    end.finish().into()
 }
 
 fn permitted_keys<'a>(

@@ -111,6 +111,23 @@ fn watchers_outlast_restarts_behind_a_relay() {
 }
 
 #[test]
+fn bookmark_from_the_future_resets_no_relay() {
+    let mut store = Store::new();
+    let mut server = Server::start(store.feed().public());
+    let client = server.connect();
+    let mut watcher = client.hub().watch("a").unwrap();
+    let relay = Server::start(Feed::relay(client).heartbeat(SOON).public());
+    let stranger = relay.source().resume(["1-99".parse().unwrap()]);
+    let stranger = stranger.connect_blocking().map(drop);
+    server.kill();
+    store.restart(store.state());
+    server.restart(store.feed().public());
+    store.put("a", "1");
+    assert_eq!(watcher.recv_timeout(HANG).unwrap().revision(), 1);
+    assert!(stranger.unwrap_err().to_string().contains("behind"));
+}
+
+#[test]
 fn missed_changes_are_a_lag() {
     let mut store = Store::new();
     let mut server = Server::start(store.feed().public());
@@ -328,6 +345,9 @@ fn verifies_the_certificate_of_the_server() {
         let error = untrusted.connect_blocking().unwrap_err();
         assert!(matches!(error, ClientError::Tls { .. }), "{error}");
     }
+    let plain = server.source().ca_certificates(own.cert.pem());
+    let error = plain.connect_blocking().unwrap_err();
+    assert!(matches!(error, ClientError::Url { .. }), "{error}");
     let pem = format!("\u{feff}{}", own.cert.pem().replace('\n', "\r\n"));
     let client = to("localhost")
         .ca_certificates(pem)

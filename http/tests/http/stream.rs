@@ -1,7 +1,10 @@
 //! The events that the router sends.
 
+use std::convert::Infallible;
+
 use kvwatch::mirror::Snapshot;
-use kvwatch::{Builder, Change, PrevValue};
+use kvwatch::{Builder, Change, Mirror, PrevValue};
+use kvwatch_http::Feed;
 use serde_json::json;
 
 use crate::server::{Events, HANG, SOON, Store, get};
@@ -79,6 +82,30 @@ async fn resets_a_bookmark_of_another_history() {
     events
         .expect(&["hello", "reset#", "state", "ready#1-1"])
         .await;
+}
+
+#[tokio::test]
+async fn accepts_only_bookmarks_that_it_has_reached() {
+    let mut store = Store::new();
+    let router = store.feed().heartbeat(SOON).public();
+    let mut events = Events::open(&router, "after=1-1").await;
+    assert_eq!(events.expect(&["end#1-1"]).await["reason"], "behind");
+    store.put("a", "1");
+    let mut events = Events::open(&router, "after=1-1").await;
+    events.expect(&["hello#1-1"]).await;
+}
+
+#[tokio::test]
+async fn accepts_a_state_ahead_of_its_hub() {
+    let (_publisher, hub) = Builder::new().epoch(1).spawn().unwrap();
+    let read = |_| Ok::<_, Infallible>(Snapshot::at(5));
+    let (mirror, mut driver) = Mirror::watch(&hub, "a", read).unwrap();
+    driver.step().unwrap();
+    let router = Feed::with_state(mirror).public();
+    let mut events = Events::open(&router, "key=a&state=true").await;
+    events.expect(&["hello", "ready#1-5"]).await;
+    let mut events = Events::open(&router, "key=a&after=1-5").await;
+    events.expect(&["hello#1-5"]).await;
 }
 
 #[tokio::test]
@@ -196,4 +223,7 @@ async fn ends_after_the_last_change_of_its_hub() {
         (&json!("shutdown"), None)
     );
     Events::open(&router, "").await.expect(&["end"]).await;
+    // By the standard, a first event without an id clears the position.
+    let mut events = Events::open(&router, "after=1-1").await;
+    events.expect(&["end#1-1"]).await;
 }
