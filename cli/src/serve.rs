@@ -21,7 +21,7 @@ use self::page::Served;
 use self::token::{HOW_TO_MAKE, Token};
 use crate::args::Serve;
 use crate::error::Error;
-use crate::source::{Mirrored, Retry, Source, Start};
+use crate::source::{Columns, Mirrored, Retry, Source, Start};
 use crate::stop::Stop;
 use crate::terminal::say;
 
@@ -55,6 +55,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
         stop: stop.clone(),
         routes,
     };
+    let columns = source.columns.clone();
     let first = server.publish(source, mirrored);
     let app = Router::new().fallback(move |request: Request| {
         let routes = current.borrow().clone();
@@ -66,7 +67,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     let serving = axum::serve(listener, app).with_graceful_shutdown(stop.clone().requested());
     let serving = tokio::spawn(serving.into_future());
     let _closed = writeln!(io::stdout(), "listening on http://{address}/");
-    stop.or(server.follow(first)).await.transpose()?;
+    stop.or(server.follow(first, columns)).await.transpose()?;
     let _ended = serving.await;
     Ok(())
 }
@@ -100,11 +101,16 @@ async fn bind(address: &str, has_token: bool) -> Result<(TcpListener, SocketAddr
 
 impl Server {
     /// Opens the source again whenever its hub has ended. Returns only errors.
-    async fn follow(&self, first: impl Future<Output = ()>) -> Result<(), Error> {
+    async fn follow(
+        &self,
+        first: impl Future<Output = ()>,
+        mut columns: Columns,
+    ) -> Result<(), Error> {
         first.await;
         loop {
             say("the source was restored or has failed: opening it again");
-            let source = Source::reopen(&self.args.keys, Start::default()).await?;
+            let source = Source::reopen(&self.args.keys, Start::default(), &columns).await?;
+            columns.clone_from(&source.columns);
             let mirrored = source.mirror(Retry::Always).await?;
             self.publish(source, mirrored).await;
         }

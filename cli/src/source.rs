@@ -1,5 +1,6 @@
 //! A hub for a SQLite file, an etcd cluster or a kvwatch server.
 
+mod columns;
 mod etcd;
 mod http;
 mod mirrored;
@@ -11,6 +12,7 @@ use kvwatch::{Bookmark, Hub, Selector};
 use kvwatch_etcd::source::{Cursor, SourceState};
 use kvwatch_sqlite::ReadOnlyDriver;
 
+pub(crate) use self::columns::Columns;
 pub(crate) use self::mirrored::{Mirrored, Retry};
 use crate::args::Keys;
 use crate::error::Error;
@@ -42,6 +44,7 @@ pub(crate) struct Source {
     pub(crate) selector: Selector,
     /// Whether values are rows of SQLite.
     pub(crate) has_rows: bool,
+    pub(crate) columns: Columns,
     driver: Driver,
 }
 
@@ -70,7 +73,12 @@ impl Source {
     }
 
     /// Opens a source again after its hub has ended. Waits while it is unavailable, as during a restore.
-    pub(crate) async fn reopen(keys: &Keys, start: Start) -> Result<Self, Error> {
+    /// Fails if it would show more than the earlier `columns`.
+    pub(crate) async fn reopen(
+        keys: &Keys,
+        start: Start,
+        columns: &Columns,
+    ) -> Result<Self, Error> {
         let mut said = String::new();
         loop {
             tokio::time::sleep(RETRY).await;
@@ -80,7 +88,8 @@ impl Source {
                     say(format_args!("waiting, because {reason}"));
                     said = reason;
                 }
-                opened => return opened,
+                Err(error) => return Err(error),
+                Ok(source) => return columns.check(&source.columns).map(|()| source),
             }
         }
     }

@@ -57,12 +57,14 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
             file.check_keys(&source.selector)?;
         }
         if let Break::Reopen = tail.follow(&source).await? {
+            let columns = source.columns.clone();
             drop(source);
             let start = Start {
                 after: tail.position,
                 is_durable,
             };
-            opened = tail.stop.or(Source::reopen(&args.keys, start)).await;
+            let reopened = Source::reopen(&args.keys, start, &columns);
+            opened = tail.stop.or(reopened).await;
         }
     }
     Ok(())

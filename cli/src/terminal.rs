@@ -38,7 +38,7 @@ pub(crate) fn say(message: impl Display) {
 /// Quotes a word for a command that the user may copy into a shell.
 pub(crate) fn quote(word: impl Display) -> String {
     let word = word.to_string();
-    let is_plain = |character: char| character.is_alphanumeric() || "_-./".contains(character);
+    let is_plain = |character: char| character.is_alphanumeric() || "_-./,".contains(character);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word,
         false => format!("'{}'", word.replace('\'', r"'\''")),

@@ -94,6 +94,8 @@ pub(crate) fn remove(args: &Remove) -> Result<(), Error> {
         watched.remove().map_err(explain)?;
         return print(&format!("{file}: removed all triggers and the log"));
     }
+    // A follower would show the tables as empty, for ever.
+    watched.check_unused().map_err(explain)?;
     let tables = args.tables.iter();
     let watched = tables.fold(watched, |watched, table| watched.unwatch_table(table));
     drop(watched.spawn().map_err(explain)?);

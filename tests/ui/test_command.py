@@ -8,7 +8,7 @@ import subprocess
 
 import httpx
 
-from processes import KVWATCH, CommandTest, eventually, free_port, is_listening
+from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port, is_listening
 
 
 class SqliteTest(CommandTest):
@@ -66,7 +66,8 @@ class SqliteTest(CommandTest):
         tail = self.tail(self.file)
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
         self.assertEqual(tail.json("row"), ({"id": 1, "name": "ann"},))
-        self.assertIn("stop it first", self.kvwatch("remove", self.file, status=1))
+        for tables in [[], ["--table", "settings"]]:
+            self.assertIn("stop it first", self.kvwatch("remove", self.file, *tables, status=1))
         self.assertEqual(tail.terminate(), 0)
         self.assertIn("still logged: users", self.kvwatch("remove", self.file, "--table", "settings"))
         # The read-only mode has no choice of columns.
@@ -99,6 +100,29 @@ class SqliteTest(CommandTest):
         self.assertEqual([tail.json("type")[0] for _ in range(4)], ["reset", "state", "ready", "put"])
         self.copy(self.directory / "backup", self.file)
         self.assertEqual([tail.json("type", "key") for _ in range(3)], [("reset", None), ("state", "settings/kept"), ("ready", None)])
+
+    def test_a_restore_reveals_no_further_columns(self):
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        self.kvwatch("install", self.file, "--table", "users")
+        self.copy(self.file, self.directory / "backup")
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        tail, server = self.tail(self.file, "--state"), self.serve(self.file, "--table", "users")
+        self.copy(self.directory / "backup", self.file)
+        for process in [tail, server]:
+            process.says("further columns of `users`.*--columns id,name")
+            self.assertEqual(process.wait(), 1)
+        self.assertNotIn("secret", "".join(tail.lines.queue))
+
+    def test_a_position_serves_one_command(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        line = [self.file, "--position", self.directory / "position"]
+        first = self.tail(*line)
+        for value in range(2):
+            self.assertIn("another `kvwatch tail`", self.kvwatch("tail", *line, status=1))
+            self.set("a", value)
+            first.line()
+        first.kill()
+        self.tail(*line)
 
     def test_a_terminal_gets_no_control_characters(self):
         reader, writer = pty.openpty()
@@ -142,6 +166,19 @@ class ServeTest(CommandTest):
                 received += reader.line()
             self.assertNotIn("secret", received)
         self.assertEqual([server.terminate(), *(reader.wait() for reader in readers)], [0, 0, 0])
+
+    def test_the_page_resumes_only_within_one_run(self):
+        self.kvwatch("install", self.file, "--table", "settings", "--table", "users")
+        # While it runs, the epoch stays.
+        self.tail(self.file)
+
+        def until(server, last, field):
+            with httpx.stream("GET", f"{server.url}/events", headers={"last-event-id": last}, timeout=LIMIT) as events:
+                return next(line.removeprefix(field) for line in events.iter_lines() if line.startswith(field))
+
+        last = until(self.serve(self.file, "--table", "settings"), "", "id: ")
+        wider = self.serve(self.file, "--table", "settings", "--table", "users")
+        self.assertEqual([until(wider, it, "event: ") for it in [last, f"{last}999"]], ["begin", "begin"])
 
     def test_a_relay_needs_the_token_and_resumes(self):
         self.kvwatch("install", self.file, "--table", "settings")

@@ -3,7 +3,7 @@
 use kvwatch::{Hub, Selector};
 use kvwatch_sqlite::{ReadOnly, RowKey, Watched, table};
 
-use super::{Driver, Source, Start};
+use super::{Columns, Driver, Source, Start};
 use crate::args::Keys;
 use crate::database::{Database, is_denied};
 use crate::error::Error;
@@ -31,6 +31,7 @@ pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
         hub,
         selector,
         has_rows: true,
+        columns: Columns::of(&database, &tables),
         driver,
     })
 }
@@ -74,9 +75,7 @@ fn read_only(
     if start.is_durable {
         return Err(format!("--position needs the log of changes: {remedy}").into());
     }
-    let mut watched = tables.iter().filter_map(|name| database.watched(name));
-    if let Some(table) = watched.find(|table| table.columns.is_some()) {
-        let name = &table.name;
+    if let Some(name) = Columns::of(database, tables).tables().next() {
         let reason = format!("the read-only mode would show the columns that `{name}` leaves out");
         return Err(format!("{reason}: {remedy}").into());
     }

@@ -1,6 +1,6 @@
 //! The file of `--position`: one JSON object, which is replaced at once.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,8 @@ use crate::source::Position;
 
 /// A longer file is no position.
 const MAX_BYTES: u64 = 4 << 20;
+
+const IN_USE: &str = "another `kvwatch tail` uses this file: stop it, or name a new file";
 
 /// Version 1 of the file. A later one has a field `version`, which this one refuses.
 #[derive(Deserialize, Serialize)]
@@ -34,6 +36,8 @@ type Keys = String;
 pub(super) struct PositionFile {
     path: PathBuf,
     stored: Option<(Position, Vec<Keys>)>,
+    /// The file at `path`, locked. Two commands would each skip the lines of the other.
+    held: Option<File>,
 }
 
 impl PositionFile {
@@ -42,7 +46,10 @@ impl PositionFile {
         let failed = |reason: &str| Error::from(format!("--position {}: {reason}", path.display()));
         // The file is replaced, which must happen neither to a link nor to a device.
         let target = path.canonicalize().unwrap_or_else(|_| path.clone());
-        if target.metadata().is_ok_and(|found| !found.is_file()) {
+        if target
+            .symlink_metadata()
+            .is_ok_and(|found| !found.is_file())
+        {
             return Err(failed("this is no regular file: name a new file"));
         }
         if let Err(error) = NamedTempFile::new_in(directory(&target)) {
@@ -52,7 +59,7 @@ impl PositionFile {
             );
             return Err(failed(&reason));
         }
-        let bytes = read(&target).map_err(|error| failed(&error.to_string()))?;
+        let (held, bytes) = read(&target).map_err(|error| failed(&error.to_string()))?;
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         let foreign = || failed("this is no position of `kvwatch tail`: name a new file");
         let stored = match bytes.trim_ascii() {
@@ -62,6 +69,7 @@ impl PositionFile {
         Ok(Self {
             path: target,
             stored,
+            held,
         })
     }
 
@@ -93,18 +101,29 @@ impl PositionFile {
                 .cursor
                 .map(|it| BASE64_STANDARD.encode(it.to_bytes())),
         };
-        let replace = || -> io::Result<()> {
+        let replace = || -> io::Result<File> {
             let mut file = NamedTempFile::new_in(directory(&self.path))?;
             file.write_all((serde_json::to_string(&stored)? + "\n").as_bytes())?;
             file.as_file().sync_all()?;
-            file.persist(&self.path)?;
+            lock(file.as_file())?;
+            let file = match self.held {
+                // Another command may have started without the file too.
+                None if cfg!(unix) => file.persist_noclobber(&self.path),
+                _ => file.persist(&self.path),
+            };
+            let file = file.map_err(|failed| match failed.error.kind() {
+                ErrorKind::AlreadyExists => io::Error::other(IN_USE),
+                _ => failed.error,
+            })?;
             // Without the first position, a restart would begin later. An old one only repeats lines.
             if cfg!(unix) && self.stored.is_none() {
                 File::open(directory(&self.path))?.sync_all()?;
             }
-            Ok(())
+            Ok(file)
         };
-        replace().map_err(|error| format!("--position {}: {error}", self.path.display()))?;
+        let file =
+            replace().map_err(|error| format!("--position {}: {error}", self.path.display()))?;
+        self.held = cfg!(unix).then_some(file);
         self.stored = Some((position, stored.keys));
         Ok(())
     }
@@ -115,13 +134,30 @@ fn directory(path: &Path) -> &Path {
     parent.unwrap_or(Path::new("."))
 }
 
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    match File::open(path) {
-        Ok(file) => file.take(MAX_BYTES).read_to_end(&mut bytes).map(|_| bytes),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(bytes),
-        Err(error) => Err(error),
+/// Only Unix replaces a file that is open, so only there does a command hold its file.
+fn lock(file: &File) -> io::Result<()> {
+    match cfg!(unix).then(|| file.try_lock()) {
+        Some(Err(TryLockError::WouldBlock)) => Err(io::Error::other(IN_USE)),
+        // Some file systems have no locks.
+        _ => Ok(()),
     }
+}
+
+/// Locks the file if it exists, and reads it.
+fn read(path: &Path) -> io::Result<(Option<File>, Vec<u8>)> {
+    let mut bytes = Vec::new();
+    let file = match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok((None, bytes)),
+        opened => opened?,
+    };
+    lock(&file)?;
+    // Its holder has just replaced it, and holds the new one.
+    #[cfg(unix)]
+    if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 0 {
+        return Err(io::Error::other(IN_USE));
+    }
+    (&file).take(MAX_BYTES).read_to_end(&mut bytes)?;
+    Ok((cfg!(unix).then_some(file), bytes))
 }
 
 fn parse(bytes: &[u8]) -> Option<(Position, Vec<Keys>)> {

@@ -203,6 +203,15 @@ impl Watched {
         Ok((hub, driver))
     }
 
+    /// Fails with [`InUse`](Error::InUse) while a program follows the database.
+    #[doc(hidden)]
+    pub fn check_unused(&self) -> Result<(), Error> {
+        file::in_transaction(&self.connection, |_| {
+            let is_alone = Followers::open(self.place.path())?.is_alone()?;
+            is_alone.then_some(()).ok_or(Error::InUse)
+        })
+    }
+
     /// Removes the log, the triggers and everything else that this crate has added to the database.
     ///
     /// # Errors
