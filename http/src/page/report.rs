@@ -5,11 +5,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kvwatch::{Selector, SelectorPart, Stats, WatcherId, WatcherStats};
+use kvwatch::{Selector, Stats, WatcherId, WatcherStats};
 use serde_json::{Value, json};
 
 use super::labels::{Client, Label, Labels};
-use super::rows::{begin, text};
 
 /// The seconds in the plot.
 const SECONDS: usize = 120;
@@ -19,9 +18,6 @@ const WATCHERS: usize = 100;
 
 /// The most watches in a report that have begun or ended.
 const TURNS: usize = 50;
-
-/// The most parts of a selector that the page shows.
-const PARTS: usize = 3;
 
 /// A watch, with a label unless the program itself has opened it.
 #[derive(Clone, Debug)]
@@ -110,7 +106,7 @@ impl Watch {
         let Some(label) = &self.label else {
             return ("internal".to_owned(), "this server".to_owned());
         };
-        if !visible.covers(&label.selector) {
+        if !visible.covers(&label.scope) {
             return ("other keys".to_owned(), String::new());
         }
         let client = match label.client {
@@ -118,30 +114,7 @@ impl Watch {
             Client::Remote(Some(address)) => address.to_string(),
             Client::Remote(None) => "a local client".to_owned(),
         };
-        (describe(&label.selector), client)
-    }
-}
-
-/// Writes a selector with one character for each byte, like a key.
-fn describe(selector: &Selector) -> String {
-    let key = |key: &[u8]| text(begin(key));
-    let parts = selector.parts().take(PARTS).map(|part| match part {
-        SelectorPart::Exact(exact) => key(exact),
-        SelectorPart::Prefix(prefix) => key(prefix) + "*",
-        // etcd's clients ask for a prefix as a range.
-        SelectorPart::Range([start @ .., low], [end @ .., high])
-            if start == end && low.checked_add(1) == Some(*high) =>
-        {
-            key(&[start, &[*low]].concat()) + "*"
-        }
-        SelectorPart::Range(start, end) => format!("{} .. {}", key(start), key(end)),
-        SelectorPart::FromKey(start) => key(start) + " ..",
-        _ => "all keys".to_owned(),
-    });
-    let parts = parts.collect::<Vec<_>>().join(", ");
-    match selector.parts().skip(PARTS).count() {
-        0 => parts,
-        more => format!("{parts} and {more} more"),
+        (label.keys.clone(), client)
     }
 }
 
