@@ -42,7 +42,7 @@ where
             if kind == Kind::Probe || is_grpc_health(&request) {
                 return self.health.call(request);
             }
-            // When that deadline passes, tonic responds with status 200.
+            // Nothing enforces the timeout while a request waits here. gRPC clients do that themselves.
             if kind != Kind::Grpc && request.headers().contains_key("grpc-timeout") {
                 return Box::pin(ready(Ok(unavailable())));
             }
