@@ -24,6 +24,8 @@ pub(crate) mod format;
 mod journal;
 mod open_error;
 mod options;
+#[cfg(test)]
+mod quota_tests;
 pub(crate) mod recovery;
 mod replay;
 pub(crate) mod scrub;

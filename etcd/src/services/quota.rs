@@ -22,7 +22,7 @@ pub(crate) struct Quota {
     pub(crate) partial_requests: Arc<PartialRequests>,
     pub(crate) answers: Arc<AnswerQuota>,
     pub(crate) store_turns: StoreTurns,
-    /// The disk space of the store at the last write that the quota checked. 0: unknown.
+    /// The least disk space that the quota has seen since the start, or since its last alarm. 0: unknown.
     pub(super) store_allocated: AtomicU64,
 }
 

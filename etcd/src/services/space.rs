@@ -14,6 +14,10 @@ use crate::wire::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 /// The bytes that a key takes besides its name and its value, as etcd counts them.
 const KEY_BYTES: usize = 256;
 
+/// A file that is full already may grow by the quota divided by this. Even with free pages it takes some new blocks:
+/// an allocator prefers a small gap at the end of the file to splitting a large one.
+const MARGIN: u64 = 8;
+
 /// The bytes that etcd counts for a lease.
 pub(super) const LEASE_BYTES: usize = 64;
 
@@ -71,15 +75,17 @@ impl<S: Store> Etcd<S> {
 
     /// Whether both the data and the disk space stay within the quota.
     ///
-    /// Disk space above the quota counts only when it grows. After a compaction, writes reuse it.
+    /// Disk space above the quota counts only when it grows by more than the [margin](MARGIN). After a compaction,
+    /// writes reuse it.
     async fn fits(&self, growth: u64, quota: u64) -> Result<bool, Status> {
         let size = self.store.size();
-        let before = self
-            .bounds
-            .quota
-            .store_allocated
-            .swap(size.allocated, Relaxed);
-        if before != 0 && size.allocated > before.max(quota) {
+        let known = &self.bounds.quota.store_allocated;
+        let least = match known.load(Relaxed) {
+            0 => size.allocated,
+            before => before.min(size.allocated),
+        };
+        known.store(least, Relaxed);
+        if size.allocated > quota.max(least.saturating_add(quota / MARGIN)) {
             return Ok(false);
         }
         let fits = |used: u64| used.saturating_add(growth) < quota;

@@ -42,6 +42,10 @@ use crate::error::{AnyError, catch};
 /// How long a commit may remove rows that compactions left. Writes wait meanwhile.
 const CLEANING_TIME: Duration = Duration::from_millis(5);
 
+/// The bytes that a compaction must remove to get a checkpoint of its own. redb reuses their pages only after one,
+/// and until then writes make the file grow.
+const RELEASE_BYTES: u64 = 1024 * 1024;
+
 /// The bytes in memory after which a commit takes no further operation. Small requests can have large
 /// effects: a put that keeps its key's value writes that value again.
 const COMMIT_BYTES: usize = 16 * 1024 * 1024;
@@ -68,6 +72,8 @@ pub(crate) struct Writer {
     cleaning: Cleaning,
     /// The file may hold rows that a compaction left.
     needs_cleaning: bool,
+    /// The bytes of the rows that were removed since the last checkpoint.
+    unreleased: u64,
     /// The last commit was of one operation, and quick.
     pub(crate) last_was_quick: bool,
     /// Something may be in one of the files and not in the other: an error now breaks the writer.
@@ -105,6 +111,7 @@ impl Writer {
             state,
             cleaning: Cleaning::default(),
             needs_cleaning: true,
+            unreleased: 0,
             last_was_quick: false,
             is_half_way: false,
             is_broken: false,
@@ -129,9 +136,18 @@ impl Writer {
         self.last_was_quick && !self.needs_maintenance()
     }
 
-    /// Whether there is work that no operation asked for: rows to remove, or a full journal.
+    /// Whether there is work that no operation asked for: rows to remove, or a checkpoint.
     fn needs_maintenance(&self) -> bool {
-        self.needs_cleaning || self.journal.is_full()
+        self.needs_cleaning || self.needs_checkpoint()
+    }
+
+    fn needs_checkpoint(&self) -> bool {
+        self.journal.is_full() || self.needs_release()
+    }
+
+    /// Whether a compaction is done, but its space cannot be reused yet.
+    fn needs_release(&self) -> bool {
+        !self.needs_cleaning && self.unreleased >= RELEASE_BYTES
     }
 
     /// How long the writer has nothing to do without an operation. Then it needs an empty commit.
@@ -187,7 +203,7 @@ impl Writer {
     fn prepare(&mut self) -> Result<(), StoreError> {
         let was_full = self.state.is_full();
         self.check_space(was_full)?;
-        if self.journal.is_full() {
+        if self.needs_checkpoint() {
             self.is_half_way = true;
             let start = Instant::now();
             checkpoint(&self.database, &mut self.journal).map_err(|error| error.1)?;
@@ -196,6 +212,11 @@ impl Writer {
                 .commits
                 .observe(start.elapsed().as_secs_f64());
             self.is_half_way = false;
+            self.unreleased = 0;
+            if !self.needs_cleaning {
+                // The commit may fail, and then no other one follows.
+                self.state.set_cleaning(false);
+            }
             self.check_space(was_full)?;
         }
         if was_full {
@@ -254,7 +275,8 @@ impl Writer {
         self.record(outcome.commit, std::mem::take(&mut outcome.rows));
         self.cleaning = cleaning;
         self.needs_cleaning = !is_clean;
-        self.state.set_cleaning(!is_clean);
+        self.unreleased += removed;
+        self.state.set_cleaning(!is_clean || self.needs_release());
         if let Err(error) = self.announce(outcome) {
             // The operations are durable and readable, whatever became of the watches.
             self.fail(&*error);

@@ -114,7 +114,7 @@ impl WriterState {
         });
     }
 
-    /// Waits until no compaction has rows to remove, or nothing can be removed for now.
+    /// Waits until the space of all compactions is free, or nothing can be removed for now.
     pub(crate) async fn cleaned(&self) {
         let mut is_cleaning = self.is_cleaning.subscribe();
         let mut condition = self.condition.subscribe();
