@@ -46,7 +46,9 @@ quick: ## the unit and doc tests of the library; needs only Rust
 .PHONY: test
 test: models test-workspace ## every test; installs the Debian packages they need if they are missing
 
+# An incremental build from scratch takes a quarter longer.
 .PHONY: test-workspace
+test-workspace: export CARGO_INCREMENTAL ?= 0
 test-workspace: packages python rust-client
 	RUST_TEST_THREADS=$(TEST_THREADS) $(TEST) $(LIMITED) --no-fail-fast
 
