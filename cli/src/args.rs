@@ -20,14 +20,14 @@ pub(crate) enum Command {
     /// Serve keys and their changes over HTTP, with a live page
     #[command(after_help = CREDENTIALS)]
     Serve(Serve),
-    /// Add triggers and a log to a SQLite file, so that no change is missed
+    /// Add triggers and a log to a SQLite file, so that followers get each change and can resume
     Install(Install),
     /// Show the tables of a SQLite file, and which of them have triggers
     Status {
         /// The database
         file: PathBuf,
     },
-    /// Remove the triggers and the log from a SQLite file
+    /// Remove the triggers from a SQLite file, and discard its log and its choices of columns
     Remove(Remove),
 }
 

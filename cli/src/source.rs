@@ -99,6 +99,29 @@ impl Source {
         matches!(self.driver, Driver::Etcd(_) | Driver::Http(_))
     }
 
+    /// Returns the possible causes of changes that the source cannot deliver. The hub does not tell them apart.
+    pub(crate) fn why_removed(&self) -> &'static str {
+        match self.driver {
+            Driver::Log(_) => {
+                "the schema or the triggers changed, or the changes exceeded the limits of the log"
+            }
+            Driver::ReadOnly(_) => "the output was too slow",
+            Driver::Etcd(_) => "etcd has compacted them, or the output was too slow",
+            Driver::Http(_) => "the server does not have them, or the output was too slow",
+        }
+    }
+
+    /// Returns the possible causes of a position that is no part of the source's history.
+    pub(crate) fn why_diverged(&self) -> &'static str {
+        match self.driver {
+            Driver::Log(_) | Driver::ReadOnly(_) => {
+                "the database was restored or replaced, or its log was removed"
+            }
+            Driver::Etcd(_) => "etcd has compacted them, or was restored or replaced",
+            Driver::Http(_) => "the server has restarted, or its source was restored or replaced",
+        }
+    }
+
     /// Completes a bookmark of the hub.
     pub(crate) fn position(&self, bookmark: Bookmark) -> Position {
         let cursor = match &self.driver {

@@ -2,6 +2,7 @@
 
 mod lines;
 mod position;
+mod stdout;
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -39,6 +40,10 @@ struct Tail {
 }
 
 pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
+    if args.position.is_some() && stdout::is_discarded() {
+        let reason = "the output is closed or /dev/null, so --position would skip changes";
+        return Err(format!("{reason}: send the output to a file or a pipe").into());
+    }
     let file = args.position.map(PositionFile::open).transpose()?;
     let after = file.as_ref().and_then(PositionFile::position);
     let is_durable = file.is_some();
@@ -52,6 +57,9 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
         has_state: args.state,
         stop,
     };
+    if let Some(Ok(_)) = opened {
+        tail.lines.start(is_durable)?;
+    }
     while let Some(source) = opened.take().transpose()? {
         if let Some(file) = &tail.file {
             file.check_keys(&source.selector)?;
@@ -98,11 +106,9 @@ impl Tail {
                     self.print(source, watcher, first).await?
                 }
                 Err(WatchError::Closed(_)) => Break::Reopen,
-                Err(WatchError::Compacted { .. }) => {
-                    Break::Gap(missing("the source no longer has them"))
-                }
+                Err(WatchError::Compacted { .. }) => Break::Gap(missing(source.why_removed())),
                 Err(WatchError::OtherEpoch { .. } | WatchError::RolledBack { .. }) => {
-                    Break::Gap(missing("the source was restored or replaced"))
+                    Break::Gap(missing(source.why_diverged()))
                 }
                 Err(error) => return Err(error.to_string().into()),
             };
@@ -137,10 +143,14 @@ impl Tail {
                     if lag.reason == LagReason::Removed && source.is_remote() && has_moved {
                         return Ok(Break::Reopen);
                     }
+                    let reason = match lag.reason {
+                        LagReason::Removed | LagReason::Lost => missing(source.why_removed()),
+                        other => missing(other),
+                    };
                     if self.has_state {
-                        return Ok(Break::Gap(missing(lag.reason)));
+                        return Ok(Break::Gap(reason));
                     }
-                    self.lines.reset(&missing(lag.reason))?;
+                    self.lines.reset(&reason)?;
                 }
                 Some(Ok(Err(RecvError::Closed(EndReason::SourceReset)))) => {
                     return Ok(Break::Reopen);
@@ -158,7 +168,8 @@ impl Tail {
         let position = *self.position.insert(source.position(bookmark));
         match &mut self.file {
             Some(file) if file.position() != Some(position) => {
-                self.lines.sync()?;
+                // No stored position may be ahead of the lines.
+                stdout::sync().map_err(Error::output)?;
                 file.store(position, &source.selector)
             }
             _ => Ok(()),

@@ -9,7 +9,7 @@ use kvwatch_sqlite::status::WatchedTable;
 use crate::args::{Install, Remove};
 use crate::database::Database;
 use crate::error::Error;
-use crate::terminal::{Escaped, quote};
+use crate::terminal::Escaped;
 
 /// Installs the triggers of the named tables, and repairs those of the others.
 pub(crate) fn install(args: &Install) -> Result<(), Error> {
@@ -36,10 +36,9 @@ pub(crate) fn install(args: &Install) -> Result<(), Error> {
     for table in &installed.status.watched {
         print(&format!("{}: {}", table.name, describe(&installed, table)))?;
     }
-    print(&format!(
-        "SQLite refuses to drop a logged column. Before such a migration, run `kvwatch remove {}`.",
-        quote(args.file.display())
-    ))
+    print(
+        "SQLite refuses to drop a logged column. Before such a migration, leave it out with `kvwatch install --columns`.",
+    )
 }
 
 pub(crate) fn status(file: &Path) -> Result<(), Error> {
@@ -66,7 +65,7 @@ pub(crate) fn status(file: &Path) -> Result<(), Error> {
 
 fn describe(database: &Database<'_>, table: &WatchedTable) -> String {
     match &table.columns {
-        _ if !database.status.tables.contains(&table.name) => "the table is missing".to_owned(),
+        _ if !database.has_table(&table.name) => "the table is missing".to_owned(),
         _ if !table.has_triggers => format!(
             "its triggers are missing: run `{}`",
             database.install_command(&[])
@@ -92,14 +91,34 @@ pub(crate) fn remove(args: &Remove) -> Result<(), Error> {
     let watched = Watched::open(&args.file).map_err(explain)?;
     if args.tables.is_empty() || kept.is_empty() {
         watched.remove().map_err(explain)?;
-        return print(&format!("{file}: removed all triggers and the log"));
+        print(&format!(
+            "{file}: removed all triggers and the log, with any changes that a stopped `tail --position` has not read"
+        ))?;
+        return report_forgotten(&database, &[]);
     }
     // A follower would show the tables as empty, for ever.
     watched.check_unused().map_err(explain)?;
     let tables = args.tables.iter();
     let watched = tables.fold(watched, |watched, table| watched.unwatch_table(table));
     drop(watched.spawn().map_err(explain)?);
-    print(&format!("{file}: still logged: {}", kept.join(", ")))
+    print(&format!("{file}: still logged: {}", kept.join(", ")))?;
+    report_forgotten(&database, &kept)
+}
+
+/// Names the choices of columns that the database had for other tables than the `kept` ones.
+fn report_forgotten(database: &Database<'_>, kept: &[String]) -> Result<(), Error> {
+    for table in &database.status.watched {
+        if let Some(columns) = &table.columns
+            && !kept.contains(&table.name)
+        {
+            print(&format!(
+                "{}: forgot the choice of columns ({}), so tail and serve now show all columns",
+                table.name,
+                columns.join(", ")
+            ))?;
+        }
+    }
+    Ok(())
 }
 
 fn print(line: &str) -> Result<(), Error> {

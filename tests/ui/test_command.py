@@ -11,7 +11,15 @@ import httpx
 from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port, is_listening
 
 
-class SqliteTest(CommandTest):
+class PositionTest(CommandTest):
+    def resume(self, *arguments):
+        """Starts a `tail --position` into a pipe, and reads its first line."""
+        tail = self.tail(*arguments)
+        self.assertEqual(tail.json("type"), ("start",))
+        return tail
+
+
+class SqliteTest(PositionTest):
     def test_read_only_mode_writes_nothing(self):
         self.set("port", 2**53 + 1)
         before = self.file.read_bytes()
@@ -86,10 +94,87 @@ class SqliteTest(CommandTest):
         for value in range(3):
             self.set("n", value)
             self.set("n", -value)
-            tail = self.tail(*line)
+            tail = self.resume(*line)
             self.assertEqual([tail.json("row")[0]["value"] for _ in range(2)], [value, -value])
             self.assertEqual((tail.terminate(), tail.lines.qsize()), (0, 0))
         self.assertIn("belongs to other keys", self.kvwatch("tail", self.file, *position, status=1))
+
+    def test_a_torn_line_swallows_no_change(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        line, audit = [self.file, "--position", self.directory / "position"], self.directory / "audit"
+        self.tail(*line).terminate()
+        expected = []
+        for key, torn in [("a", b""), ("b", b'{"type":"put","key":"\xc3'), ("c", b"")]:
+            self.set(key, 1)
+            with audit.open("ab", buffering=0) as output:
+                output.write(torn)
+                tail = self.tail(*line, stdout=output)
+            eventually(lambda: f"settings/{key}".encode() in audit.read_bytes())
+            self.assertEqual(tail.terminate(), 0)
+            expected += [torn, f"settings/{key}"] if torn else [f"settings/{key}"]
+        lines = audit.read_bytes().splitlines()
+        self.assertEqual([json.loads(it)["key"] if it.endswith(b"}") and it.isascii() else it for it in lines], expected)
+
+    def test_position_refuses_to_skip_changes(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        position = self.directory / "position"
+        line = [self.file, "--position", position]
+        self.tail(*line).terminate()
+        self.set("a", 1)
+        for redirection in [">&-", ">/dev/null"]:
+            tail = self.start("sh", "-c", f'exec "$@" {redirection}', "sh", KVWATCH, "tail", *line)
+            self.assertNotIn("watching", tail.says(".*\n")[0])
+            self.assertEqual(tail.wait(), 1)
+            tail.says("a file or a pipe")
+        tail = self.resume(*line)
+        self.assertEqual((tail.json("key"), tail.terminate()), (("settings/a",), 0))
+        position.write_text("")
+        self.assertIn("delete it", self.kvwatch("tail", *line, status=1))
+
+    def test_a_rename_reveals_no_further_columns(self):
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        self.tail(self.file, "--table", "settings").terminate()
+        for migration in ["ALTER TABLE users RENAME TO people", "CREATE TABLE users(id INTEGER PRIMARY KEY, name)"]:
+            self.sql(migration)
+            files = os.listdir(self.directory)
+            for command, *flags in [("tail", "--state"), ("serve", "--listen", 0)]:
+                refusal = self.kvwatch(command, self.file, "--table", "PEOPLE", *flags, status=1)
+                self.assertIn("--table people --columns id,name", refusal)
+            self.assertEqual(os.listdir(self.directory), files)
+        self.sql("DROP TABLE users")
+        self.sql("DROP TRIGGER kvwatch_insert_users")
+        self.assertIn("perhaps renamed", self.kvwatch("tail", self.file, "--table", "people", status=1))
+        self.kvwatch("install", self.file, "--table", "people", "--columns", "id,name")
+        self.assertIn("users: forgot the choice of columns", self.kvwatch("remove", self.file, "--table", "users"))
+        tail = self.tail(self.file, "--table", "people", "--state")
+        self.assertEqual([tail.json("row")[0] for _ in range(2)], [None, {"id": 1, "name": "ann"}])
+
+    def test_dropping_a_column_keeps_unread_changes(self):
+        self.assertIn("install --columns", self.kvwatch("install", self.file, "--table", "users"))
+        line = [self.file, "--position", self.directory / "position"]
+        self.tail(*line).terminate()
+
+        def drop_triggers():
+            for (name,) in self.sql("SELECT name FROM sqlite_master WHERE type = 'trigger' AND name LIKE 'kvwatch%'"):
+                self.sql(f'DROP TRIGGER "{name}"')
+
+        def choose_columns():
+            self.kvwatch("install", self.file, "--table", "users", "--columns", "id")
+
+        for key, column, prepare in [(1, "password", drop_triggers), (3, "name", choose_columns)]:
+            self.sql("INSERT INTO users(id) VALUES(?)", key)
+            prepare()
+            self.sql(f"ALTER TABLE users DROP COLUMN {column}")
+            self.kvwatch("install", self.file)
+            tail = self.resume(*line)
+            self.assertEqual(tail.json("key"), (f"users/{key}",))
+            self.assertIn("the schema", tail.json("reason")[0])
+            self.sql("INSERT INTO users(id) VALUES(?)", key + 1)
+            while tail.json("key") != (f"users/{key + 1}",):
+                pass
+            self.assertEqual(tail.terminate(), 0)
+        self.assertRegex(self.kvwatch("remove", self.file), "has not read\nusers: forgot the choice")
 
     def test_a_restore_brings_a_reset_and_the_state(self):
         self.kvwatch("install", self.file, "--table", "settings")
@@ -116,7 +201,7 @@ class SqliteTest(CommandTest):
     def test_a_position_serves_one_command(self):
         self.kvwatch("install", self.file, "--table", "settings")
         line = [self.file, "--position", self.directory / "position"]
-        first = self.tail(*line)
+        first = self.resume(*line)
         for value in range(2):
             self.assertIn("another `kvwatch tail`", self.kvwatch("tail", *line, status=1))
             self.set("a", value)
@@ -143,10 +228,10 @@ class SqliteTest(CommandTest):
         os.close(writer)
         self.set("a", 1)
         self.assertEqual((tail.wait(), tail.messages[1:]), (0, []))
-        self.assertEqual(self.tail(*line).json("key"), ("settings/a",))
+        self.assertEqual(self.resume(*line).json("key"), ("settings/a",))
 
 
-class ServeTest(CommandTest):
+class ServeTest(PositionTest):
     def test_serves_only_named_tables_to_its_own_hosts(self):
         self.kvwatch("install", self.file, "--table", "settings", "--table", "users")
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
@@ -202,10 +287,10 @@ class ServeTest(CommandTest):
         self.set("b", 2**63 - 1)
         while "settings/b" not in page.line():
             pass
-        self.assertEqual(self.tail(*line).json("row"), ({"name": "b", "value": 2**63 - 1},))
+        self.assertEqual(self.resume(*line).json("row"), ({"name": "b", "value": 2**63 - 1},))
 
 
-class EtcdTest(CommandTest):
+class EtcdTest(PositionTest):
     def test_follows_and_serves_a_real_etcd(self):
         port = free_port()
         url = f"http://127.0.0.1:{port}"
@@ -220,14 +305,15 @@ class EtcdTest(CommandTest):
         etcdctl("put", "app/a", "1")
         keys = [f"etcd://127.0.0.1:{port}", "--prefix", "app/", "--prefix", "api/"]
         line = [*keys, "--state", "--position", self.directory / "position"]
-        tail = self.tail(*line)
+        tail = self.resume(*line)
         self.assertEqual([tail.json("type", "value") for _ in range(3)], [("reset", None), ("state", "1"), ("ready", None)])
         self.assertEqual(tail.terminate(), 0)
         etcdctl("put", "apt/other", "1")
         etcdctl("put", b"api/\xff", b"\x80")
         etcdctl("del", "app/a")
-        tail = self.tail(*line)
+        tail = self.resume(*line)
         self.assertEqual(json.loads(tail.line()), {"type": "put", "revision": "4", "key64": "YXBpL/8=", "value64": "gA=="})
         self.assertEqual(tail.json("type", "key"), ("delete", "app/a"))
-        tail = self.tail(self.serve(*keys).url, "--state")
+        relay = self.serve(self.serve(*keys).url, "--prefix", "")
+        tail = self.tail(relay.url, "--state")
         self.assertEqual([tail.json("key64")[0] for _ in range(3)], [None, "YXBpL/8=", None])

@@ -37,3 +37,32 @@ impl Columns {
         Ok(())
     }
 }
+
+/// Refuses to read tables in full if one of them may be the new name of a table with chosen columns.
+pub(super) fn refuse_renamed(database: &Database<'_>, tables: &[String]) -> Result<(), Error> {
+    for watched in &database.status.watched {
+        let (old, Some(columns)) = (&watched.name, &watched.columns) else {
+            continue;
+        };
+        let (fate, new) = match database.table_with_triggers_of(old)? {
+            Some(new) if !new.eq_ignore_ascii_case(old) && tables.contains(&new) => {
+                (format!("is now `{new}`"), quote(new))
+            }
+            _ if database.has_table(old) => continue,
+            _ => (
+                "is missing, perhaps renamed".to_owned(),
+                "NEW_NAME".to_owned(),
+            ),
+        };
+        let file = quote(database.path.display());
+        return Err(format!(
+            "table `{old}` has chosen columns and {fate}, and the read-only mode would show all columns: choose them \
+             again with `kvwatch install {file} --table {new} --columns {}`. `kvwatch remove {file} --table {}` \
+             forgets the old choice",
+            quote(columns.join(",")),
+            quote(old)
+        )
+        .into());
+    }
+    Ok(())
+}

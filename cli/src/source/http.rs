@@ -18,7 +18,8 @@ pub(super) async fn open(
 ) -> Result<Source, Error> {
     let tables = keys.tables.iter().map(|name| table(name));
     let mut source = HttpSource::to(format!("{scheme}://{rest}"));
-    if keys.are_named() {
+    // Without a selector, the server sends all that it permits. It may refuse the empty prefix.
+    if keys.are_named() && !keys.prefixes.iter().any(String::is_empty) {
         let prefixes = keys.prefixes.iter().map(Selector::prefix);
         source = source.keys(Selector::any(tables.chain(prefixes)));
     }

@@ -3,7 +3,7 @@
 use kvwatch::{Hub, Selector};
 use kvwatch_sqlite::{ReadOnly, RowKey, Watched, table};
 
-use super::{Columns, Driver, Source, Start};
+use super::{Columns, Driver, Source, Start, columns};
 use crate::args::Keys;
 use crate::database::{Database, is_denied};
 use crate::error::Error;
@@ -72,6 +72,7 @@ fn read_only(
     let opened = ReadOnly::open(database.path).map_err(explain)?;
     let opened = tables.iter().try_fold(opened, |it, name| it.table(name));
     let opened = opened.map_err(explain)?;
+    columns::refuse_renamed(database, tables)?;
     if start.is_durable {
         return Err(format!("--position needs the log of changes: {remedy}").into());
     }

@@ -8,6 +8,7 @@ use kvwatch::mirror::View;
 use kvwatch::{Batch, Revision};
 use serde::de::IgnoredAny;
 
+use super::stdout;
 use crate::error::Error;
 use crate::terminal::Escaped;
 
@@ -30,6 +31,16 @@ impl Lines {
         Self {
             out: BufWriter::with_capacity(64 << 10, io::stdout()),
             is_terminal: io::stdout().is_terminal(),
+        }
+    }
+
+    /// Ends a line that an earlier run has torn, so that it does not swallow the first line of this run.
+    pub(super) fn start(&mut self, is_durable: bool) -> Result<(), Error> {
+        match stdout::is_torn() {
+            Some(true) => self.mark(""),
+            // Unlike an empty line, this one is valid JSON if nothing was torn.
+            None if is_durable && !self.is_terminal => self.mark(r#"{"type":"start"}"#),
+            _ => Ok(()),
         }
     }
 
@@ -71,21 +82,6 @@ impl Lines {
         })
     }
 
-    /// Makes the lines durable if the output is a file, so that no stored position is ahead of them.
-    pub(super) fn sync(&self) -> Result<(), Error> {
-        #[cfg(unix)]
-        {
-            use std::os::fd::AsFd as _;
-
-            let file = self.out.get_ref().as_fd().try_clone_to_owned();
-            let file = std::fs::File::from(file.map_err(Error::output)?);
-            if file.metadata().is_ok_and(|found| found.is_file()) {
-                file.sync_data().map_err(Error::output)?;
-            }
-        }
-        Ok(())
-    }
-
     fn mark(&mut self, line: &str) -> Result<(), Error> {
         let written = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
         written.map_err(Error::output)
@@ -103,7 +99,7 @@ impl Lines {
                 true => line.write_columns(&mut text)?,
                 false => line.write_json(&mut text, has_rows)?,
             }
-            // One write for each line keeps a kill from cutting it.
+            // One write for each line keeps a kill from tearing short lines.
             self.out.write_all(&text)?;
         }
         self.out.flush()

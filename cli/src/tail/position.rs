@@ -19,6 +19,9 @@ const MAX_BYTES: u64 = 4 << 20;
 
 const IN_USE: &str = "another `kvwatch tail` uses this file: stop it, or name a new file";
 
+/// `tail` never leaves an empty file, so something else has erased the position.
+const EMPTY: &str = "the file is empty: restore it, or delete it to start at the present";
+
 /// Version 1 of the file. A later one has a field `version`, which this one refuses.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -41,7 +44,7 @@ pub(super) struct PositionFile {
 }
 
 impl PositionFile {
-    /// Reads the file. One that is missing or empty has no position yet.
+    /// Reads the file. One that is missing has no position yet.
     pub(super) fn open(path: PathBuf) -> Result<Self, Error> {
         let failed = |reason: &str| Error::from(format!("--position {}: {reason}", path.display()));
         // The file is replaced, which must happen neither to a link nor to a device.
@@ -63,7 +66,8 @@ impl PositionFile {
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         let foreign = || failed("this is no position of `kvwatch tail`: name a new file");
         let stored = match bytes.trim_ascii() {
-            [] => None,
+            [] if !target.exists() => None,
+            [] => return Err(failed(EMPTY)),
             bytes => Some(parse(bytes).ok_or_else(foreign)?),
         };
         Ok(Self {

@@ -1,0 +1,66 @@
+//! The file behind the standard output. Only Unix gives access to it.
+
+use std::fs::File;
+use std::io;
+
+/// Makes the output durable if it is a regular file.
+pub(super) fn sync() -> io::Result<()> {
+    match file()? {
+        Some(file) if file.metadata()?.is_file() => file.sync_data(),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(unix)]
+fn file() -> io::Result<Option<File>> {
+    use std::os::fd::AsFd as _;
+
+    Ok(Some(io::stdout().as_fd().try_clone_to_owned()?.into()))
+}
+
+/// Whether the output is `/dev/null`. Rust's runtime puts that in the place of a closed output.
+#[cfg(unix)]
+pub(super) fn is_discarded() -> bool {
+    use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+
+    let device = |file: File| {
+        let found = file.metadata().ok()?;
+        found.file_type().is_char_device().then(|| found.rdev())
+    };
+    let output = file().ok().flatten().and_then(device);
+    output.is_some() && output == File::open("/dev/null").ok().and_then(device)
+}
+
+/// Whether the output ends inside a line. `None` if it cannot be read back, like a pipe.
+#[cfg(unix)]
+pub(super) fn is_torn() -> Option<bool> {
+    use std::os::unix::fs::FileExt as _;
+
+    let found = file()
+        .ok()??
+        .metadata()
+        .ok()
+        .filter(std::fs::Metadata::is_file)?;
+    let Some(last) = found.len().checked_sub(1) else {
+        return Some(false);
+    };
+    // The shell has opened it only for writing.
+    let (reader, mut byte) = (File::open("/dev/stdout").ok()?, [0]);
+    reader.read_exact_at(&mut byte, last).ok()?;
+    Some(byte != *b"\n")
+}
+
+#[cfg(not(unix))]
+fn file() -> io::Result<Option<File>> {
+    Ok(None)
+}
+
+#[cfg(not(unix))]
+pub(super) fn is_discarded() -> bool {
+    false
+}
+
+#[cfg(not(unix))]
+pub(super) fn is_torn() -> Option<bool> {
+    None
+}
