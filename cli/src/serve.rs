@@ -1,6 +1,7 @@
 //! The command `serve`.
 
 mod page;
+mod past;
 mod token;
 
 use std::future::ready;
@@ -11,6 +12,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::serve::ListenerExt as _;
+use kvwatch::Revision;
 use kvwatch_http::page::Labels;
 use kvwatch_http::{Feed, Grant, Listener};
 use tokio::net::{TcpListener, lookup_host};
@@ -43,9 +45,10 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     let (listener, address) = bind(&args.listen, token.is_some()).await?;
     let open = async {
         let source = Source::open(&args.keys, Start::default()).await?;
-        Ok::<_, Error>((source.mirror(Retry::Never).await?, source))
+        let withheld = past::withheld(&source).await;
+        Ok::<_, Error>((source.mirror(Retry::Never).await?, withheld, source))
     };
-    let Some((mirrored, source)) = stop.or(open).await.transpose()? else {
+    let Some((mirrored, withheld, source)) = stop.or(open).await.transpose()? else {
         return Ok(());
     };
     let (routes, current) = watch::channel(Router::new());
@@ -56,7 +59,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
         routes,
     };
     let columns = source.columns.clone();
-    let first = server.publish(source, mirrored);
+    let first = server.publish(source, mirrored, withheld);
     let app = Router::new().fallback(move |request: Request| {
         let routes = current.borrow().clone();
         routes.oneshot(request)
@@ -112,12 +115,18 @@ impl Server {
             let source = Source::reopen(&self.args.keys, Start::default(), &columns).await?;
             columns.clone_from(&source.columns);
             let mirrored = source.mirror(Retry::Always).await?;
-            self.publish(source, mirrored).await;
+            let withheld = past::withheld(&source).await;
+            self.publish(source, mirrored, withheld).await;
         }
     }
 
     /// Sends new requests to this source. The future keeps it open, and completes when its hub has ended.
-    fn publish(&self, source: Source, mut mirrored: Mirrored) -> impl Future<Output = ()> + use<> {
+    fn publish(
+        &self,
+        source: Source,
+        mut mirrored: Mirrored,
+        withheld: Revision,
+    ) -> impl Future<Output = ()> + use<> {
         let (keys, token) = (source.selector.clone(), self.token.clone());
         let served = Served {
             source,
@@ -138,6 +147,7 @@ impl Server {
             .iter()
             .fold(feed, |feed, it| feed.allow_origin(it));
         let routes = feed
+            .withhold(withheld)
             .shutdown(self.stop.clone().requested())
             .authorize(move |request| {
                 let grant = token

@@ -252,6 +252,24 @@ class ServeTest(PositionTest):
             self.assertNotIn("secret", received)
         self.assertEqual([server.terminate(), *(reader.wait() for reader in readers)], [0, 0, 0])
 
+    def test_the_log_reveals_no_columns_that_were_left_out_later(self):
+        self.kvwatch("install", self.file, "--table", "users")
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        self.sql("INSERT INTO users VALUES(2, 'bob', 'secret')")
+        url = f"{self.serve(self.file, '--table', 'users').url}/v1/watch"
+
+        def first(event, query):
+            with httpx.stream("GET", f"{url}?{query}", timeout=LIMIT) as events:
+                lines = events.iter_lines()
+                next(line for line in lines if line == f"event: {event}")
+                return json.loads(next(line for line in lines if line.startswith("data: ")).removeprefix("data: "))
+
+        after = f"after={first('hello', '')['epoch']}-0"
+        self.assertEqual(first("changes", after)["changes"], [{"key": "users/2", "value": '{"id":2,"name":"bob"}'}])
+        self.assertEqual(first("lagged", after)["first"], "1")
+        self.assertEqual(first("reset", f"{after}&state=true")["reason"], "lagged")
+
     def test_the_page_resumes_only_within_one_run(self):
         self.kvwatch("install", self.file, "--table", "settings", "--table", "users")
         # While it runs, the epoch stays.

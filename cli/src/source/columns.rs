@@ -16,7 +16,7 @@ impl Columns {
         Self(tables.iter().filter_map(chosen).collect())
     }
 
-    pub(super) fn tables(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &String> {
         self.0.keys()
     }
 
