@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use kvwatch_sqlite::Error as SqliteError;
-use kvwatch_sqlite::rusqlite::{self, Connection, ErrorCode, OpenFlags, OptionalExtension as _};
+use kvwatch_sqlite::rusqlite::ErrorCode;
 use kvwatch_sqlite::status::{Status, WatchedTable};
 
 use crate::error::Error;
@@ -49,19 +49,6 @@ impl<'a> Database<'a> {
         tables.any(|name| name.eq_ignore_ascii_case(table))
     }
 
-    /// Returns the table that has the triggers of a watched table. They follow a rename, and keep their names.
-    pub(crate) fn table_with_triggers_of(&self, watched: &str) -> Result<Option<String>, Error> {
-        let sql = "SELECT tbl_name FROM sqlite_master WHERE type = 'trigger' AND name = 'kvwatch_insert_' || ?1";
-        let found = connect(self.path).and_then(|it| {
-            it.query_row(sql, [watched], |row| row.get::<_, String>(0))
-                .optional()
-        });
-        let found = found.map_err(|error| {
-            format!("{}: cannot read the triggers: {error}", self.path.display())
-        })?;
-        Ok(found.map(|table| self.spell(&table)))
-    }
-
     pub(crate) fn watched(&self, table: &str) -> Option<&WatchedTable> {
         let mut watched = self.status.watched.iter();
         watched.find(|watched| watched.name.eq_ignore_ascii_case(table))
@@ -86,24 +73,6 @@ impl<'a> Database<'a> {
     pub(crate) fn explain(&self, error: &SqliteError) -> Error {
         explain(self.path, &self.status.tables, error)
     }
-}
-
-/// Opens a database for one read of its schema, and creates no file beside it.
-fn connect(path: &Path) -> rusqlite::Result<Connection> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let has_journal = ["-wal", "-journal"].into_iter().any(|suffix| {
-        let mut journal = path.clone().into_os_string();
-        journal.push(suffix);
-        Path::new(&journal).exists()
-    });
-    let bytes = path.as_os_str().as_encoded_bytes().iter();
-    let encoded = String::from_iter(bytes.map(|byte| format!("%{byte:02x}")));
-    // Without a journal the file is complete, and a plain reader would leave a new WAL behind.
-    let uri = format!("file:{encoded}?immutable={}", !has_journal);
-    Connection::open_with_flags(
-        uri,
-        OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI,
-    )
 }
 
 fn list(tables: &[String]) -> String {

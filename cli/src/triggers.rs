@@ -66,7 +66,7 @@ pub(crate) fn status(file: &Path) -> Result<(), Error> {
 fn describe(database: &Database<'_>, table: &WatchedTable) -> String {
     match &table.columns {
         _ if !database.has_table(&table.name) => "the table is missing".to_owned(),
-        _ if !table.has_triggers => format!(
+        _ if table.triggers_on.is_none() => format!(
             "its triggers are missing: run `{}`",
             database.install_command(&[])
         ),

@@ -44,7 +44,8 @@ pub(super) fn refuse_renamed(database: &Database<'_>, tables: &[String]) -> Resu
         let (old, Some(columns)) = (&watched.name, &watched.columns) else {
             continue;
         };
-        let (fate, new) = match database.table_with_triggers_of(old)? {
+        let triggers_on = watched.triggers_on.as_ref().map(|it| database.spell(it));
+        let (fate, new) = match triggers_on {
             Some(new) if !new.eq_ignore_ascii_case(old) && tables.contains(&new) => {
                 (format!("is now `{new}`"), quote(new))
             }

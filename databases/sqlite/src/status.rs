@@ -32,8 +32,8 @@ pub struct WatchedTable {
     pub name: String,
     /// The chosen columns. `None` for all.
     pub columns: Option<Vec<String>>,
-    /// Whether it has its triggers. A migration may drop them.
-    pub has_triggers: bool,
+    /// The table that has its triggers. They follow a rename, and a migration may drop them.
+    pub triggers_on: Option<String>,
 }
 
 impl Status {
@@ -53,18 +53,19 @@ impl Status {
         let triggers = install::existing(connection)?;
         let choices = Settings::salvage(connection, Settings::default())?.tables;
         let watched = choices.into_iter().map(|choice| {
-            let insert = format!("kvwatch_insert_{}", choice.table);
-            WatchedTable {
-                has_triggers: triggers.iter().any(|(name, _)| *name == insert),
+            let sql = "SELECT tbl_name FROM sqlite_master WHERE type = 'trigger' AND name = 'kvwatch_insert_' || ?1";
+            let triggers_on = query(connection, sql, [&choice.table], |row| row.get(0))?.pop();
+            Ok(WatchedTable {
                 name: choice.table,
                 columns: choice.columns,
-            }
+                triggers_on,
+            })
         });
         let health = Health::check(connection)?;
         let log = (health == Health::Intact).then(|| Position::read(connection));
         Ok(Self {
             tables,
-            watched: watched.collect(),
+            watched: watched.collect::<rusqlite::Result<_>>()?,
             is_installed: !own.is_empty() || !triggers.is_empty(),
             has_other_format: matches!(health, Health::OtherFormat(_)),
             log_rows: log.transpose()?.map(|log| log.last.abs_diff(log.floor)),
