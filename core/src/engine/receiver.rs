@@ -61,7 +61,7 @@ impl QueueHandle {
 
 /// What a watcher receives with.
 ///
-/// The fields that each receive reads come first: with very many watchers, each cache line is waited for.
+/// The fields that each receive reads come first: with very many watchers, each cache line is a miss.
 #[repr(C)]
 pub(crate) struct Receiver {
     /// Taken out of the queue or read from the history, and not delivered yet.

@@ -45,8 +45,8 @@ impl Engine {
             let before = mem::replace(&mut dispatched, self.revisions.dispatched());
             let others_dispatch = is_asked && dispatched > before;
             let is_flood = self.hints.is_flood();
-            let has_no_hurry = others_dispatch && !is_flood || !self.hints.are_awaited();
-            interval = if has_no_hurry && self.config.inline_dispatch {
+            let may_back_off = others_dispatch && !is_flood || !self.hints.are_awaited();
+            interval = if may_back_off && self.config.inline_dispatch {
                 MAX_POLL_INTERVAL.min(interval + interval / 8)
             } else {
                 POLL_INTERVAL
