@@ -16,7 +16,7 @@ use tokio::time::{Sleep, sleep};
 #[cfg(target_os = "linux")]
 const MAX_UNSENT_BYTES: u32 = 128 * 1024;
 
-/// A TCP listener for [`axum::serve`] that sends each event at once, and disconnects clients that stop reading.
+/// A TCP listener for [`axum::serve()`] that sends each event at once, and disconnects clients that stop reading.
 ///
 /// With a plain listener, Nagle's algorithm delays events, and such clients keep their streams and block a graceful
 /// shutdown. For `ConnectInfo<SocketAddr>`, add axum's `tap_io(|_| {})`.
