@@ -117,7 +117,10 @@ async fn demo(
         "{name} moved: {count} requests to its new address and the others"
     )?;
 
-    drop(instances);
+    // A heartbeat that is only cancelled could keep the store's file open after this returns.
+    for instance in instances.into_values() {
+        instance.crash().await;
+    }
     keeping.cancel().await;
     catalogue.shut_down().await?;
     following.await?;
