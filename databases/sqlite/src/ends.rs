@@ -189,6 +189,10 @@ impl Ends {
             let sql = "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND ends IS NULL";
             return log.execute(sql, [end]).map(drop);
         }
+        if end >= self.floor()? {
+            // No end is missing here. A position within a revision must not split it, or its first rows are skipped.
+            return Ok(());
+        }
         let sql = "INSERT OR IGNORE INTO revisions SELECT ?1, ?2 WHERE ?2 NOTNULL";
         let end = (end, state::mark(log, end)?);
         self.write(|| self.connection.execute(sql, end).map(drop))

@@ -106,6 +106,11 @@ impl SqlitePositions {
         name: &str,
         position: Bookmark,
     ) -> rusqlite::Result<()> {
+        let is_watched = |path: &&Path| file::beside(path, file::FOLLOWERS).exists();
+        let position = match file::location(transaction).filter(is_watched) {
+            Some(path) => round_down(transaction, &Ends::open(path)?, position)?,
+            None => position,
+        };
         insert(transaction, "REPLACE", name, position)
     }
 
@@ -160,17 +165,22 @@ fn store_first(
     path: &Path,
     ends: &Ends,
     name: &str,
-    mut position: Bookmark,
+    position: Bookmark,
 ) -> rusqlite::Result<Option<Bookmark>> {
     let log = connect(path)?;
-    let epoch = unless_dropped(state::get(&log, "epoch"))?.flatten();
+    insert(&log, "IGNORE", name, round_down(&log, ends, position)?)?;
+    Ok(inside(&log)?.remove(name))
+}
+
+/// Moves a position in this log back to the end of a revision. A start takes each position in the database for an
+/// end, but a bookmark may lie within the revision that its watcher receives next.
+fn round_down(log: &Connection, ends: &Ends, mut position: Bookmark) -> rusqlite::Result<Bookmark> {
+    let epoch = unless_dropped(state::get(log, "epoch"))?.flatten();
     if epoch == Some(position.epoch.cast_signed()) {
-        // A start takes it for the end of a revision, but a watch may begin in the middle of one.
         let end = ends.at_or_before(position.revision.cast_signed())?;
         position.revision = end.unsigned_abs();
     }
-    insert(&log, "IGNORE", name, position)?;
-    Ok(inside(&log)?.remove(name))
+    Ok(position)
 }
 
 /// The positions in a database, by their names.
@@ -214,7 +224,7 @@ pub(crate) fn forget(log: &Connection, ends: &Ends, epochs: &[Bookmark]) -> rusq
     others.retain(|_, position| epochs.iter().all(|kept| kept.epoch != position.epoch));
     log.execute_batch("DROP TABLE IF EXISTS kvwatch_positions")?;
     let mut others = others.iter();
-    others.try_for_each(|(name, position)| SqlitePositions::store_in(log, name, *position))
+    others.try_for_each(|(name, position)| insert(log, "REPLACE", name, *position))
 }
 
 impl Positions for SqlitePositions {

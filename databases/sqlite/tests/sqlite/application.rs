@@ -111,6 +111,44 @@ fn positions_inside_and_beside_give_the_latest() {
     }
 }
 
+/// A bookmark stands just before the watcher's next revision, and that revision may have several rows.
+#[test]
+fn positions_within_a_revision_skip_no_row() {
+    for (is_bare_backup, is_from_earlier_release) in [(false, false), (true, false), (false, true)]
+    {
+        let (database, backup) = (Database::new(SCHEMA), Database::new(""));
+        let (hub, driver) = database.watch(&["t"]);
+        let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+        let insert = "INSERT INTO t VALUES(2, 0), (3, 0)";
+        writer.execute(insert, []).unwrap();
+        watcher.recv_timeout(HANG).unwrap();
+        let position = watcher.bookmark();
+        SqlitePositions::store_in(&writer, "a", position).unwrap();
+        if is_from_earlier_release {
+            let unrounded = "UPDATE kvwatch_positions SET revision = ?1";
+            writer
+                .execute(unrounded, [position.revision.cast_signed()])
+                .unwrap();
+        }
+        fs::remove_file(&backup.path).unwrap();
+        writer
+            .execute("VACUUM INTO ?1", [backup.path.to_str().unwrap()])
+            .unwrap();
+        drop((watcher, hub, driver));
+
+        let resumed = if is_bare_backup { &backup } else { &database };
+        let (hub, _driver) = resumed.watch(&[]);
+        let positions = SqlitePositions::open(&resumed.path).unwrap();
+        let opened = Subscription::open(&hub, "a", table("t"), WatchOptions::new(), positions);
+        let first = opened.unwrap().get_mut().recv_timeout(HANG).unwrap();
+        assert_eq!(
+            first.key(),
+            b"t/2",
+            "{is_bare_backup} {is_from_earlier_release}"
+        );
+    }
+}
+
 #[test]
 fn positions_inside_continue_in_a_bare_backup() {
     let (database, restored) = (Database::new(SCHEMA), Database::new(""));
