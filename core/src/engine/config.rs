@@ -70,6 +70,6 @@ impl Config {
 
     /// Whether a watcher can catch up from the history after a full ingress was dispatched at once.
     pub(crate) fn history_absorbs_bursts(&self) -> bool {
-        self.history_events >= self.ingress_capacity
+        self.history_events >= self.ingress_capacity && self.history_bytes >= self.ingress_bytes
     }
 }

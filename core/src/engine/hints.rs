@@ -90,9 +90,8 @@ mod tests {
 
     #[test]
     fn events_stay_awaited_where_an_overflow_loses_them() {
-        let are_awaited = |history, overflow| {
-            let built = Builder::new().history_events(history).build();
-            let (mut publisher, hub, _dispatcher) = built.unwrap();
+        let are_awaited = |builder: Builder, overflow| {
+            let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
             let options = WatchOptions::new().overflow(overflow);
             let _busy: Vec<_> = (0..100).map(|_| hub.watch("k").unwrap()).collect();
             let _tested = hub.watch_with("k", options).unwrap();
@@ -101,10 +100,15 @@ mod tests {
             }
             hub.engine.hints.are_awaited()
         };
-        assert!(!are_awaited(65_536, Overflow::CatchUp));
-        assert!(are_awaited(65_536, Overflow::Cancel));
-        assert!(are_awaited(0, Overflow::CatchUp));
-        assert!(are_awaited(100, Overflow::CatchUp));
+        assert!(!are_awaited(Builder::new(), Overflow::CatchUp));
+        assert!(are_awaited(Builder::new(), Overflow::Cancel));
+        for short in [
+            Builder::new().history_events(0),
+            Builder::new().history_events(100),
+            Builder::new().history_bytes(16 * 1024),
+        ] {
+            assert!(are_awaited(short, Overflow::CatchUp));
+        }
     }
 
     #[test]
