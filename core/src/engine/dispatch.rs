@@ -274,6 +274,7 @@ impl Engine {
     /// the dispatcher's: it is about to wait, and would wait for itself.
     pub(crate) fn dispatch_before_wait(&self) {
         if self.config.inline_dispatch && self.parker.is_this_thread() {
+            self.parker.mark_blocked();
             match self.closing() {
                 Some(reason) => self.finish(reason),
                 None => self.drain(),

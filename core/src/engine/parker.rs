@@ -5,7 +5,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use crate::sync::wait::{WaitCell, Waiter};
-use crate::sync::{self, AtomicU8, Mutex, Thread};
+use crate::sync::{self, AtomicBool, AtomicU8, Mutex, Thread};
 
 /// The state of the dispatcher's thread, or of its task.
 ///
@@ -28,6 +28,8 @@ pub(crate) struct DispatcherParker {
     thread: Mutex<Option<Thread>>,
     /// The dispatcher's task, while it sleeps.
     task: WaitCell,
+    /// Whether that thread may be [blocked](Self::mark_blocked).
+    is_blocked: AtomicBool,
 }
 
 const ABSENT: u8 = 0;
@@ -42,6 +44,7 @@ impl DispatcherParker {
             state: AtomicU8::new(ABSENT),
             thread: Mutex::new(None),
             task: WaitCell::default(),
+            is_blocked: AtomicBool::new(false),
         }
     }
 
@@ -92,10 +95,24 @@ impl DispatcherParker {
     pub(crate) fn notify(&self) {
         // `ABSENT` must stay: the state must not say that a dispatcher runs. One that starts now
         // looks for work after this load.
-        if !matches!(self.state.load(SeqCst), NOTIFIED | ABSENT) {
-            self.state.store(NOTIFIED, SeqCst);
-            self.wake();
+        match self.state.load(SeqCst) {
+            NOTIFIED if self.is_blocked.load(SeqCst) && !self.is_this_thread() => {
+                self.is_blocked.store(false, SeqCst);
+                self.unpark();
+            }
+            NOTIFIED | ABSENT => {}
+            _ => {
+                self.state.store(NOTIFIED, SeqCst);
+                self.wake();
+            }
         }
+    }
+
+    /// Makes the next [`notify`](Self::notify) of another thread wake the dispatcher's thread, which
+    /// is about to block and dispatches in the dispatcher's place. That thread calls it after its own
+    /// `notify`, and before it looks for work.
+    pub(crate) fn mark_blocked(&self) {
+        self.is_blocked.store(true, SeqCst);
     }
 
     /// Like [`notify`](Self::notify), for work that a blocked thread may wait for. That thread may be the

@@ -205,8 +205,10 @@ mod tests {
     use std::task::Waker;
     use std::thread;
 
+    use futures::executor::block_on;
+
     use super::*;
-    use crate::{Builder, Change, Hub, Publisher, Watcher};
+    use crate::{Builder, Change, EndReason, Hub, Publisher, Revision, WaitError, Watcher};
 
     const LONG: Duration = Duration::from_secs(60);
 
@@ -251,6 +253,59 @@ mod tests {
             waited.unwrap();
             assert!(start.elapsed() < LONG, "only the timeout woke it");
         });
+    }
+
+    /// Waits for a revision on the thread that polls the dispatcher's task, while another thread acts.
+    fn wait_on_dispatchers_thread(
+        revision: Revision,
+        act: impl FnOnce(&mut Publisher) + Send,
+    ) -> Result<(), WaitError> {
+        let (mut publisher, hub, dispatcher) = Builder::new().ingress_capacity(4).build().unwrap();
+        let _watcher = hub.watch("k").unwrap();
+        let cx = Context::from_waker(Waker::noop());
+        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        let has_waited = Barrier::new(2);
+        let (waited, took) = thread::scope(|scope| {
+            scope.spawn(|| {
+                while !hub.engine.waiters.any_up_to(revision) {
+                    thread::yield_now();
+                }
+                // By now the other thread has most likely parked.
+                thread::sleep(Duration::from_millis(20));
+                act(&mut publisher);
+                has_waited.wait();
+            });
+            let start = Instant::now();
+            let waited = (hub.wait_for(revision, LONG), start.elapsed());
+            // This ends a publish that waits for capacity.
+            drop(dispatcher);
+            has_waited.wait();
+            waited
+        });
+        assert!(took < LONG, "only the timeout woke it");
+        waited
+    }
+
+    #[test]
+    fn gap_reaches_the_dispatchers_blocked_thread() {
+        wait_on_dispatchers_thread(5, |publisher| publisher.lost(5).unwrap()).unwrap();
+    }
+
+    #[test]
+    fn close_reaches_the_dispatchers_blocked_thread() {
+        let waited = wait_on_dispatchers_thread(1, |publisher| drop(publisher.close_async()));
+        let (wanted, reason) = (1, EndReason::ShutDown);
+        assert_eq!(waited, Err(WaitError::Closed { wanted, reason }));
+    }
+
+    #[test]
+    fn full_ingress_reaches_the_dispatchers_blocked_thread() {
+        let publish = |publisher: &mut Publisher| {
+            for _ in 0..10_000 {
+                drop(block_on(publisher.publish_async(Change::put("k", "v"))));
+            }
+        };
+        wait_on_dispatchers_thread(10_000, publish).unwrap();
     }
 
     #[test]
