@@ -1,7 +1,6 @@
 //! The command `serve`.
 
 mod page;
-mod past;
 mod token;
 
 use std::future::ready;
@@ -12,7 +11,6 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::serve::ListenerExt as _;
-use kvwatch::Revision;
 use kvwatch_http::page::Labels;
 use kvwatch_http::{Feed, Grant, Listener};
 use tokio::net::{TcpListener, lookup_host};
@@ -23,7 +21,7 @@ use self::page::Served;
 use self::token::{HOW_TO_MAKE, Token};
 use crate::args::Serve;
 use crate::error::Error;
-use crate::source::{Columns, Mirrored, Retry, Source, Start};
+use crate::source::{Mirrored, Retry, Source, Start};
 use crate::stop::Stop;
 use crate::terminal::say;
 
@@ -45,10 +43,9 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     let (listener, address) = bind(&args.listen, token.is_some()).await?;
     let open = async {
         let source = Source::open(&args.keys, Start::default()).await?;
-        let withheld = past::withheld(&source).await;
-        Ok::<_, Error>((source.mirror(Retry::Never).await?, withheld, source))
+        Ok::<_, Error>((source.mirror(Retry::Never).await?, source))
     };
-    let Some((mirrored, withheld, source)) = stop.or(open).await.transpose()? else {
+    let Some((mirrored, source)) = stop.or(open).await.transpose()? else {
         return Ok(());
     };
     let (routes, current) = watch::channel(Router::new());
@@ -58,8 +55,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
         stop: stop.clone(),
         routes,
     };
-    let columns = source.columns.clone();
-    let first = server.publish(source, mirrored, withheld);
+    let first = server.publish(source, mirrored);
     let app = Router::new().fallback(move |request: Request| {
         let routes = current.borrow().clone();
         routes.oneshot(request)
@@ -70,7 +66,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     let serving = axum::serve(listener, app).with_graceful_shutdown(stop.clone().requested());
     let serving = tokio::spawn(serving.into_future());
     let _closed = writeln!(io::stdout(), "listening on http://{address}/");
-    stop.or(server.follow(first, columns)).await.transpose()?;
+    stop.or(server.follow(first)).await.transpose()?;
     let _ended = serving.await;
     Ok(())
 }
@@ -104,29 +100,18 @@ async fn bind(address: &str, has_token: bool) -> Result<(TcpListener, SocketAddr
 
 impl Server {
     /// Opens the source again whenever its hub has ended. Returns only errors.
-    async fn follow(
-        &self,
-        first: impl Future<Output = ()>,
-        mut columns: Columns,
-    ) -> Result<(), Error> {
+    async fn follow(&self, first: impl Future<Output = ()>) -> Result<(), Error> {
         first.await;
         loop {
             say("the source was restored or has failed: opening it again");
-            let source = Source::reopen(&self.args.keys, Start::default(), &columns).await?;
-            columns.clone_from(&source.columns);
+            let source = Source::reopen(&self.args.keys, Start::default()).await?;
             let mirrored = source.mirror(Retry::Always).await?;
-            let withheld = past::withheld(&source).await;
-            self.publish(source, mirrored, withheld).await;
+            self.publish(source, mirrored).await;
         }
     }
 
     /// Sends new requests to this source. The future keeps it open, and completes when its hub has ended.
-    fn publish(
-        &self,
-        source: Source,
-        mut mirrored: Mirrored,
-        withheld: Revision,
-    ) -> impl Future<Output = ()> + use<> {
+    fn publish(&self, source: Source, mut mirrored: Mirrored) -> impl Future<Output = ()> + use<> {
         let (keys, token) = (source.selector.clone(), self.token.clone());
         let served = Served {
             source,
@@ -147,7 +132,6 @@ impl Server {
             .iter()
             .fold(feed, |feed, it| feed.allow_origin(it));
         let routes = feed
-            .withhold(withheld)
             .shutdown(self.stop.clone().requested())
             .authorize(move |request| {
                 let grant = token

@@ -12,7 +12,6 @@ use kvwatch::{Bookmark, Hub, Selector};
 use kvwatch_etcd::source::{Cursor, SourceState};
 use kvwatch_sqlite::ReadOnlyDriver;
 
-pub(crate) use self::columns::Columns;
 pub(crate) use self::mirrored::{Mirrored, Retry};
 use crate::args::Keys;
 use crate::error::Error;
@@ -44,7 +43,6 @@ pub(crate) struct Source {
     pub(crate) selector: Selector,
     /// Whether values are rows of SQLite.
     pub(crate) has_rows: bool,
-    pub(crate) columns: Columns,
     driver: Driver,
 }
 
@@ -73,12 +71,7 @@ impl Source {
     }
 
     /// Opens a source again after its hub has ended. Waits while it is unavailable, as during a restore.
-    /// Fails if it would show more than the earlier `columns`.
-    pub(crate) async fn reopen(
-        keys: &Keys,
-        start: Start,
-        columns: &Columns,
-    ) -> Result<Self, Error> {
+    pub(crate) async fn reopen(keys: &Keys, start: Start) -> Result<Self, Error> {
         let mut said = String::new();
         loop {
             tokio::time::sleep(RETRY).await;
@@ -88,8 +81,7 @@ impl Source {
                     say(format_args!("waiting, because {reason}"));
                     said = reason;
                 }
-                Err(error) => return Err(error),
-                Ok(source) => return columns.check(&source.columns).map(|()| source),
+                opened => return opened,
             }
         }
     }

@@ -65,14 +65,12 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
             file.check_keys(&source.selector)?;
         }
         if let Break::Reopen = tail.follow(&source).await? {
-            let columns = source.columns.clone();
             drop(source);
             let start = Start {
                 after: tail.position,
                 is_durable,
             };
-            let reopened = Source::reopen(&args.keys, start, &columns);
-            opened = tail.stop.or(reopened).await;
+            opened = tail.stop.or(Source::reopen(&args.keys, start)).await;
         }
     }
     Ok(())
@@ -82,7 +80,10 @@ impl Tail {
     /// Prints the changes of one hub, until the user stops or the source must be opened again.
     async fn follow(&mut self, source: &Source) -> Result<Break, Error> {
         let first = self.position.map(|position| position.bookmark);
-        let (mut after, mut gap) = (first, None);
+        let (mut after, mut gap) = match self.file.as_ref().is_some_and(PositionFile::is_torn) {
+            true => (None, Some("the last state is incomplete".to_owned())),
+            false => (first, None),
+        };
         loop {
             if after.is_none() && self.has_state {
                 let retry = self.position.map_or(Retry::Never, |_| Retry::Always);
@@ -93,6 +94,9 @@ impl Tail {
                     return Ok(Break::Reopen);
                 };
                 let reason = gap.take().unwrap_or_else(|| "the start".to_owned());
+                if let Some(file) = &mut self.file {
+                    file.tear(&source.selector)?;
+                }
                 self.lines.state(&reason, &view, source.has_rows)?;
                 after = Some(view.bookmark());
             }
@@ -167,7 +171,7 @@ impl Tail {
     fn advance(&mut self, source: &Source, bookmark: Bookmark) -> Result<(), Error> {
         let position = *self.position.insert(source.position(bookmark));
         match &mut self.file {
-            Some(file) if file.position() != Some(position) => {
+            Some(file) if file.is_torn() || file.position() != Some(position) => {
                 // No stored position may be ahead of the lines.
                 stdout::sync().map_err(Error::output)?;
                 file.store(position, &source.selector)

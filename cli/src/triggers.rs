@@ -84,7 +84,7 @@ pub(crate) fn remove(args: &Remove) -> Result<(), Error> {
         let watched = database.watched(table).ok_or_else(unknown)?;
         kept.retain(|name| *name != watched.name);
     }
-    if !database.status.is_installed {
+    if !database.status.is_installed && database.status.chosen.is_empty() {
         return print(&format!("{file}: not installed, so nothing was removed"));
     }
     let explain = |error| database.explain(&error);

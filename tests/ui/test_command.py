@@ -188,15 +188,30 @@ class SqliteTest(PositionTest):
 
     def test_a_restore_reveals_no_further_columns(self):
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        self.copy(self.file, self.directory / "bare")
         self.kvwatch("install", self.file, "--table", "users")
         self.copy(self.file, self.directory / "backup")
         self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
-        tail, server = self.tail(self.file, "--state"), self.serve(self.file, "--table", "users")
+        tail = self.tail(self.file, "--state")
         self.copy(self.directory / "backup", self.file)
-        for process in [tail, server]:
-            process.says("further columns of `users`.*--columns id,name")
-            self.assertEqual(process.wait(), 1)
-        self.assertNotIn("secret", "".join(tail.lines.queue))
+        self.assertEqual([tail.json("row")[0] for _ in range(6)], [None, {"id": 1, "name": "ann"}, None] * 2)
+        self.assertEqual(tail.terminate(), 0)
+        self.copy(self.directory / "bare", self.file)
+        self.assertIn("the columns that `users` leaves out", self.kvwatch("tail", self.file, "--table", "users", status=1))
+        self.assertIn("with the columns id, name", self.kvwatch("install", self.file, "--table", "users"))
+
+    def test_a_torn_state_is_printed_again(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        position = self.directory / "position"
+        line = [self.file, "--state", "--position", position]
+        self.tail(*line).terminate()
+        self.sql("WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT 9999) INSERT INTO settings SELECT n, n FROM n")
+        position.write_text(json.dumps(json.loads(position.read_text()) | {"bookmark": "1-0"}))
+        # Nobody reads this pipe, so the state does not end.
+        with subprocess.Popen([KVWATCH, "tail", *line], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as torn:
+            next(it for it in torn.stdout if b'"state"' in it)
+            torn.kill()
+        self.assertEqual(self.resume(*line).json("reason"), ("the last state is incomplete",))
 
     def test_a_position_serves_one_command(self):
         self.kvwatch("install", self.file, "--table", "settings")
@@ -254,21 +269,21 @@ class ServeTest(PositionTest):
 
     def test_the_log_reveals_no_columns_that_were_left_out_later(self):
         self.kvwatch("install", self.file, "--table", "users")
+        running = self.serve(self.file, "--table", "users")
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
-        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
-        self.sql("INSERT INTO users VALUES(2, 'bob', 'secret')")
-        url = f"{self.serve(self.file, '--table', 'users').url}/v1/watch"
 
-        def first(event, query):
-            with httpx.stream("GET", f"{url}?{query}", timeout=LIMIT) as events:
+        def first(server, event, query=""):
+            with httpx.stream("GET", f"{server.url}/v1/watch?{query}", timeout=LIMIT) as events:
                 lines = events.iter_lines()
                 next(line for line in lines if line == f"event: {event}")
                 return json.loads(next(line for line in lines if line.startswith("data: ")).removeprefix("data: "))
 
-        after = f"after={first('hello', '')['epoch']}-0"
-        self.assertEqual(first("changes", after)["changes"], [{"key": "users/2", "value": '{"id":2,"name":"bob"}'}])
-        self.assertEqual(first("lagged", after)["first"], "1")
-        self.assertEqual(first("reset", f"{after}&state=true")["reason"], "lagged")
+        after = f"after={first(running, 'hello')['epoch']}-0"
+        self.assertIn("secret", str(first(running, "changes", after)))
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        for server in [running, self.serve(self.file, "--table", "users")]:
+            self.assertEqual(first(server, "lagged", after)["first"], "2")
+            self.assertEqual(first(server, "changes", after)["changes"], [{"key": "users/1", "value": '{"id":1,"name":"ann"}'}])
 
     def test_the_page_resumes_only_within_one_run(self):
         self.kvwatch("install", self.file, "--table", "settings", "--table", "users")

@@ -1,41 +1,21 @@
 //! The choices of `kvwatch install --columns`, which keep secrets out.
 
-use std::collections::BTreeMap;
-
 use crate::database::Database;
 use crate::error::Error;
 use crate::terminal::quote;
 
-/// The followed tables whose columns were chosen, with these columns.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Columns(BTreeMap<String, Vec<String>>);
-
-impl Columns {
-    pub(super) fn of(database: &Database<'_>, tables: &[String]) -> Self {
-        let chosen = |name: &String| Some((name.clone(), database.watched(name)?.columns.clone()?));
-        Self(tables.iter().filter_map(chosen).collect())
-    }
-
-    pub(crate) fn tables(&self) -> impl Iterator<Item = &String> {
-        self.0.keys()
-    }
-
-    /// Refuses a later choice with further columns. A backup may be older than this one.
-    pub(super) fn check(&self, later: &Self) -> Result<(), Error> {
-        for (table, known) in &self.0 {
-            let later = later.0.get(table);
-            if !later.is_some_and(|later| later.iter().all(|it| known.contains(it))) {
-                return Err(format!(
-                    "the database would now show further columns of `{table}`: choose them with `kvwatch install \
-                     --table {} --columns {}`, and start again",
-                    quote(table),
-                    quote(known.join(","))
-                )
-                .into());
-            }
-        }
-        Ok(())
-    }
+/// Refuses to read tables in full if one of them has chosen columns.
+pub(super) fn refuse_chosen(
+    database: &Database<'_>,
+    tables: &[String],
+    remedy: &str,
+) -> Result<(), Error> {
+    let is_chosen = |name: &&String| database.status.chosen.contains(&name.to_ascii_lowercase());
+    let Some(name) = tables.iter().find(is_chosen) else {
+        return Ok(());
+    };
+    let reason = format!("the read-only mode would show the columns that `{name}` leaves out");
+    Err(format!("{reason}: {remedy}").into())
 }
 
 /// Refuses to read tables in full if one of them may be the new name of a table with chosen columns.

@@ -7,7 +7,7 @@ use kvwatch::Selector;
 use kvwatch_etcd::source::{ConnectError, EtcdSource, SourceHandle, SourceState};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use super::{Columns, Position, Source, Start};
+use super::{Position, Source, Start};
 use crate::args::Keys;
 use crate::error::Error;
 
@@ -64,7 +64,6 @@ pub(super) async fn open(
             false => Selector::all(),
         },
         has_rows: false,
-        columns: Columns::default(),
         driver: super::Driver::Etcd(driver),
     })
 }

@@ -6,7 +6,7 @@ use kvwatch::Selector;
 use kvwatch_http::{ClientError, HttpSource};
 use kvwatch_sqlite::table;
 
-use super::{Columns, Driver, Source, Start};
+use super::{Driver, Source, Start};
 use crate::args::Keys;
 use crate::error::Error;
 
@@ -34,7 +34,6 @@ pub(super) async fn open(
         hub: client.hub(),
         selector: client.keys().clone(),
         has_rows: !keys.tables.is_empty() && keys.prefixes.is_empty(),
-        columns: Columns::default(),
         driver: Driver::Http(client),
     })
 }

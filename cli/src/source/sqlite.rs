@@ -3,7 +3,7 @@
 use kvwatch::{Hub, Selector};
 use kvwatch_sqlite::{ReadOnly, RowKey, Watched, table};
 
-use super::{Columns, Driver, Source, Start, columns};
+use super::{Driver, Source, Start, columns};
 use crate::args::Keys;
 use crate::database::{Database, is_denied};
 use crate::error::Error;
@@ -31,7 +31,6 @@ pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
         hub,
         selector,
         has_rows: true,
-        columns: Columns::of(&database, &tables),
         driver,
     })
 }
@@ -76,10 +75,7 @@ fn read_only(
     if start.is_durable {
         return Err(format!("--position needs the log of changes: {remedy}").into());
     }
-    if let Some(name) = Columns::of(database, tables).tables().next() {
-        let reason = format!("the read-only mode would show the columns that `{name}` leaves out");
-        return Err(format!("{reason}: {remedy}").into());
-    }
+    columns::refuse_chosen(database, tables, remedy)?;
     let (hub, driver) = opened.spawn().map_err(explain)?;
     say(format_args!(
         "read-only mode: it compares states, so quick changes of a row may merge. To get each one, {remedy}"

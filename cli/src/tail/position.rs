@@ -31,6 +31,9 @@ struct Stored {
     keys: Vec<Keys>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
+    /// A state was begun after the bookmark, so the changes after it no longer fit the output.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    torn: bool,
 }
 
 /// A part of a selector, with escapes for bytes that are not ASCII. It is only compared, never parsed.
@@ -38,7 +41,7 @@ type Keys = String;
 
 pub(super) struct PositionFile {
     path: PathBuf,
-    stored: Option<(Position, Vec<Keys>)>,
+    stored: Option<(Position, Stored)>,
     /// The file at `path`, locked. Two commands would each skip the lines of the other.
     held: Option<File>,
 }
@@ -81,10 +84,23 @@ impl PositionFile {
         self.stored.as_ref().map(|(position, _)| *position)
     }
 
+    /// Whether the output may end within a state.
+    pub(super) fn is_torn(&self) -> bool {
+        self.stored.as_ref().is_some_and(|(_, stored)| stored.torn)
+    }
+
+    /// Notes that a state begins. Without a position, the next run prints one anyway.
+    pub(super) fn tear(&mut self, selector: &Selector) -> Result<(), Error> {
+        let position = self.position();
+        position.map_or(Ok(()), |position| self.replace(position, selector, true))
+    }
+
     /// Refuses keys whose earlier changes the output has never had.
     pub(super) fn check_keys(&self, selector: &Selector) -> Result<(), Error> {
         match &self.stored {
-            Some((_, known)) if !describe(selector).iter().all(|it| known.contains(it)) => {
+            Some((_, Stored { keys: known, .. }))
+                if !describe(selector).iter().all(|it| known.contains(it)) =>
+            {
                 Err(format!(
                     "--position {} belongs to other keys ({}): follow these, or name a new file",
                     self.path.display(),
@@ -96,9 +112,19 @@ impl PositionFile {
         }
     }
 
-    /// Replaces the file. A crash leaves the old position or the new one.
     pub(super) fn store(&mut self, position: Position, selector: &Selector) -> Result<(), Error> {
+        self.replace(position, selector, false)
+    }
+
+    /// Replaces the file. A crash leaves the old position or the new one.
+    fn replace(
+        &mut self,
+        position: Position,
+        selector: &Selector,
+        torn: bool,
+    ) -> Result<(), Error> {
         let stored = Stored {
+            torn,
             bookmark: position.bookmark.to_string(),
             keys: describe(selector),
             cursor: position
@@ -120,7 +146,7 @@ impl PositionFile {
                 _ => failed.error,
             })?;
             // Without the first position, a restart would begin later. An old one only repeats lines.
-            if cfg!(unix) && self.stored.is_none() {
+            if cfg!(unix) && (self.stored.is_none() || torn) {
                 File::open(directory(&self.path))?.sync_all()?;
             }
             Ok(file)
@@ -128,7 +154,7 @@ impl PositionFile {
         let file =
             replace().map_err(|error| format!("--position {}: {error}", self.path.display()))?;
         self.held = cfg!(unix).then_some(file);
-        self.stored = Some((position, stored.keys));
+        self.stored = Some((position, stored));
         Ok(())
     }
 }
@@ -164,14 +190,14 @@ fn read(path: &Path) -> io::Result<(Option<File>, Vec<u8>)> {
     Ok((cfg!(unix).then_some(file), bytes))
 }
 
-fn parse(bytes: &[u8]) -> Option<(Position, Vec<Keys>)> {
+fn parse(bytes: &[u8]) -> Option<(Position, Stored)> {
     let stored: Stored = serde_json::from_slice(bytes).ok()?;
-    let cursor = match stored.cursor {
+    let cursor = match &stored.cursor {
         Some(text) => Some(Cursor::from_bytes(&BASE64_STANDARD.decode(text).ok()?).ok()?),
         None => None,
     };
     let bookmark = stored.bookmark.parse().ok()?;
-    Some((Position { bookmark, cursor }, stored.keys))
+    Some((Position { bookmark, cursor }, stored))
 }
 
 fn describe(selector: &Selector) -> Vec<Keys> {

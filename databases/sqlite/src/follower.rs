@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use kvwatch::{PublishErrorKind, Publisher};
 
+use crate::choices::Choices;
 use crate::ends::{self, Begun};
 use crate::error::{Doing as _, Error};
 use crate::file::{self, PATIENCE, Place};
@@ -33,6 +34,8 @@ pub(crate) struct Follower {
     place: Place,
     stamps: Stamps,
     epoch: i64,
+    /// The choices of columns that the engine's history obeys.
+    choices: Choices,
     /// The revision that was published last, and the mark of its row.
     published: (i64, i64),
     floor: i64,
@@ -69,6 +72,7 @@ impl Follower {
             log,
             replay,
             epoch: publisher.hub().epoch().cast_signed(),
+            choices: Choices::default(),
             published,
             publisher,
             repairer,
@@ -174,6 +178,15 @@ impl Follower {
             || !ends::is_in(connection, position, self.published).doing(doing)?
         {
             return Err(self.replaced());
+        }
+        let choices = Choices::load(connection).doing(doing)?;
+        if self.choices != choices {
+            // Watchers that start earlier then read the log, which leaves the columns out.
+            let next = self.publisher.revision() + 1;
+            self.publisher
+                .compact(next)
+                .expect("the next revision is no future one");
+            self.choices = choices;
         }
         if !self.repairer.check(connection, ends)? || self.published.0 == position.last {
             return Ok(Next::Active);

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rusqlite::{Connection, params};
 
 use crate::catalog::Catalog;
+use crate::choices::Choices;
 use crate::conflicts::Conflicts;
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
@@ -181,6 +182,7 @@ pub(crate) fn rebuild(
     let last = unless_dropped(connection.query_row(sql, [], |row| row.get(0)))?;
     drop_triggers(connection)?;
     state::create(connection, ends.last()?.0.max(last.unwrap_or(0)) + 1)?;
+    Choices::load(ends.connection())?.store(connection)?;
     if let Some((epoch, lineage)) = epoch.zip(lineage) {
         state::set(connection, "epoch", epoch)?;
         state::set(connection, "lineage", lineage)?;

@@ -53,6 +53,7 @@
 
 mod catalog;
 mod cell;
+mod choices;
 mod conflicts;
 mod decode;
 mod driver;

@@ -8,6 +8,7 @@ use kvwatch::{Change, PrevValue, Revision, Selector};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension as _, params};
 
+use crate::choices::{self, Choices};
 use crate::ends::{Ends, Span};
 use crate::key::{print_column, table_prefix};
 use crate::previous;
@@ -29,6 +30,16 @@ pub(crate) struct Shape {
     columns: usize,
     keys: Vec<usize>,
     has_rowid: bool,
+    narrowed: Option<Narrowed>,
+}
+
+/// The columns of a shape that are left after a later choice.
+#[derive(Debug)]
+struct Narrowed {
+    /// The last row of the log before that choice.
+    upto: i64,
+    writer: RowWriter,
+    columns: Vec<usize>,
 }
 
 impl Shape {
@@ -75,8 +86,25 @@ impl Shape {
             };
             let columns: Vec<String> = serde_json::from_str(&columns).map_err(wrong)?;
             let keys = serde_json::from_str(&keys).map_err(wrong)?;
-            Ok(Self::new(&name, &columns, keys, row.get(3)?))
+            let mut shape = Self::new(&name, &columns, keys, row.get(3)?);
+            if let Some((upto, chosen)) = Choices::load(connection)?.of(&name) {
+                shape.narrow(&columns, upto, chosen);
+            }
+            Ok(shape)
         })
+    }
+
+    fn narrow(&mut self, names: &[String], upto: i64, chosen: &[String]) {
+        let is_left = |(nth, name): &(usize, String)| {
+            self.keys.contains(nth) || choices::contains(chosen, name)
+        };
+        let left = names.iter().cloned().enumerate().filter(is_left);
+        let (columns, names): (_, Vec<_>) = left.unzip();
+        self.narrowed = Some(Narrowed {
+            upto,
+            writer: RowWriter::new(&names),
+            columns,
+        });
     }
 
     fn new(table: &str, columns: &[String], keys: Vec<usize>, has_rowid: bool) -> Self {
@@ -86,6 +114,7 @@ impl Shape {
             columns: columns.len(),
             keys,
             has_rowid,
+            narrowed: None,
         }
     }
 
@@ -114,6 +143,21 @@ impl Shape {
             self.read_key(row, start)?,
             self.writer.write(|nth| row.get_ref(start + nth))?,
         ))
+    }
+
+    /// The value of the image that begins at this column, in the log's row `seq`.
+    fn read_logged(
+        &self,
+        row: &rusqlite::Row<'_>,
+        start: usize,
+        seq: i64,
+    ) -> rusqlite::Result<Bytes> {
+        match self.narrowed.as_ref().filter(|it| seq <= it.upto) {
+            Some(left) => left
+                .writer
+                .write(|nth| row.get_ref(start + left.columns[nth])),
+            None => self.writer.write(|nth| row.get_ref(start + nth)),
+        }
     }
 
     fn read_key(&self, row: &rusqlite::Row<'_>, start: usize) -> rusqlite::Result<Bytes> {
@@ -207,7 +251,7 @@ impl LogReader {
                     Some(row) if fits && row.get::<_, i64>(0)? == seq => {
                         // Rows of format 1 have no size.
                         logged += row.get::<_, Option<i64>>(2)?.map_or(0, i64::unsigned_abs);
-                        logged <= self.largest.1 && decoder.decode(row)?
+                        logged <= self.largest.1 && decoder.decode(seq, row)?
                     }
                     _ => false,
                 };
@@ -265,29 +309,34 @@ struct Decoder<'a> {
 
 impl Decoder<'_> {
     /// Adds the changes of a row. `false` for a gap, and if the shape or the values of the row were removed.
-    fn decode(&mut self, row: &rusqlite::Row<'_>) -> rusqlite::Result<bool> {
+    fn decode(&mut self, seq: i64, row: &rusqlite::Row<'_>) -> rusqlite::Result<bool> {
         let decoded = match row.get::<_, i64>(1)? {
             GAP | BEGUN => return Ok(false),
             FINISHED => return Ok(true),
-            tag @ 1.. => self.decode_values(tag, row),
+            tag @ 1.. => self.decode_values(seq, tag, row),
             negated => {
                 let (id, width): (i64, u16) = (row.get(START)?, row.get(START + 1)?);
                 let sql = format!("SELECT * FROM {} WHERE id = ?1", log_for(width.into()));
                 let mut wide = self.connection.prepare_cached(&sql)?;
-                wide.query_row([id], |row| self.decode_values(-negated, row))
+                wide.query_row([id], |row| self.decode_values(seq, -negated, row))
             }
         };
         Ok(decoded.optional()?.is_some())
     }
 
-    fn decode_values(&mut self, tag: i64, row: &rusqlite::Row<'_>) -> rusqlite::Result<()> {
+    fn decode_values(
+        &mut self,
+        seq: i64,
+        tag: i64,
+        row: &rusqlite::Row<'_>,
+    ) -> rusqlite::Result<()> {
         let (id, operation, limits) = (tag / SHAPE, tag % SHAPE, self.limits);
         let shape = match self.shapes.entry(id) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Shape::load(self.connection, id)?),
         };
         let matches = |key: &Bytes| limits.selector.is_none_or(|selector| selector.matches(key));
-        let read = |start| shape.writer.write(|nth| row.get_ref(start + nth));
+        let read = |start| shape.read_logged(row, start, seq);
         let read_old = |start| match limits.prev_values {
             true => read(start).map(PrevValue::Value),
             false => Ok(PrevValue::Unavailable),

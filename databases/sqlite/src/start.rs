@@ -17,7 +17,7 @@ use crate::replay::LogReplay;
 use crate::schema::Table;
 use crate::settings::{Choice, Settings};
 use crate::state::{self, FORMAT, Health, Position};
-use crate::{install, migrate, positions};
+use crate::{choices, install, migrate, positions};
 
 /// What a program asks for. Everything else stays as the file has it.
 #[derive(Debug, Default)]
@@ -25,6 +25,15 @@ pub(crate) struct Request {
     pub(crate) watch: Vec<Choice>,
     pub(crate) unwatch: Vec<String>,
     pub(crate) retention: Option<Retention>,
+}
+
+impl Request {
+    /// Whether it replaces the table's choice of columns.
+    fn chooses(&self, table: &str) -> bool {
+        let chosen = self.watch.iter().filter(|it| it.columns.is_some());
+        let mut tables = chosen.map(|it| &it.table).chain(&self.unwatch);
+        tables.any(|it| it.eq_ignore_ascii_case(table))
+    }
 }
 
 /// How far the triggers that a start finds can be trusted.
@@ -57,7 +66,7 @@ pub(crate) fn start(
             true => None,
             false => Some(recover(log, &ends).doing(doing)?),
         };
-        let settings = apply(log, &known, request, triggers)?;
+        let settings = apply(log, &ends, &known, request, triggers)?;
         state::seal(log).doing(doing)?;
         let last = Position::read(log).doing(doing)?.last;
         let engine = engine.start_revision(last.unsigned_abs());
@@ -119,6 +128,7 @@ fn open_log(
 /// Installs the triggers for the known settings with the changes that were asked for. Returns these settings.
 fn apply(
     log: &Connection,
+    ends: &Ends,
     known: &Settings,
     request: &Request,
     triggers: Triggers,
@@ -135,6 +145,8 @@ fn apply(
         return Err(Error::NothingWatched);
     }
     refuse_renamed(log, known, &settings)?;
+    let is_requested = |table: &str| request.chooses(table);
+    choices::settle(log, ends, known, &mut settings, is_requested).doing(doing)?;
     if triggers == Triggers::Current && settings == *known {
         // A backup then has the checks of followers too.
         let stored = Catalog::read(log).and_then(|catalog| catalog.store(log));

@@ -4,11 +4,13 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use crate::choices::Choices;
+use crate::ends::ENDING;
 use crate::error::{Doing as _, Error};
 use crate::schema::query;
 use crate::settings::Settings;
-use crate::state::{self, Health, Position};
-use crate::{install, read_only};
+use crate::state::{self, Health, Position, unless_dropped};
+use crate::{file, install, read_only};
 
 /// The tables of a database, and the state of its log.
 #[derive(Debug)]
@@ -17,6 +19,8 @@ pub struct Status {
     pub tables: Vec<String>,
     /// The watched tables. A migration may have dropped some.
     pub watched: Vec<WatchedTable>,
+    /// The tables with chosen columns, in lower case. A restored backup may lack their triggers.
+    pub chosen: Vec<String>,
     /// Whether the database has any table or trigger of this crate.
     pub is_installed: bool,
     /// Whether another release has written the log, in another format.
@@ -42,7 +46,16 @@ impl Status {
     /// # Errors
     /// [`File`](Error::File) if there is no such file, and [`Sqlite`](Error::Sqlite) if SQLite cannot read it.
     pub fn read(path: &Path) -> Result<Self, Error> {
-        read_only::read(path, |it| Self::of(it).doing("read the database"))
+        let mut status = read_only::read(path, |it| Self::of(it).doing("read the database"))?;
+        let ends = file::beside(&path.canonicalize().unwrap_or(path.into()), ENDING);
+        if ends.exists() {
+            let load = |it: &Connection| {
+                unless_dropped(Choices::load(it)).doing("read the choices of columns")
+            };
+            let beside = read_only::read(&ends, load)?.unwrap_or_default();
+            status.chosen.extend(beside.tables());
+        }
+        Ok(status)
     }
 
     fn of(connection: &Connection) -> rusqlite::Result<Self> {
@@ -52,6 +65,8 @@ impl Status {
         tables.retain(|table| !own.contains(table));
         let triggers = install::existing(connection)?;
         let choices = Settings::salvage(connection, Settings::default())?.tables;
+        let chosen = choices.iter().filter(|it| it.columns.is_some());
+        let chosen = chosen.map(|it| it.table.to_ascii_lowercase()).collect();
         let watched = choices.into_iter().map(|choice| {
             let sql = "SELECT tbl_name FROM sqlite_master WHERE type = 'trigger' AND name = 'kvwatch_insert_' || ?1";
             let triggers_on = query(connection, sql, [&choice.table], |row| row.get(0))?.pop();
@@ -66,6 +81,7 @@ impl Status {
         Ok(Self {
             tables,
             watched: watched.collect::<rusqlite::Result<_>>()?,
+            chosen,
             is_installed: !own.is_empty() || !triggers.is_empty(),
             has_other_format: matches!(health, Health::OtherFormat(_)),
             log_rows: log.transpose()?.map(|log| log.last.abs_diff(log.floor)),

@@ -11,7 +11,7 @@ use axum::routing::get;
 use futures_util::FutureExt;
 use http::StatusCode;
 use http::request::Parts;
-use kvwatch::{Hub, Mirror, Revision, Selector};
+use kvwatch::{Hub, Mirror, Selector};
 use tokio::sync::Semaphore;
 
 use super::grant::Grant;
@@ -59,7 +59,6 @@ pub struct Feed {
     guard: Guard,
     heartbeat: Duration,
     max_streams: usize,
-    withheld: Revision,
     shutdown: Option<Shutdown>,
     /// Further routes behind the same guard.
     page: Router,
@@ -91,7 +90,6 @@ impl Feed {
             guard: Guard::default(),
             heartbeat: Duration::from_secs(15),
             max_streams: 10_000,
-            withheld: 0,
             shutdown: None,
             page: Router::new(),
             on_watch: None,
@@ -150,13 +148,6 @@ impl Feed {
         self
     }
 
-    /// Treats the changes up to this revision as compacted, for the `kvwatch` command.
-    #[doc(hidden)]
-    pub fn withhold(mut self, upto: Revision) -> Self {
-        self.withheld = upto;
-        self
-    }
-
     /// Adds the routes of the live page, and labels each watch for it.
     #[cfg(feature = "page")]
     #[doc(hidden)]
@@ -211,7 +202,6 @@ impl Feed {
             source: self.source,
             authorize,
             heartbeat: self.heartbeat,
-            withheld: self.withheld,
             shutdown: self.shutdown,
             slots: Arc::new(Semaphore::new(self.max_streams)),
             frames: Arc::default(),

@@ -9,9 +9,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use http::request::Parts;
-use kvwatch::{
-    Bookmark, Hub, Lineage, Mirror, Revision, Selector, WatchError, WatchOptions, Watcher,
-};
+use kvwatch::{Bookmark, Hub, Lineage, Mirror, Selector, WatchError, WatchOptions, Watcher};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -41,8 +39,6 @@ pub(super) struct Shared {
     pub(super) source: Source,
     pub(super) authorize: Authorize,
     pub(super) heartbeat: Duration,
-    /// No client gets the changes up to this revision.
-    pub(super) withheld: Revision,
     pub(super) shutdown: Option<Shutdown>,
     pub(super) slots: Arc<Semaphore>,
     pub(super) frames: Arc<Frames>,
@@ -125,7 +121,7 @@ impl Shared {
         if reached.await.is_err() {
             return Ok(only_end("behind", query.after));
         }
-        let started = match start(&hub, keys, query, self.withheld) {
+        let started = match start(&hub, keys, query) {
             Ok(started) => started,
             Err(WatchError::Closed(reason)) => return Ok(only_end(name_of(reason), query.after)),
             Err(error @ WatchError::TooManyWatchers { .. }) => return Err(Refusal::busy(error)),
@@ -206,26 +202,14 @@ fn permitted_keys<'a>(
 }
 
 /// Registers a watcher as close to the client's position as the hub allows.
-fn start(
-    hub: &Hub,
-    keys: &Selector,
-    query: &Query,
-    withheld: Revision,
-) -> Result<(Watcher, Start), WatchError> {
+fn start(hub: &Hub, keys: &Selector, query: &Query) -> Result<(Watcher, Start), WatchError> {
     let from_now = WatchOptions::new().prev_value(query.prev);
     let Some(after) = query.after else {
         return Ok((hub.watch_with(keys, from_now)?, Start::Fresh));
     };
     let (mut next, mut start) = (after, Start::Resumed);
     for _ in 0..RESUME_ATTEMPTS {
-        let resumed = match hub.watch_with(keys, from_now.clone().after(next)) {
-            Ok(_) if next.revision < withheld => Err(WatchError::Compacted {
-                requested: next.revision + 1,
-                oldest: withheld + 1,
-            }),
-            resumed => resumed,
-        };
-        match resumed {
+        match hub.watch_with(keys, from_now.clone().after(next)) {
             Ok(watcher) => return Ok((watcher, start)),
             Err(WatchError::Compacted { oldest, .. }) => {
                 start = Start::Compacted(after.revision);

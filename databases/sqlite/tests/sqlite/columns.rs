@@ -1,5 +1,6 @@
 //! Choosing columns, and unwatching tables.
 
+use kvwatch::{Bookmark, WatchOptions};
 use kvwatch_sqlite::{Error, RowEvent, table};
 
 use super::*;
@@ -88,6 +89,52 @@ fn a_bookmark_from_before_a_table_was_watched_gets_its_rows() {
 
 const USERS: &str = "CREATE TABLE users(id INTEGER PRIMARY KEY, name, pw); \
                      INSERT INTO users VALUES(1, 'ann', 'hush');";
+
+/// The value and the previous value of the first change after a bookmark.
+fn first_change(hub: &Hub, after: Bookmark) -> String {
+    let options = WatchOptions::new().after(after).prev_value(true);
+    let mut watcher = hub.watch_with(table("users"), options).unwrap();
+    let event = watcher.recv_timeout(HANG).unwrap();
+    format!("{:?}", (event.value(), event.prev_value()))
+}
+
+#[test]
+fn a_new_choice_applies_to_earlier_changes() {
+    let database = Database::new(USERS);
+    let (running, _driver) = database.watch(&["users"]);
+    let (before, mut watcher) = (running.bookmark(), running.watch(table("users")).unwrap());
+    let update = "UPDATE users SET name = 'bob'";
+    database.connect().execute_batch(update).unwrap();
+    watcher.recv_timeout(HANG).unwrap();
+    assert!(first_change(&running, before).contains("hush"));
+    let (started, _driver) = watch(&database, &["name"]);
+    assert_lag(&mut watcher);
+    drop(database.open().unwatch_table("other").spawn().unwrap());
+    for hub in [running, started] {
+        let change = first_change(&hub, before);
+        assert!(change.contains("bob") && change.contains("ann"), "{change}");
+        assert!(!change.contains("hush"), "{change}");
+    }
+}
+
+#[test]
+fn the_choice_outlasts_a_restore() {
+    for earlier in [None, Some(&[][..]), Some(&["name", "pw"])] {
+        let database = Database::new(USERS);
+        match earlier {
+            None => {}
+            Some([]) => drop(database.watch(&["users"])),
+            Some(columns) => drop(watch(&database, columns)),
+        }
+        let mut backup = Connection::open_in_memory().unwrap();
+        copy(&database.connect(), &mut backup);
+        drop(watch(&database, &["name"]));
+        copy(&backup, &mut database.connect());
+        assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "name"]);
+        drop(watch(&database, &["pw"]));
+        assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "pw"]);
+    }
+}
 
 #[test]
 fn a_renamed_table_needs_a_new_choice() {
