@@ -1,7 +1,7 @@
 //! What publisher, dispatcher, hub and watchers share.
 //!
 //! An event passes the files of this folder in this order: `sender` and `chunk` (the publisher's
-//! side), `ingress`, `dispatch` with `scratch`, and `receiver` with `catch_up` (the watcher's
+//! side), `ingress`, `dispatch` with `scratch` and `stragglers`, and `receiver` with `catch_up` (the watcher's
 //! side). `pace`, `hints`, `scheduling` and `parker` decide which thread dispatches, and when;
 //! `revisions` and `waiters` tell how far dispatching is.
 //!
@@ -30,6 +30,7 @@ pub(crate) mod scratch;
 pub(crate) mod sender;
 pub(crate) mod shared_steps;
 pub(crate) mod spinners;
+pub(crate) mod stragglers;
 pub(crate) mod waiters;
 
 use std::fmt;

@@ -76,6 +76,7 @@ pub(crate) struct Registry {
     /// here, so the hasher is a fast one.
     unions: HashMap<Slot, Box<[Slot]>>,
     counts: WatcherCounts,
+    removals: u64,
     limit: usize,
     closed: Option<EndReason>,
     /// By ticket, the tasks that wait until no watcher is left.
@@ -89,6 +90,7 @@ impl Registry {
             index: Index::default(),
             unions: HashMap::default(),
             counts: WatcherCounts::default(),
+            removals: 0,
             limit,
             closed: None,
             waiters: Vec::new(),
@@ -165,6 +167,7 @@ impl Registry {
         }
         *self.count_of(first, slots.is_some()) -= 1;
         self.counts.total -= 1;
+        self.removals += 1;
         let mut remove = |slot| self.remove_slot(slot, interest, hasher).queue;
         match slots {
             Some(slots) => slots.into_iter().map(remove).last(),
@@ -337,6 +340,11 @@ impl Registry {
     /// One above the largest slot in use.
     pub(crate) fn slots(&self) -> usize {
         self.registrations.len()
+    }
+
+    /// The number of watchers that have given up their slots.
+    pub(crate) fn removals(&self) -> u64 {
+        self.removals
     }
 
     pub(crate) fn counts(&self) -> WatcherCounts {

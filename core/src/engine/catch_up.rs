@@ -111,8 +111,9 @@ impl HistoryCursor {
                 }
             }
         };
-        let appended = || engine.revisions.appended().max(self.unsent_up_to);
-        if queue.advance((upto + 1).max(next), appended) {
+        let (next, unsent) = ((upto + 1).max(next), self.unsent_up_to);
+        let appended = || engine.revisions.appended_before_return(next).max(unsent);
+        if queue.advance(next, appended) {
             engine.counters.caught_up.add(1);
             tracing::debug!(watcher = %queue.id, revision = upto, "watcher caught up");
             // Events published before this watcher registered may still wait, or may be sent late:

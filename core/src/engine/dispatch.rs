@@ -77,6 +77,8 @@ impl Engine {
         let records = &segment.records;
         let mut left = records.spans(0);
         let registry = self.registry.read();
+        let changes = || self.revisions.returns() + registry.removals();
+        state.stragglers.check(&mut state.slot_marks, changes);
         state.resize(registry.slots());
         loop {
             // In parts, because a transaction may be larger than the caches and the scratch.
@@ -102,6 +104,9 @@ impl Engine {
             state.slot_marks[watcher as usize] = 0;
             let queue = registry.queue(watcher);
             let enqueued = queue.enqueue(Run::new(segment, picking));
+            if enqueued.was_behind {
+                state.stragglers.add(&mut state.slot_marks, watcher);
+            }
             queued += enqueued.queued;
             runs += usize::from(enqueued.queued > 0);
             awaited += usize::from(enqueued.awaited);

@@ -22,6 +22,8 @@ pub(crate) struct Revisions {
     dispatched: AtomicU64,
     /// Up to here a watcher may want an event that had no interest when it was published.
     unfiltered_up_to: AtomicU64,
+    /// How often a watcher that was behind has tried to go live: see [`stragglers`](super::stragglers).
+    returns: AtomicU64,
 }
 
 impl Revisions {
@@ -33,6 +35,7 @@ impl Revisions {
             appended: AtomicU64::new(start),
             dispatched: AtomicU64::new(start),
             unfiltered_up_to: AtomicU64::new(0),
+            returns: AtomicU64::new(0),
         }
     }
 
@@ -63,6 +66,20 @@ impl Revisions {
 
     pub(crate) fn appended(&self) -> Revision {
         self.appended.load(SeqCst)
+    }
+
+    /// What is appended, for a watcher that goes live if this is below `next`.
+    pub(crate) fn appended_before_return(&self, next: Revision) -> Revision {
+        let appended = self.appended();
+        if appended >= next {
+            return appended;
+        }
+        self.returns.fetch_add(1, SeqCst);
+        self.appended()
+    }
+
+    pub(crate) fn returns(&self) -> u64 {
+        self.returns.load(SeqCst)
     }
 
     pub(crate) fn mark_appended(&self, revision: Revision) {

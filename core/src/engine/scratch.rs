@@ -3,11 +3,12 @@
 use std::ops::Range;
 
 use crate::engine::message_batch::MessageBatch;
+use crate::engine::stragglers::{BEHIND, Stragglers};
 use crate::log::segment::Picking;
 use crate::registry::LookupBuffers;
 use crate::registry::slab::Slot;
 
-/// Guarded by the dispatch lock. All but the first four is scratch, which carries nothing from one
+/// Guarded by the dispatch lock. All but the first five is scratch, which carries nothing from one
 /// step to the next.
 #[derive(Debug)]
 pub(crate) struct DispatchState {
@@ -20,7 +21,8 @@ pub(crate) struct DispatchState {
     pub(crate) more_waits: bool,
     /// Whether a step has begun but not ended. A thread that finds this has the lock after a panic.
     pub(crate) unfinished: bool,
-    /// By slot: 1 + the index in `matched` of the watcher, or 0.
+    pub(crate) stragglers: Stragglers,
+    /// By slot: 1 + the index in `matched` of the watcher, or 0. The mark [`BEHIND`] lasts.
     pub(crate) slot_marks: Vec<u32>,
     pub(crate) lookup: LookupBuffers,
     /// Spans of records with one key and kind, looked up together.
@@ -39,6 +41,7 @@ impl DispatchState {
             rest: None,
             more_waits: false,
             unfinished: false,
+            stragglers: Stragglers::default(),
             slot_marks: Vec::new(),
             lookup: LookupBuffers::default(),
             spans: Vec::new(),
@@ -65,7 +68,7 @@ impl DispatchState {
         if *mark == 0 {
             matched.push((watcher, Picking::new(span.clone())));
             *mark = matched.len() as u32;
-        } else {
+        } else if *mark != BEHIND {
             matched[*mark as usize - 1].1.add(span.clone());
         }
     }

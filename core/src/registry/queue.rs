@@ -113,6 +113,8 @@ pub(crate) struct Enqueued {
     pub(crate) awaited: bool,
     /// The revision at which the queue overflowed, if it did just now.
     pub(crate) overflowed: Option<Revision>,
+    /// Whether the watcher takes nothing until it has caught up.
+    pub(crate) was_behind: bool,
 }
 
 impl Enqueued {
@@ -121,6 +123,7 @@ impl Enqueued {
         queued: 0,
         awaited: false,
         overflowed: None,
+        was_behind: false,
     };
 }
 
@@ -176,7 +179,10 @@ impl Queue {
     pub(crate) fn enqueue(&self, run: Run) -> Enqueued {
         let mut state = self.state.lock();
         if state.behind || state.end != End::NONE {
-            return Enqueued::NOTHING;
+            return Enqueued {
+                was_behind: state.behind,
+                ..Enqueued::NOTHING
+            };
         }
         let skip = run.count_before(state.next);
         if skip == run.len() {
@@ -216,6 +222,7 @@ impl Queue {
             queued: fits,
             awaited: state.awaited,
             overflowed,
+            was_behind: false,
         }
     }
 
