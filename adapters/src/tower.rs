@@ -6,8 +6,8 @@
 //! sees its own writes, and never a state older than one it has seen before. The token is opaque:
 //! clients keep the latest one and send it with each request.
 //!
-//! The hubs of all these servers need the same [`Builder::epoch`](crate::Builder::epoch). A server
-//! assumes that a token from another epoch predates a restore, and does not wait for it.
+//! The hubs of all these servers need the same [`Builder::epoch`](crate::Builder::epoch), or follow one server
+//! over HTTP. A server assumes that a token from an unknown epoch predates a restore, and does not wait for it.
 //!
 //! ```
 //! use http::{Request, Response};
@@ -48,7 +48,8 @@
 //! | --- | --- |
 //! | none | the mirror's current state, once it has loaded |
 //! | from this store | a state at the token's revision or a later one |
-//! | from an earlier epoch ([`Builder::epoch`](crate::Builder::epoch)) | the mirror's current state. The client's earlier writes may be gone |
+//! | from an earlier epoch of its [`Lineage`](crate::Lineage) | a state with the client's writes that have survived |
+//! | from an unknown epoch | the mirror's current state: the client's earlier writes may be gone. 503 Service Unavailable while a hub that follows a server over HTTP is disconnected |
 //! | anything else | 400 Bad Request |
 //!
 //! Once the mirror has ended, every request gets 503 Service Unavailable, with or without a token,
@@ -196,8 +197,9 @@ where
                 return refuse(StatusCode::BAD_REQUEST);
             };
             let hub = mirror.hub();
-            let known = token.filter(|token| token.epoch == hub.epoch());
-            let wanted = known.map_or(0, |token| token.revision);
+            let Some(wanted) = token.map_or(Some(0), |token| hub.catch_up_target(token)) else {
+                return refuse(StatusCode::SERVICE_UNAVAILABLE);
+            };
             if mirror.wait_for_async(wanted).await.is_err() || mirror.end_reason().is_some() {
                 return refuse(StatusCode::SERVICE_UNAVAILABLE);
             }

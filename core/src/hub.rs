@@ -298,6 +298,14 @@ impl Hub {
         self.engine.config.epochs.lineage()
     }
 
+    /// The revision that covers everything that the store still has up to a bookmark. `None` while the hub cannot
+    /// tell, because its remote store is unreachable and the bookmark may be from a later epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn catch_up_target(&self, bookmark: Bookmark) -> Option<Revision> {
+        self.engine.config.epochs.target(bookmark)
+    }
+
     /// The revision up to which all events are in the queues of the matching watchers.
     ///
     /// ```

@@ -25,6 +25,8 @@ struct Past {
     lineage: Lineage,
     /// The highest revision of an accepted bookmark. It may be ahead of the publisher.
     accepted: Revision,
+    /// The remote store is unreachable, and may have begun another epoch.
+    is_awaited: bool,
 }
 
 impl Epochs {
@@ -71,6 +73,23 @@ impl Epochs {
         Ok(())
     }
 
+    pub(crate) fn await_lineage(&self) {
+        self.past.lock().is_awaited = true;
+    }
+
+    /// See [`Hub::catch_up_target`](crate::Hub::catch_up_target).
+    pub(crate) fn target(&self, bookmark: Bookmark) -> Option<Revision> {
+        if bookmark.epoch == self.current() {
+            return Some(bookmark.revision);
+        }
+        let past = self.past.lock();
+        match past.lineage.kept(bookmark.epoch) {
+            _ if bookmark.epoch == self.current() => Some(bookmark.revision),
+            Some(kept) => Some(kept.min(bookmark.revision)),
+            None => (!past.is_awaited).then_some(0),
+        }
+    }
+
     /// Switches to the last epoch of `lineage`, unless it lacks a revision that was published or accepted.
     pub(crate) fn adopt(&self, mut lineage: Lineage, published: Revision) -> bool {
         let mut past = self.past.lock();
@@ -81,7 +100,7 @@ impl Epochs {
         let needed = published.max(past.accepted);
         let continues = next == current || lineage.kept(current).is_some_and(|kept| needed <= kept);
         if continues {
-            past.lineage = lineage;
+            (past.lineage, past.is_awaited) = (lineage, false);
             self.current.store(next, Ordering::Release);
         }
         continues

@@ -66,7 +66,9 @@ pub struct Lineage {
 
 impl Lineage {
     /// The last revision of an epoch that the store still has.
-    pub(crate) fn kept(&self, epoch: u64) -> Option<Revision> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kept(&self, epoch: u64) -> Option<Revision> {
         let found = self.epochs.iter().rev().find(|kept| kept.epoch == epoch);
         found.map(|kept| kept.revision)
     }

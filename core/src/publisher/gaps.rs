@@ -155,6 +155,12 @@ impl Publisher {
         epochs.adopt(lineage, self.sender.last())
     }
 
+    /// Notes that the remote store may restart unseen, until the next [`adopt_lineage`](Self::adopt_lineage).
+    #[doc(hidden)]
+    pub fn await_lineage(&mut self) {
+        self.sender.engine().config.epochs.await_lineage();
+    }
+
     pub(super) fn close_replay(&self) {
         self.sender.engine().config.replay.close();
     }

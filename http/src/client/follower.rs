@@ -112,6 +112,9 @@ impl Follower {
                 }
                 Err(error) => error,
             };
+            if let Some(publishing) = &mut self.publishing {
+                publishing.publisher.await_lineage();
+            }
             failures = failures.saturating_add(1);
             // Random, so that the clients of a restarted server do not return together.
             let delay = self.plan.backoff.delay(failures) / 64 * fastrand::u32(32..=64);

@@ -37,8 +37,8 @@ impl Feed {
             let mut mirror = current.lock();
             if mirror.as_ref().is_none_or(|it| has_ended(&it.hub())) {
                 // Until the next hub exists, the ended one tells clients to come back.
-                *mirror =
-                    start_mirror(&client).or_else(|| mirror.take_if(|_| has_ended(&client.hub())));
+                let has_state = client.shared.has_state.load(Ordering::Relaxed);
+                *mirror = start_mirror(&client).or_else(|| mirror.take_if(|_| has_state));
             }
             (client.hub(), mirror.clone())
         })

@@ -121,7 +121,5 @@ async fn refusal(response: Response<Incoming>) -> ClientError {
 
 /// Whether a store with this lineage has everything up to a bookmark.
 pub(super) fn contains(lineage: &Lineage, bookmark: Bookmark) -> bool {
-    let text = lineage.to_string();
-    let mut epochs = text.split(' ').flat_map(str::parse::<Bookmark>);
-    epochs.any(|kept| kept.epoch == bookmark.epoch && kept.revision >= bookmark.revision)
+    lineage.kept(bookmark.epoch) >= Some(bookmark.revision)
 }

@@ -87,6 +87,28 @@ fn request_waits_for_what_its_client_has_seen() {
 }
 
 #[test]
+fn waits_across_the_epochs_of_a_remote_store() {
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().epoch(1));
+    let read = |_: SnapshotRequest| Ok::<_, String>(Snapshot::at(0));
+    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    driver.step().unwrap();
+    let respond = |_: Request<()>| async { Ok::<_, Infallible>(Response::new(())) };
+    let service = ReadYourWritesLayer::new(mirror).layer(service_fn(respond));
+    let status = |token: &str| {
+        let request = Request::builder().header(TOKEN, token).body(()).unwrap();
+        let response = service.clone().oneshot(request).now_or_never();
+        response.map(|response| response.unwrap().status().as_u16())
+    };
+    publisher.await_lineage();
+    assert_eq!(["1-0", "2-2"].map(status), [Some(200), Some(503)]);
+    assert!(publisher.adopt_lineage("1-1 2-99".parse().unwrap()));
+    assert_eq!(["1-5", "2-2", "3-2"].map(status), [None, None, Some(200)]);
+    publisher.publish(put("k")).unwrap();
+    while driver.try_step().unwrap() != Step::Idle {}
+    assert_eq!(["1-5", "2-2"].map(status), [Some(200), None]);
+}
+
+#[test]
 fn token_covers_a_state_that_the_store_has_not_published_yet() {
     let (_publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let read = |_: SnapshotRequest| Ok::<_, String>(Snapshot::at(50));
