@@ -154,7 +154,9 @@ async function* follow(endpoint, options, session, connection) {
     const timer = setTimeout(() => connection.abort(new Error(silence)), patience);
     return promise.finally(() => clearTimeout(timer));
   };
-  const token = typeof options.token === "function" ? await options.token() : options.token;
+  // A token may take as long as a user's login, so only the end of the connection stops the wait.
+  const closed = waitFor(connection.signal, null, "").then(() => undefined);
+  const token = typeof options.token === "function" ? await Promise.race([options.token(), closed]) : options.token;
   const reader = await inTime(request(endpoint, { ...options, token, signal: connection.signal }, session));
   const assemble = assembler(session, options.state === true);
   for await (const message of messages(() => inTime(reader.read()))) {
@@ -206,7 +208,8 @@ async function request(endpoint, { token, credentials, signal }, { query, after 
     return response.body.getReader();
   }
   const refusal = await response.json().catch(() => undefined);
-  const fallback = `${endpoint.href} answers with status ${response.status} and no stream: is it a kvwatch server?`;
+  const question = response.status >= 500 ? "does the server behind the proxy run?" : "is it a kvwatch server?";
+  const fallback = `${endpoint.href} answers with status ${response.status} and no stream: ${question}`;
   throw new RefusedError(refusal?.message ?? fallback, response.status, refusal?.error);
 }
 

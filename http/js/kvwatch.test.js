@@ -118,6 +118,12 @@ test("gets a new token for each connection", async (t) => {
   assert.deepEqual(requests.map(({ headers }) => headers.authorization), ["Bearer t1", "Bearer t2", "Bearer t3"]);
 });
 
+test("ends while it waits for a token", async () => {
+  const closer = new AbortController();
+  const token = () => new Promise(() => setImmediate(() => closer.abort()));
+  assert.deepEqual(await take(1, watch("http://127.0.0.1", { token, signal: closer.signal })), []);
+});
+
 test("encodes selectors, and posts long lists", async (t) => {
   const { url, requests } = await serve(t, stay(hello("e-1")), stay(hello("e-1")));
   await take(1, watch(`${url}/feed/`, { key: ["a b+&", Uint8Array.of(0, 255)], range: { from: "c", to: "d" } }));
