@@ -43,6 +43,8 @@ pub(super) struct Directory {
 /// A user.
 pub(super) struct Account {
     pub(super) secret: Secret,
+    /// The first revision that this server has seen with this password. Earlier signed tokens may be of another one.
+    pub(super) secret_since: u64,
     pub(super) roles: Vec<String>,
     readable: Spans,
     writable: Spans,
@@ -65,6 +67,7 @@ impl Account {
         let is_root = may_all(Access::Read) && may_all(Access::Write);
         Self {
             secret: Secret::Fixed(Arc::clone(user)),
+            secret_since: 0,
             roles: is_root.then(|| auth::ROOT.to_owned()).into_iter().collect(),
             readable: Spans::default(),
             writable: Spans::default(),
@@ -98,6 +101,7 @@ impl Account {
             } else {
                 Secret::Hash(user.password)
             },
+            secret_since: 0,
             roles: user.roles,
             readable,
             writable,
@@ -237,9 +241,12 @@ impl Directories {
         let mut next = Directory::new(&records.current(), &self.fixed);
         let before = Arc::clone(&self.current.read());
         for (name, account) in &mut next.accounts {
-            if let Some(before) = before.account(name) {
+            let before = before.account(name);
+            if let Some(before) = before {
                 account.logins = Arc::clone(&before.logins);
             }
+            let same = before.filter(|before| before.hash() == account.hash());
+            account.secret_since = same.map_or(next.revision, |same| same.secret_since);
         }
         let open = if next.needs_login {
             0

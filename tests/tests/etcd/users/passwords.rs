@@ -53,6 +53,10 @@ impl Server {
     /// Changes users or roles as root, and returns the HTTP status.
     async fn administer(&self, path: &str, body: Value) -> u16 {
         let token = log_in(&self.client, "root", "secret").await.unwrap();
+        self.administer_with(&token, path, body).await
+    }
+
+    async fn administer_with(&self, token: &str, path: &str, body: Value) -> u16 {
         let (request, header) = (
             format!("POST /v3/auth/{path}"),
             format!("Authorization: {token}"),
@@ -188,6 +192,27 @@ async fn keep_alives_end_only_with_their_password() {
             assert_eq!(renewals.renew().await, invalid_token(), "{name} {tokens}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_new_password_ends_the_rights_of_a_jwt() {
+    let (signed, _key) = jwt("1h");
+    let server = Server::start(&["--bcrypt-cost=4", &signed]).await;
+    let old = log_in(&server.client, "root", "secret").await.unwrap();
+    let change = json!({"name": "root", "password": "other"});
+    let steps = [
+        ("role/add", json!({"name": "unrelated"}), 200),
+        ("user/changepw", change.clone(), 200),
+        ("user/changepw", change.clone(), 400),
+        ("user/get", json!({"name": "root"}), 400),
+    ];
+    for (path, body, status) in steps {
+        let found = server.administer_with(&old, path, body).await;
+        assert_eq!(found, status, "{path}");
+    }
+    let new = log_in(&server.client, "root", "other").await.unwrap();
+    let changed = server.administer_with(&new, "user/changepw", change).await;
+    assert_eq!(changed, 200);
 }
 
 #[tokio::test]
