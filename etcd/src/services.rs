@@ -8,6 +8,7 @@
 //!       etcd         Etcd: a store and what all services share
 //!       context        the history that is served, and its bounds
 //!         waiters      requests that wait for a lock or an election
+//!         claims       requests that share the key of a lock
 //!         quota        how many streams and watches are open
 //!           partial_requests  how much of requests has arrived
 //!         event_cache  events encoded once for equal watches
@@ -21,6 +22,7 @@ mod any_authority;
 mod auth;
 mod authorize;
 mod builder;
+mod claims;
 mod cluster;
 mod context;
 mod election;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kvwatch::{Hub, Watcher};
 
+use super::claims::Claims;
 use super::event_cache::EventCache;
 use super::quota::Quota;
 use super::waiters::Waiters;
@@ -58,6 +59,7 @@ pub(crate) struct Bounds {
     pub(crate) limits: Arc<Limits>,
     pub(crate) quota: Arc<Quota>,
     pub(crate) waiters: Waiters,
+    pub(crate) claims: Claims,
     pub(crate) progress_interval: Duration,
     pub(crate) observer: Observer,
 }
@@ -68,6 +70,7 @@ impl Bounds {
             limits: Arc::new(limits),
             quota: Arc::default(),
             waiters: Waiters::default(),
+            claims: Claims::default(),
             progress_interval,
             observer: Observer::default(),
         }

@@ -63,7 +63,7 @@ impl<S: Store> Election for Etcd<S> {
         let (client, request) = Client::of(self, request);
         let CampaignRequest { name, lease, value } = request;
         let entering = Place::enter(client.clone(), name.clone(), lease, value.clone());
-        let mut place = entering.await?;
+        let place = entering.await?;
         let leader = LeaderKey {
             name,
             key: place.key.clone(),

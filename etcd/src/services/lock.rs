@@ -17,7 +17,7 @@ impl<S: Store> Etcd<S> {
     /// `v3lockpb.Lock`: Lock, Unlock.
     ///
     /// A lock is held as long as the key in the answer exists, and so no longer than the client's lease. If a
-    /// client cancels the call, its place in the line is free at once.
+    /// client cancels the call, its place in the line is free at once, unless a retry with the same lease has taken it over.
     #[must_use]
     pub fn lock(&self) -> LockServer<Self> {
         LockServer::new(self.clone()).max_decoding_message_size(self.bounds.limits.decoded_bytes())
@@ -48,7 +48,7 @@ impl<S: Store> Etcd<S> {
 impl<S: Store> Lock for Etcd<S> {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let (client, LockRequest { name, lease }) = Client::of(self, request);
-        let mut place = Place::enter(client, name, lease, Bytes::new()).await?;
+        let place = Place::enter(client, name, lease, Bytes::new()).await?;
         if let Waited::Lost = place.wait().await? {
             return Err(Status::unknown("mutex: session is expired"));
         }

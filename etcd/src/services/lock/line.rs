@@ -20,6 +20,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use crate::error::RequestError;
 use crate::keys::KeyRange;
 use crate::rules::{AnswerPermit, Operation, TxnKind};
+use crate::services::claims::Claim;
 use crate::services::etcd::Etcd;
 use crate::services::waiters::Waiter;
 use crate::store::Store;
@@ -183,8 +184,7 @@ pub(crate) enum Waited {
     Lost,
 }
 
-/// A place in a line. Unless it is [kept](Self::keep), its key is deleted when it is dropped: the client has
-/// cancelled the call.
+/// A request's place in a line. Unless a client [keeps](Self::keep) its key, the last request for that key deletes it.
 pub(crate) struct Place<S: Store> {
     client: Client<S>,
     name: Bytes,
@@ -196,7 +196,14 @@ pub(crate) struct Place<S: Store> {
     pub(crate) found: Option<KeyValue>,
     /// Whether nobody was in the line before.
     is_first: bool,
-    is_kept: bool,
+    ticket: Ticket<S>,
+}
+
+/// Deletes the key when it is dropped, if it is the last claim and no client has got the key.
+struct Ticket<S: Store> {
+    etcd: Etcd<S>,
+    key: Bytes,
+    claim: Option<Claim>,
     waiter: Waiter,
 }
 
@@ -223,6 +230,12 @@ impl<S: Store> Place<S> {
         let waiter = client.etcd.bounds.waiters.add()?;
         let lease = client.lease(lease).await?;
         let key = Bytes::from([&name[..], b"/", hexadecimal(lease).as_bytes()].concat());
+        let ticket = Ticket {
+            etcd: client.etcd.clone(),
+            key: key.clone(),
+            claim: Some(client.etcd.bounds.claims.claim(&key).await),
+            waiter,
+        };
         let put = PutRequest {
             key: key.clone(),
             value,
@@ -243,6 +256,13 @@ impl<S: Store> Place<S> {
         let found = responses.next().flatten();
         let first = responses.next().flatten();
         let created = found.as_ref().map_or(revision, |kv| kv.create_revision);
+        let is_first = first.is_some_and(|first| first.create_revision == created);
+        // The first key of the line may be held since an earlier request.
+        if let Some(claim) = &ticket.claim
+            && (found.is_none() || !is_first)
+        {
+            claim.wait(created);
+        }
         Ok(Self {
             client,
             name,
@@ -250,9 +270,8 @@ impl<S: Store> Place<S> {
             lease,
             created,
             found,
-            is_first: first.is_some_and(|first| first.create_revision == created),
-            is_kept: false,
-            waiter,
+            is_first,
+            ticket,
         })
     }
 
@@ -261,7 +280,7 @@ impl<S: Store> Place<S> {
         if self.is_first {
             return Ok(Waited::First);
         }
-        let mut cancelled = pin!(self.waiter.clone().cancelled());
+        let mut cancelled = pin!(self.ticket.waiter.clone().cancelled());
         let mut waiting = pin!(self.wait_for_older());
         poll_fn(|cx| match cancelled.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(Err(RequestError::Stopped.into())),
@@ -309,22 +328,24 @@ impl<S: Store> Place<S> {
     }
 
     /// Leaves the key to the client.
-    pub(crate) fn keep(&mut self) {
-        self.is_kept = true;
+    pub(crate) fn keep(&self) {
+        if let Some(claim) = &self.ticket.claim {
+            claim.grant(self.created);
+        }
     }
 }
 
-impl<S: Store> Drop for Place<S> {
+impl<S: Store> Drop for Ticket<S> {
     fn drop(&mut self) {
         // Without a runtime the server is at its end, and the lease ends the key.
-        if !self.is_kept
+        if let Some((created, alone)) = self.claim.take().and_then(Claim::release)
             && let Ok(runtime) = Handle::try_current()
         {
-            let leaving = leave(self.client.etcd.clone(), self.key.clone(), self.created);
+            let leaving = leave(self.etcd.clone(), self.key.clone(), created);
             let waiter = self.waiter.clone();
             runtime.spawn(async move {
                 leaving.await;
-                drop(waiter);
+                drop((alone, waiter));
             });
         }
     }

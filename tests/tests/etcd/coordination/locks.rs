@@ -1,5 +1,7 @@
 //! `v3lockpb.Lock`.
 
+use std::time::Duration;
+
 use kvwatch_etcd::wire::etcdserverpb::LeaseTimeToLiveRequest;
 use kvwatch_etcd::wire::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use kvwatch_tests::HANG;
@@ -95,6 +97,32 @@ async fn cancelled_lock_leaves_no_key() {
     unlock(&client, "l/7").await.unwrap();
     assert_eq!(next.await.unwrap().unwrap().into_inner().key, "l/9");
     assert_eq!(keys(&client).await, ["l/9"], "a held lock stays");
+}
+
+/// The server may notice the end of a request only after the retry has arrived.
+#[tokio::test]
+async fn cancelled_request_spares_the_key_of_its_retry() {
+    let (local, client) = local().await;
+    // A request watches its own key and the one before it.
+    let until_waiting = async |requests: usize| {
+        let reached = async {
+            while local.hub().stats().watchers.total != 2 * requests {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(HANG, reached).await.unwrap();
+    };
+    for lease in [7, 8] {
+        grant(&client, lease).await;
+    }
+    lock(&client, 7).await.unwrap();
+    let (first, retry) = (waiting(&client, 8), waiting(&client, 8));
+    until_waiting(2).await;
+    first.abort();
+    until_waiting(1).await;
+    unlock(&client, "l/7").await.unwrap();
+    retry.await.unwrap().unwrap();
+    assert_eq!(keys(&client).await, ["l/8"]);
 }
 
 #[tokio::test]
