@@ -420,6 +420,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn fails_once_its_files_are_deleted() {
+        for name in [DATA, disk::JOURNAL] {
+            let (folder, store) = quick_store().await;
+            std::fs::remove_file(folder.path().join(name)).unwrap();
+            assert!(matches!(store.write(put()).await, Err(StoreError::Closed)));
+            assert!(store.stop().unwrap_err().contains("was deleted"));
+        }
+    }
+
+    #[tokio::test]
     async fn writes_are_refused_when_too_many_bytes_wait() {
         let (_folder, store) = quick_store().await;
         // An open transaction blocks the commit thread, and a caller that tried to commit.

@@ -16,6 +16,9 @@ use crate::store::export::HASH;
 /// The length of a file is a multiple of this, apart from its hash.
 const SECTOR: u64 = 512;
 
+/// The first bytes of a file that gzip wrote. A snapshot begins with zeros.
+const GZIP: [u8; 2] = [0x1f, 0x8b];
+
 /// An open snapshot whose hash is right, if it has one.
 pub(super) struct Input<'i> {
     path: &'i Path,
@@ -46,6 +49,10 @@ impl<'i> Input<'i> {
             let remedy = "it is not a regular file: save the snapshot to a file first";
             return Err(io::Error::other(remedy).into());
         }
+        let (file, mut magic) = (File::open(path)?, [0; 2]);
+        if Source::read_at(&file, 0, &mut magic).is_ok() && magic == GZIP {
+            return Err(io::Error::other("it is compressed: unpack it with gunzip first").into());
+        }
         let (length, has_hash) = match found.len() % SECTOR {
             rest if rest == HASH as u64 => (found.len() - rest, true),
             rest if rest == 0 || is_trusted => (found.len(), false),
@@ -59,7 +66,7 @@ impl<'i> Input<'i> {
         };
         let input = Self {
             path,
-            file: File::open(path)?,
+            file,
             length,
             has_hash,
             is_trusted,

@@ -16,6 +16,8 @@ use redb5::StorageBackend;
 use redb5::backends::FileBackend;
 #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
 use rustix::fs::Advice;
+use rustix::fs::AtFlags;
+use rustix::io::Errno;
 
 /// The file of redb.
 pub(crate) const DATA: &str = "kvwatch.redb";
@@ -52,19 +54,32 @@ pub(crate) trait Disk: Send + 'static {
 
     /// The bytes that files can still take. `None` if the system does not tell.
     fn free(&self) -> Option<u64>;
+
+    /// The name of a file of the open store that has been deleted. Writes to it would succeed, and be lost.
+    fn deleted(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 /// A folder of the file system.
 #[derive(Debug)]
-pub(crate) struct Folder(PathBuf);
+pub(crate) struct Folder {
+    path: PathBuf,
+    /// Follows the directory if it is renamed, which loses nothing.
+    directory: Option<File>,
+}
 
 impl Folder {
     /// Creates the folder if it is missing. Only the server's own user can read what it creates.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         create_folder(path)?;
-        if path.join("member").is_dir() && !path.join(DATA).exists() {
-            // etcd's own name. An empty store would look like lost data.
-            let db = path.join("member/snap/db");
+        let member = match path.join("snap/db").exists() {
+            true => path.to_owned(),
+            false => path.join("member"),
+        };
+        if member.is_dir() && !path.join(DATA).exists() {
+            // etcd's own names. An empty store would look like lost data.
+            let db = member.join("snap/db");
             return Err(io::Error::other(format!(
                 "it is the data directory of an etcd. To move its data, run `kvwatch-server restore \
                  SNAPSHOT --data NEW_DIR`. The snapshot is a file of `etcdctl snapshot save`, or {} \
@@ -72,12 +87,15 @@ impl Folder {
                 db.display()
             )));
         }
-        Ok(Self(path.to_owned()))
+        Ok(Self::existing(path))
     }
 
     /// A folder that is there.
     pub(crate) fn existing(path: &Path) -> Self {
-        Self(path.to_owned())
+        Self {
+            path: path.to_owned(),
+            directory: File::open(path).ok(),
+        }
     }
 }
 
@@ -135,13 +153,13 @@ impl Disk for Folder {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let options = options.mode(0o600);
-        let file = options.open(self.0.join(name))?;
+        let file = options.open(self.path.join(name))?;
         Ok(FileBackend::new(file))
     }
 
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     fn drop_cache(&self, name: &str) -> io::Result<()> {
-        let file = File::open(self.0.join(name))?;
+        let file = File::open(self.path.join(name))?;
         Ok(rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?)
     }
 
@@ -152,21 +170,29 @@ impl Disk for Folder {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        File::open(&self.0)?.sync_all()
+        File::open(&self.path)?.sync_all()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.0.join(name))
+        fs::remove_file(self.path.join(name))
     }
 
     fn length(&self, name: &str) -> u64 {
-        fs::metadata(self.0.join(name)).map_or(0, |file| file.len())
+        fs::metadata(self.path.join(name)).map_or(0, |file| file.len())
     }
 
     fn free(&self) -> Option<u64> {
-        let system = rustix::fs::statvfs(&self.0).ok()?;
+        let system = rustix::fs::statvfs(&self.path).ok()?;
         // A file system without blocks does not count them.
         (system.f_blocks > 0).then(|| system.f_bavail * system.f_frsize)
+    }
+
+    fn deleted(&self) -> Option<&'static str> {
+        let directory = self.directory.as_ref()?;
+        let is_missing = |name: &&str| {
+            rustix::fs::statat(directory, *name, AtFlags::empty()).err() == Some(Errno::NOENT)
+        };
+        [DATA, JOURNAL].into_iter().find(is_missing)
     }
 }
 
@@ -195,6 +221,8 @@ mod tests {
         let etcds = parent.path().join("etcd");
         fs::create_dir_all(etcds.join("member")).unwrap();
         let refused = Folder::create(&etcds).unwrap_err();
+        fs::create_dir_all(etcds.join("member/snap/db")).unwrap();
+        assert!(Folder::create(&etcds.join("member")).is_err());
         for said in ["of an etcd", "kvwatch-server restore"] {
             assert!(refused.to_string().contains(said), "{refused}");
         }

@@ -8,6 +8,7 @@
 //! | --- | --- | --- |
 //! | an operation, or it needs more room than the disk has | nothing was written | goes on |
 //! | the disk has no room | nothing was written | goes on, and succeeds once there is room |
+//! | a file was deleted | nothing was written | is broken |
 //! | the journal otherwise, or redb | unknown, until the next start reads the journal | is broken |
 //! | the watch engine | they are durable, and answered as such | is broken |
 //!
@@ -179,6 +180,11 @@ impl Writer {
     /// [is broken](Self::is_broken).
     pub(crate) fn commit(&mut self, operations: &[Operation]) -> Result<Vec<Answer>, StoreError> {
         if self.is_broken {
+            return Err(StoreError::Closed);
+        }
+        if let Some(file) = self.disk.deleted() {
+            let reason = format!("{file} was deleted from the data directory: restore a snapshot");
+            self.fail(&io::Error::other(reason));
             return Err(StoreError::Closed);
         }
         let single = operations.len() == 1;
