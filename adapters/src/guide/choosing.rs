@@ -40,7 +40,24 @@
 //! # Settings
 //!
 //! Use a [`Mirror`](crate::Mirror). Its views are consistent, and taking one never waits. To parse each value
-//! once for all readers, use [`Mirror::watch_decoded`](crate::Mirror::watch_decoded).
+//! once for all readers, use [`Mirror::watch_decoded`](crate::Mirror::watch_decoded). A mirror needs a function that reads
+//! your store at one revision:
+//!
+//! ```
+//! use kvwatch::mirror::{Snapshot, SnapshotRequest};
+//! use kvwatch::{Builder, Change, Mirror, Selector};
+//! use std::time::Duration;
+//!
+//! let (mut publisher, hub) = Builder::new().spawn()?;
+//! let read = |_: SnapshotRequest| Ok::<_, std::io::Error>(Snapshot::at(0)); // The store is empty.
+//! let (mirror, mut driver) = Mirror::watch(&hub, Selector::prefix("settings/"), read)?;
+//! std::thread::spawn(move || driver.run());
+//!
+//! let revision = publisher.publish(Change::put("settings/port", "80"))?;
+//! let view = mirror.wait_for(revision, Duration::from_secs(60))?;
+//! assert_eq!(view.get("settings/port").unwrap(), "80");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
 //! # Cache invalidation
 //!
@@ -80,8 +97,8 @@
 //!
 //! Render the views of a [`Mirror`](crate::Mirror), and wait for the next one with
 //! [`wait_for_change`](crate::Mirror::wait_for_change). A slow display skips intermediate states. To
-//! show changes instead of a state, such as flashing prices, use [`Latest`](crate::Latest). The `sse`
-//! example sends transactions to browsers.
+//! show changes instead of a state, such as flashing prices, use [`Latest`](crate::Latest). It merges
+//! only while you receive from it, so it can lag like any watcher. The `sse` example sends transactions to browsers.
 //!
 //! # Workers
 //!

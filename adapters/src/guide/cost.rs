@@ -21,7 +21,8 @@
 //! up from the history at its own pace, and then returns to live events. If the history no longer has
 //! its next event, it reads the store's log ([`Replay`](crate::Replay)) or gets a
 //! [`Lagged`](crate::Lagged). With [`Overflow::Cancel`](crate::Overflow::Cancel) it ends instead.
-//! [`Hub::watchers`](crate::Hub::watchers) shows which watchers are behind.
+//! A watcher that starts in the past is behind from its start, and queues nothing until it has caught
+//! up: receive from it soon. [`Hub::watchers`](crate::Hub::watchers) shows which watchers are behind.
 //!
 //! # The publishing thread
 //!

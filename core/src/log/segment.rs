@@ -122,8 +122,8 @@ pub(crate) struct Run {
 
 /// A run is sparse if its segment is at least this many times larger.
 const SPARSE_FACTOR: usize = 8;
-/// Segments below this size are not worth detaching from.
-const MIN_DETACH_BYTES: usize = 16 * 1024;
+/// Segments below this size are not worth detaching from. A default queue has space for one with each of its events.
+const MIN_DETACH_BYTES: usize = 2 * 1024;
 
 impl Run {
     pub(crate) fn new(segment: &Segment, picking: Picking) -> Self {

@@ -428,6 +428,18 @@ mod tests {
         Run::new(&Segment::new(0, changes.collect()), Picking::new(0..events))
     }
 
+    #[test]
+    fn small_neighbours_do_not_fill_the_default_bytes() {
+        let (filter, overflow) = (Filter::All, Overflow::CatchUp);
+        let queue = Queue::new(WatcherId(1), filter, false, overflow, 256, 1 << 20);
+        for nth in 0..256 {
+            let revisions = nth * 128..(nth + 1) * 128;
+            let changes = revisions.map(|revision| (revision, Change::put("k", "v")));
+            let run = Run::new(&Segment::new(0, changes.collect()), Picking::new(0..1));
+            assert_eq!(queue.enqueue(run).queued, 1, "{nth}");
+        }
+    }
+
     /// A dispatcher that found the watcher before its end may come late.
     #[test]
     fn clean_queue_takes_nothing_after_its_end() {
