@@ -431,12 +431,14 @@ mod tests {
     #[test]
     fn small_neighbours_do_not_fill_the_default_bytes() {
         let (filter, overflow) = (Filter::All, Overflow::CatchUp);
-        let queue = Queue::new(WatcherId(1), filter, false, overflow, 256, 1 << 20);
-        for nth in 0..256 {
-            let revisions = nth * 128..(nth + 1) * 128;
-            let changes = revisions.map(|revision| (revision, Change::put("k", "v")));
-            let run = Run::new(&Segment::new(0, changes.collect()), Picking::new(0..1));
-            assert_eq!(queue.enqueue(run).queued, 1, "{nth}");
+        for events in [8, 32, 128, 256] {
+            let queue = Queue::new(WatcherId(1), filter, false, overflow, 256, 1 << 20);
+            for nth in 0..256 {
+                let revisions = nth * events..(nth + 1) * events;
+                let changes = revisions.map(|it| (it, Change::put("sym/12345", "12345678")));
+                let run = Run::new(&Segment::new(0, changes.collect()), Picking::new(0..1));
+                assert_eq!(queue.enqueue(run).queued, 1, "{nth} of {events}");
+            }
         }
     }
 
