@@ -61,12 +61,19 @@ pub(crate) fn settle(
     settings: &mut Settings,
     is_requested: impl Fn(&str) -> bool,
 ) -> rusqlite::Result<()> {
-    let (mut own, mut beside) = (Choices::load(log)?, Choices::load(ends.connection())?);
-    beside.0.retain(|table, _| !is_requested(table));
+    let (mut own, beside) = (Choices::load(log)?, Choices::load(ends.connection())?);
     for Choice { table, columns } in &mut settings.tables {
-        let is_lost = |it: &&Record| columns.is_none() || own.get(table) != Some(it);
+        // A rebuilt log has its record from the copy, but its triggers may be from a backup. Renames add no column.
+        let is_wider = |it: &Record| columns.as_ref().is_none_or(|now| now.len() > it.2.len());
+        let is_lost =
+            |it: &&Record| !is_requested(table) && (is_wider(it) || own.get(table) != Some(it));
         let lost = beside.get(table).filter(is_lost);
         if let Some((_, _, chosen)) = lost {
+            tracing::warn!(
+                table,
+                ?chosen,
+                "the database has lost a choice of columns, which applies again"
+            );
             let columns = columns.get_or_insert_with(|| chosen.clone());
             columns.retain(|column| contains(chosen, column));
         }
@@ -79,11 +86,23 @@ pub(crate) fn settle(
         if is_new || !own.0.contains_key(&name) {
             let id = log.query_row("SELECT random()", [], |row| row.get(0))?;
             let record = (id, Position::read(log)?.last, columns.clone());
-            own.0.insert(name.clone(), record);
+            own.0.insert(name, record);
         }
-        beside.0.insert(name.clone(), own.0[&name].clone());
     }
-    own.store(log)?;
-    // Before the commit of the log, so that a crash cannot leave an older choice here.
+    own.store(log)
+}
+
+/// Copies the settled choices beside the database. Call it before the commit of the log, so that neither a crash nor
+/// another start finds an older choice there.
+pub(crate) fn copy(
+    log: &Connection,
+    ends: &Ends,
+    settings: &Settings,
+    is_requested: impl Fn(&str) -> bool,
+) -> rusqlite::Result<()> {
+    let (mut own, mut beside) = (Choices::load(log)?, Choices::load(ends.connection())?);
+    own.0.retain(|table, _| settings.find(table).is_some());
+    beside.0.retain(|table, _| !is_requested(table));
+    beside.0.extend(own.0);
     ends.write(|| beside.store(ends.connection()))
 }

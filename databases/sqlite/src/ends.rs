@@ -136,18 +136,17 @@ impl Ends {
         self.connection.query_row(sql, [seq], |row| row.get(0))
     }
 
-    /// The last end up to this row, or 0.
-    pub(crate) fn at_or_before(&self, seq: i64) -> rusqlite::Result<i64> {
-        let sql = "SELECT ifnull(max(revision), 0) FROM revisions WHERE revision <= ?1";
-        self.connection.query_row(sql, [seq], |row| row.get(0))
+    /// The last end up to this row with its mark, or zeros.
+    pub(crate) fn at_or_before(&self, seq: i64) -> rusqlite::Result<(i64, i64)> {
+        let sql = "SELECT revision, mark FROM revisions WHERE revision <= ?1 ORDER BY revision DESC LIMIT 1";
+        let mut last = self.connection.prepare_cached(sql)?;
+        let last = last.query_row([seq], |row| row.try_into()).optional()?;
+        Ok(last.unwrap_or_default())
     }
 
     /// The last end with its mark, or zeros.
     pub(crate) fn last(&self) -> rusqlite::Result<(i64, i64)> {
-        let sql = "SELECT revision, mark FROM revisions ORDER BY revision DESC LIMIT 1";
-        let mut last = self.connection.prepare_cached(sql)?;
-        let last = last.query_row([], |row| row.try_into()).optional()?;
-        Ok(last.unwrap_or_default())
+        self.at_or_before(i64::MAX)
     }
 
     /// Whether the log has the last revision that was ended.
@@ -185,9 +184,11 @@ impl Ends {
     /// Notes an end that may have been lost, within a write transaction of the log.
     pub(crate) fn restore(&self, log: &Connection, end: i64) -> rusqlite::Result<()> {
         if end > self.last()?.0 {
-            // The next poll copies it, in order with the other ends in the log.
-            let sql = "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND ends IS NULL";
-            return log.execute(sql, [end]).map(drop);
+            // The next poll copies it, in order with the other ends in the log. Rows of format 1 have all of theirs.
+            let migrated = state::get(log, "migrated")?.unwrap_or(0);
+            let sql =
+                "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND seq > ?2 AND ends IS NULL";
+            return log.execute(sql, [end, migrated]).map(drop);
         }
         if end >= self.floor()? {
             // No end is missing here. A position within a revision must not split it, or its first rows are skipped.

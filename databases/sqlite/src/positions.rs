@@ -10,10 +10,10 @@ use kvwatch::subscription::Positions;
 use rusqlite::types::Type;
 use rusqlite::{Connection, OpenFlags, params};
 
-use crate::ends::Ends;
+use crate::ends::{self, Ends};
 use crate::file;
 use crate::schema::query;
-use crate::state::{self, unless_dropped};
+use crate::state::{self, Health, Position, unless_dropped};
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS kvwatch_positions(\
     name TEXT PRIMARY KEY, epoch INTEGER NOT NULL, revision INTEGER NOT NULL) WITHOUT ROWID";
@@ -99,6 +99,8 @@ impl SqlitePositions {
     /// the effects in line with it, and store the bookmark in the same transaction. Changes that the rows already have
     /// may follow.
     ///
+    /// If a restore has removed the position's revision from the log, the next start of the subscription is refused.
+    ///
     /// # Errors
     /// If the table cannot be written.
     pub fn store_in(
@@ -175,10 +177,15 @@ fn store_first(
 /// Moves a position in this log back to the end of a revision. A start takes each position in the database for an
 /// end, but a bookmark may lie within the revision that its watcher receives next.
 fn round_down(log: &Connection, ends: &Ends, mut position: Bookmark) -> rusqlite::Result<Bookmark> {
-    let epoch = unless_dropped(state::get(log, "epoch"))?.flatten();
-    if epoch == Some(position.epoch.cast_signed()) {
-        let end = ends.at_or_before(position.revision.cast_signed())?;
-        position.revision = end.unsigned_abs();
+    if Health::glance(log)? != Health::Intact || !state::is_kept(log, position)? {
+        return Ok(position);
+    }
+    let end = ends.at_or_before(position.revision.cast_signed())?;
+    if ends::is_in(log, Position::read(log)?, end)? {
+        position.revision = end.0.unsigned_abs();
+    } else {
+        // A restore has removed the revision, and other rows may get its numbers. Every hub refuses this epoch.
+        position.epoch = !position.epoch;
     }
     Ok(position)
 }

@@ -72,6 +72,8 @@ pub(crate) fn start(
         let engine = engine.start_revision(last.unsigned_abs());
         let (publisher, hub) = continue_log(log, engine.replay(replay.clone()), survived)?;
         followers.join()?;
+        // Last, so that a start that fails leaves the copy as it was.
+        choices::copy(log, &ends, &settings, |table| request.chooses(table)).doing(doing)?;
         Ok((
             publisher,
             hub,
@@ -195,31 +197,16 @@ fn recover(log: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
     let mut survived = ends.recover(log)?.max(floor).max(migrated);
     // A restored log may have rows again whose ends were forgotten. Their revisions would merge.
     let mut forgotten = ends.floor()?.min(last);
-    let lineage = kept_epochs(log)?;
-    let is_kept = |position: &Bookmark| {
-        let mut epochs = lineage.iter();
-        epochs.any(|kept| kept.epoch == position.epoch && kept.revision >= position.revision)
-    };
     // A position in the database was committed after its revision, so it tells of an end even in a bare backup.
-    for position in positions::inside(log)?.into_values().filter(is_kept) {
+    for position in positions::inside(log)?.into_values() {
         let end = position.revision.cast_signed();
-        if (floor..=last).contains(&end) {
+        if (floor..=last).contains(&end) && state::is_kept(log, position)? {
             ends.restore(log, end)?;
             (survived, forgotten) = (survived.max(end), forgotten.min(end));
         }
     }
     state::set(log, "floor", floor.max(forgotten))?;
     Ok(survived)
-}
-
-/// The epochs of the log, each with the last revision that is left of it.
-pub(crate) fn kept_epochs(log: &Connection) -> rusqlite::Result<Vec<Bookmark>> {
-    let lineage = state::unless_dropped(state::get::<String>(log, "lineage"))?;
-    let lineage = lineage.flatten().unwrap_or_default();
-    Ok(lineage
-        .split(' ')
-        .filter_map(|kept| kept.parse().ok())
-        .collect())
 }
 
 /// Builds the engine. It begins an epoch after the revision that `survived`, or joins that of other followers.
@@ -229,7 +216,7 @@ fn continue_log(
     survived: Option<i64>,
 ) -> Result<(Publisher, Hub), Error> {
     let doing = "begin an epoch";
-    let mut epochs = kept_epochs(log).doing(doing)?;
+    let mut epochs = state::kept_epochs(log).doing(doing)?;
     let lineage = |epochs: &[Bookmark]| -> Lineage {
         let epochs: Vec<String> = epochs.iter().map(Bookmark::to_string).collect();
         epochs.join(" ").parse().unwrap_or_default()

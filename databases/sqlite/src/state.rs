@@ -7,6 +7,7 @@
 //! Each column of a table costs every row a byte. The log has few, and the values of a wider change are in one of the
 //! tables `kvwatch_wide_N`. Its log row has the negated tag, the id there, and `N`.
 
+use kvwatch::Bookmark;
 use rusqlite::types::{FromSql, ToSql};
 use rusqlite::{Connection, OptionalExtension as _, params};
 use serde::Serialize;
@@ -128,6 +129,22 @@ pub(crate) fn mark(connection: &Connection, seq: i64) -> rusqlite::Result<Option
     let sql = "SELECT mark FROM kvwatch_log WHERE seq = ?1";
     let mut mark = connection.prepare_cached(sql)?;
     mark.query_row([seq], |row| row.get(0)).optional()
+}
+
+/// The epochs of the log, each with the last revision that is left of it.
+pub(crate) fn kept_epochs(log: &Connection) -> rusqlite::Result<Vec<Bookmark>> {
+    let lineage = unless_dropped(get::<String>(log, "lineage"))?;
+    let lineage = lineage.flatten().unwrap_or_default();
+    Ok(lineage
+        .split(' ')
+        .filter_map(|kept| kept.parse().ok())
+        .collect())
+}
+
+/// Whether a position is in one of the epochs of the log, and not beyond what is left of it.
+pub(crate) fn is_kept(log: &Connection, position: Bookmark) -> rusqlite::Result<bool> {
+    let has = |kept: &Bookmark| kept.epoch == position.epoch && kept.revision >= position.revision;
+    Ok(kept_epochs(log)?.iter().any(has))
 }
 
 /// Ends the revision, if one is open, in a write transaction. SQLite has one writer at a time, so no transaction is cut.

@@ -89,8 +89,9 @@ impl Watched {
     /// Watches only the primary key and these columns of a table. The others stay out of the log and the events, and
     /// migrations can drop them. Every update of a row is still an event, so no column at all gives you keys only.
     ///
-    /// It replaces an earlier choice, and watchers get a lag then. What the log already holds stays until the retention
-    /// removes it. To return to all columns, call [`unwatch_table`](Self::unwatch_table) and [`table`](Self::table).
+    /// It replaces an earlier choice, and watchers get a lag then. Replays of earlier changes obey it too, but their
+    /// rows stay in the file until the retention removes them. To return to all columns, call
+    /// [`unwatch_table`](Self::unwatch_table) and [`table`](Self::table).
     ///
     /// ```
     /// # use kvwatch_sqlite::{Watched, table};
@@ -223,7 +224,7 @@ impl Watched {
             if !followers.is_alone()? {
                 return Err(Error::InUse);
             }
-            let epochs = start::kept_epochs(log).doing(doing)?;
+            let epochs = state::kept_epochs(log).doing(doing)?;
             positions::forget(log, &ends, &epochs).doing("remove the positions")?;
             install::drop_triggers(log).doing(doing)?;
             state::drop_all(log).doing(doing)

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kvwatch::subscription::Positions as _;
+use kvwatch::subscription::{Positions as _, SubscribeError};
 use kvwatch::{Bookmark, EndReason, Subscription, WatchOptions};
 use kvwatch_sqlite::{Retention, SqlitePositions, table};
 use rusqlite::StatementStatus;
@@ -147,6 +147,45 @@ fn positions_within_a_revision_skip_no_row() {
             "{is_bare_backup} {is_from_earlier_release}"
         );
     }
+}
+
+#[test]
+fn positions_of_an_earlier_run_skip_no_row() {
+    let (database, backup) = (Database::new(SCHEMA), Database::new(""));
+    let (hub, driver) = database.watch(&["t"]);
+    let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+    writer.execute_batch(&fill("t", 2, "n + 1, 0")).unwrap();
+    watcher.recv_timeout(HANG).unwrap();
+    let position = watcher.bookmark();
+    drop(driver);
+    drop(database.watch(&[]));
+    SqlitePositions::store_in(&writer, "a", position).unwrap();
+    copy(&writer, &mut backup.connect());
+
+    let (hub, _driver) = backup.watch(&[]);
+    let positions = SqlitePositions::open(&backup.path).unwrap();
+    let opened = Subscription::open(&hub, "a", table("t"), WatchOptions::new(), positions);
+    assert_eq!(opened.unwrap().recv_timeout(HANG).unwrap().key(), "t/2");
+}
+
+/// A consumer may still have events when the database is restored.
+#[test]
+fn refuses_positions_that_a_restore_has_undone() {
+    let (database, backup) = (Database::new(SCHEMA), Database::new(""));
+    let (hub, driver) = database.watch(&["t"]);
+    let (mut writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+    copy(&writer, &mut backup.connect());
+    writer.execute(UPDATE, []).unwrap();
+    watcher.recv_timeout(HANG).unwrap();
+    drop(driver);
+    copy(&backup.connect(), &mut writer);
+    SqlitePositions::store_in(&writer, "a", watcher.bookmark()).unwrap();
+    writer.execute(UPDATE, []).unwrap();
+
+    let (hub, _driver) = database.watch(&[]);
+    let positions = SqlitePositions::open(&database.path).unwrap();
+    let opened = Subscription::open(&hub, "a", table("t"), WatchOptions::new(), positions);
+    assert!(matches!(opened, Err(SubscribeError::Watch(_))));
 }
 
 #[test]

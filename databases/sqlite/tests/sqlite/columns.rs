@@ -1,6 +1,6 @@
 //! Choosing columns, and unwatching tables.
 
-use kvwatch::{Bookmark, WatchOptions};
+use kvwatch::{Bookmark, Builder, WatchOptions};
 use kvwatch_sqlite::{Error, RowEvent, table};
 
 use super::*;
@@ -183,6 +183,27 @@ fn a_start_follows_renames_without_the_log() {
     drop(watch(&database, &["name"]));
     migrate_and_drop_log(&database, SWAP);
     assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "nick"]);
+}
+
+#[test]
+fn the_choice_outlasts_a_restore_without_the_log() {
+    let (database, backup) = (Database::new(USERS), Database::new(""));
+    drop(watch(&database, &["name", "pw"]));
+    copy(&database.connect(), &mut backup.connect());
+    drop(watch(&database, &["name"]));
+    copy(&backup.connect(), &mut database.connect());
+    migrate_and_drop_log(&database, "");
+    assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "name"]);
+}
+
+#[test]
+fn a_failed_start_keeps_the_choice() {
+    let database = Database::new(USERS);
+    drop(watch(&database, &["name"]));
+    let other = database.open().table_columns("users", &["pw"]).unwrap();
+    let refused = other.engine(Builder::new().queue_capacity(0)).spawn();
+    assert!(matches!(refused, Err(Error::Build(_))));
+    assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "name"]);
 }
 
 #[test]

@@ -48,6 +48,26 @@ fn keeps_the_log_and_the_positions() {
 }
 
 #[test]
+fn a_position_within_a_revision_skips_no_row() {
+    let database = released();
+    let within = "UPDATE kvwatch_positions SET revision = 4 WHERE name = 'current'";
+    database.connect().execute_batch(within).unwrap();
+    let (hub, _driver) = database.watch(&[]);
+    let mut current = subscribe(&database, &hub, "current");
+    assert_eq!(revisions(&mut current, 2), [5, 5]);
+}
+
+#[test]
+fn a_position_can_be_stored_before_the_migration() {
+    let database = released();
+    File::create(database.path.with_extension("db-kvwatch")).unwrap();
+    let position = "d72b25693705477a-3".parse().unwrap();
+    SqlitePositions::store_in(&database.connect(), "new", position).unwrap();
+    let (hub, _driver) = database.watch(&[]);
+    assert_eq!(revisions(&mut subscribe(&database, &hub, "new"), 1), [5]);
+}
+
+#[test]
 fn a_failed_migration_leaves_format_1() {
     let database = released();
     let writer = database.connect();
