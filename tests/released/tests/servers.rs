@@ -1,5 +1,6 @@
 //! Programs that serve until they are killed.
 
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, ChildStdout, Stdio};
@@ -17,8 +18,8 @@ use crate::FIRST;
 struct Running {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
-    /// Where it keeps its files.
-    _folder: TempDir,
+    /// Where it keeps its files, and its log.
+    folder: TempDir,
 }
 
 impl Running {
@@ -26,12 +27,13 @@ impl Running {
         let folder = tempfile::tempdir().unwrap();
         let mut command = FIRST.program(name);
         let command = command.args(arguments).current_dir(folder.path());
+        let command = command.stderr(File::create(folder.path().join("log")).unwrap());
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
         Self {
             process,
             lines,
-            _folder: folder,
+            folder,
         }
     }
 
@@ -48,6 +50,9 @@ impl Drop for Running {
         // It may have ended by itself.
         let _ = self.process.kill();
         let _ = self.process.wait();
+        // The test harness shows it if the test fails.
+        let log = fs::read(self.folder.path().join("log")).unwrap_or_default();
+        eprint!("{}", String::from_utf8_lossy(&log));
     }
 }
 
