@@ -7,14 +7,17 @@ mod stdout;
 use std::fmt::Display;
 use std::time::Duration;
 
-use kvwatch::{Bookmark, EndReason, LagReason, RecvError, WatchError, WatchOptions, Watcher};
+use kvwatch::{
+    Batch, Bookmark, EndReason, LagReason, RecvError, Revision, Selector, WatchError, WatchOptions,
+    Watcher,
+};
 use tokio::time::timeout;
 
 use self::lines::Lines;
-use self::position::PositionFile;
+use self::position::{PositionFile, Progress, Unfinished};
 use crate::args;
 use crate::error::Error;
-use crate::source::{Position, Retry, Source, Start};
+use crate::source::{Retry, Source, Start};
 use crate::stop::Stop;
 use crate::terminal::say;
 
@@ -33,8 +36,9 @@ enum Break {
 struct Tail {
     lines: Lines,
     file: Option<PositionFile>,
-    /// Everything up to here is in the output.
-    position: Option<Position>,
+    progress: Option<Progress>,
+    /// The keys of this run's progress. Without flags, the source chooses them each time it is opened.
+    keys: Option<Selector>,
     has_state: bool,
     stop: Stop,
 }
@@ -45,15 +49,18 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
         return Err(format!("{reason}: send the output to a file or a pipe").into());
     }
     let file = args.position.map(PositionFile::open).transpose()?;
-    let after = file.as_ref().and_then(PositionFile::position);
+    let progress = file.as_ref().and_then(PositionFile::progress);
     let is_durable = file.is_some();
-    let mut opened = stop
-        .or(Source::open(&args.keys, Start { after, is_durable }))
-        .await;
+    let start = |progress: Option<Progress>| Start {
+        after: progress.map(|it| it.position),
+        is_durable,
+    };
+    let mut opened = stop.or(Source::open(&args.keys, start(progress))).await;
     let mut tail = Tail {
         lines: Lines::new(),
         file,
-        position: after,
+        progress,
+        keys: None,
         has_state: args.state,
         stop,
     };
@@ -66,38 +73,57 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
         }
         if let Break::Reopen = tail.follow(&source).await? {
             drop(source);
-            let start = Start {
-                after: tail.position,
-                is_durable,
-            };
-            opened = tail.stop.or(Source::reopen(&args.keys, start)).await;
+            let reopened = Source::reopen(&args.keys, start(tail.progress));
+            opened = tail.stop.or(reopened).await;
         }
     }
     Ok(())
 }
 
 impl Tail {
+    fn bookmark(&self) -> Option<Bookmark> {
+        Some(self.progress?.position.bookmark)
+    }
+
+    /// Returns why the changes after the position would not continue the output.
+    fn gap(&self, source: &Source) -> Option<String> {
+        if self
+            .keys
+            .as_ref()
+            .is_some_and(|keys| *keys != source.selector)
+        {
+            return Some("the source has other keys now".to_owned());
+        }
+        match self.progress?.unfinished? {
+            Unfinished::State => Some("the last state is incomplete".to_owned()),
+            Unfinished::Changes(last) => {
+                let is_kept = source.hub.catch_up_target(last) == Some(last.revision);
+                (!is_kept).then(|| missing(source.why_diverged()))
+            }
+        }
+    }
+
     /// Prints the changes of one hub, until the user stops or the source must be opened again.
     async fn follow(&mut self, source: &Source) -> Result<Break, Error> {
-        let first = self.position.map(|position| position.bookmark);
-        let (mut after, mut gap) = match self.file.as_ref().is_some_and(PositionFile::is_torn) {
-            true => (None, Some("the last state is incomplete".to_owned())),
-            false => (first, None),
-        };
+        let (first, mut gap) = (self.bookmark(), self.gap(source));
+        let mut after = first.filter(|_| gap.is_none());
         loop {
             if after.is_none() && self.has_state {
-                let retry = self.position.map_or(Retry::Never, |_| Retry::Always);
+                let retry = self.progress.map_or(Retry::Never, |_| Retry::Always);
                 let Some(state) = self.stop.or(source.mirror(retry)).await else {
                     return Ok(Break::Stopped);
                 };
-                let Some(view) = state?.mirror.view() else {
+                let view = match state {
+                    Err(Error::Unavailable(_)) => None,
+                    state => state?.mirror.view(),
+                };
+                let Some(view) = view else {
                     return Ok(Break::Reopen);
                 };
                 let reason = gap.take().unwrap_or_else(|| "the start".to_owned());
-                if let Some(file) = &mut self.file {
-                    file.tear(&source.selector)?;
-                }
+                self.record(source, view.bookmark(), Some(Unfinished::State))?;
                 self.lines.state(&reason, &view, source.has_rows)?;
+                self.record(source, view.bookmark(), None)?;
                 after = Some(view.bookmark());
             }
             let options = after.map_or_else(WatchOptions::new, |it| WatchOptions::new().after(it));
@@ -106,6 +132,7 @@ impl Tail {
                     // The watch exists, so a consumer that reads its data again now misses nothing.
                     if let Some(reason) = gap.take() {
                         self.lines.reset(&reason)?;
+                        self.record(source, watcher.bookmark(), None)?;
                     }
                     self.print(source, watcher, first).await?
                 }
@@ -140,10 +167,10 @@ impl Tail {
             match next.await {
                 None => return Ok(Break::Stopped),
                 Some(Err(_quiet)) => {}
-                Some(Ok(Ok(batch))) => self.lines.changes(&batch, source.has_rows)?,
+                Some(Ok(Ok(batch))) => self.changes(source, &batch)?,
                 Some(Ok(Err(RecvError::Lagged(lag)))) => {
                     // The output was too slow for the local history. Each new attempt must make progress.
-                    let has_moved = self.position.map(|it| it.bookmark) != first;
+                    let has_moved = self.bookmark() != first;
                     if lag.reason == LagReason::Removed && source.is_remote() && has_moved {
                         return Ok(Break::Reopen);
                     }
@@ -167,14 +194,45 @@ impl Tail {
         }
     }
 
+    fn changes(&mut self, source: &Source, batch: &Batch<'_>) -> Result<(), Error> {
+        if let (Some(bookmark), Some(last)) = (self.bookmark(), batch.iter().last())
+            && self.begun_after(last.revision() - 1).is_none()
+        {
+            let (epoch, revision) = (source.hub.epoch(), last.revision());
+            let begun = Unfinished::Changes(Bookmark { epoch, revision });
+            self.record(source, bookmark, Some(begun))?;
+        }
+        self.lines.changes(batch, source.has_rows)
+    }
+
+    /// Returns the unfinished changes if they reach beyond a revision.
+    fn begun_after(&self, revision: Revision) -> Option<Unfinished> {
+        let unfinished = self.progress?.unfinished;
+        unfinished.filter(|it| matches!(it, Unfinished::Changes(last) if last.revision > revision))
+    }
+
     /// Records that the output has everything up to the bookmark.
     fn advance(&mut self, source: &Source, bookmark: Bookmark) -> Result<(), Error> {
-        let position = *self.position.insert(source.position(bookmark));
+        self.record(source, bookmark, self.begun_after(bookmark.revision))
+    }
+
+    fn record(
+        &mut self,
+        source: &Source,
+        bookmark: Bookmark,
+        unfinished: Option<Unfinished>,
+    ) -> Result<(), Error> {
+        self.keys = Some(source.selector.clone());
+        let position = source.position(bookmark);
+        let progress = *self.progress.insert(Progress {
+            position,
+            unfinished,
+        });
         match &mut self.file {
-            Some(file) if file.is_torn() || file.position() != Some(position) => {
+            Some(file) if file.progress() != Some(progress) => {
                 // No stored position may be ahead of the lines.
                 stdout::sync().map_err(Error::output)?;
-                file.store(position, &source.selector)
+                file.store(progress, &source.selector)
             }
             _ => Ok(()),
         }

@@ -3,7 +3,7 @@
 use std::thread;
 
 use kvwatch::mirror::{Mirror, MirrorCloser, SnapshotReader};
-use kvwatch::{Backoff, Hub, Selector};
+use kvwatch::{Backoff, Hub, Selector, WatchError};
 use tokio::sync::oneshot;
 
 use crate::error::Error;
@@ -26,6 +26,7 @@ pub(crate) struct Mirrored {
 }
 
 impl Mirrored {
+    /// Fails with [`Error::Unavailable`] if the hub has ended, so that the caller can open the source again.
     pub(super) async fn load<R>(
         hub: &Hub,
         keys: Selector,
@@ -35,9 +36,12 @@ impl Mirrored {
     where
         R: SnapshotReader<Error: std::error::Error + Send> + Send + 'static,
     {
-        let unreadable = |reason| Error::from(format!("cannot read the keys: {reason}"));
+        let unreadable = |reason| format!("cannot read the keys: {reason}");
         let watched = Mirror::watch(hub, keys, reader);
-        let (mirror, mut driver) = watched.map_err(|error| unreadable(error.to_string()))?;
+        let (mirror, mut driver) = watched.map_err(|error| match error {
+            WatchError::Closed(_) => Error::Unavailable(unreadable(error.to_string())),
+            _ => unreadable(error.to_string()).into(),
+        })?;
         let (closer, (report, end)) = (driver.closer(), oneshot::channel());
         let follow = move || {
             if retry == Retry::Never
@@ -60,7 +64,7 @@ impl Mirrored {
         if mirrored.mirror.wait_for_async(0).await.is_err()
             && let Ok(error) = (&mut mirrored.end).await
         {
-            return Err(unreadable(error));
+            return Err(unreadable(error).into());
         }
         Ok(mirrored)
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kvwatch::{Selector, SelectorPart};
+use kvwatch::{Bookmark, Selector, SelectorPart};
 use kvwatch_etcd::source::Cursor;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
@@ -22,6 +22,23 @@ const IN_USE: &str = "another `kvwatch tail` uses this file: stop it, or name a 
 /// `tail` never leaves an empty file, so something else has erased the position.
 const EMPTY: &str = "the file is empty: restore it, or delete it to start at the present";
 
+/// How far the output has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// Everything up to here is in the output.
+    pub(super) position: Position,
+    pub(super) unfinished: Option<Unfinished>,
+}
+
+/// Lines that the output may have in part. They are recorded before they are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unfinished {
+    /// Changes up to this bookmark. The next run repeats them, unless a restore has undone them.
+    Changes(Bookmark),
+    /// A state, which no changes can complete.
+    State,
+}
+
 /// Version 1 of the file. A later one has a field `version`, which this one refuses.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -31,7 +48,10 @@ struct Stored {
     keys: Vec<Keys>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
-    /// A state was begun after the bookmark, so the changes after it no longer fit the output.
+    /// See [`Unfinished::Changes`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    begun: Option<String>,
+    /// See [`Unfinished::State`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     torn: bool,
 }
@@ -41,7 +61,7 @@ type Keys = String;
 
 pub(super) struct PositionFile {
     path: PathBuf,
-    stored: Option<(Position, Stored)>,
+    stored: Option<(Progress, Vec<Keys>)>,
     /// The file at `path`, locked. Two commands would each skip the lines of the other.
     held: Option<File>,
 }
@@ -80,27 +100,14 @@ impl PositionFile {
         })
     }
 
-    pub(super) fn position(&self) -> Option<Position> {
-        self.stored.as_ref().map(|(position, _)| *position)
-    }
-
-    /// Whether the output may end within a state.
-    pub(super) fn is_torn(&self) -> bool {
-        self.stored.as_ref().is_some_and(|(_, stored)| stored.torn)
-    }
-
-    /// Notes that a state begins. Without a position, the next run prints one anyway.
-    pub(super) fn tear(&mut self, selector: &Selector) -> Result<(), Error> {
-        let position = self.position();
-        position.map_or(Ok(()), |position| self.replace(position, selector, true))
+    pub(super) fn progress(&self) -> Option<Progress> {
+        self.stored.as_ref().map(|(progress, _)| *progress)
     }
 
     /// Refuses keys whose earlier changes the output has never had.
     pub(super) fn check_keys(&self, selector: &Selector) -> Result<(), Error> {
         match &self.stored {
-            Some((_, Stored { keys: known, .. }))
-                if !describe(selector).iter().all(|it| known.contains(it)) =>
-            {
+            Some((_, known)) if !describe(selector).iter().all(|it| known.contains(it)) => {
                 Err(format!(
                     "--position {} belongs to other keys ({}): follow these, or name a new file",
                     self.path.display(),
@@ -112,19 +119,18 @@ impl PositionFile {
         }
     }
 
-    pub(super) fn store(&mut self, position: Position, selector: &Selector) -> Result<(), Error> {
-        self.replace(position, selector, false)
-    }
-
     /// Replaces the file. A crash leaves the old position or the new one.
-    fn replace(
-        &mut self,
-        position: Position,
-        selector: &Selector,
-        torn: bool,
-    ) -> Result<(), Error> {
+    pub(super) fn store(&mut self, progress: Progress, selector: &Selector) -> Result<(), Error> {
+        let Progress {
+            position,
+            unfinished,
+        } = progress;
         let stored = Stored {
-            torn,
+            begun: match unfinished {
+                Some(Unfinished::Changes(last)) => Some(last.to_string()),
+                _ => None,
+            },
+            torn: unfinished == Some(Unfinished::State),
             bookmark: position.bookmark.to_string(),
             keys: describe(selector),
             cursor: position
@@ -146,7 +152,7 @@ impl PositionFile {
                 _ => failed.error,
             })?;
             // Without the first position, a restart would begin later. An old one only repeats lines.
-            if cfg!(unix) && (self.stored.is_none() || torn) {
+            if cfg!(unix) && (self.stored.is_none() || unfinished.is_some()) {
                 File::open(directory(&self.path))?.sync_all()?;
             }
             Ok(file)
@@ -154,7 +160,7 @@ impl PositionFile {
         let file =
             replace().map_err(|error| format!("--position {}: {error}", self.path.display()))?;
         self.held = cfg!(unix).then_some(file);
-        self.stored = Some((position, stored));
+        self.stored = Some((progress, stored.keys));
         Ok(())
     }
 }
@@ -190,14 +196,25 @@ fn read(path: &Path) -> io::Result<(Option<File>, Vec<u8>)> {
     Ok((cfg!(unix).then_some(file), bytes))
 }
 
-fn parse(bytes: &[u8]) -> Option<(Position, Stored)> {
+fn parse(bytes: &[u8]) -> Option<(Progress, Vec<Keys>)> {
     let stored: Stored = serde_json::from_slice(bytes).ok()?;
     let cursor = match &stored.cursor {
         Some(text) => Some(Cursor::from_bytes(&BASE64_STANDARD.decode(text).ok()?).ok()?),
         None => None,
     };
     let bookmark = stored.bookmark.parse().ok()?;
-    Some((Position { bookmark, cursor }, stored))
+    let unfinished = match stored.begun {
+        Some(last) => Some(Unfinished::Changes(last.parse().ok()?)),
+        None => stored.torn.then_some(Unfinished::State),
+    };
+    let position = Position { bookmark, cursor };
+    Some((
+        Progress {
+            position,
+            unfinished,
+        },
+        stored.keys,
+    ))
 }
 
 fn describe(selector: &Selector) -> Vec<Keys> {
