@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::serve::ListenerExt as _;
 use kvwatch_http::page::Labels;
 use kvwatch_http::{Feed, Grant, Listener};
@@ -39,6 +39,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
             "name them with --table or --prefix; `kvwatch status` lists the tables of a file";
         return Err(format!("serve shows only the keys that you choose: {remedy}").into());
     }
+    args.origins.iter().try_for_each(|it| check_origin(it))?;
     let token = args.token_file.as_deref().map(Token::read).transpose()?;
     let (listener, address) = bind(&args.listen, token.is_some()).await?;
     let open = async {
@@ -69,6 +70,20 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     stop.or(server.follow(first)).await.transpose()?;
     let _ended = serving.await;
     Ok(())
+}
+
+/// Refuses text that no browser sends as an origin. It would silently allow nobody.
+fn check_origin(text: &str) -> Result<(), Error> {
+    let origin = text.trim().trim_end_matches('/');
+    let is_origin =
+        |url: Uri| url.scheme().is_some() && url.path_and_query().is_none_or(|it| it == "/");
+    if matches!(origin, "*" | "null")
+        || !origin.contains(['*', '@', '#']) && origin.parse().is_ok_and(is_origin)
+    {
+        return Ok(());
+    }
+    let remedy = "write only a scheme, a host and a port, such as http://localhost:3000";
+    Err(format!("--allow-origin {text:?} is no origin: {remedy}").into())
 }
 
 /// Binds the address, unless strangers could then read without a token.
@@ -105,8 +120,10 @@ impl Server {
         loop {
             say("the source was restored or has failed: opening it again");
             let source = Source::reopen(&self.args.keys, Start::default()).await?;
-            let mirrored = source.mirror(Retry::Always).await?;
-            self.publish(source, mirrored).await;
+            match source.mirror(Retry::Always).await {
+                Err(Error::Unavailable(_)) => {}
+                mirrored => self.publish(source, mirrored?).await,
+            }
         }
     }
 

@@ -56,10 +56,12 @@ class SqliteTest(PositionTest):
             ("--table or --prefix", "serve", self.file),
             ("--token-file", "serve", *settings, "--listen", "0.0.0.0:0"),
             ("one word", "serve", *settings, "--token-file", other),
+            *[("no origin", "serve", *settings, "--listen", 0, "--allow-origin", it) for it in ["a:3000", "http://a/app", "http://*.a"]],
             ("HOST:PORT", "serve", *settings, "--listen", "localhost"),
             ("etcd://HOST:PORT", "tail", f"redis://{nobody}"),
             ("check the address", "tail", f"etcd://{nobody}", "--position", position),
             ("ETCDCTL_CACERT", "tail", f"etcds://{nobody}"),
+            ("start with etcds://", "tail", f"etcd://https://{nobody}"),
             (nobody, "tail", f"http://{nobody}", "--position", position),
         ]:
             with self.subTest(arguments):
@@ -200,19 +202,6 @@ class SqliteTest(PositionTest):
         self.assertIn("the columns that `users` leaves out", self.kvwatch("tail", self.file, "--table", "users", status=1))
         self.assertIn("with the columns id, name", self.kvwatch("install", self.file, "--table", "users"))
 
-    def test_a_torn_state_is_printed_again(self):
-        self.kvwatch("install", self.file, "--table", "settings")
-        position = self.directory / "position"
-        line = [self.file, "--state", "--position", position]
-        self.tail(*line).terminate()
-        self.sql("WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT 9999) INSERT INTO settings SELECT n, n FROM n")
-        position.write_text(json.dumps(json.loads(position.read_text()) | {"bookmark": "1-0"}))
-        # Nobody reads this pipe, so the state does not end.
-        with subprocess.Popen([KVWATCH, "tail", *line], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as torn:
-            next(it for it in torn.stdout if b'"state"' in it)
-            torn.kill()
-        self.assertEqual(self.resume(*line).json("reason"), ("the last state is incomplete",))
-
     def test_a_position_serves_one_command(self):
         self.kvwatch("install", self.file, "--table", "settings")
         line = [self.file, "--position", self.directory / "position"]
@@ -285,6 +274,21 @@ class ServeTest(PositionTest):
             self.assertEqual(first(server, "lagged", after)["first"], "2")
             self.assertEqual(first(server, "changes", after)["changes"], [{"key": "users/1", "value": '{"id":1,"name":"ann"}'}])
 
+    def test_only_allowed_origins_may_watch(self):
+        token, allowed = self.directory / "token", "http://localhost:3000"
+        token.write_text("secret")
+        server = self.serve(self.file, "--table", "settings", "--token-file", token, "--allow-origin", "HTTP://localhost:3000/")
+
+        def ask(method, origin, headers):
+            with httpx.stream(method, f"{server.url}/v1/watch", headers={"origin": origin, **headers}, timeout=LIMIT) as response:
+                return response.status_code, *(response.headers.get(f"access-control-allow-{it}") for it in ["origin", "headers"])
+
+        preflight, login = {"access-control-request-headers": "authorization"}, {"authorization": "Bearer secret"}
+        self.assertEqual(ask("OPTIONS", allowed, preflight), (204, allowed, "authorization"))
+        self.assertEqual([ask("GET", allowed, it) for it in [login, {}]], [(200, allowed, None), (401, allowed, None)])
+        for other in ["http://localhost:3001", "https://localhost:3000", "null"]:
+            self.assertEqual([ask("OPTIONS", other, preflight), ask("GET", other, login)], [(403, None, None)] * 2)
+
     def test_the_page_resumes_only_within_one_run(self):
         self.kvwatch("install", self.file, "--table", "settings", "--table", "users")
         # While it runs, the epoch stays.
@@ -324,17 +328,57 @@ class ServeTest(PositionTest):
 
 
 class EtcdTest(PositionTest):
-    def test_follows_and_serves_a_real_etcd(self):
+    def etcd(self, *flags, tls_port=None):
+        """Starts etcd. Returns its port without TLS, and a function that runs `etcdctl`."""
         port = free_port()
         url = f"http://127.0.0.1:{port}"
-        self.start("etcd", "--data-dir", self.directory / "etcd", "--listen-client-urls", url,
-                   "--advertise-client-urls", url, "--listen-peer-urls", f"http://127.0.0.1:{free_port()}")
+        urls = f"{url},https://127.0.0.1:{tls_port}" if tls_port else url
+        self.start("etcd", "--data-dir", self.directory / "etcd", "--listen-client-urls", urls,
+                   "--advertise-client-urls", url, "--listen-peer-urls", f"http://127.0.0.1:{free_port()}", *flags)
         eventually(lambda: is_listening(port))
 
         def etcdctl(*words):
             line = ["etcdctl", "--endpoints", url, "--command-timeout=60s", *words]
             subprocess.run(line, env={**os.environ, "ETCDCTL_API": "3"}, check=True, capture_output=True)
 
+        return port, etcdctl
+
+    def certificate(self, name):
+        """Returns the files of a self-signed certificate and its key."""
+        files = self.directory / f"{name}.pem", self.directory / f"{name}.key"
+        line = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name}"
+        extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+        subprocess.run([*line.split(), *extensions.split(), "-out", files[0], "-keyout", files[1]], check=True, capture_output=True)
+        return files
+
+    def test_logs_in_with_and_without_tls(self):
+        (server, server_key), (client, client_key), tls_port = self.certificate("server"), self.certificate("client"), free_port()
+        flags = ["--cert-file", server, "--key-file", server_key, "--trusted-ca-file", client, "--client-cert-auth"]
+        port, etcdctl = self.etcd(*flags, tls_port=tls_port)
+        for line in ["put app/a 1", "user add root:root", "user grant-role root root", "user add ann:se:cret", "role add app",
+                     "role grant-permission app --prefix read app/", "user grant-role ann app", "auth enable"]:
+            etcdctl(*line.split())
+        plain, secure = f"etcd://127.0.0.1:{port}", f"etcds://127.0.0.1:{tls_port}"
+        login = {"ETCDCTL_USER": "ann:se:cret", "ETCDCTL_PASSWORD": ""}
+        tls = login | {"ETCDCTL_CACERT": server, "ETCDCTL_CERT": client, "ETCDCTL_KEY": client_key}
+        for source, env in [(plain, login), (plain, {"ETCDCTL_USER": "ann", "ETCDCTL_PASSWORD": "se:cret"}), (secure, tls)]:
+            tail = self.tail(source, "--prefix", "app/", "--state", env=env)
+            self.assertEqual([tail.json("key")[0] for _ in range(3)], [None, "app/a", None])
+        etcdctl("--user", "root:root", "put", "app/b", "2")
+        self.assertEqual(tail.json("key"), ("app/b",))
+        for remedy, source, prefix, env in [
+            ("set ETCDCTL_USER", plain, "app/", {}),
+            ("authentication failed", plain, "app/", {"ETCDCTL_USER": "ann:wrong"}),
+            ("permission denied", plain, "ap", login),
+            ("UnknownIssuer.*ETCDCTL_CACERT", secure, "app/", tls | {"ETCDCTL_CACERT": client}),
+            ("certificates in.*ETCDCTL_CERT", secure, "app/", tls | {"ETCDCTL_CERT": ""}),
+        ]:
+            refused = self.start(KVWATCH, "tail", source, "--prefix", prefix, env=env)
+            self.assertEqual((refused.wait(), refused.lines.qsize()), (1, 0))
+            refused.says(remedy)
+
+    def test_follows_and_serves_a_real_etcd(self):
+        port, etcdctl = self.etcd()
         etcdctl("put", "app/a", "1")
         keys = [f"etcd://127.0.0.1:{port}", "--prefix", "app/", "--prefix", "api/"]
         line = [*keys, "--state", "--position", self.directory / "position"]

@@ -1,5 +1,6 @@
 //! An etcd cluster as a source, with the credentials that `etcdctl` takes from the environment.
 
+use std::ffi::OsString;
 use std::time::Duration;
 use std::{env, fs, io};
 
@@ -53,7 +54,10 @@ pub(super) async fn open(
     {
         source = source.resume(cursor, [bookmark]);
     }
-    let (hub, handle, driver) = source.connect().await.map_err(explain)?;
+    let (hub, handle, driver) = source
+        .connect()
+        .await
+        .map_err(|error| explain(error, scheme))?;
     tokio::spawn(driver.run());
     let mut driver = Driver { handle };
     wait_for_watch(&mut driver.handle).await?;
@@ -76,7 +80,10 @@ fn endpoints(scheme: &str, members: &str) -> Result<Vec<String>, Error> {
         );
     }
     let endpoint = |member: &str| {
-        let member = member.split_once("://").map_or(member, |(_, rest)| rest);
+        let (own, member) = member.split_once("://").unwrap_or(("", member));
+        if scheme == "http" && matches!(&*own.trim().to_ascii_lowercase(), "https" | "etcds") {
+            return Err("etcd:// has no TLS, but a member asks for it: start with etcds://".into());
+        }
         let member = member.trim().trim_end_matches('/');
         if member.is_empty() || member.contains('/') {
             return Err("write etcd://HOST:PORT, and choose keys with --prefix".into());
@@ -97,9 +104,15 @@ fn common_prefix(prefixes: &[String]) -> &[u8] {
     common.unwrap_or_default()
 }
 
+/// Reads a variable. As for `etcdctl`, an empty one is not set.
+fn setting(variable: &str) -> Option<OsString> {
+    env::var_os(variable).filter(|it| !it.is_empty())
+}
+
 fn user() -> Option<(String, String)> {
-    let user = env::var("ETCDCTL_USER").ok().filter(|it| !it.is_empty())?;
-    if let Ok(password) = env::var("ETCDCTL_PASSWORD") {
+    let text = |variable| setting(variable)?.into_string().ok();
+    let user = text("ETCDCTL_USER")?;
+    if let Some(password) = text("ETCDCTL_PASSWORD") {
         return Some((user, password));
     }
     let (name, password) = user.split_once(':').unwrap_or((&user, ""));
@@ -110,14 +123,14 @@ fn read_tls() -> io::Result<ClientTlsConfig> {
     let read = |variable: &str| {
         let unset =
             || io::Error::other(format!("etcds:// needs a PEM file: name it in {variable}"));
-        let path = env::var_os(variable).ok_or_else(unset)?;
+        let path = setting(variable).ok_or_else(unset)?;
         let unreadable =
             |error| io::Error::other(format!("{variable}: {}: {error}", path.display()));
         fs::read(&path).map_err(unreadable)
     };
     let authority = Certificate::from_pem(read("ETCDCTL_CACERT")?);
     let config = ClientTlsConfig::new().ca_certificate(authority);
-    if env::var_os("ETCDCTL_CERT").is_none() {
+    if setting("ETCDCTL_CERT").is_none() {
         return Ok(config);
     }
     let identity = Identity::from_pem(read("ETCDCTL_CERT")?, read("ETCDCTL_KEY")?);
@@ -140,13 +153,17 @@ async fn wait_for_watch(handle: &mut SourceHandle) -> Result<(), Error> {
     }
 }
 
-fn explain(error: ConnectError) -> Error {
+fn explain(error: ConnectError, scheme: &str) -> Error {
+    let tls = match scheme {
+        "https" => "and the certificates in ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY",
+        _ => "and write etcds:// for TLS",
+    };
     match error {
         ConnectError::InvalidEndpoint { endpoint } => {
             format!("{endpoint:?} is no member of a cluster: write etcd://HOST:PORT").into()
         }
         _ if error.is_away() => Error::Unavailable(format!(
-            "{error}: check the address and that etcd runs, and write etcds:// for TLS"
+            "{error}: check the address and that etcd runs, {tls}"
         )),
         ConnectError::Failed { .. } => format!(
             "{error}: set ETCDCTL_USER=NAME:PASSWORD, and a --prefix that this user may read"
@@ -164,7 +181,7 @@ mod tests {
     fn completes_members_as_people_write_them() {
         let found = endpoints("http", "a, b:1/,etcd://[::1]").unwrap();
         assert_eq!(found, ["http://a:2379", "http://b:1", "http://[::1]:2379"]);
-        for wrong in ["", "a,", "a/app", "root:secret@a"] {
+        for wrong in ["", "a,", "a/app", "root:secret@a", "a, HTTPS://b"] {
             assert!(endpoints("http", wrong).is_err(), "{wrong}");
         }
     }
