@@ -52,6 +52,9 @@
 //! | from an unknown epoch | the mirror's current state: the client's earlier writes may be gone. 503 Service Unavailable while a hub that follows a server over HTTP is disconnected |
 //! | anything else | 400 Bad Request |
 //!
+//! A hub that follows over HTTP learns of a restarted server late if a relay is in between, or if its connection has
+//! died silently. Until then, a token of the new epoch gets the mirror's current state.
+//!
 //! Once the mirror has ended, every request gets 503 Service Unavailable, with or without a token,
 //! because the remaining state only grows staler. The layer has no timeout, so wrap it in one from
 //! tower.
