@@ -3,6 +3,7 @@
 //! redb and the journal reach their files through redb's [`StorageBackend`], so that the tests can
 //! put a disk that fails, or a loss of power, below both.
 
+pub(crate) mod held;
 pub(crate) mod space;
 pub(crate) mod staged;
 pub(crate) mod untouched;
@@ -16,8 +17,8 @@ use redb5::StorageBackend;
 use redb5::backends::FileBackend;
 #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
 use rustix::fs::Advice;
-use rustix::fs::AtFlags;
-use rustix::io::Errno;
+
+use self::held::HeldFiles;
 
 /// The file of redb.
 pub(crate) const DATA: &str = "kvwatch.redb";
@@ -55,19 +56,15 @@ pub(crate) trait Disk: Send + 'static {
     /// The bytes that files can still take. `None` if the system does not tell.
     fn free(&self) -> Option<u64>;
 
-    /// The name of a file of the open store that has been deleted. Writes to it would succeed, and be lost.
-    fn deleted(&self) -> Option<&'static str> {
+    /// The files of the store, once it is open. `None` if the system does not identify them.
+    fn held_files(&self) -> Option<HeldFiles> {
         None
     }
 }
 
 /// A folder of the file system.
 #[derive(Debug)]
-pub(crate) struct Folder {
-    path: PathBuf,
-    /// Follows the directory if it is renamed, which loses nothing.
-    directory: Option<File>,
-}
+pub(crate) struct Folder(PathBuf);
 
 impl Folder {
     /// Creates the folder if it is missing. Only the server's own user can read what it creates.
@@ -92,10 +89,7 @@ impl Folder {
 
     /// A folder that is there.
     pub(crate) fn existing(path: &Path) -> Self {
-        Self {
-            path: path.to_owned(),
-            directory: File::open(path).ok(),
-        }
+        Self(path.to_owned())
     }
 }
 
@@ -153,13 +147,13 @@ impl Disk for Folder {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let options = options.mode(0o600);
-        let file = options.open(self.path.join(name))?;
+        let file = options.open(self.0.join(name))?;
         Ok(FileBackend::new(file))
     }
 
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     fn drop_cache(&self, name: &str) -> io::Result<()> {
-        let file = File::open(self.path.join(name))?;
+        let file = File::open(self.0.join(name))?;
         Ok(rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?)
     }
 
@@ -170,29 +164,25 @@ impl Disk for Folder {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        File::open(&self.path)?.sync_all()
+        File::open(&self.0)?.sync_all()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path.join(name))
+        fs::remove_file(self.0.join(name))
     }
 
     fn length(&self, name: &str) -> u64 {
-        fs::metadata(self.path.join(name)).map_or(0, |file| file.len())
+        fs::metadata(self.0.join(name)).map_or(0, |file| file.len())
     }
 
     fn free(&self) -> Option<u64> {
-        let system = rustix::fs::statvfs(&self.path).ok()?;
+        let system = rustix::fs::statvfs(&self.0).ok()?;
         // A file system without blocks does not count them.
         (system.f_blocks > 0).then(|| system.f_bavail * system.f_frsize)
     }
 
-    fn deleted(&self) -> Option<&'static str> {
-        let directory = self.directory.as_ref()?;
-        let is_missing = |name: &&str| {
-            rustix::fs::statat(directory, *name, AtFlags::empty()).err() == Some(Errno::NOENT)
-        };
-        [DATA, JOURNAL].into_iter().find(is_missing)
+    fn held_files(&self) -> Option<HeldFiles> {
+        HeldFiles::of(&self.0, &[DATA, JOURNAL]).ok()
     }
 }
 

@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | an operation, or it needs more room than the disk has | nothing was written | goes on |
 //! | the disk has no room | nothing was written | goes on, and succeeds once there is room |
-//! | a file was deleted | nothing was written | is broken |
+//! | a file was deleted or replaced | nothing was written | is broken |
 //! | the journal otherwise, or redb | unknown, until the next start reads the journal | is broken |
 //! | the watch engine | they are durable, and answered as such | is broken |
 //!
@@ -22,6 +22,7 @@ pub(crate) mod state;
 pub(crate) mod transaction;
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,8 +35,9 @@ use self::clean::Cleaning;
 use self::state::WriterState;
 use self::transaction::{Outcome, Transaction};
 use super::current::CurrentDatabase;
+use super::disk::held::HeldFiles;
 use super::disk::space::{SpaceCheck, has_space, has_space_beside, needed_space};
-use super::disk::{Disk, is_full};
+use super::disk::{DATA, Disk, JOURNAL, is_full};
 use super::journal::Journal;
 use super::tables::{failed, is_final};
 use crate::error::{AnyError, catch};
@@ -63,6 +65,7 @@ const QUICK: Duration = Duration::from_millis(1);
 /// All that is needed to write. There is one of it, behind a lock.
 pub(crate) struct Writer {
     disk: Box<dyn Disk>,
+    files: Option<HeldFiles>,
     database: Arc<Database>,
     readers: Arc<CurrentDatabase>,
     journal: Journal,
@@ -102,6 +105,7 @@ impl Writer {
         state: Arc<WriterState>,
     ) -> Self {
         let writer = Self {
+            files: disk.held_files(),
             disk,
             database: readers.get(),
             readers,
@@ -182,9 +186,8 @@ impl Writer {
         if self.is_broken {
             return Err(StoreError::Closed);
         }
-        if let Some(file) = self.disk.deleted() {
-            let reason = format!("{file} was deleted from the data directory: restore a snapshot");
-            self.fail(&io::Error::other(reason));
+        if let Some(file) = self.files.as_ref().and_then(HeldFiles::lost) {
+            self.fail_without(file);
             return Err(StoreError::Closed);
         }
         let single = operations.len() == 1;
@@ -344,6 +347,29 @@ impl Writer {
         self.state.fail(&cause);
     }
 
+    fn fail_without(&mut self, file: &str) {
+        // The latest commits are durable only in the journal. A store that is closed needs none.
+        let is_saved = file == JOURNAL && self.close_database().is_ok();
+        let remedy = if is_saved {
+            "no write is lost"
+        } else {
+            "restore a snapshot"
+        };
+        let reason = format!("{file} was deleted or replaced in the data directory: {remedy}");
+        self.fail(&io::Error::other(reason));
+    }
+
+    /// Requires that this path still leads to the files of the store. It may name another store by now.
+    pub(crate) fn require_files_in(&self, folder: &Path) -> Result<(), StoreError> {
+        if self.files.as_ref().is_none_or(|files| files.are_in(folder)) {
+            return Ok(());
+        }
+        Err(StoreError::failed(format!(
+            "the files of the store are no longer in {}: restart the server with their new path",
+            folder.display()
+        )))
+    }
+
     fn record(&mut self, number: u64, rows: Vec<u8>) {
         if let Some(recorded) = &mut self.recorded
             && !rows.is_empty()
@@ -412,7 +438,11 @@ impl Writer {
         synced: Result<(), StoreError>,
     ) -> Result<[Arc<Database>; 2], StoreError> {
         self.end_recording();
-        if let Err(error) = synced {
+        let followed = self
+            .files
+            .as_mut()
+            .map_or(Ok(()), |files| files.follow(DATA));
+        if let Err(error) = synced.and(followed.map_err(StoreError::failed)) {
             self.fail(&error);
             return Err(error);
         }
@@ -426,13 +456,15 @@ impl Writer {
 
     /// Makes every commit durable in the data file, so that the store can be closed.
     pub(crate) fn close(mut self) {
-        let closed = if has_space(&*self.disk) {
-            catch(|| close(&self.database))
-        } else {
-            Err(StoreError::Full)
-        };
-        if let Err(error) = closed {
+        if let Err(error) = self.close_database() {
             self.fail(&error);
         }
+    }
+
+    fn close_database(&self) -> Result<(), StoreError> {
+        if !has_space(&*self.disk) {
+            return Err(StoreError::Full);
+        }
+        catch(|| close(&self.database))
     }
 }

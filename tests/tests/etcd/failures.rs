@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvwatch_etcd::wire::etcdserverpb::{StatusRequest, WatchCreateRequest};
-use kvwatch_tests::etcd::{Client, ServerProcess};
+use kvwatch_tests::etcd::{Client, Etcdctl, ServerProcess};
 use tonic::Code;
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
@@ -60,6 +60,48 @@ async fn reliable_answered_writes_that_are_missing_are_named_until_their_loss_is
     assert!(watch.next().await.unwrap().created);
     let canceled = watch.next().await.unwrap();
     assert!(canceled.canceled && canceled.compact_revision > 21);
+}
+
+#[tokio::test]
+async fn a_replaced_file_stops_writes() {
+    for name in ["kvwatch.redb", "kvwatch.journal"] {
+        let server = ServerProcess::start(SERVER, &[]);
+        let (file, copy) = (server.store().join(name), server.store().join("copy"));
+        fs::copy(&file, &copy).unwrap();
+        fs::rename(&copy, &file).unwrap();
+        let client = Client::connect(server.address()).await;
+        assert!(client.put("lost", "value").await.is_err(), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_journal_deleted_while_serving_loses_nothing() {
+    let mut server = ServerProcess::start(SERVER, &[]);
+    put_twenty(&server).await;
+    fs::remove_file(server.store().join("kvwatch.journal")).unwrap();
+    let client = Client::connect(server.address()).await;
+    client.put("refused", "value").await.unwrap_err();
+    server.kill();
+    server.restart();
+    let client = Client::connect(server.address()).await;
+    assert_eq!(client.put("next", "value").await.unwrap(), 22);
+}
+
+#[tokio::test]
+async fn defragmenting_spares_another_store_at_its_path() {
+    let (server, mut other) = (
+        ServerProcess::start(SERVER, &[]),
+        ServerProcess::start(SERVER, &[]),
+    );
+    assert!(other.terminate().success());
+    let etcdctl = Etcdctl::new(server.address());
+    drop(etcdctl.run(&["defrag"]));
+    fs::rename(server.store(), server.store().with_file_name("moved")).unwrap();
+    fs::rename(other.store(), server.store()).unwrap();
+    drop(etcdctl.fail(&["defrag"]));
+    put_twenty(&server).await;
+    fs::rename(server.store(), other.store()).unwrap();
+    other.restart();
 }
 
 #[tokio::test]

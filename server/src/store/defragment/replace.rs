@@ -29,14 +29,15 @@ const ROUNDS: usize = 20;
 /// bytes of its rows.
 ///
 /// # Errors
-/// If the disk has no room for a copy, if another call does the same, or if the copy cannot be made. The store
-/// then stays as it is.
+/// If the disk has no room for a copy, if another call does the same, if `folder` no longer has the store, or if the
+/// copy cannot be made. The store then stays as it is.
 pub(crate) fn defragment(
     disk: &impl Disk,
     folder: &Path,
     writer: &Mutex<Option<Writer>>,
     rows: u64,
 ) -> Result<(), StoreError> {
+    lock(writer)?.require_files_in(folder)?;
     let data = folder.join(DATA);
     let before = disk_usage(&data);
     // The copy is larger than its rows by an unknown share, so each step checks the space again.
@@ -97,6 +98,7 @@ fn replace(
     let mut writer = lock(writer)?;
     let start = Instant::now();
     apply(&copy, &writer.take_recorded()?)?;
+    writer.require_files_in(folder)?;
     fs::rename(folder.join(COPY), folder.join(DATA)).map_err(StoreError::failed)?;
     // The journal must not start over before the name is durable.
     let synced = disk.sync_names().map_err(StoreError::failed);
