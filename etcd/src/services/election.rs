@@ -22,7 +22,7 @@ impl<S: Store> Etcd<S> {
     /// `v3electionpb.Election`: Campaign, Proclaim, Leader, Observe, Resign.
     ///
     /// A client leads as long as the key in the answer exists, and so no longer than its lease. If a client
-    /// cancels the call, its place in the line is free at once.
+    /// cancels the call, its place in the line is free at once, unless a retry with the same lease has taken it over.
     #[must_use]
     pub fn election(&self) -> ElectionServer<Self> {
         let most = self.bounds.limits.decoded_bytes();

@@ -160,19 +160,27 @@ impl Users {
         login.confirm(self.caller(&login.token)?)
     }
 
+    /// The session of a token, unless its user's password has changed.
     fn session(&self, token: &str) -> Result<Arc<Session>, RequestError> {
-        if let Some(session) = self.sessions.get(token) {
-            let directory = self.directories.current();
-            let secret = directory.account(&session.user).map(|it| &it.secret);
-            let is_valid = match (&session.proof, secret) {
-                (Proof::Password(then), Some(Secret::Hash(now))) => then == now,
-                (Proof::Password(_), _) => false,
-                (Proof::Fixed | Proof::Certificate | Proof::Signature(_), _) => true,
-            };
-            return is_valid
-                .then_some(session)
-                .ok_or(RequestError::InvalidToken);
-        }
+        let known = self.sessions.get(token);
+        let session = known.map_or_else(|| self.begin_session(token), Ok)?;
+        let directory = self.directories.current();
+        let account = directory.account(&session.user);
+        let is_valid = match &session.proof {
+            Proof::Password(hash) => account.and_then(Account::hash) == Some(hash),
+            // Other changes leave it valid: each administrative request would end the token that has made it.
+            Proof::Signature(revision) => {
+                *revision >= account.map_or(directory.revision, |account| account.secret_since)
+            }
+            Proof::Fixed | Proof::Certificate => true,
+        };
+        is_valid
+            .then_some(session)
+            .ok_or(RequestError::InvalidToken)
+    }
+
+    /// Checks a token that is signed, or stands for a certificate.
+    fn begin_session(&self, token: &str) -> Result<Arc<Session>, RequestError> {
         let (user, proof, lifetime) = if let Some(user) = certificate::user_of(token) {
             if self.check_changeable(&user).is_err() {
                 // A user that the program set needs the password.

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, crypto};
 use kvwatch_etcd::{SignedTokens, TokenClaims};
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::crypto::ring::sign;
@@ -32,15 +32,20 @@ struct JsonWebTokens {
     public: DecodingKey,
     validation: Validation,
     lifetime: Duration,
+    /// The marks of the fixed users' passwords, by name. `None` without a private key.
+    marks: Option<BTreeMap<String, String>>,
 }
 
-/// The claims of etcd's tokens.
+/// The claims of etcd's tokens, and one of our own.
 #[derive(Deserialize, Serialize)]
 struct Claims {
     username: String,
     revision: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     exp: Option<f64>,
+    /// Stands for the password of a fixed user, which changes without a new revision. Empty for a stored user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    password_mark: Option<String>,
 }
 
 impl SignedTokens for JsonWebTokens {
@@ -52,6 +57,7 @@ impl SignedTokens for JsonWebTokens {
             username: claims.user.clone(),
             revision: claims.revision,
             exp: Some(expiry.as_secs() as f64),
+            password_mark: self.mark(&claims.user).map(str::to_owned),
         };
         Ok(jsonwebtoken::encode(&self.header, &claims, private)?)
     }
@@ -59,6 +65,11 @@ impl SignedTokens for JsonWebTokens {
     fn claims(&self, token: &str) -> Option<(TokenClaims, Option<Duration>)> {
         let decoded = jsonwebtoken::decode::<Claims>(token, &self.public, &self.validation).ok()?;
         let claims = decoded.claims;
+        if let (Some(then), Some(now)) = (&claims.password_mark, self.mark(&claims.username))
+            && then != now
+        {
+            return None;
+        }
         let lifetime = match claims.exp {
             Some(expiry) => {
                 let expiry = Duration::try_from_secs_f64(expiry).ok()?;
@@ -71,8 +82,11 @@ impl SignedTokens for JsonWebTokens {
     }
 }
 
-/// The tokens that `--auth-token` asks for. `None` stands for simple ones.
-pub(crate) fn signed_tokens(option: &str) -> Result<Option<Arc<dyn SignedTokens>>, AnyError> {
+/// The tokens that `--auth-token` asks for. `None` stands for simple ones. `passwords` are those of the fixed users.
+pub(crate) fn signed_tokens(
+    option: &str,
+    passwords: &BTreeMap<String, String>,
+) -> Result<Option<Arc<dyn SignedTokens>>, AnyError> {
     let (kind, settings) = option.split_once(',').unwrap_or((option, ""));
     match kind {
         "simple" => return Ok(None),
@@ -94,13 +108,16 @@ pub(crate) fn signed_tokens(option: &str) -> Result<Option<Arc<dyn SignedTokens>
             return Err(format!("--auth-token has {name} twice").into());
         }
     }
-    let tokens = JsonWebTokens::new(&by_name)?;
+    let tokens = JsonWebTokens::new(&by_name, passwords)?;
     tokens.check()?;
     Ok(Some(Arc::new(tokens)))
 }
 
 impl JsonWebTokens {
-    fn new(settings: &BTreeMap<&str, &str>) -> Result<Self, AnyError> {
+    fn new(
+        settings: &BTreeMap<&str, &str>,
+        passwords: &BTreeMap<String, String>,
+    ) -> Result<Self, AnyError> {
         let known = ["sign-method", "pub-key", "priv-key", "ttl"];
         if let Some(unknown) = settings.keys().find(|name| !known.contains(name)) {
             tracing::warn!(setting = unknown, "--auth-token has an unknown setting");
@@ -128,7 +145,12 @@ impl JsonWebTokens {
             let text = text.map_err(|error| format!("cannot read the {name} {file}: {error}"))?;
             Ok::<_, AnyError>(Some((*file, text)))
         };
-        let (private, public) = keys(algorithm, read("priv-key")?, read("pub-key")?)?;
+        let private = read("priv-key")?;
+        let marks = private
+            .as_ref()
+            .map(|(_, key)| marks(key, passwords))
+            .transpose()?;
+        let (private, public) = keys(algorithm, private, read("pub-key")?)?;
         let mut validation = Validation::new(algorithm);
         validation.leeway = 0;
         validation.validate_nbf = true;
@@ -140,7 +162,12 @@ impl JsonWebTokens {
             public,
             validation,
             lifetime,
+            marks,
         })
+    }
+
+    fn mark(&self, user: &str) -> Option<&str> {
+        Some(self.marks.as_ref()?.get(user).map_or("", String::as_str))
     }
 
     /// Notices keys that do not belong together.
@@ -155,6 +182,23 @@ impl JsonWebTokens {
             "the pub-key of --auth-token is not that of the priv-key: leave it out, or name the right one".into()
         })
     }
+}
+
+/// Keyed hashes of these passwords, so that a token does not help to guess one.
+fn marks(
+    key: &[u8],
+    passwords: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, AnyError> {
+    let key = EncodingKey::from_secret(key.trim_ascii());
+    let mark = |(name, password): (&String, &String)| {
+        // No token has a colon, so a mark is never the signature of one.
+        let entry = format!("{name}:{password}");
+        Ok((
+            name.clone(),
+            crypto::sign(entry.as_bytes(), &key, Algorithm::HS256)?,
+        ))
+    };
+    passwords.iter().map(mark).collect()
 }
 
 type File<'a> = (&'a str, Vec<u8>);
@@ -275,10 +319,13 @@ mod tests {
                 "cannot read the pub-key missing",
             ),
         ] {
-            let refused = signed_tokens(option).err().unwrap().to_string();
+            let refused = signed_tokens(option, &BTreeMap::new())
+                .err()
+                .unwrap()
+                .to_string();
             assert!(refused.contains(said), "{option}: {refused}");
         }
-        assert!(signed_tokens("simple").unwrap().is_none());
+        assert!(signed_tokens("simple", &BTreeMap::new()).unwrap().is_none());
     }
 
     #[test]
@@ -287,7 +334,7 @@ mod tests {
         let secret = folder.path().join("secret");
         std::fs::write(&secret, "secret").unwrap();
         let option = format!("jwt,sign-method=HS256,priv-key={}", secret.display());
-        let tokens = signed_tokens(&option).unwrap().unwrap();
+        let tokens = signed_tokens(&option, &BTreeMap::new()).unwrap().unwrap();
         let claims = TokenClaims::new("anna", 7);
         let (read, lifetime) = tokens.claims(&tokens.issue(&claims).unwrap()).unwrap();
         assert_eq!(read, claims);
@@ -297,6 +344,7 @@ mod tests {
                 username: "anna".to_owned(),
                 revision: 7,
                 exp: expiry,
+                password_mark: None,
             };
             let secret = EncodingKey::from_secret(b"secret");
             jsonwebtoken::encode(&Header::default(), &claims, &secret).unwrap()

@@ -24,9 +24,10 @@ pub(crate) struct Logins {
 
 /// Reads every file that the options name.
 pub(crate) fn logins(options: &ServerOptions) -> Result<Logins, AnyError> {
+    let Users { by_name, passwords } = configured(options.args.user_file.as_deref())?;
     Ok(Logins {
-        users: configured(options.args.user_file.as_deref())?,
-        signed_tokens: signed_tokens(&options.login.auth_token)?,
+        users: by_name.into_values().collect(),
+        signed_tokens: signed_tokens(&options.login.auth_token, &passwords)?,
     })
 }
 
@@ -34,7 +35,7 @@ pub(crate) fn logins(options: &ServerOptions) -> Result<Logins, AnyError> {
 ///
 /// Lines that begin with `#` are comments. Everything else that names no user is an error, and so is a
 /// user who is named twice: a server without users is open to everybody.
-fn configured(file: Option<&Path>) -> Result<Vec<User>, AnyError> {
+fn configured(file: Option<&Path>) -> Result<Users, AnyError> {
     let mut users = Users::default();
     if let Some(file) = file {
         let text = text_file::read(file, "the users")?;
@@ -44,19 +45,22 @@ fn configured(file: Option<&Path>) -> Result<Vec<User>, AnyError> {
                 users.add(line, &format!("{}:{number}", file.display()))?;
             }
         }
-        if users.0.is_empty() {
+        if users.by_name.is_empty() {
             return Err(format!("{} has no users", file.display()).into());
         }
     }
     if let Some(line) = variable(VARIABLE)? {
         users.add(&line, VARIABLE)?;
     }
-    Ok(users.0.into_values().collect())
+    Ok(users)
 }
 
-/// By their names.
 #[derive(Default)]
-struct Users(BTreeMap<String, User>);
+struct Users {
+    by_name: BTreeMap<String, User>,
+    /// By name, as they are written.
+    passwords: BTreeMap<String, String>,
+}
 
 impl Users {
     /// Adds the user of an entry, who can log in with it as it is written, and without the spaces around
@@ -68,7 +72,9 @@ impl Users {
         let trimmed = if is_complete { trimmed } else { written };
         for name in BTreeSet::from([written[0], trimmed[0]]) {
             let user = User::new(name, written[1]).or_password(trimmed[1]);
-            let earlier = self.0.insert(name.to_owned(), user.allow_all());
+            self.passwords
+                .insert(name.to_owned(), written[1].to_owned());
+            let earlier = self.by_name.insert(name.to_owned(), user.allow_all());
             if earlier.is_some() {
                 return Err(format!("{place}: the user {name:?} is named twice").into());
             }

@@ -44,7 +44,7 @@ impl Caller {
     /// Requires the rights of root, unless the call is about this user, who makes it.
     pub(crate) fn check_root_or_user(&self, name: &str) -> Result<(), RequestError> {
         let is_own = self.session.as_ref().is_some_and(|it| it.user == name);
-        self.check_account(|account| is_own || account.is_root())
+        if is_own { Ok(()) } else { self.check_root() }
     }
 
     /// Requires the rights of root, or this role.
@@ -56,11 +56,7 @@ impl Caller {
     fn check_account(&self, may: impl FnOnce(&Account) -> bool) -> Result<(), RequestError> {
         self.require(|directory, session| {
             let account = directory.account(&session.user);
-            let account = account.ok_or(RequestError::UserNotFound)?;
-            // Other changes must not end these rights: each of them would outdate the token that has made it.
-            if matches!(session.proof, Proof::Signature(revision) if revision < account.secret_since) {
-                Err(RequestError::OldAuthRevision)
-            } else if may(account) {
+            if may(account.ok_or(RequestError::UserNotFound)?) {
                 Ok(())
             } else {
                 Err(RequestError::PermissionDenied)

@@ -23,7 +23,6 @@ struct Signed {
     hash: Option<Bytes>,
     /// Whether nothing had changed since the token was issued.
     was_current: bool,
-    revision: u64,
 }
 
 impl StreamLogin {
@@ -37,7 +36,6 @@ impl StreamLogin {
             Some(Signed {
                 hash: account.and_then(Account::hash).cloned(),
                 was_current: revision >= directory.revision,
-                revision,
             })
         });
         Self { token, signed }
@@ -53,8 +51,7 @@ impl StreamLogin {
         let account = account.filter(|account| account.hash() == signed.hash.as_ref());
         let account = account.ok_or(RequestError::InvalidToken)?;
         // As in etcd, root renews leases with an outdated token.
-        let is_root = account.is_root() && signed.revision >= account.secret_since;
-        caller.ignores_revision = signed.was_current || is_root;
+        caller.ignores_revision = signed.was_current || account.is_root();
         Ok(caller)
     }
 }

@@ -203,8 +203,8 @@ async fn a_new_password_ends_the_rights_of_a_jwt() {
     let steps = [
         ("role/add", json!({"name": "unrelated"}), 200),
         ("user/changepw", change.clone(), 200),
-        ("user/changepw", change.clone(), 400),
-        ("user/get", json!({"name": "root"}), 400),
+        ("user/changepw", change.clone(), 401),
+        ("user/get", json!({"name": "root"}), 401),
     ];
     for (path, body, status) in steps {
         let found = server.administer_with(&old, path, body).await;
@@ -213,6 +213,44 @@ async fn a_new_password_ends_the_rights_of_a_jwt() {
     let new = log_in(&server.client, "root", "other").await.unwrap();
     let changed = server.administer_with(&new, "user/changepw", change).await;
     assert_eq!(changed, 200);
+}
+
+#[tokio::test]
+async fn a_jwt_of_an_old_password_grants_no_lease() {
+    let (signed, _key) = jwt("1h");
+    let server = Server::start(&["--bcrypt-cost=4", &signed]).await;
+    let anna = server.log_in("anna").await;
+    for path in ["user/changepw", "user/delete"] {
+        let change = json!({"name": "anna", "password": "other"});
+        assert_eq!(server.administer(path, change).await, 200);
+        let grant = anna.request(LeaseGrantRequest { id: 0, ttl: 60 });
+        let granted = anna.lease().lease_grant(grant).await.map(drop);
+        assert_eq!(
+            granted.map_err(|status| status.message().to_owned()),
+            invalid_token()
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_new_fixed_password_ends_earlier_jwts() {
+    let (signed, folder) = jwt("1h");
+    let mut server = Server::start(&["--bcrypt-cost=4", &signed]).await;
+    let mut token = log_in(&server.client, "root", "secret").await.unwrap();
+    let users = folder.path().join("users");
+    let mut flag = Some(format!("--user-file={}", users.display()));
+    for (password, status) in [("first", 401), ("first", 200), ("second", 401)] {
+        std::fs::write(&users, format!("root:{password}")).unwrap();
+        server.process.kill();
+        match flag.take() {
+            Some(flag) => server.process.restart_with(&flag),
+            None => server.process.restart(),
+        }
+        let listed = server.administer_with(&token, "user/list", json!({})).await;
+        assert_eq!(listed, status, "{password}");
+        let client = Client::connect(server.process.address()).await;
+        token = log_in(&client, "root", password).await.unwrap();
+    }
 }
 
 #[tokio::test]
