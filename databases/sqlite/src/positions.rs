@@ -99,7 +99,7 @@ impl SqlitePositions {
     /// the effects in line with it, and store the bookmark in the same transaction. Changes that the rows already have
     /// may follow.
     ///
-    /// If a restore has removed the position's revision from the log, the next start of the subscription is refused.
+    /// If a restore has removed revisions from the log meanwhile, the next start of the subscription is refused.
     ///
     /// # Errors
     /// If the table cannot be written.
@@ -181,10 +181,11 @@ fn round_down(log: &Connection, ends: &Ends, mut position: Bookmark) -> rusqlite
         return Ok(position);
     }
     let end = ends.at_or_before(position.revision.cast_signed())?;
-    if ends::is_in(log, Position::read(log)?, end)? {
+    if ends.fit(log)? && ends::is_in(log, Position::read(log)?, end)? {
         position.revision = end.0.unsigned_abs();
     } else {
-        // A restore has removed the revision, and other rows may get its numbers. Every hub refuses this epoch.
+        // A restore has undone earlier effects, and other rows may get the revision's numbers. Every hub refuses
+        // this epoch.
         position.epoch = !position.epoch;
     }
     Ok(position)

@@ -171,21 +171,29 @@ fn positions_of_an_earlier_run_skip_no_row() {
 /// A consumer may still have events when the database is restored.
 #[test]
 fn refuses_positions_that_a_restore_has_undone() {
-    let (database, backup) = (Database::new(SCHEMA), Database::new(""));
-    let (hub, driver) = database.watch(&["t"]);
-    let (mut writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
-    copy(&writer, &mut backup.connect());
-    writer.execute(UPDATE, []).unwrap();
-    watcher.recv_timeout(HANG).unwrap();
-    drop(driver);
-    copy(&backup.connect(), &mut writer);
-    SqlitePositions::store_in(&writer, "a", watcher.bookmark()).unwrap();
-    writer.execute(UPDATE, []).unwrap();
+    // The log of the backup may have the position, but not the effects of the changes before it.
+    for is_in_backup in [false, true] {
+        let (database, backup) = (Database::new(SCHEMA), Database::new(""));
+        let (hub, driver) = database.watch(&["t"]);
+        let (mut writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+        let mut update = |writer: &Connection| {
+            writer.execute(UPDATE, []).unwrap();
+            watcher.recv_timeout(HANG).unwrap().bookmark()
+        };
+        let kept = update(&writer);
+        copy(&writer, &mut backup.connect());
+        let undone = update(&writer);
+        drop(driver);
+        copy(&backup.connect(), &mut writer);
+        let position = if is_in_backup { kept } else { undone };
+        SqlitePositions::store_in(&writer, "a", position).unwrap();
+        writer.execute(UPDATE, []).unwrap();
 
-    let (hub, _driver) = database.watch(&[]);
-    let positions = SqlitePositions::open(&database.path).unwrap();
-    let opened = Subscription::open(&hub, "a", table("t"), WatchOptions::new(), positions);
-    assert!(matches!(opened, Err(SubscribeError::Watch(_))));
+        let (hub, _driver) = database.watch(&[]);
+        let positions = SqlitePositions::open(&database.path).unwrap();
+        let opened = Subscription::open(&hub, "a", table("t"), WatchOptions::new(), positions);
+        assert!(matches!(opened, Err(SubscribeError::Watch(_))));
+    }
 }
 
 #[test]
