@@ -194,21 +194,23 @@ fn examples(package: &str) -> (usize, usize) {
         if HIDDEN.iter().any(|hidden| source.path.starts_with(hidden)) {
             continue;
         }
-        let mut has_example = false;
+        let (mut has_example, mut is_hidden) = (false, false);
         for line in source.text.lines().map(str::trim) {
             if line.starts_with("mod tests") {
                 break;
             }
             has_example |= line.starts_with("/// ```");
+            is_hidden |= line == "#[doc(hidden)]";
             let kinds = ["fn", "struct", "enum", "trait"];
             let is_item = || kinds.iter().any(|kind| definition(line, kind).is_some());
-            if line.starts_with("pub ") && is_item() {
+            if line.starts_with("pub ") && is_item() && !is_hidden {
                 items += 1;
                 with_example += usize::from(has_example);
             }
             let is_attached =
                 line.starts_with("///") || line.starts_with("#[") || line.starts_with("//");
             has_example &= is_attached;
+            is_hidden &= is_attached;
         }
     }
     (items, with_example)
