@@ -202,6 +202,12 @@ class SqliteTest(PositionTest):
         self.assertIn("the columns that `users` leaves out", self.kvwatch("tail", self.file, "--table", "users", status=1))
         self.assertIn("with the columns id, name", self.kvwatch("install", self.file, "--table", "users"))
 
+    def test_a_choice_ends_the_read_only_mode(self):
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        tail = self.tail(self.file, "--table", "users", "--state")
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        self.assertEqual([tail.json("row")[0] for _ in range(6)][3:], [None, {"id": 1, "name": "ann"}, None])
+
     def test_a_position_serves_one_command(self):
         self.kvwatch("install", self.file, "--table", "settings")
         line = [self.file, "--position", self.directory / "position"]

@@ -156,6 +156,14 @@ pub enum Error {
         /// A column of the primary key, or one that was asked for.
         column: String,
     },
+    /// The read-only mode was asked for a table whose columns were chosen.
+    #[error(
+        "table `{table}` has chosen columns, and the read-only mode would show all: use Watched"
+    )]
+    HasChosenColumns {
+        /// The table.
+        table: String,
+    },
 }
 
 impl Error {

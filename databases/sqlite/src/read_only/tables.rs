@@ -12,6 +12,7 @@ use crate::error::{Doing as _, Error};
 use crate::latest::RowMap;
 use crate::reader::scan;
 use crate::schema::Table;
+use crate::settings::Settings;
 
 /// What a row takes in memory beside its key and its value.
 const ROW_OVERHEAD: usize = 128;
@@ -49,7 +50,13 @@ impl Tables {
 
     fn read_from(&self, connection: &Connection) -> Result<RowMap, Error> {
         let (mut rows, mut bytes) = (RowMap::new(), 0_usize);
+        let settings = Settings::salvage(connection, Settings::default());
+        let settings = settings.doing("read the choices of columns")?;
         for name in &self.names {
+            if settings.find(name).is_some_and(|it| it.columns.is_some()) {
+                let table = name.clone();
+                return Err(Error::HasChosenColumns { table });
+            }
             let table = match Table::inspect(connection, name) {
                 Err(Error::NoSuchTable { .. }) => continue,
                 table => table?,

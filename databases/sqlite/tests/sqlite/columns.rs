@@ -1,7 +1,7 @@
 //! Choosing columns, and unwatching tables.
 
-use kvwatch::{Bookmark, Builder, WatchOptions};
-use kvwatch_sqlite::{Error, RowEvent, table};
+use kvwatch::{Bookmark, Builder, EndReason, WatchOptions};
+use kvwatch_sqlite::{Error, ReadOnly, RowEvent, table};
 
 use super::*;
 
@@ -134,6 +134,20 @@ fn the_choice_outlasts_a_restore() {
         drop(watch(&database, &["pw"]));
         assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "pw"]);
     }
+}
+
+#[test]
+fn a_choice_ends_the_read_only_mode() {
+    let database = Database::new(USERS);
+    let spawn = || ReadOnly::open(&database.path)?.table("users")?.spawn();
+    let (hub, _driver) = spawn().unwrap();
+    let mut watcher = hub.watch(table("users")).unwrap();
+    drop(watch(&database, &["name"]));
+    let update = "UPDATE users SET pw = 'new'";
+    database.connect().execute_batch(update).unwrap();
+    let reset = RecvTimeoutError::Closed(EndReason::SourceReset);
+    assert_eq!(watcher.recv_timeout(HANG), Err(reset));
+    assert!(spawn().unwrap_err().to_string().contains("chosen columns"));
 }
 
 #[test]
