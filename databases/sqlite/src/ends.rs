@@ -91,7 +91,7 @@ impl Ends {
                 Health::OtherFormat(_) => return Ok(Begun::Diverged),
             }
             let (position, last) = (Position::read(log)?, self.last()?);
-            if !is_in(log, position, last)? {
+            if !is_in(log, last)? {
                 return Ok(Begun::Diverged);
             }
             if last.0 < position.last {
@@ -151,7 +151,7 @@ impl Ends {
 
     /// Whether the log has the last revision that was ended.
     pub(crate) fn fit(&self, log: &Connection) -> rusqlite::Result<bool> {
-        is_in(log, Position::read(log)?, self.last()?)
+        is_in(log, self.last()?)
     }
 
     /// Forgets the ends below the floor of the log, and syncs the others.
@@ -202,12 +202,12 @@ impl Ends {
     /// The last end that the log still has, after a time without followers. A power cut, or a restored backup, has
     /// taken those after it, and other rows may have their numbers now. Forgets these.
     pub(crate) fn recover(&self, log: &Connection) -> rusqlite::Result<i64> {
-        let (position, mut kept) = (Position::read(log)?, 0);
+        let mut kept = 0;
         let sql = "SELECT revision, mark FROM revisions ORDER BY revision DESC";
         let mut ends = self.connection.prepare(sql)?;
         for end in ends.query_map([], |row| row.try_into())? {
             let end = end?;
-            if is_in(log, position, end)? {
+            if is_in(log, end)? {
                 kept = end.0;
                 break;
             }
@@ -227,13 +227,10 @@ impl Ends {
 }
 
 /// Whether the log has the row with this number and this mark, or has removed it as old.
-pub(crate) fn is_in(
-    log: &Connection,
-    position: Position,
-    end: (i64, i64),
-) -> rusqlite::Result<bool> {
+pub(crate) fn is_in(log: &Connection, end: (i64, i64)) -> rusqlite::Result<bool> {
     let (seq, mark) = end;
-    Ok(seq == 0 || seq < position.floor || state::mark(log, seq)? == Some(mark))
+    // The floor comes last: outside a transaction, a writer may remove the row at any time.
+    Ok(seq == 0 || state::mark(log, seq)? == Some(mark) || seq < Position::read(log)?.floor)
 }
 
 #[cfg(test)]

@@ -108,6 +108,11 @@ impl SqlitePositions {
         name: &str,
         position: Bookmark,
     ) -> rusqlite::Result<()> {
+        // First, because SQLite does not wait for the write lock in a transaction that has read.
+        let lock = transaction.execute("DELETE FROM kvwatch_positions WHERE 0", []);
+        if unless_dropped(lock)?.is_none() {
+            transaction.execute_batch(CREATE)?;
+        }
         let is_watched = |path: &&Path| file::beside(path, file::FOLLOWERS).exists();
         let position = match file::location(transaction).filter(is_watched) {
             Some(path) => round_down(transaction, &Ends::open(path)?, position)?,
@@ -181,8 +186,11 @@ fn round_down(log: &Connection, ends: &Ends, mut position: Bookmark) -> rusqlite
         return Ok(position);
     }
     let end = ends.at_or_before(position.revision.cast_signed())?;
-    if ends.fit(log)? && ends::is_in(log, Position::read(log)?, end)? {
-        position.revision = end.0.unsigned_abs();
+    if ends.fit(log)? && ends::is_in(log, end)? {
+        // Ends below the floor are forgotten, but a hub's history may have their revisions. No start looks there.
+        let floor = Position::read(log)?.floor;
+        let trimmed = position.revision.cast_signed().min(floor - 1);
+        position.revision = end.0.max(trimmed).unsigned_abs();
     } else {
         // A restore has undone earlier effects, and other rows may get the revision's numbers. Every hub refuses
         // this epoch.

@@ -17,9 +17,12 @@ use rusqlite::Connection;
 pub use self::driver::ReadOnlyDriver;
 use self::poller::Poller;
 use self::tables::Tables;
-use crate::error::Error;
+use crate::choices::Choices;
+use crate::ends::ENDING;
+use crate::error::{Doing as _, Error};
 use crate::latest::Latest;
 use crate::schema::Table;
+use crate::state::unless_dropped;
 
 const POLL: Duration = Duration::from_millis(50);
 const MAX_BYTES: usize = 32 << 20;
@@ -32,6 +35,17 @@ pub(crate) fn read<T>(
     read: impl Fn(&Connection) -> Result<T, Error>,
 ) -> Result<T, Error> {
     file::read(path, PATIENCE, read)
+}
+
+/// Reads the choices of columns beside a database. They outlast the restore of an older backup.
+pub(crate) fn choices_beside(path: &Path) -> Result<Choices, Error> {
+    let ends = crate::file::beside(&path.canonicalize().unwrap_or(path.into()), ENDING);
+    if !ends.exists() {
+        return Ok(Choices::default());
+    }
+    let load =
+        |it: &Connection| unless_dropped(Choices::load(it)).doing("read the choices of columns");
+    Ok(read(&ends, load)?.unwrap_or_default())
 }
 
 /// Watches small tables of a database without writing to it.
@@ -126,10 +140,15 @@ impl ReadOnly {
     ///
     /// # Errors
     /// [`NothingWatched`](Error::NothingWatched) without a table, [`TooLarge`](Error::TooLarge),
-    /// [`Build`](Error::Build), and the errors of [`open`](Self::open).
+    /// [`HasChosenColumns`](Error::HasChosenColumns), [`Build`](Error::Build), and the errors of [`open`](Self::open).
     pub fn spawn(self) -> Result<(Hub, ReadOnlyDriver), Error> {
         if self.tables.names.is_empty() {
             return Err(Error::NothingWatched);
+        }
+        let choices = choices_beside(&self.tables.path)?;
+        if let Some(table) = self.tables.names.iter().find(|it| choices.of(it).is_some()) {
+            let table = table.clone();
+            return Err(Error::HasChosenColumns { table });
         }
         let latest = Latest::new(self.tables.names.clone(), self.tables.read(PATIENCE)?);
         // Revisions of another run mean other states, whatever the caller has set.

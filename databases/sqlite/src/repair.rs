@@ -9,6 +9,7 @@ use kvwatch::Hub;
 use rusqlite::Connection;
 
 use crate::catalog::Catalog;
+use crate::choices;
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::file;
@@ -136,7 +137,9 @@ impl Repairer {
             // The next poll finds that the file was replaced.
             Health::OtherFormat(_) => Ok(()),
             Health::Missing => {
-                let settings = install::rebuild(log, ends, self.settings.clone()).doing(doing)?;
+                let known = install::rebuild(log, ends, self.settings.clone()).doing(doing)?;
+                let mut settings = known.clone();
+                choices::settle(log, ends, &known, &mut settings, |_| false).doing(doing)?;
                 state::set(log, "epoch", self.epoch).doing(doing)?;
                 state::set(log, "lineage", &self.lineage).doing(doing)?;
                 install::install(log, &settings)

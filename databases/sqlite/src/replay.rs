@@ -93,7 +93,7 @@ impl Replay for LogReplay {
             let span = reader.ends.span(from, to)?;
             file::begin_read(&reader.connection)?;
             let position = Position::read(&reader.connection)?;
-            if !ends::is_in(&reader.connection, position, published)? {
+            if !ends::is_in(&reader.connection, published)? {
                 return Ok(Read::Missing(to));
             }
             reader.read(&span, position.floor, &limits)

@@ -4,13 +4,11 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use crate::choices::Choices;
-use crate::ends::ENDING;
 use crate::error::{Doing as _, Error};
 use crate::schema::query;
 use crate::settings::Settings;
-use crate::state::{self, Health, Position, unless_dropped};
-use crate::{file, install, read_only};
+use crate::state::{self, Health, Position};
+use crate::{install, read_only};
 
 /// The tables of a database, and the state of its log.
 #[derive(Debug)]
@@ -47,14 +45,8 @@ impl Status {
     /// [`File`](Error::File) if there is no such file, and [`Sqlite`](Error::Sqlite) if SQLite cannot read it.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let mut status = read_only::read(path, |it| Self::of(it).doing("read the database"))?;
-        let ends = file::beside(&path.canonicalize().unwrap_or(path.into()), ENDING);
-        if ends.exists() {
-            let load = |it: &Connection| {
-                unless_dropped(Choices::load(it)).doing("read the choices of columns")
-            };
-            let beside = read_only::read(&ends, load)?.unwrap_or_default();
-            status.chosen.extend(beside.tables());
-        }
+        let beside = read_only::choices_beside(path)?;
+        status.chosen.extend(beside.tables());
         Ok(status)
     }
 

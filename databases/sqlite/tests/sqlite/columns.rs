@@ -211,6 +211,30 @@ fn the_choice_outlasts_a_restore_without_the_log() {
 }
 
 #[test]
+fn a_repair_brings_no_restored_column_back() {
+    let (database, backup) = (Database::new(USERS), Database::new(""));
+    drop(watch(&database, &["name", "pw"]));
+    copy(&database.connect(), &mut backup.connect());
+    migrate_and_drop_log(&backup, "");
+    let (hub, driver) = watch(&database, &["name"]);
+    let mut watcher = hub.watch(table("users")).unwrap();
+    copy(&backup.connect(), &mut database.connect());
+    assert_lag(&mut watcher);
+    assert_eq!(first_row(&driver), ["id", "name"]);
+}
+
+#[test]
+fn the_read_only_mode_refuses_restored_columns() {
+    let (database, backup) = (Database::new(USERS), Database::new(USERS));
+    let spawn = || ReadOnly::open(&database.path)?.table("users")?.spawn();
+    drop(watch(&database, &["name"]));
+    copy(&backup.connect(), &mut database.connect());
+    assert!(matches!(spawn(), Err(Error::HasChosenColumns { .. })));
+    database.open().remove().unwrap();
+    drop(spawn().unwrap());
+}
+
+#[test]
 fn a_failed_start_keeps_the_choice() {
     let database = Database::new(USERS);
     drop(watch(&database, &["name"]));

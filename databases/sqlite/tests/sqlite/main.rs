@@ -5,6 +5,7 @@ mod columns;
 mod doubts;
 mod format1;
 mod limits;
+mod positions;
 mod processes;
 mod restart;
 mod schema;
