@@ -72,7 +72,8 @@ impl Reached {
             if let Some(outcome) = self.check(Waiter::this_thread) {
                 return outcome;
             }
-            self.engine.dispatch_before_wait();
+            let is_over = || self.outcome().is_some() || Instant::now() >= deadline;
+            self.engine.dispatch_before_wait(is_over);
             if !park_until(Some(deadline)) {
                 let wanted = self.revision;
                 return self.outcome().unwrap_or(Err(WaitError::Timeout { wanted }));

@@ -275,14 +275,23 @@ impl Engine {
         self.parker.notify();
     }
 
-    /// Dispatches everything that waits, and ends the engine if the publisher is gone, if this thread is
-    /// the dispatcher's: it is about to wait, and would wait for itself.
-    pub(crate) fn dispatch_before_wait(&self) {
-        if self.config.inline_dispatch && self.parker.is_this_thread() {
-            self.parker.mark_blocked();
-            match self.closing() {
-                Some(reason) => self.finish(reason),
-                None => self.drain(),
+    /// Does the dispatcher's work if this thread is the dispatcher's: it is about to wait, and would wait
+    /// for itself. Stops once the wait `is_over`, because a flood always leaves more.
+    pub(crate) fn dispatch_before_wait(&self, is_over: impl Fn() -> bool) {
+        if !self.config.inline_dispatch || !self.parker.is_this_thread() {
+            return;
+        }
+        self.parker.mark_blocked();
+        let mut deferred = Deferred::default();
+        deferred.wakes.append(&mut self.handed_over.lock());
+        deferred.run(&self.ingress);
+        if let Some(reason) = self.closing() {
+            return self.finish(reason);
+        }
+        while self.locked_step(&mut deferred) != StepOutcome::Idle {
+            deferred.run(&self.ingress);
+            if is_over() {
+                return;
             }
         }
     }

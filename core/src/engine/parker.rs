@@ -96,10 +96,7 @@ impl DispatcherParker {
         // `ABSENT` must stay: the state must not say that a dispatcher runs. One that starts now
         // looks for work after this load.
         match self.state.load(SeqCst) {
-            NOTIFIED if self.is_blocked.load(SeqCst) && !self.is_this_thread() => {
-                self.is_blocked.store(false, SeqCst);
-                self.unpark();
-            }
+            NOTIFIED if self.is_blocked.load(SeqCst) && !self.is_this_thread() => self.unblock(),
             NOTIFIED | ABSENT => {}
             _ => {
                 self.state.store(NOTIFIED, SeqCst);
@@ -108,11 +105,17 @@ impl DispatcherParker {
         }
     }
 
-    /// Makes the next [`notify`](Self::notify) of another thread wake the dispatcher's thread, which
-    /// is about to block and dispatches in the dispatcher's place. That thread calls it after its own
-    /// `notify`, and before it looks for work.
+    /// Makes the next [`ask`](Self::ask), or [`notify`](Self::notify) of another thread, wake the
+    /// dispatcher's thread, which is about to block and dispatches in the dispatcher's place. That thread
+    /// calls it after its own `notify`, and before it looks for work.
     pub(crate) fn mark_blocked(&self) {
         self.is_blocked.store(true, SeqCst);
+    }
+
+    #[cold]
+    fn unblock(&self) {
+        self.is_blocked.store(false, SeqCst);
+        self.unpark();
     }
 
     /// Like [`notify`](Self::notify), for work that a blocked thread may wait for. That thread may be the
@@ -125,7 +128,7 @@ impl DispatcherParker {
         self.unpark();
     }
 
-    /// Leaves work to the dispatcher, which looks for it soon. Wakes it only if it is parked;
+    /// Leaves work to the dispatcher, which looks for it soon. Wakes it only if it is parked or blocked;
     /// otherwise this is a load, and once per poll an exchange.
     pub(crate) fn ask(&self) {
         let mut state = self.state.load(SeqCst);
@@ -135,6 +138,9 @@ impl DispatcherParker {
                 Ok(_) => return,
                 Err(changed) => state = changed,
             }
+        }
+        if state == NOTIFIED && self.is_blocked.load(SeqCst) {
+            self.unblock();
         }
     }
 

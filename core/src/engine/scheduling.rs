@@ -201,6 +201,7 @@ impl Engine {
 #[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
     use std::sync::Barrier;
     use std::task::Waker;
     use std::thread;
@@ -258,7 +259,7 @@ mod tests {
     /// Waits for a revision on the thread that polls the dispatcher's task, while another thread acts.
     fn wait_on_dispatchers_thread(
         revision: Revision,
-        act: impl FnOnce(&mut Publisher) + Send,
+        act: impl FnOnce(&mut Publisher, &Hub) + Send,
     ) -> Result<(), WaitError> {
         let (mut publisher, hub, dispatcher) = Builder::new().ingress_capacity(4).build().unwrap();
         let _watcher = hub.watch("k").unwrap();
@@ -272,7 +273,7 @@ mod tests {
                 }
                 // By now the other thread has most likely parked.
                 thread::sleep(Duration::from_millis(20));
-                act(&mut publisher);
+                act(&mut publisher, &hub);
                 has_waited.wait();
             });
             let start = Instant::now();
@@ -288,24 +289,72 @@ mod tests {
 
     #[test]
     fn gap_reaches_the_dispatchers_blocked_thread() {
-        wait_on_dispatchers_thread(5, |publisher| publisher.lost(5).unwrap()).unwrap();
+        wait_on_dispatchers_thread(5, |publisher, _| publisher.lost(5).unwrap()).unwrap();
     }
 
     #[test]
     fn close_reaches_the_dispatchers_blocked_thread() {
-        let waited = wait_on_dispatchers_thread(1, |publisher| drop(publisher.close_async()));
+        let waited = wait_on_dispatchers_thread(1, |publisher, _| drop(publisher.close_async()));
         let (wanted, reason) = (1, EndReason::ShutDown);
         assert_eq!(waited, Err(WaitError::Closed { wanted, reason }));
     }
 
     #[test]
     fn full_ingress_reaches_the_dispatchers_blocked_thread() {
-        let publish = |publisher: &mut Publisher| {
+        let publish = |publisher: &mut Publisher, _: &Hub| {
             for _ in 0..10_000 {
                 drop(block_on(publisher.publish_async(Change::put("k", "v"))));
             }
         };
         wait_on_dispatchers_thread(10_000, publish).unwrap();
+    }
+
+    /// Sleeps in a receive of what `publish` publishes, and then publishes a reply.
+    fn reply(publisher: &mut Publisher, hub: &Hub, publish: impl FnOnce(&mut Publisher)) {
+        let mut watcher = hub.watch("k").unwrap();
+        let mut publish = Some(publish);
+        drop(block_on(poll_fn(|cx| {
+            let polled = watcher.poll_recv(cx);
+            if let Some(publish) = publish.take() {
+                publish(publisher);
+            }
+            polled
+        })));
+        drop(publisher.publish(Change::put("k", "reply")));
+    }
+
+    #[test]
+    fn dispatchers_blocked_thread_takes_over_wakes() {
+        let act = |publisher: &mut Publisher, hub: &Hub| {
+            let _crowd: Vec<_> = (0..300).map(|_| waiting(hub)).collect();
+            reply(publisher, hub, |publisher| {
+                publisher.publish(Change::put("k", "v")).unwrap();
+            });
+        };
+        wait_on_dispatchers_thread(2, act).unwrap();
+    }
+
+    #[test]
+    fn dispatchers_blocked_thread_dispatches_left_events() {
+        let act = |publisher: &mut Publisher, hub: &Hub| {
+            reply(publisher, hub, |publisher| {
+                let _dispatching = hub.engine.dispatch.lock();
+                publisher.publish(Change::put("k", "v")).unwrap();
+            });
+        };
+        wait_on_dispatchers_thread(2, act).unwrap();
+    }
+
+    /// In a flood, more is always left.
+    #[test]
+    fn dispatchers_blocked_thread_stops_when_its_wait_ends() {
+        for (revision, timeout) in [(1, LONG), (2_000, Duration::ZERO)] {
+            let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+            let _watcher = hub.watch("k").unwrap();
+            leave(&hub.engine, &mut publisher, "k", 1_000);
+            assert_eq!(hub.wait_for(revision, timeout).is_ok(), revision == 1);
+            assert!(hub.engine.ingress.has_batch(), "it has dispatched all");
+        }
     }
 
     #[test]
