@@ -49,6 +49,11 @@ impl Keys {
     pub(crate) fn are_named(&self) -> bool {
         !self.tables.is_empty() || !self.prefixes.is_empty()
     }
+
+    /// Whether the user asks for all that the source offers, which may change.
+    pub(crate) fn are_all(&self) -> bool {
+        !self.are_named() || self.prefixes.iter().any(String::is_empty)
+    }
 }
 
 #[derive(Debug, Args)]

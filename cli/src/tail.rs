@@ -24,6 +24,11 @@ use crate::terminal::say;
 /// While only other keys change, the position is stored this often. It would otherwise drop out of the log.
 const QUIET: Duration = Duration::from_secs(5);
 
+/// The limits of the watcher's queue for a remote source, which sends a backlog in one burst. What exceeds the queue
+/// and the history must be requested again, so each request should fill a large queue.
+const QUEUE_EVENTS: usize = 1 << 16;
+const QUEUE_BYTES: usize = 32 << 20;
+
 /// Why the output leaves a watcher.
 enum Break {
     Stopped,
@@ -39,6 +44,7 @@ struct Tail {
     progress: Option<Progress>,
     /// The keys of this run's progress. Without flags, the source chooses them each time it is opened.
     keys: Option<Selector>,
+    wants_all_keys: bool,
     has_state: bool,
     stop: Stop,
 }
@@ -55,18 +61,19 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
         after: progress.map(|it| it.position),
         is_durable,
     };
-    let mut opened = stop.or(Source::open(&args.keys, start(progress))).await;
     let mut tail = Tail {
         lines: Lines::new(),
         file,
         progress,
         keys: None,
+        wants_all_keys: args.keys.are_all(),
         has_state: args.state,
         stop,
     };
-    if let Some(Ok(_)) = opened {
-        tail.lines.start(is_durable)?;
-    }
+    // A full pipe blocks here. An open source would meanwhile push its backlog out of the local history.
+    tail.lines.start(is_durable)?;
+    let opened = Source::open(&args.keys, start(progress));
+    let mut opened = tail.stop.or(opened).await;
     while let Some(source) = opened.take().transpose()? {
         if let Some(file) = &tail.file {
             file.check_keys(&source.selector)?;
@@ -85,15 +92,23 @@ impl Tail {
         Some(self.progress?.position.bookmark)
     }
 
+    /// Whether the source has chosen other keys than those of the earlier lines.
+    fn has_other_keys(&self, source: &Source) -> bool {
+        match (&self.keys, &self.file) {
+            (Some(keys), _) => *keys != source.selector,
+            (None, Some(file)) => self.wants_all_keys && file.has_other_keys(&source.selector),
+            (None, None) => false,
+        }
+    }
+
+    /// Whether a source that was opened at `first` may still have the changes that its hub has dropped.
+    /// Each new attempt must make progress.
+    fn can_request_again(&self, source: &Source, first: Option<Bookmark>) -> bool {
+        source.is_remote() && self.bookmark() != first
+    }
+
     /// Returns why the changes after the position would not continue the output.
     fn gap(&self, source: &Source) -> Option<String> {
-        if self
-            .keys
-            .as_ref()
-            .is_some_and(|keys| *keys != source.selector)
-        {
-            return Some("the source has other keys now".to_owned());
-        }
         match self.progress?.unfinished? {
             Unfinished::State => Some("the last state is incomplete".to_owned()),
             Unfinished::Changes(last) => {
@@ -107,6 +122,11 @@ impl Tail {
     async fn follow(&mut self, source: &Source) -> Result<Break, Error> {
         let (first, mut gap) = (self.bookmark(), self.gap(source));
         let mut after = first.filter(|_| gap.is_none());
+        if gap.is_none() && self.has_other_keys(source) {
+            gap = Some("the source has other keys now".to_owned());
+            // Only a state replaces the unread changes of the remaining keys.
+            after = after.filter(|_| !self.has_state);
+        }
         loop {
             if after.is_none() && self.has_state {
                 let retry = self.progress.map_or(Retry::Never, |_| Retry::Always);
@@ -126,8 +146,7 @@ impl Tail {
                 self.record(source, view.bookmark(), None)?;
                 after = Some(view.bookmark());
             }
-            let options = after.map_or_else(WatchOptions::new, |it| WatchOptions::new().after(it));
-            let end = match source.hub.watch_with(source.selector.clone(), options) {
+            let end = match watch(source, after) {
                 Ok(watcher) => {
                     // The watch exists, so a consumer that reads its data again now misses nothing.
                     if let Some(reason) = gap.take() {
@@ -137,6 +156,9 @@ impl Tail {
                     self.print(source, watcher, first).await?
                 }
                 Err(WatchError::Closed(_)) => Break::Reopen,
+                Err(WatchError::Compacted { .. }) if self.can_request_again(source, first) => {
+                    Break::Reopen
+                }
                 Err(WatchError::Compacted { .. }) => Break::Gap(missing(source.why_removed())),
                 Err(WatchError::OtherEpoch { .. } | WatchError::RolledBack { .. }) => {
                     Break::Gap(missing(source.why_diverged()))
@@ -169,9 +191,7 @@ impl Tail {
                 Some(Err(_quiet)) => {}
                 Some(Ok(Ok(batch))) => self.changes(source, &batch)?,
                 Some(Ok(Err(RecvError::Lagged(lag)))) => {
-                    // The output was too slow for the local history. Each new attempt must make progress.
-                    let has_moved = self.bookmark() != first;
-                    if lag.reason == LagReason::Removed && source.is_remote() && has_moved {
+                    if lag.reason == LagReason::Removed && self.can_request_again(source, first) {
                         return Ok(Break::Reopen);
                     }
                     let reason = match lag.reason {
@@ -237,6 +257,14 @@ impl Tail {
             _ => Ok(()),
         }
     }
+}
+
+fn watch(source: &Source, after: Option<Bookmark>) -> Result<Watcher, WatchError> {
+    let mut options = after.map_or_else(WatchOptions::new, |it| WatchOptions::new().after(it));
+    if source.is_remote() {
+        options = options.capacity(QUEUE_EVENTS).capacity_bytes(QUEUE_BYTES);
+    }
+    source.hub.watch_with(source.selector.clone(), options)
 }
 
 fn missing(cause: impl Display) -> String {

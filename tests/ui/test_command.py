@@ -188,6 +188,18 @@ class SqliteTest(PositionTest):
         self.copy(self.directory / "backup", self.file)
         self.assertEqual([tail.json("type", "key") for _ in range(3)], [("reset", None), ("state", "settings/kept"), ("ready", None)])
 
+    def test_waits_for_a_restore_into_an_empty_file(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        self.copy(self.file, self.directory / "backup")
+        tail, server = self.tail(self.file), self.serve(self.file, "--table", "settings")
+        for suffix in ["", "-wal", "-shm"]:
+            self.file.with_name(self.file.name + suffix).unlink(missing_ok=True)
+        self.file.touch()
+        for command in [tail, server]:
+            self.assertIn("waiting", command.says(".*(no tables yet|name a table)")[0])
+        self.copy(self.directory / "backup", self.file)
+        self.assertEqual((tail.json("type"), server.terminate()), (("reset",), 0))
+
     def test_a_restore_reveals_no_further_columns(self):
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
         self.copy(self.file, self.directory / "bare")
@@ -307,6 +319,19 @@ class ServeTest(PositionTest):
         last = until(self.serve(self.file, "--table", "settings"), "", "id: ")
         wider = self.serve(self.file, "--table", "settings", "--table", "users")
         self.assertEqual([until(wider, it, "event: ") for it in [last, f"{last}999"]], ["begin", "begin"])
+
+    def test_fewer_permitted_keys_bring_a_reset(self):
+        self.kvwatch("install", self.file, "--table", "settings", "--table", "users")
+        cases = [([], ["reset", "put"]), (["--state"], ["reset", "state"]), (["--table", "settings"], ["put"])]
+        wide = self.serve(self.file, "--table", "settings", "--table", "users")
+        for nth in range(len(cases)):
+            self.tail(wide.url, "--position", self.directory / str(nth)).terminate()
+        self.set("unread", 1)
+        narrow = self.serve(self.file, "--table", "settings")
+        for nth, (flags, expected) in enumerate(cases):
+            tail = self.resume(narrow.url, "--position", self.directory / str(nth), *flags)
+            for kind in expected:
+                self.assertEqual(tail.json("type"), (kind,))
 
     def test_a_relay_needs_the_token_and_resumes(self):
         self.kvwatch("install", self.file, "--table", "settings")

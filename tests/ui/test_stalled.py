@@ -1,5 +1,6 @@
 """`kvwatch tail` with a slow reader, so that a kill or a restore comes in the middle of its output."""
 
+import contextlib
 import json
 import os
 import threading
@@ -14,10 +15,16 @@ class StalledTest(PositionTest):
         self.kvwatch("install", self.file, "--table", "settings")
         self.backup, self.line = self.directory / "backup", [self.file, "--position", self.directory / "position"]
 
-    def stalled(self, *arguments):
+    def stalled(self, *arguments, is_full=False):
         """Starts a `tail` whose pipe is read only on demand. Returns it, and a function that reads up to a type."""
         reader, writer = os.pipe()
         output = self.enterContext(open(reader, "rb"))
+        if is_full:
+            os.set_blocking(writer, False)
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    os.write(writer, b'{"type":"start"}\n')
+            os.set_blocking(writer, True)
         tail = self.start(KVWATCH, "tail", *arguments, stdout=writer)
         os.close(writer)
         limit = threading.Timer(LIMIT, tail.process.kill)
@@ -63,6 +70,27 @@ class StalledTest(PositionTest):
             while (found := tail.json("type", "key"))[0] == "delete":
                 pass
             self.assertEqual([found, tail.json("type", "key")], [("put", "settings/small"), ("put", "settings/large")])
+
+    def test_a_slow_reader_gets_a_remote_backlog(self):
+        self.fill()
+        url = self.serve(self.file, "--table", "settings").url
+        line = [url, "--position", self.directory / "remote"]
+        self.tail(*line).terminate()
+        stalled = {"start": self.stalled(*line, is_full=True), "state": self.stalled(url, "--state"), "changes": self.stalled(url)}
+        stalled["state"][1]("state")
+        stalled["changes"][0].says("watching")
+        # These exceed the local history. The witness tells when they have arrived.
+        witness, keys = self.tail(url), [f"large{nth}" for nth in range(37)]
+        for key in keys:
+            self.set(key, "x" * 1_000_000)
+            witness.line()
+        for stalled_in, (tail, until) in stalled.items():
+            with self.subTest(stalled_in):
+                for key in keys[:4 if stalled_in == "changes" else 1]:
+                    self.assertEqual(until("put", "reset").get("key"), f"settings/{key}")
+                tail.kill()
+                if stalled_in == "changes":
+                    self.assertEqual("".join(tail.messages).count("watching"), 1, "the backlog was requested again")
 
     def test_a_restore_after_torn_changes_brings_a_reset(self):
         tail, until = self.stalled(*self.line)

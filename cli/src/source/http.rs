@@ -19,7 +19,7 @@ pub(super) async fn open(
     let tables = keys.tables.iter().map(|name| table(name));
     let mut source = HttpSource::to(format!("{scheme}://{rest}"));
     // Without a selector, the server sends all that it permits. It may refuse the empty prefix.
-    if keys.are_named() && !keys.prefixes.iter().any(String::is_empty) {
+    if !keys.are_all() {
         let prefixes = keys.prefixes.iter().map(Selector::prefix);
         source = source.keys(Selector::any(tables.chain(prefixes)));
     }

@@ -11,6 +11,12 @@ use crate::terminal::say;
 
 pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
     let database = Database::inspect(&keys.source)?;
+    // A restore may create the file long before it commits the tables.
+    if database.status.tables.is_empty() && database.status.watched.is_empty() {
+        let reason = "the database has no tables yet: check the path, or create them";
+        let text = format!("{}: {reason}", database.path.display());
+        return Err(Error::Unavailable(text));
+    }
     let (tables, selector) = select(&database, keys)?;
     let install = database.install_command(&tables);
     let is_logged = tables.iter().all(|it| database.watched(it).is_some());

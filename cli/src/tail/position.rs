@@ -104,6 +104,12 @@ impl PositionFile {
         self.stored.as_ref().map(|(progress, _)| *progress)
     }
 
+    /// Whether the stored position belongs to other keys than these.
+    pub(super) fn has_other_keys(&self, selector: &Selector) -> bool {
+        let stored = self.stored.as_ref();
+        stored.is_some_and(|(_, known)| *known != describe(selector))
+    }
+
     /// Refuses keys whose earlier changes the output has never had.
     pub(super) fn check_keys(&self, selector: &Selector) -> Result<(), Error> {
         match &self.stored {
