@@ -74,6 +74,9 @@ impl Reached {
             }
             let is_over = || self.outcome().is_some() || Instant::now() >= deadline;
             self.engine.dispatch_before_wait(is_over);
+            if let Some(outcome) = self.outcome() {
+                return outcome;
+            }
             if !park_until(Some(deadline)) {
                 let wanted = self.revision;
                 return self.outcome().unwrap_or(Err(WaitError::Timeout { wanted }));

@@ -275,22 +275,28 @@ impl Engine {
         self.parker.notify();
     }
 
-    /// Does the dispatcher's work if this thread is the dispatcher's: it is about to wait, and would wait
-    /// for itself. Stops once the wait `is_over`, because a flood always leaves more.
+    /// Does the dispatcher's work if this thread, which is about to block, may keep the dispatcher from
+    /// running. Stops once the wait `is_over`, because a flood always leaves more.
+    ///
+    /// Wakers may park, and so consume this thread's wake-up. The last round therefore calls none, unless
+    /// the wait is over. The caller checks for that before it parks.
     pub(crate) fn dispatch_before_wait(&self, is_over: impl Fn() -> bool) {
-        if !self.config.inline_dispatch || !self.parker.is_this_thread() {
+        if !self.config.inline_dispatch || !self.parker.may_need_this_thread() {
             return;
         }
-        self.parker.mark_blocked();
         let mut deferred = Deferred::default();
-        deferred.wakes.append(&mut self.handed_over.lock());
-        deferred.run(&self.ingress);
-        if let Some(reason) = self.closing() {
-            return self.finish(reason);
-        }
-        while self.locked_step(&mut deferred) != StepOutcome::Idle {
+        loop {
+            self.parker.mark_blocked();
+            let closing = self.closing();
+            deferred.wakes.append(&mut self.handed_over.lock());
+            if self.locked_step(&mut deferred) == StepOutcome::Idle && deferred.wakes.len() == 0 {
+                if let Some(reason) = closing {
+                    self.finish(reason);
+                }
+                return;
+            }
             deferred.run(&self.ingress);
-            if is_over() {
+            if closing.is_none() && is_over() {
                 return;
             }
         }

@@ -30,6 +30,8 @@ pub(crate) struct DispatcherParker {
     task: WaitCell,
     /// Whether that thread may be [blocked](Self::mark_blocked).
     is_blocked: AtomicBool,
+    /// Whether the dispatcher runs as a task.
+    is_task: AtomicBool,
 }
 
 const ABSENT: u8 = 0;
@@ -45,6 +47,7 @@ impl DispatcherParker {
             thread: Mutex::new(None),
             task: WaitCell::default(),
             is_blocked: AtomicBool::new(false),
+            is_task: AtomicBool::new(false),
         }
     }
 
@@ -56,6 +59,7 @@ impl DispatcherParker {
 
     /// Makes this task the dispatcher's, for one poll.
     pub(crate) fn adopt_task(&self, waker: &Waker) {
+        self.is_task.store(true, SeqCst);
         self.task.register(Waiter::Task(waker.clone()));
         *self.thread.lock() = Some(sync::current());
     }
@@ -163,6 +167,12 @@ impl DispatcherParker {
         let thread = self.thread.lock();
         let id = thread.as_ref().map(Thread::id);
         id == Some(sync::current().id())
+    }
+
+    /// Whether the dispatcher may not run while this thread blocks. That holds for every thread if the
+    /// dispatcher is a task: tokio queues a task on the worker that wakes it, where no other takes it.
+    pub(crate) fn may_need_this_thread(&self) -> bool {
+        self.is_task.load(SeqCst) || self.is_this_thread()
     }
 
     /// Whether the dispatcher will look for work without being woken.

@@ -202,8 +202,8 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
-    use std::sync::Barrier;
-    use std::task::Waker;
+    use std::sync::{Arc, Barrier, Mutex};
+    use std::task::{Wake, Waker};
     use std::thread;
 
     use futures::executor::block_on;
@@ -343,6 +343,70 @@ mod tests {
             });
         };
         wait_on_dispatchers_thread(2, act).unwrap();
+    }
+
+    /// A watcher of "k" whose waker calls `act`.
+    fn acting(hub: &Hub, act: impl FnMut() + Send + 'static) -> Watcher {
+        struct Act<F>(Mutex<F>);
+        impl<F: FnMut()> Wake for Act<F> {
+            fn wake(self: Arc<Self>) {
+                self.0.lock().unwrap()();
+            }
+        }
+        let waker = Waker::from(Arc::new(Act(Mutex::new(act))));
+        let mut watcher = hub.watch("k").unwrap();
+        let polled = watcher.poll_recv(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        watcher
+    }
+
+    fn before_timeout<T>(wait: impl FnOnce(Duration) -> T) -> T {
+        let start = Instant::now();
+        let waited = wait(LONG);
+        assert!(start.elapsed() < LONG, "only the timeout woke it");
+        waited
+    }
+
+    /// A waker may park, as a channel of `std` does, and so consume the thread's wake-up.
+    #[test]
+    fn blocked_thread_survives_a_waker_that_parks() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let other = hub.clone();
+        let _watcher = acting(&hub, move || {
+            // Meanwhile another thread dispatches the awaited revision.
+            thread::scope(|scope| drop(scope.spawn(|| other.engine.drain())));
+            thread::park_timeout(Duration::ZERO);
+        });
+        leave(&hub.engine, &mut publisher, "k", 600);
+        before_timeout(|timeout| publisher.flush(timeout)).unwrap();
+    }
+
+    #[test]
+    fn blocked_thread_sees_a_close_by_a_waker() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let cx = Context::from_waker(Waker::noop());
+        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        let shared = Arc::new(Mutex::new(None));
+        let owner = Arc::clone(&shared);
+        let _watcher = acting(&hub, move || drop(owner.lock().unwrap().take()));
+        leave(&hub.engine, &mut publisher, "k", 1);
+        *shared.lock().unwrap() = Some(publisher);
+        let waited = before_timeout(|timeout| hub.wait_for(2, timeout));
+        let (wanted, reason) = (2, EndReason::ShutDown);
+        assert_eq!(waited, Err(WaitError::Closed { wanted, reason }));
+    }
+
+    /// An executor may queue a woken task on the thread that wakes it, where no other thread takes it.
+    #[test]
+    fn blocked_thread_needs_no_poll_of_the_task() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let _watcher = hub.watch("k").unwrap();
+        leave(&hub.engine, &mut publisher, "k", 1_000);
+        let engine = &hub.engine;
+        let poll = || engine.poll_dispatcher(&Context::from_waker(Waker::noop()));
+        assert!(thread::scope(|scope| scope.spawn(poll).join().unwrap()).is_pending());
+        before_timeout(|timeout| publisher.flush(timeout)).unwrap();
+        before_timeout(|timeout| publisher.close(timeout)).unwrap();
     }
 
     /// In a flood, more is always left.

@@ -31,8 +31,8 @@ impl Publisher {
 
     /// Dispatches everything published, ends every watcher with [`EndReason::ShutDown`], and waits for
     /// the thread from [`Builder::spawn`](crate::Builder::spawn). Watchers can still receive the
-    /// remaining events. If no other thread runs the dispatcher, the calling thread does, and the
-    /// timeout does not interrupt it.
+    /// remaining events. Unless the dispatcher has a thread of its own, the calling thread dispatches, and
+    /// the timeout does not interrupt it.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};
