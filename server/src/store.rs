@@ -154,6 +154,7 @@ impl Store {
             Arc::clone(&system),
             Arc::clone(&state),
         );
+        let writer = writer.map_err(|error| OpenError::of(folder, error))?;
         let queue = Queue::start(writer, Arc::clone(&leases), Arc::clone(&state));
         Ok(Self {
             database,

@@ -8,15 +8,18 @@ pub(crate) mod space;
 pub(crate) mod staged;
 pub(crate) mod untouched;
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use redb5::StorageBackend;
 use redb5::backends::FileBackend;
 #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
 use rustix::fs::Advice;
+use rustix::fs::{Stat, fstat};
 
 use self::held::HeldFiles;
 
@@ -56,15 +59,19 @@ pub(crate) trait Disk: Send + 'static {
     /// The bytes that files can still take. `None` if the system does not tell.
     fn free(&self) -> Option<u64>;
 
-    /// The files of the store, once it is open. `None` if the system does not identify them.
-    fn held_files(&self) -> Option<HeldFiles> {
-        None
+    /// The files of the store that were opened. `None` if this disk does not identify files.
+    fn held_files(&self) -> io::Result<Option<HeldFiles>> {
+        Ok(None)
     }
 }
 
 /// A folder of the file system.
 #[derive(Debug)]
-pub(crate) struct Folder(PathBuf);
+pub(crate) struct Folder {
+    path: PathBuf,
+    /// The identities of the opened files. Their names may lead elsewhere before recovery has finished.
+    opened: Mutex<BTreeMap<String, Stat>>,
+}
 
 impl Folder {
     /// Creates the folder if it is missing. Only the server's own user can read what it creates.
@@ -89,7 +96,10 @@ impl Folder {
 
     /// A folder that is there.
     pub(crate) fn existing(path: &Path) -> Self {
-        Self(path.to_owned())
+        Self {
+            path: path.to_owned(),
+            opened: Mutex::default(),
+        }
     }
 }
 
@@ -147,13 +157,15 @@ impl Disk for Folder {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let options = options.mode(0o600);
-        let file = options.open(self.0.join(name))?;
+        let file = options.open(self.path.join(name))?;
+        let identity = fstat(&file)?;
+        self.opened.lock().insert(name.to_owned(), identity);
         Ok(FileBackend::new(file))
     }
 
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     fn drop_cache(&self, name: &str) -> io::Result<()> {
-        let file = File::open(self.0.join(name))?;
+        let file = File::open(self.path.join(name))?;
         Ok(rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?)
     }
 
@@ -164,25 +176,28 @@ impl Disk for Folder {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        File::open(&self.0)?.sync_all()
+        File::open(&self.path)?.sync_all()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.0.join(name))
+        fs::remove_file(self.path.join(name))
     }
 
     fn length(&self, name: &str) -> u64 {
-        fs::metadata(self.0.join(name)).map_or(0, |file| file.len())
+        fs::metadata(self.path.join(name)).map_or(0, |file| file.len())
     }
 
     fn free(&self) -> Option<u64> {
-        let system = rustix::fs::statvfs(&self.0).ok()?;
+        let system = rustix::fs::statvfs(&self.path).ok()?;
         // A file system without blocks does not count them.
         (system.f_blocks > 0).then(|| system.f_bavail * system.f_frsize)
     }
 
-    fn held_files(&self) -> Option<HeldFiles> {
-        HeldFiles::of(&self.0, &[DATA, JOURNAL]).ok()
+    fn held_files(&self) -> io::Result<Option<HeldFiles>> {
+        let opened = self.opened.lock();
+        let identify = |name| Some((name, *opened.get(name)?));
+        let files = [DATA, JOURNAL].into_iter().filter_map(identify);
+        HeldFiles::new(&self.path, files.collect()).map(Some)
     }
 }
 
@@ -215,6 +230,22 @@ mod tests {
         assert!(Folder::create(&etcds.join("member")).is_err());
         for said in ["of an etcd", "kvwatch-server restore"] {
             assert!(refused.to_string().contains(said), "{refused}");
+        }
+    }
+
+    /// Recovery can take minutes between opening the files and the first write.
+    #[test]
+    fn notices_files_lost_during_recovery() {
+        for (name, is_replaced) in [(DATA, true), (DATA, false), (JOURNAL, true)] {
+            let folder = tempfile::tempdir().unwrap();
+            let disk = Folder::existing(folder.path());
+            let _open = [DATA, JOURNAL].map(|name| disk.open(name).unwrap());
+            disk.remove(name).unwrap();
+            if is_replaced {
+                fs::write(folder.path().join(name), "other").unwrap();
+            }
+            let files = disk.held_files().unwrap().unwrap();
+            assert_eq!(files.lost(), Some(name));
         }
     }
 }

@@ -103,9 +103,9 @@ impl Writer {
         leases: Arc<Leases>,
         system: Arc<SystemRecords>,
         state: Arc<WriterState>,
-    ) -> Self {
+    ) -> io::Result<Self> {
         let writer = Self {
-            files: disk.held_files(),
+            files: disk.held_files()?,
             disk,
             database: readers.get(),
             readers,
@@ -125,7 +125,7 @@ impl Writer {
         if writer.journal.is_full() {
             writer.set_full();
         }
-        writer
+        Ok(writer)
     }
 
     /// Tells the rest of the server that the disk is full.

@@ -18,12 +18,9 @@ pub(crate) struct HeldFiles {
 }
 
 impl HeldFiles {
-    /// The files that have these names now.
-    pub(super) fn of(folder: &Path, names: &[&'static str]) -> io::Result<Self> {
+    /// Expects these files in `folder`.
+    pub(super) fn new(folder: &Path, files: Vec<(&'static str, Stat)>) -> io::Result<Self> {
         let directory = File::open(folder)?;
-        let identify =
-            |&name: &&'static str| Ok((name, statat(&directory, name, AtFlags::empty())?));
-        let files = names.iter().map(identify).collect::<io::Result<_>>()?;
         Ok(Self { directory, files })
     }
 
