@@ -4,12 +4,15 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::change::Revision;
 use crate::engine::Engine;
 use crate::error::WaitError;
 use crate::sync::wait::{Waiter, park_until};
+
+/// How often a blocked thread dispatches in the place of a task. It may hold that task back, and nobody can tell.
+const TASK_POLL: Duration = Duration::from_millis(10);
 
 /// A future that completes when everything up to a revision has been dispatched. Returned by
 /// [`Hub::wait_for_async`](crate::Hub::wait_for_async).
@@ -77,7 +80,11 @@ impl Reached {
             if let Some(outcome) = self.outcome() {
                 return outcome;
             }
-            if !park_until(Some(deadline)) {
+            let until = match self.engine.parker.is_task() {
+                true => deadline.min(Instant::now() + TASK_POLL),
+                false => deadline,
+            };
+            if !park_until(Some(until)) && until == deadline {
                 let wanted = self.revision;
                 return self.outcome().unwrap_or(Err(WaitError::Timeout { wanted }));
             }

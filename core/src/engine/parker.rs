@@ -172,7 +172,11 @@ impl DispatcherParker {
     /// Whether the dispatcher may not run while this thread blocks. That holds for every thread if the
     /// dispatcher is a task: tokio queues a task on the worker that wakes it, where no other takes it.
     pub(crate) fn may_need_this_thread(&self) -> bool {
-        self.is_task.load(SeqCst) || self.is_this_thread()
+        self.is_task() || self.is_this_thread()
+    }
+
+    pub(crate) fn is_task(&self) -> bool {
+        self.is_task.load(SeqCst)
     }
 
     /// Whether the dispatcher will look for work without being woken.

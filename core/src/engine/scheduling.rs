@@ -409,6 +409,27 @@ mod tests {
         before_timeout(|timeout| publisher.close(timeout)).unwrap();
     }
 
+    #[test]
+    fn blocked_thread_finds_work_of_a_stuck_task() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let (engine, _watcher) = (&hub.engine, hub.watch("k").unwrap());
+        assert!(
+            engine
+                .poll_dispatcher(&Context::from_waker(Waker::noop()))
+                .is_pending()
+        );
+        thread::scope(|scope| {
+            let waiting = scope.spawn(|| before_timeout(|timeout| hub.wait_for(1, timeout)));
+            while !engine.waiters.any_up_to(1) {
+                thread::yield_now();
+            }
+            // By now the other thread has most likely parked.
+            thread::sleep(Duration::from_millis(20));
+            leave(engine, &mut publisher, "k", 1);
+            waiting.join().unwrap().unwrap();
+        });
+    }
+
     /// In a flood, more is always left.
     #[test]
     fn dispatchers_blocked_thread_stops_when_its_wait_ends() {
