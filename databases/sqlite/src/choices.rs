@@ -1,17 +1,23 @@
 //! The record of when columns were chosen, so that a column that was left out never comes back by accident.
 //!
 //! The log's record hides the column in the rows that were logged earlier. A copy beside the database outlasts the
-//! restore of an older backup.
+//! restore of an older backup. It has a file of its own, because the ends of revisions are restored too.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::path::Path;
 
 use rusqlite::Connection;
 
-use crate::ends::Ends;
+use crate::error::{Doing as _, Error};
+use crate::file;
 use crate::settings::{Choice, Settings};
 use crate::state::{self, Position};
 
 const NAME: &str = "choices";
+const ENDING: &str = "-kvwatch-columns";
+const DAMAGED: &str = "it is damaged: delete it, and choose the columns again";
 
 /// A random id, the last row of the log before the choice, and the columns under their names at that time.
 type Record = (i64, i64, Vec<String>);
@@ -21,7 +27,7 @@ type Record = (i64, i64, Vec<String>);
 pub(crate) struct Choices(BTreeMap<String, Record>);
 
 impl Choices {
-    /// Reads the records of a database, or of the file beside it.
+    /// Reads the records in a database.
     pub(crate) fn load(connection: &Connection) -> rusqlite::Result<Self> {
         Ok(Self(state::get_json(connection, NAME)?.unwrap_or_default()))
     }
@@ -31,6 +37,48 @@ impl Choices {
             true => Ok(()),
             false => state::set_json(connection, NAME, &self.0),
         }
+    }
+
+    /// Reads the copy beside a database.
+    pub(crate) fn beside(database: &Path) -> Result<Self, Error> {
+        let path = file::beside(&database.canonicalize().unwrap_or(database.into()), ENDING);
+        let read = match fs::read(&path) {
+            Ok(json) => serde_json::from_slice(&json).map_err(|_| io::Error::other(DAMAGED)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
+            Err(error) => Err(error),
+        };
+        read.map(Self)
+            .map_err(|source| Error::File { path, source })
+    }
+
+    /// The same for an open database.
+    pub(crate) fn copy_of(log: &Connection) -> Result<Self, Error> {
+        Self::beside(file::location(log).ok_or(Error::NotAFile)?)
+    }
+
+    /// Replaces the copy, or removes it if there is no choice.
+    pub(crate) fn store_beside(&self, database: &Path) -> Result<(), Error> {
+        let path = file::beside(database, ENDING);
+        let replace = || {
+            if self.0.is_empty() {
+                return path
+                    .exists()
+                    .then(|| fs::remove_file(&path))
+                    .unwrap_or(Ok(()));
+            }
+            let next = file::beside(&path, ".new");
+            // A crash may have left it.
+            _ = fs::remove_file(&next);
+            let mut file = File::create_new(&next)?;
+            file::share_access(database, &next);
+            file.write_all(&serde_json::to_vec(&self.0)?)?;
+            file.sync_all()?;
+            fs::rename(next, &path)?;
+            // Not every system can open a directory.
+            _ = File::open(path.parent().unwrap_or(&path)).and_then(|it| it.sync_all());
+            Ok(())
+        };
+        replace().map_err(|source| Error::File { path, source })
     }
 
     pub(crate) fn tables(&self) -> Vec<String> {
@@ -56,12 +104,12 @@ pub(crate) fn contains(columns: &[String], column: &str) -> bool {
 /// each choice that differs from the `known` one. The caller has begun a write transaction.
 pub(crate) fn settle(
     log: &Connection,
-    ends: &Ends,
     known: &Settings,
     settings: &mut Settings,
     is_requested: impl Fn(&str) -> bool,
-) -> rusqlite::Result<()> {
-    let (mut own, beside) = (Choices::load(log)?, Choices::load(ends.connection())?);
+) -> Result<(), Error> {
+    let doing = "record the choices of columns";
+    let (mut own, beside) = (Choices::load(log).doing(doing)?, Choices::copy_of(log)?);
     for Choice { table, columns } in &mut settings.tables {
         // A rebuilt log has its record from the copy, but its triggers may be from a backup. Renames add no column.
         let is_wider = |it: &Record| columns.as_ref().is_none_or(|now| now.len() > it.2.len());
@@ -84,25 +132,31 @@ pub(crate) fn settle(
             continue;
         };
         if is_new || !own.0.contains_key(&name) {
-            let id = log.query_row("SELECT random()", [], |row| row.get(0))?;
-            let record = (id, Position::read(log)?.last, columns.clone());
-            own.0.insert(name, record);
+            let id = log.query_row("SELECT random()", [], |row| row.get(0));
+            let upto = Position::read(log).doing(doing)?.last;
+            own.0
+                .insert(name, (id.doing(doing)?, upto, columns.clone()));
         }
     }
-    own.store(log)
+    own.store(log).doing(doing)
 }
 
 /// Copies the settled choices beside the database. Call it before the commit of the log, so that neither a crash nor
 /// another start finds an older choice there.
 pub(crate) fn copy(
     log: &Connection,
-    ends: &Ends,
+    database: &Path,
     settings: &Settings,
     is_requested: impl Fn(&str) -> bool,
-) -> rusqlite::Result<()> {
-    let (mut own, mut beside) = (Choices::load(log)?, Choices::load(ends.connection())?);
+) -> Result<(), Error> {
+    let mut own = Choices::load(log).doing("read the choices of columns")?;
     own.0.retain(|table, _| settings.find(table).is_some());
+    let before = Choices::beside(database)?;
+    let mut beside = before.clone();
     beside.0.retain(|table, _| !is_requested(table));
     beside.0.extend(own.0);
-    ends.write(|| beside.store(ends.connection()))
+    match beside == before {
+        true => Ok(()),
+        false => beside.store_beside(database),
+    }
 }

@@ -14,7 +14,7 @@ use crate::state::{self, Health, Position};
 
 /// The most revisions in a [`Span`].
 const MAX_ENDS: usize = 1_024;
-pub(crate) const ENDING: &str = "-kvwatch-ends";
+const ENDING: &str = "-kvwatch-ends";
 
 /// Whoever has the write lock decides where the next revision ends. `mark` is that of the last row.
 const CREATE: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; \

@@ -107,6 +107,11 @@ pub(crate) fn location(connection: &Connection) -> Option<&Path> {
     path.map(Path::new)
 }
 
+/// Whether readers leave writers alone.
+pub(crate) fn has_wal(connection: &Connection) -> bool {
+    location(connection).is_some_and(|path| beside(path, "-wal").exists())
+}
+
 /// A file with the name of the database and this ending.
 pub(crate) fn beside(database: &Path, ending: &str) -> PathBuf {
     let mut path = database.as_os_str().to_owned();

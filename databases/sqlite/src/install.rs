@@ -173,6 +173,7 @@ pub(crate) fn rebuild(
     connection: &Connection,
     ends: &Ends,
     known: Settings,
+    choices: &Choices,
 ) -> rusqlite::Result<Settings> {
     tracing::warn!("tables of the log were dropped or emptied, and are created again");
     let settings = Settings::salvage(connection, known)?;
@@ -182,7 +183,7 @@ pub(crate) fn rebuild(
     let last = unless_dropped(connection.query_row(sql, [], |row| row.get(0)))?;
     drop_triggers(connection)?;
     state::create(connection, ends.last()?.0.max(last.unwrap_or(0)) + 1)?;
-    Choices::load(ends.connection())?.store(connection)?;
+    choices.store(connection)?;
     if let Some((epoch, lineage)) = epoch.zip(lineage) {
         state::set(connection, "epoch", epoch)?;
         state::set(connection, "lineage", lineage)?;

@@ -9,7 +9,8 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension as _, params};
 
 use crate::choices::{self, Choices};
-use crate::ends::{Ends, Span};
+use crate::ends::{self, Ends, Span};
+use crate::file;
 use crate::key::{print_column, table_prefix};
 use crate::previous;
 use crate::retention;
@@ -20,6 +21,8 @@ use crate::triggers::{DELETE, INSERT, MOVE, SHAPE};
 
 /// The values of a row come after its id, its tag and its size.
 const START: usize = 3;
+/// With a rollback journal, commits wait for readers. A read therefore lets them in after so many rows or bytes.
+const PIECE: (u64, u64) = (4_096, 4 << 20);
 
 /// The columns of a table at some time. Log rows name theirs, so they stay readable after a migration.
 #[derive(Debug)]
@@ -244,13 +247,22 @@ impl LogReader {
             changes: Vec::new(),
         };
         let (mut transactions, mut upto, mut events, mut bytes) = (Vec::new(), span.after, 0, 0);
+        let mut piece = (0, 0);
         for &end in &span.ends {
             let (fits, mut logged) = (end.abs_diff(upto) <= self.largest.0, 0);
             for seq in upto + 1..=end {
+                if piece.0 >= PIECE.0 || piece.1 >= PIECE.1 {
+                    drop(rows);
+                    if !let_writers_in(&self.connection, span)? {
+                        return Ok(Read::Missing(end));
+                    }
+                    (rows, piece) = (select.query([seq - 1])?, (0, 0));
+                }
                 let is_read = match rows.next()? {
                     Some(row) if fits && row.get::<_, i64>(0)? == seq => {
                         // Rows of format 1 have no size.
-                        logged += row.get::<_, Option<i64>>(2)?.map_or(0, i64::unsigned_abs);
+                        let size = row.get::<_, Option<i64>>(2)?.map_or(0, i64::unsigned_abs);
+                        (logged, piece) = (logged + size, (piece.0 + 1, piece.1 + size));
                         logged <= self.largest.1 && decoder.decode(seq, row)?
                     }
                     _ => false,
@@ -288,6 +300,19 @@ impl LogReader {
         }
         Ok(())
     }
+}
+
+/// Begins a new read transaction if the current one blocks writers. Returns `false` if a restore has replaced the
+/// rows of the span meanwhile.
+fn let_writers_in(log: &Connection, span: &Span) -> rusqlite::Result<bool> {
+    if file::has_wal(log) {
+        return Ok(true);
+    }
+    let last = span.ends.last().copied().unwrap_or_default();
+    let mark = state::mark(log, last)?.unwrap_or_default();
+    file::roll_back(log)?;
+    file::begin_read(log)?;
+    ends::is_in(log, (last, mark))
 }
 
 /// The bytes that a change keeps in memory.
@@ -359,5 +384,45 @@ impl Decoder<'_> {
             });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::Watched;
+    use crate::ends::Begun;
+
+    #[test]
+    fn a_long_read_lets_writers_commit() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.db");
+        let writer = Connection::open(&path).unwrap();
+        writer
+            .execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY)")
+            .unwrap();
+        drop(Watched::open(&path).unwrap().table("t").unwrap().spawn());
+        let fill = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT 10000) \
+                    INSERT INTO t SELECT n FROM n";
+        writer.execute_batch(fill).unwrap();
+        let mut log = LogReader::new(file::connect(&path).unwrap(), Ends::open(&path).unwrap());
+        let Begun::At(position, span) = log.ends.begin(&log.connection, 1).unwrap() else {
+            panic!("the log is intact")
+        };
+        let (committed, commits) = mpsc::channel();
+        let commit = move || _ = committed.send(writer.execute("INSERT INTO t VALUES(NULL)", []));
+        _ = log.connection.rollback_hook(Some(commit));
+        let limits = Limits {
+            events: 1,
+            bytes: 1,
+            selector: None,
+            prev_values: false,
+        };
+        let read = log.read(&span, position.floor, &limits);
+        _ = log.connection.rollback_hook(None::<fn()>);
+        assert!(matches!(read, Ok(Read::Changes(all, 10_000)) if all[0].1.len() == 10_000));
+        assert_eq!(Vec::from_iter(commits.try_iter()), [Ok(1), Ok(1)]);
     }
 }

@@ -18,11 +18,9 @@ pub use self::driver::ReadOnlyDriver;
 use self::poller::Poller;
 use self::tables::Tables;
 use crate::choices::Choices;
-use crate::ends::ENDING;
-use crate::error::{Doing as _, Error};
+use crate::error::Error;
 use crate::latest::Latest;
 use crate::schema::Table;
-use crate::state::unless_dropped;
 
 const POLL: Duration = Duration::from_millis(50);
 const MAX_BYTES: usize = 32 << 20;
@@ -35,17 +33,6 @@ pub(crate) fn read<T>(
     read: impl Fn(&Connection) -> Result<T, Error>,
 ) -> Result<T, Error> {
     file::read(path, PATIENCE, read)
-}
-
-/// Reads the choices of columns beside a database. They outlast the restore of an older backup.
-pub(crate) fn choices_beside(path: &Path) -> Result<Choices, Error> {
-    let ends = crate::file::beside(&path.canonicalize().unwrap_or(path.into()), ENDING);
-    if !ends.exists() {
-        return Ok(Choices::default());
-    }
-    let load =
-        |it: &Connection| unless_dropped(Choices::load(it)).doing("read the choices of columns");
-    Ok(read(&ends, load)?.unwrap_or_default())
 }
 
 /// Watches small tables of a database without writing to it.
@@ -145,7 +132,7 @@ impl ReadOnly {
         if self.tables.names.is_empty() {
             return Err(Error::NothingWatched);
         }
-        let choices = choices_beside(&self.tables.path)?;
+        let choices = Choices::beside(&self.tables.path)?;
         if let Some(table) = self.tables.names.iter().find(|it| choices.of(it).is_some()) {
             let table = table.clone();
             return Err(Error::HasChosenColumns { table });

@@ -9,7 +9,7 @@ use kvwatch::Hub;
 use rusqlite::Connection;
 
 use crate::catalog::Catalog;
-use crate::choices;
+use crate::choices::{self, Choices};
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::file;
@@ -119,7 +119,7 @@ impl Repairer {
             _ => return Ok(false),
         };
         // With a rollback journal, the commit would wait for the readers anyway, and keep new ones out meanwhile.
-        if !spares_readers && has_wal(log) {
+        if !spares_readers && file::has_wal(log) {
             file::in_transaction(log, |log| self.repair(log, ends))?;
         } else if begin_alone(log).doing(doing)? {
             file::commit_after(log, |log| self.repair(log, ends))?;
@@ -137,19 +137,16 @@ impl Repairer {
             // The next poll finds that the file was replaced.
             Health::OtherFormat(_) => Ok(()),
             Health::Missing => {
-                let known = install::rebuild(log, ends, self.settings.clone()).doing(doing)?;
+                let (known, copy) = (self.settings.clone(), Choices::copy_of(log)?);
+                let known = install::rebuild(log, ends, known, &copy).doing(doing)?;
                 let mut settings = known.clone();
-                choices::settle(log, ends, &known, &mut settings, |_| false).doing(doing)?;
+                choices::settle(log, &known, &mut settings, |_| false)?;
                 state::set(log, "epoch", self.epoch).doing(doing)?;
                 state::set(log, "lineage", &self.lineage).doing(doing)?;
                 install::install(log, &settings)
             }
         }
     }
-}
-
-fn has_wal(log: &Connection) -> bool {
-    file::location(log).is_some_and(|path| file::beside(path, "-wal").exists())
 }
 
 /// Begins a write transaction, unless another connection is seen to have a transaction open.

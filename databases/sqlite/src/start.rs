@@ -7,6 +7,7 @@ use kvwatch_log::Retention;
 use rusqlite::Connection;
 
 use crate::catalog::Catalog;
+use crate::choices::{self, Choices};
 use crate::ends::{Begun, Ends};
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, Place};
@@ -17,7 +18,7 @@ use crate::replay::LogReplay;
 use crate::schema::Table;
 use crate::settings::{Choice, Settings};
 use crate::state::{self, FORMAT, Health, Position};
-use crate::{choices, install, migrate, positions};
+use crate::{install, migrate, positions};
 
 /// What a program asks for. Everything else stays as the file has it.
 #[derive(Debug, Default)]
@@ -66,14 +67,14 @@ pub(crate) fn start(
             true => None,
             false => Some(recover(log, &ends).doing(doing)?),
         };
-        let settings = apply(log, &ends, &known, request, triggers)?;
+        let settings = apply(log, &known, request, triggers)?;
         state::seal(log).doing(doing)?;
         let last = Position::read(log).doing(doing)?.last;
         let engine = engine.start_revision(last.unsigned_abs());
         let (publisher, hub) = continue_log(log, engine.replay(replay.clone()), survived)?;
         followers.join()?;
         // Last, so that a start that fails leaves the copy as it was.
-        choices::copy(log, &ends, &settings, |table| request.chooses(table)).doing(doing)?;
+        choices::copy(log, path, &settings, |table| request.chooses(table))?;
         Ok((
             publisher,
             hub,
@@ -117,9 +118,10 @@ fn open_log(
             return Err(Error::Format { found, known });
         }
         _ => {
+            let copy = Choices::copy_of(log)?;
             let create = || match state::tables(log)?.len() + install::existing(log)?.len() {
                 0 => state::create(log, 0).map(|()| Settings::default()),
-                _ => install::rebuild(log, ends, Settings::default()),
+                _ => install::rebuild(log, ends, Settings::default(), &copy),
             };
             return Ok((create().doing(doing)?, Triggers::Outdated));
         }
@@ -130,7 +132,6 @@ fn open_log(
 /// Installs the triggers for the known settings with the changes that were asked for. Returns these settings.
 fn apply(
     log: &Connection,
-    ends: &Ends,
     known: &Settings,
     request: &Request,
     triggers: Triggers,
@@ -148,7 +149,7 @@ fn apply(
     }
     refuse_renamed(log, known, &settings)?;
     let is_requested = |table: &str| request.chooses(table);
-    choices::settle(log, ends, known, &mut settings, is_requested).doing(doing)?;
+    choices::settle(log, known, &mut settings, is_requested)?;
     if triggers == Triggers::Current && settings == *known {
         // A backup then has the checks of followers too.
         let stored = Catalog::read(log).and_then(|catalog| catalog.store(log));

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use crate::choices::Choices;
 use crate::error::{Doing as _, Error};
 use crate::schema::query;
 use crate::settings::Settings;
@@ -27,6 +28,18 @@ pub struct Status {
     pub log_rows: Option<u64>,
 }
 
+/// The choices of columns at one time. Reading them takes no lock.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ChoicesStamp(Option<Choices>);
+
+impl ChoicesStamp {
+    /// Reads them beside a database.
+    #[must_use]
+    pub fn read(path: &Path) -> Self {
+        Self(Choices::beside(path).ok())
+    }
+}
+
 /// A table whose changes are to be logged.
 #[derive(Debug)]
 pub struct WatchedTable {
@@ -45,7 +58,7 @@ impl Status {
     /// [`File`](Error::File) if there is no such file, and [`Sqlite`](Error::Sqlite) if SQLite cannot read it.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let mut status = read_only::read(path, |it| Self::of(it).doing("read the database"))?;
-        let beside = read_only::choices_beside(path)?;
+        let beside = Choices::beside(path)?;
         status.chosen.extend(beside.tables());
         Ok(status)
     }

@@ -7,6 +7,7 @@ use kvwatch::{Builder, Hub};
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
+use crate::choices::Choices;
 use crate::driver::Driver;
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
@@ -229,6 +230,7 @@ impl Watched {
             install::drop_triggers(log).doing(doing)?;
             state::drop_all(log).doing(doing)
         })?;
+        Choices::default().store_beside(path)?;
         ends.remove(path)?;
         followers.remove()
     }

@@ -130,6 +130,8 @@ fn the_choice_outlasts_a_restore() {
         copy(&database.connect(), &mut backup);
         drop(watch(&database, &["name"]));
         copy(&backup, &mut database.connect());
+        // The guide restores this file too.
+        std::fs::remove_file(database.path.with_extension("db-kvwatch-ends")).unwrap();
         assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "name"]);
         drop(watch(&database, &["pw"]));
         assert_eq!(first_row(&database.watch(&["users"]).1), ["id", "pw"]);
