@@ -130,6 +130,9 @@ fn explain(path: &Path, tables: &[String], error: &SqliteError) -> Error {
         _ if code(error) == Some(ErrorCode::NotADatabase) => {
             "this is no SQLite database, or an encrypted one: check the path".to_owned()
         }
+        _ if code(error) == Some(ErrorCode::DatabaseBusy) => {
+            format!("{error}: try again when its writer has committed")
+        }
         _ if is_denied(error) => format!("{error}: check the permissions of the file and its directory"),
         _ => error.to_string(),
     };

@@ -6,10 +6,12 @@ mod token;
 use std::future::ready;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
 use kvwatch_http::page::Labels;
 use kvwatch_http::{Feed, Grant, Listener};
@@ -29,9 +31,11 @@ struct Server {
     args: Serve,
     token: Token,
     stop: Stop,
-    /// The routes of the current hub.
-    routes: watch::Sender<Router>,
+    routes: watch::Sender<Routes>,
 }
+
+/// The routes of the current source.
+type Routes = Option<(Arc<Source>, Router)>;
 
 pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     if !args.keys.are_named() {
@@ -49,7 +53,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     let Some((mirrored, source)) = stop.or(open).await.transpose()? else {
         return Ok(());
     };
-    let (routes, current) = watch::channel(Router::new());
+    let (routes, current) = watch::channel(None);
     let server = Server {
         args,
         token: token.unwrap_or_default(),
@@ -57,10 +61,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
         routes,
     };
     let first = server.publish(source, mirrored);
-    let app = Router::new().fallback(move |request: Request| {
-        let routes = current.borrow().clone();
-        routes.oneshot(request)
-    });
+    let app = Router::new().fallback(move |request| respond(current.clone(), request));
     // `tap_io` makes axum pass the client's address on.
     let listener = Listener::new(listener).tap_io(|_| ());
     let app = app.into_make_service_with_connect_info::<SocketAddr>();
@@ -68,8 +69,19 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     let serving = tokio::spawn(serving.into_future());
     let _closed = writeln!(io::stdout(), "listening on http://{address}/");
     stop.or(server.follow(first)).await.transpose()?;
+    drop(server);
     let _ended = serving.await;
     Ok(())
+}
+
+/// Waits while the source is outdated, because a status of an error would end a browser's `EventSource`.
+async fn respond(mut routes: watch::Receiver<Routes>, request: Request) -> Response {
+    let is_current = |it: &Routes| it.as_ref().is_some_and(|(source, _)| !source.is_outdated());
+    let current = routes.wait_for(is_current).await.map(|it| it.clone());
+    match current {
+        Ok(Some((_, router))) => router.oneshot(request).await.into_response(),
+        _ => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    }
 }
 
 /// Refuses text that no browser sends as an origin. It would silently allow nobody.
@@ -118,7 +130,7 @@ impl Server {
     async fn follow(&self, first: impl Future<Output = ()>) -> Result<(), Error> {
         first.await;
         loop {
-            say("the source was restored or has failed: opening it again");
+            say("the source was restored, has failed or permits other data: opening it again");
             let source = Source::reopen(&self.args.keys, Start::default()).await?;
             match source.mirror(Retry::Always).await {
                 Err(Error::Unavailable(_)) => {}
@@ -127,11 +139,12 @@ impl Server {
         }
     }
 
-    /// Sends new requests to this source. The future keeps it open, and completes when its hub has ended.
+    /// Sends new requests to this source. The future keeps it open, and completes when it has ended or is outdated.
     fn publish(&self, source: Source, mut mirrored: Mirrored) -> impl Future<Output = ()> + use<> {
         let (keys, token) = (source.selector.clone(), self.token.clone());
+        let source = Arc::new(source);
         let served = Served {
-            source,
+            source: Arc::clone(&source),
             mirror: mirrored.mirror.clone(),
             token: token.clone(),
         };
@@ -156,11 +169,15 @@ impl Server {
                     .then(|| Grant::new(keys.clone()));
                 ready(grant.ok_or(StatusCode::UNAUTHORIZED))
             });
-        drop(self.routes.send_replace(routes));
+        drop(
+            self.routes
+                .send_replace(Some((Arc::clone(&source), routes))),
+        );
         async move {
             tokio::select! {
                 never = monitor => match never {},
                 () = mirrored.ended() => {}
+                () = source.outdated() => source.close(),
             }
         }
     }

@@ -6,18 +6,21 @@ mod http;
 mod mirrored;
 mod sqlite;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kvwatch::{Bookmark, Hub, Selector};
 use kvwatch_etcd::source::{Cursor, SourceState};
+use kvwatch_http::ClientError;
 use kvwatch_sqlite::ReadOnlyDriver;
+use kvwatch_sqlite::status::ChoicesStamp;
 
 pub(crate) use self::mirrored::{Mirrored, Retry};
 use crate::args::Keys;
 use crate::error::Error;
 use crate::terminal::say;
 
-/// The pause between two attempts to open a source again.
+/// The pause between two attempts to open a source again, and between two checks whether it is outdated.
 const RETRY: Duration = Duration::from_millis(250);
 
 /// Where a consumer stands.
@@ -43,6 +46,8 @@ pub(crate) struct Source {
     pub(crate) selector: Selector,
     /// Whether values are rows of SQLite.
     pub(crate) has_rows: bool,
+    /// A SQLite file, and its choices of columns before it was opened.
+    choices: Option<(PathBuf, ChoicesStamp)>,
     driver: Driver,
 }
 
@@ -83,6 +88,40 @@ impl Source {
                 }
                 opened => return opened,
             }
+        }
+    }
+
+    /// Whether the hub may have what its source no longer permits: columns were chosen, or a server refuses the client.
+    pub(crate) fn is_outdated(&self) -> bool {
+        match (&self.choices, &self.driver) {
+            (Some((path, choices)), _) => ChoicesStamp::read(path) != *choices,
+            (_, Driver::Http(client)) => {
+                matches!(
+                    client.error(),
+                    Some(ClientError::Refused {
+                        status: 401 | 403,
+                        ..
+                    })
+                )
+            }
+            _ => false,
+        }
+    }
+
+    /// Waits until the source must be opened again, although its hub has not ended.
+    pub(crate) async fn outdated(&self) {
+        while !self.is_outdated() {
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Ends the hub, which would otherwise last as long as a client of the page.
+    pub(crate) fn close(&self) {
+        match &self.driver {
+            Driver::Log(driver) => drop(driver.shutdown(Duration::ZERO)),
+            Driver::Http(client) => client.close(),
+            // These end by themselves.
+            Driver::ReadOnly(_) | Driver::Etcd(_) => {}
         }
     }
 

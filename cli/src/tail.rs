@@ -78,7 +78,13 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
         if let Some(file) = &tail.file {
             file.check_keys(&source.selector)?;
         }
-        if let Break::Reopen = tail.follow(&source).await? {
+        let end = tokio::select! {
+            biased;
+            end = tail.follow(&source) => end?,
+            // Columns that were left out come with a lag, at their place in the output.
+            () = source.outdated(), if source.is_remote() => Break::Reopen,
+        };
+        if let Break::Reopen = end {
             drop(source);
             let reopened = Source::reopen(&args.keys, start(tail.progress));
             opened = tail.stop.or(reopened).await;

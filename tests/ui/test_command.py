@@ -333,6 +333,36 @@ class ServeTest(PositionTest):
             for kind in expected:
                 self.assertEqual(tail.json("type"), (kind,))
 
+    def test_followers_of_all_keys_outlast_a_narrower_server(self):
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        port = free_port()
+        wide = self.serve(self.file, "--table", "settings", "--table", "users", port=port)
+        relay, tail = self.serve(wide.url, "--prefix", ""), self.tail(wide.url)
+        named = self.tail(wide.url, "--table", "users")
+        wide.terminate()
+        self.serve(self.file, "--table", "settings", port=port)
+        self.assertEqual((tail.json("type"), named.wait()), (("reset",), 1))
+
+        def status():
+            with httpx.stream("GET", f"{relay.url}/v1/watch?prefix=users/&state=true", timeout=LIMIT) as response:
+                return response.status_code
+
+        eventually(lambda: status() == 403)
+
+    def test_no_state_has_a_column_after_it_was_left_out(self):
+        self.sql("PRAGMA journal_mode = DELETE")
+        self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
+        self.kvwatch("install", self.file, "--table", "users")
+        url = f"{self.serve(self.file, '--table', 'users').url}/v1/watch?state=true"
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        with httpx.stream("GET", url, timeout=LIMIT) as events:
+            self.assertNotIn("secret", next(line for line in events.iter_lines() if "entries" in line))
+
+    def test_only_scripts_ignore_a_foreign_origin(self):
+        url, origin = self.serve(self.file, "--table", "settings").url, {"origin": "http://dash.team.test"}
+        for path, status in [("/page.js", 200), ("/table.js", 200), ("/v1/kvwatch.js", 200), ("/v1/watch", 403), ("/events", 403)]:
+            self.assertEqual(httpx.get(url + path, headers=origin).status_code, status, path)
+
     def test_a_relay_needs_the_token_and_resumes(self):
         self.kvwatch("install", self.file, "--table", "settings")
         token, env = self.directory / "token", {"KVWATCH_TOKEN": "s3:cret"}

@@ -1,5 +1,6 @@
 //! The served keys, for the live page.
 
+use std::sync::Arc;
 use std::vec;
 
 use axum::http::HeaderMap;
@@ -15,7 +16,7 @@ use crate::source::Source;
 const PART: usize = 1000;
 
 pub(super) struct Served {
-    pub(super) source: Source,
+    pub(super) source: Arc<Source>,
     pub(super) mirror: Mirror,
     pub(super) token: Token,
 }

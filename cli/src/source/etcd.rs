@@ -68,6 +68,7 @@ pub(super) async fn open(
             false => Selector::all(),
         },
         has_rows: false,
+        choices: None,
         driver: super::Driver::Etcd(driver),
     })
 }

@@ -34,6 +34,7 @@ pub(super) async fn open(
         hub: client.hub(),
         selector: client.keys().clone(),
         has_rows: !keys.tables.is_empty() && keys.prefixes.is_empty(),
+        choices: None,
         driver: Driver::Http(client),
     })
 }

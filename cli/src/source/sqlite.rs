@@ -1,6 +1,7 @@
 //! A SQLite file as a source: through its log if the tables have triggers, and read-only otherwise.
 
 use kvwatch::{Hub, Selector};
+use kvwatch_sqlite::status::ChoicesStamp;
 use kvwatch_sqlite::{ReadOnly, RowKey, Watched, table};
 
 use super::{Driver, Source, Start, columns};
@@ -10,6 +11,7 @@ use crate::error::Error;
 use crate::terminal::say;
 
 pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
+    let choices = Some((keys.source.clone(), ChoicesStamp::read(&keys.source)));
     let database = Database::inspect(&keys.source)?;
     // A restore may create the file long before it commits the tables.
     if database.status.tables.is_empty() && database.status.watched.is_empty() {
@@ -37,6 +39,7 @@ pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
         hub,
         selector,
         has_rows: true,
+        choices,
         driver,
     })
 }

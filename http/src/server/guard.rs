@@ -90,7 +90,11 @@ impl Guard {
         let of_http2 = request.uri().authority().map(|it| it.as_str().as_bytes());
         let host = String::from_utf8_lossy(header.or(of_http2).unwrap_or_default());
         self.check_host(&host)?;
-        self.check_origin(request.headers(), &host)
+        match self.check_origin(request.headers(), &host) {
+            // Behind a proxy, a page's own request for a module looks foreign. Scripts are no secret.
+            Err(_) if request.uri().path().ends_with(".js") => Ok(HeaderMap::new()),
+            checked => checked,
+        }
     }
 }
 
