@@ -353,10 +353,18 @@ class ServeTest(PositionTest):
         self.sql("PRAGMA journal_mode = DELETE")
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
         self.kvwatch("install", self.file, "--table", "users")
-        url = f"{self.serve(self.file, '--table', 'users').url}/v1/watch?state=true"
+        server = self.serve(self.file, "--table", "users")
+        # A migration follows the choice at once, so the server cannot read it from the database.
+        server.process.send_signal(signal.SIGSTOP)
         self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
-        with httpx.stream("GET", url, timeout=LIMIT) as events:
-            self.assertNotIn("secret", next(line for line in events.iter_lines() if "entries" in line))
+        with self.connect() as migration:
+            migration.execute("BEGIN EXCLUSIVE")
+            server.process.send_signal(signal.SIGCONT)
+            client = self.start("curl", "-sN", f"{server.url}/v1/watch?state=true")
+            server.says("opening it again")
+        while "entries" not in (line := client.line()):
+            pass
+        self.assertNotIn("secret", line)
 
     def test_only_scripts_ignore_a_foreign_origin(self):
         url, origin = self.serve(self.file, "--table", "settings").url, {"origin": "http://dash.team.test"}
