@@ -148,6 +148,10 @@ impl Engine {
         if !self.waiters.any_up_to(claimed) || self.revisions.dispatched() >= claimed {
             return false;
         }
+        // A wait may start just after the end, when no step dispatches its revision any more.
+        if self.ended().is_some() {
+            return false;
+        }
         let is_published = || self.revisions.published() >= claimed;
         let end = Instant::now() + CLAIM_TIMEOUT;
         sync::wait_while(|| !is_published() && self.closing().is_none() && Instant::now() < end);

@@ -108,3 +108,23 @@ impl Drop for Reached {
         self.engine.waiters.forget(self.revision, self.ticket);
     }
 }
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Builder, Change, EndReason};
+
+    #[test]
+    fn wait_that_starts_during_a_failure_ends() {
+        let (mut publisher, hub, dispatcher) = Builder::new().build().unwrap();
+        // No watcher wants it, so it stays in the ingress.
+        let wanted = publisher.publish(Change::put("k", "v")).unwrap();
+        let outcome = hub.wait_for_async(wanted).check(|| {
+            drop(dispatcher);
+            Waiter::this_thread()
+        });
+        let reason = EndReason::Failed;
+        assert_eq!(outcome, Some(Err(WaitError::Closed { wanted, reason })));
+    }
+}

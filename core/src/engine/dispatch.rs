@@ -334,6 +334,8 @@ impl Engine {
     pub(crate) fn fail(&self) {
         let mut deferred = Deferred::default();
         self.end(&self.dispatch.lock(), EndReason::Failed, &mut deferred);
+        // The dispatcher may sleep, and the publisher does not close an engine that has ended.
+        self.parker.notify();
         deferred.run(&self.ingress);
     }
 }
@@ -352,6 +354,7 @@ impl Drop for FailOnPanic<'_> {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+    use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::{Context, Wake, Waker};
@@ -368,14 +371,33 @@ mod tests {
         assert!(!FAULT.get(), "a fault on purpose");
     }
 
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::SeqCst);
+        }
+    }
+
+    #[test]
+    fn dispatcher_stops_after_a_panic_on_another_thread() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let _watcher = hub.watch("k").unwrap();
+        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let waker = Waker::from(Arc::clone(&woken));
+        let cx = Context::from_waker(&waker);
+        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        FAULT.set(true);
+        let publish = AssertUnwindSafe(|| drop(publisher.publish(Change::put("k", "1"))));
+        assert!(catch_unwind(publish).is_err());
+        FAULT.set(false);
+        drop(publisher);
+        assert!(woken.0.load(Ordering::SeqCst));
+        assert!(hub.engine.poll_dispatcher(&cx).is_ready());
+    }
+
     #[test]
     fn clean_a_waiting_task_is_woken_when_the_dispatcher_panics_before_it_wakes_anybody() {
-        struct Woken(AtomicBool);
-        impl Wake for Woken {
-            fn wake(self: Arc<Self>) {
-                self.0.store(true, Ordering::SeqCst);
-            }
-        }
         let (mut publisher, hub, dispatcher) =
             Builder::new().inline_dispatch(false).build().unwrap();
         let mut watcher = hub.watch("k").unwrap();

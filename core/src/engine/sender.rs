@@ -282,10 +282,12 @@ impl Sender {
         // Within a waker. Only this thread makes room, unless it dispatches right here.
         let on_dispatcher = self.engine.parker.is_this_thread();
         if self.engine.config.inline_dispatch {
-            if on_dispatcher {
-                self.engine.drain();
-            } else {
+            if !on_dispatcher {
                 self.dispatch_now(sync::now());
+            }
+            // If another thread held the dispatch lock, the events were left to the dispatcher.
+            if self.engine.parker.may_need_this_thread() {
+                self.engine.drain();
             }
         }
         loop {
@@ -414,5 +416,34 @@ impl Sender {
             Ok(false) => Poll::Pending,
             Err(reason) => Poll::Ready(Err(reason)),
         }
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+    use std::thread;
+
+    use super::*;
+    use crate::Builder;
+
+    /// An executor may queue a woken task on the thread that wakes it, where no other thread takes it.
+    #[test]
+    fn blocked_publisher_needs_no_poll_of_the_task() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().ingress_capacity(4).build().unwrap();
+        let _watcher = hub.watch("k").unwrap();
+        let cx = Context::from_waker(Waker::noop());
+        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        // Another thread is at the end of a step.
+        let dispatching = hub.engine.dispatch.lock();
+        while publisher.try_publish(Change::put("k", "v")).is_ok() {}
+        thread::scope(|scope| {
+            let publishing = scope.spawn(|| publisher.publish(Change::put("k", "v")));
+            // By now the other thread has most likely found the lock taken.
+            thread::sleep(Duration::from_millis(20));
+            drop(dispatching);
+            publishing.join().unwrap().unwrap();
+        });
     }
 }
