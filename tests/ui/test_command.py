@@ -355,11 +355,9 @@ class ServeTest(PositionTest):
         self.kvwatch("install", self.file, "--table", "users")
         server = self.serve(self.file, "--table", "users")
         # A migration follows the choice at once, so the server cannot read it from the database.
-        server.process.send_signal(signal.SIGSTOP)
         self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
         with self.connect() as migration:
             migration.execute("BEGIN EXCLUSIVE")
-            server.process.send_signal(signal.SIGCONT)
             client = self.start("curl", "-sN", f"{server.url}/v1/watch?state=true")
             server.says("opening it again")
         while "entries" not in (line := client.line()):
