@@ -132,7 +132,12 @@ impl Server {
         loop {
             say("the source was restored, has failed or permits other data: opening it again");
             let source = Source::reopen(&self.args.keys, Start::default()).await?;
-            match source.mirror(Retry::Always).await {
+            let mirrored = tokio::select! {
+                mirrored = source.mirror(Retry::Always) => mirrored,
+                // The mirror would retry a refused read for ever.
+                () = source.outdated() => continue,
+            };
+            match mirrored {
                 Err(Error::Unavailable(_)) => {}
                 mirrored => self.publish(source, mirrored?).await,
             }

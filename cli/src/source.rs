@@ -6,15 +6,14 @@ mod http;
 mod mirrored;
 mod sqlite;
 
-use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kvwatch::{Bookmark, Hub, Selector};
 use kvwatch_etcd::source::{Cursor, SourceState};
-use kvwatch_http::ClientError;
 use kvwatch_sqlite::ReadOnlyDriver;
-use kvwatch_sqlite::status::ChoicesStamp;
 
+use self::columns::Stamp;
 pub(crate) use self::mirrored::{Mirrored, Retry};
 use crate::args::Keys;
 use crate::error::Error;
@@ -46,8 +45,9 @@ pub(crate) struct Source {
     pub(crate) selector: Selector,
     /// Whether values are rows of SQLite.
     pub(crate) has_rows: bool,
-    /// A SQLite file, and its choices of columns before it was opened.
-    choices: Option<(PathBuf, ChoicesStamp)>,
+    /// The choices of columns before a SQLite file was opened.
+    choices: Option<Stamp>,
+    was_outdated: AtomicBool,
     driver: Driver,
 }
 
@@ -92,20 +92,14 @@ impl Source {
     }
 
     /// Whether the hub may have what its source no longer permits: columns were chosen, or a server refuses the client.
+    ///
+    /// It stays true when the cause passes, because the caller may already wait for the next source.
     pub(crate) fn is_outdated(&self) -> bool {
-        match (&self.choices, &self.driver) {
-            (Some((path, choices)), _) => ChoicesStamp::read(path) != *choices,
-            (_, Driver::Http(client)) => {
-                matches!(
-                    client.error(),
-                    Some(ClientError::Refused {
-                        status: 401 | 403,
-                        ..
-                    })
-                )
-            }
-            _ => false,
-        }
+        let is_outdated = match &self.driver {
+            Driver::Http(client) => client.error().is_some_and(|it| http::is_forbidden(&it)),
+            _ => self.choices.as_ref().is_some_and(Stamp::has_changed),
+        };
+        self.was_outdated.fetch_or(is_outdated, Ordering::Relaxed) || is_outdated
     }
 
     /// Waits until the source must be opened again, although its hub has not ended.

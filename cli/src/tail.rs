@@ -255,7 +255,9 @@ impl Tail {
             unfinished,
         });
         match &mut self.file {
-            Some(file) if file.progress() != Some(progress) => {
+            Some(file)
+                if file.progress() != Some(progress) || file.has_other_keys(&source.selector) =>
+            {
                 // No stored position may be ahead of the lines.
                 stdout::sync().map_err(Error::output)?;
                 file.store(progress, &source.selector)

@@ -1,8 +1,43 @@
 //! The choices of `kvwatch install --columns`, which keep secrets out.
 
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
 use crate::database::Database;
 use crate::error::Error;
 use crate::terminal::quote;
+
+/// The file with the choices of a database, at one time. Each new choice replaces it.
+pub(super) struct Stamp {
+    path: PathBuf,
+    version: Option<Version>,
+}
+
+/// The time of the last change, the length and the inode.
+type Version = (Option<SystemTime>, u64, u64);
+
+impl Stamp {
+    pub(super) fn of(database: &Path) -> Self {
+        let mut path = database.canonicalize().unwrap_or(database.into());
+        path.as_mut_os_string().push("-kvwatch-columns");
+        let version = version(&path);
+        Self { path, version }
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        version(&self.path) != self.version
+    }
+}
+
+/// Does not open the file, because clients may hold all file descriptors.
+fn version(path: &Path) -> Option<Version> {
+    let found = path.metadata().ok()?;
+    #[cfg(unix)]
+    let inode = std::os::unix::fs::MetadataExt::ino(&found);
+    #[cfg(not(unix))]
+    let inode = 0;
+    Some((found.modified().ok(), found.len(), inode))
+}
 
 /// Refuses to read tables in full if one of them has chosen columns.
 pub(super) fn refuse_chosen(

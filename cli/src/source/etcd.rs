@@ -69,6 +69,7 @@ pub(super) async fn open(
         },
         has_rows: false,
         choices: None,
+        was_outdated: false.into(),
         driver: super::Driver::Etcd(driver),
     })
 }

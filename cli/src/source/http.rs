@@ -35,8 +35,20 @@ pub(super) async fn open(
         selector: client.keys().clone(),
         has_rows: !keys.tables.is_empty() && keys.prefixes.is_empty(),
         choices: None,
+        was_outdated: false.into(),
         driver: Driver::Http(client),
     })
+}
+
+/// Whether the server refuses the token or the keys. A relay answers with 400 for keys that it does not follow.
+pub(super) fn is_forbidden(error: &ClientError) -> bool {
+    matches!(
+        error,
+        ClientError::Refused {
+            status: 400 | 401 | 403,
+            ..
+        }
+    )
 }
 
 fn explain(error: &ClientError) -> Error {

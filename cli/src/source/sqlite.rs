@@ -1,7 +1,6 @@
 //! A SQLite file as a source: through its log if the tables have triggers, and read-only otherwise.
 
 use kvwatch::{Hub, Selector};
-use kvwatch_sqlite::status::ChoicesStamp;
 use kvwatch_sqlite::{ReadOnly, RowKey, Watched, table};
 
 use super::{Driver, Source, Start, columns};
@@ -11,7 +10,7 @@ use crate::error::Error;
 use crate::terminal::say;
 
 pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
-    let choices = Some((keys.source.clone(), ChoicesStamp::read(&keys.source)));
+    let choices = Some(columns::Stamp::of(&keys.source));
     let database = Database::inspect(&keys.source)?;
     // A restore may create the file long before it commits the tables.
     if database.status.tables.is_empty() && database.status.watched.is_empty() {
@@ -40,6 +39,7 @@ pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
         selector,
         has_rows: true,
         choices,
+        was_outdated: false.into(),
         driver,
     })
 }

@@ -56,7 +56,7 @@ struct Stored {
     torn: bool,
 }
 
-/// A part of a selector, with escapes for bytes that are not ASCII. It is only compared, never parsed.
+/// A part of a selector, with escapes for bytes that are not ASCII. It is only compared as text.
 type Keys = String;
 
 pub(super) struct PositionFile {
@@ -113,7 +113,7 @@ impl PositionFile {
     /// Refuses keys whose earlier changes the output has never had.
     pub(super) fn check_keys(&self, selector: &Selector) -> Result<(), Error> {
         match &self.stored {
-            Some((_, known)) if !describe(selector).iter().all(|it| known.contains(it)) => {
+            Some((_, known)) if !describe(selector).iter().all(|it| covers(known, it)) => {
                 Err(format!(
                     "--position {} belongs to other keys ({}): follow these, or name a new file",
                     self.path.display(),
@@ -221,6 +221,17 @@ fn parse(bytes: &[u8]) -> Option<(Progress, Vec<Keys>)> {
         },
         stored.keys,
     ))
+}
+
+/// Whether one of the known parts has all keys of `part`. The escapes keep a prefix a prefix.
+fn covers(known: &[Keys], part: &str) -> bool {
+    let start = part.strip_prefix("prefix ").or(part.strip_prefix("key "));
+    known
+        .iter()
+        .any(|it| match (it.strip_prefix("prefix "), start) {
+            (Some(prefix), Some(start)) => start.starts_with(prefix),
+            _ => it == part || it == "all",
+        })
 }
 
 fn describe(selector: &Selector) -> Vec<Keys> {

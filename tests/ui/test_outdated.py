@@ -1,0 +1,114 @@
+"""`kvwatch tail` and `kvwatch serve` when a source permits other data, or only seems to."""
+
+import contextlib
+import http.server
+import os
+import socket
+import threading
+import unittest
+
+import httpx
+
+from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port
+
+
+class OutdatedTest(CommandTest):
+    def mock(self, answer):
+        """Starts a server that asks `answer` for the status and the body of each request. Returns its URL."""
+
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                query = self.path + self.rfile.read(int(self.headers.get("content-length", 0))).decode()
+                status, body = answer(query)
+                self.send_response(status)
+                self.send_header("content-type", "text/event-stream")
+                self.end_headers()
+                self.wfile.write(body.encode())
+
+            do_POST = do_GET
+
+            def log_message(self, *_):
+                pass
+
+        server = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
+        self.addCleanup(server.shutdown)
+        return f"http://127.0.0.1:{server.server_port}"
+
+    def opening(self):
+        """Returns the first events of a real stream, without a state and with one."""
+        url = self.serve(self.file, "--table", "settings").url
+
+        def until(query, last):
+            with httpx.stream("GET", f"{url}/v1/watch?lineage=true{query}", timeout=LIMIT) as events:
+                text = ""
+                for part in events.iter_text():
+                    text += part
+                    if last in text and text.endswith("\n\n"):
+                        return text
+
+        return until("", "event: hello"), until("&state=true", "event: ready")
+
+    @unittest.skipUnless(os.path.isdir("/proc/self/fd"), "it counts file descriptors in /proc")
+    def test_serve_outlasts_a_lack_of_file_descriptors(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        port, line = free_port(), [KVWATCH, "serve", self.file, "--table", "settings"]
+        server = self.start("sh", "-c", 'ulimit -n 64; exec "$@"', "sh", *line, "--listen", port)
+        server.line()
+        limits = httpx.Limits(keepalive_expiry=None)
+        kept = self.enterContext(httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=LIMIT, limits=limits))
+        with kept.stream("GET", "/v1/watch") as events:
+            kept.get("/page.js")
+            with contextlib.ExitStack() as idle:
+                for _ in range(64):
+                    idle.enter_context(socket.create_connection(("127.0.0.1", port)))
+                eventually(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) >= 64)
+                self.assertEqual(kept.get("/page.js").status_code, 200)
+            self.set("a", 1)
+            self.assertTrue(any("settings/a" in line for line in events.iter_lines()), server.messages)
+
+    def test_a_request_outlasts_a_briefly_missing_choice(self):
+        self.kvwatch("install", self.file, "--table", "users", "--columns", "name")
+        server, choice = self.serve(self.file, "--table", "users"), f"{self.file}-kvwatch-columns"
+        with socket.create_connection(("127.0.0.1", httpx.URL(server.url).port), timeout=0.05) as client:
+            os.rename(choice, self.directory / "aside")
+            client.sendall(b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n")
+            with contextlib.suppress(TimeoutError):
+                client.recv(1, socket.MSG_PEEK)
+            os.rename(self.directory / "aside", choice)
+            client.settimeout(LIMIT)
+            self.assertIn(b"200 OK", client.recv(100))
+
+    def test_tail_ends_when_a_relay_drops_its_keys(self):
+        answers = iter([(200, self.opening()[0])])
+        tail = self.tail(self.mock(lambda _: next(answers, (400, "not_followed"))), "--table", "settings")
+        self.assertEqual(tail.wait(), 1)
+
+    def test_a_relay_notices_a_refusal_while_it_loads(self):
+        (hello, state), phases = self.opening(), ["open"]
+
+        def answer(query):
+            if phases[-1] == "open":
+                return 200, state if "state=true" in query else hello
+            if phases[-1] == "restored":
+                phases.append("refusing")
+                return 200, hello + 'event: reset\nid:\ndata: {"reason":"other_epoch"}\n\n'
+            # The first request for a state comes after the source was opened again.
+            if "state=true" in query:
+                phases.append("refused")
+            return (403, "") if "refused" in phases else (200, hello)
+
+        relay = self.serve(self.mock(answer), "--table", "settings")
+        phases.append("restored")
+        eventually(lambda: "refused" in phases, lambda: relay.messages)
+        self.assertEqual(relay.wait(), 1)
+
+    def test_a_narrower_prefix_brings_a_reset(self):
+        self.kvwatch("install", self.file, "--table", "settings")
+        position = ["--position", self.directory / "position"]
+        wide, narrow = (self.serve(self.file, "--prefix", it).url for it in ["settings/", "settings/app/"])
+        self.tail(wide, *position).terminate()
+        tail = self.tail(narrow, *position)
+        self.assertEqual([tail.json("type") for _ in range(2)], [("start",), ("reset",)])
+        tail.terminate()
+        self.assertIn("other keys", self.kvwatch("tail", wide, *position, status=1))
