@@ -96,6 +96,8 @@ impl Changes {
 /// What happens to a file until its writes are released.
 struct Staging {
     changes: Changes,
+    /// Whether the file was written, cut or synced.
+    is_touched: bool,
     /// What to repeat on the file, in order. `None` if that never happens.
     accesses: Option<Vec<Access>>,
 }
@@ -108,6 +110,7 @@ enum Access {
 
 impl Staging {
     fn note(&mut self, access: impl FnOnce() -> Access) {
+        self.is_touched = true;
         if let Some(accesses) = &mut self.accesses {
             accesses.push(access());
         }
@@ -138,11 +141,15 @@ impl Staged {
     }
 
     fn with_accesses(file: impl StorageBackend, accesses: Option<Vec<Access>>) -> io::Result<Self> {
-        let changes = Changes::none(&file)?;
+        let staging = Staging {
+            changes: Changes::none(&file)?,
+            is_touched: false,
+            accesses,
+        };
         Ok(Self(Arc::new(StagedFile {
             file: Box::new(file),
             is_released: AtomicBool::new(false),
-            staging: Mutex::new(Some(Staging { changes, accesses })),
+            staging: Mutex::new(Some(staging)),
         })))
     }
 
@@ -227,7 +234,15 @@ impl StorageBackend for Staged {
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.0.file.try_lock_range(start, end)
+        let is_locked = self.0.file.try_lock_range(start, end)?;
+        if is_locked
+            && let Some(mut staging) = self.staging()
+            && !staging.is_touched
+        {
+            // Until now another process could change the length.
+            staging.changes = Changes::none(&*self.0.file)?;
+        }
+        Ok(is_locked)
     }
 
     fn try_lock_shared_range(
@@ -332,5 +347,20 @@ mod tests {
             change(&mut rng, [&staged, &model]);
             assert!(content(&file) == content(&model), "{seed}");
         }
+    }
+
+    /// A server that is stopping changes the file until it unlocks it.
+    #[test]
+    fn reads_the_file_as_it_is_when_locked() {
+        let other = tempfile::tempfile().unwrap();
+        let file = redb5::backends::FileBackend::new(other.try_clone().unwrap());
+        let staged = Staged::new(file).unwrap();
+        other.set_len(PAGE).unwrap();
+        let lock = || staged.try_lock_range(Bound::Unbounded, Bound::Unbounded);
+        assert!(lock().unwrap());
+        assert_eq!(staged.len().unwrap(), PAGE);
+        staged.set_len(1).unwrap();
+        assert!(lock().unwrap());
+        assert_eq!(staged.len().unwrap(), 1);
     }
 }

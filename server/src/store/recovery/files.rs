@@ -47,6 +47,7 @@ pub(crate) fn open_files<D: Disk>(
     let staged = Staged::new(data_file).map_err(of_data)?;
     let database = catch(|| open_database(staged.clone(), verify));
     let database = database.map_err(|error| OpenError::of(&data, error))?;
+    require_same_file(disk).map_err(of_data)?;
     let journal_file = open_stored(disk, JOURNAL).map_err(of_journal)?;
     let label = Label::read(&journal_file).map_err(of_journal)?;
     require_known_format(&database, label, folder)?;
@@ -66,6 +67,18 @@ fn open_stored<D: Disk>(disk: &D, name: &str) -> io::Result<D::File> {
     }
     disk.drop_cache(name)?;
     Ok(file)
+}
+
+/// Requires that the data file, which redb has locked by now, still has its name.
+///
+/// A server that defragments the store unlocks the old file, whose lock then keeps nobody from the journal.
+fn require_same_file(disk: &impl Disk) -> io::Result<()> {
+    match disk.held_files()?.and_then(|files| files.lost()) {
+        None => Ok(()),
+        Some(_) => Err(io::Error::other(
+            "it was deleted or replaced while it was opened: check whether another server uses the store",
+        )),
+    }
 }
 
 /// Makes the names of both files durable.
@@ -126,4 +139,66 @@ fn open_database(file: impl StorageBackend, verify: bool) -> Result<Database, St
         .set_cache_size(CACHE_BYTES)
         .set_check_integrity_on_open(verify);
     builder.create_with_backend(file).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvwatch_etcd::Store as _;
+    use redb5::backends::FileBackend;
+
+    use super::*;
+    use crate::store::disk::Folder;
+    use crate::store::disk::held::HeldFiles;
+    use crate::store::faults::put;
+    use crate::store::{Store, StoreOptions};
+
+    /// The directory of a running store, which is defragmented just after its data file is opened.
+    struct Defragmented(Folder, Store);
+
+    impl Disk for Defragmented {
+        type File = FileBackend;
+
+        fn open(&self, name: &str) -> io::Result<FileBackend> {
+            let file = self.0.open(name)?;
+            if name == DATA {
+                let runtime = tokio::runtime::Runtime::new()?;
+                runtime.block_on(self.1.defragment()).unwrap();
+                assert!(runtime.block_on(self.1.write(put("key", "v"))).is_ok());
+            }
+            Ok(file)
+        }
+
+        fn drop_cache(&self, name: &str) -> io::Result<()> {
+            self.0.drop_cache(name)
+        }
+
+        fn sync_names(&self) -> io::Result<()> {
+            self.0.sync_names()
+        }
+
+        fn remove(&self, name: &str) -> io::Result<()> {
+            self.0.remove(name)
+        }
+
+        fn length(&self, name: &str) -> u64 {
+            self.0.length(name)
+        }
+
+        fn free(&self) -> Option<u64> {
+            self.0.free()
+        }
+
+        fn held_files(&self) -> io::Result<Option<HeldFiles>> {
+            self.0.held_files()
+        }
+    }
+
+    #[test]
+    fn a_second_server_is_refused_during_a_defragmentation() {
+        let folder = tempfile::tempdir().unwrap();
+        let running = Store::open(folder.path(), &StoreOptions::default()).unwrap();
+        let disk = Defragmented(Folder::existing(folder.path()), running);
+        let refused = open_files(&disk, folder.path(), true).unwrap_err();
+        assert!(refused.to_string().contains("another server"), "{refused}");
+    }
 }
