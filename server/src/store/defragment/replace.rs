@@ -29,15 +29,15 @@ const ROUNDS: usize = 20;
 /// bytes of its rows.
 ///
 /// # Errors
-/// If the disk has no room for a copy, if another call does the same, if `folder` no longer has the store, or if the
-/// copy cannot be made. The store then stays as it is.
+/// If the disk has no room for a copy, if another call does the same, if `folder` no longer has the store, if the
+/// data file is a symbolic link, or if the copy cannot be made. The store then stays as it is.
 pub(crate) fn defragment(
     disk: &impl Disk,
     folder: &Path,
     writer: &Mutex<Option<Writer>>,
     rows: u64,
 ) -> Result<(), StoreError> {
-    lock(writer)?.require_files_in(folder)?;
+    require_replaceable(&*lock(writer)?, folder)?;
     let data = folder.join(DATA);
     let before = disk_usage(&data);
     // The copy is larger than its rows by an unknown share, so each step checks the space again.
@@ -82,6 +82,18 @@ pub(crate) fn defragment(
     Ok(())
 }
 
+/// Requires that a rename in `folder` replaces the data file of this writer.
+fn require_replaceable(writer: &Writer, folder: &Path) -> Result<(), StoreError> {
+    writer.require_files_in(folder)?;
+    if folder.join(DATA).is_symlink() {
+        return Err(StoreError::failed(format!(
+            "{DATA} is a symbolic link, and defragmenting would move the store off its target: stop the \
+             server, and put both files in one directory, which may be a link"
+        )));
+    }
+    Ok(())
+}
+
 /// Removes a copy that was not finished.
 pub(crate) fn remove_copy(folder: &Path) {
     drop(fs::remove_file(folder.join(COPY)));
@@ -98,7 +110,7 @@ fn replace(
     let mut writer = lock(writer)?;
     let start = Instant::now();
     apply(&copy, &writer.take_recorded()?)?;
-    writer.require_files_in(folder)?;
+    require_replaceable(&writer, folder)?;
     fs::rename(folder.join(COPY), folder.join(DATA)).map_err(StoreError::failed)?;
     // The journal must not start over before the name is durable.
     let synced = disk.sync_names().map_err(StoreError::failed);

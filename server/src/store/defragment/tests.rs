@@ -167,3 +167,16 @@ async fn unverified_stores_are_measured_on_demand() {
     }
     assert!(store.size().used >= 1_000_000);
 }
+
+/// The copy would replace the link, and so move the store off its volume.
+#[tokio::test]
+async fn a_linked_data_file_is_not_defragmented() {
+    let (folder, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let link = folder.path().join(DATA);
+    std::os::unix::fs::symlink(volume.path().join(DATA), &link).unwrap();
+    let store = open(folder.path());
+    let refused = store.defragment().await.unwrap_err();
+    assert!(format!("{refused:?}").contains("symbolic link"));
+    assert!(link.is_symlink());
+    assert!(store.write(put("key", "value")).await.is_ok());
+}
