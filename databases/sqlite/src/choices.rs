@@ -61,10 +61,10 @@ impl Choices {
         let path = file::beside(database, ENDING);
         let replace = || {
             if self.0.is_empty() {
-                return path
-                    .exists()
-                    .then(|| fs::remove_file(&path))
-                    .unwrap_or(Ok(()));
+                return match path.exists() {
+                    true => fs::remove_file(&path),
+                    false => Ok(()),
+                };
             }
             let next = file::beside(&path, ".new");
             // A crash may have left it.

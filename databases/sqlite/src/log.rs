@@ -1,21 +1,22 @@
 //! Reading the log: from rows to changes.
 
+mod shape;
+
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvwatch::{Change, PrevValue, Revision, Selector};
-use rusqlite::types::ValueRef;
-use rusqlite::{Connection, OptionalExtension as _, params};
+use parking_lot::{Mutex, MutexGuard};
+use rusqlite::{Connection, OptionalExtension as _};
 
-use crate::choices::{self, Choices};
-use crate::ends::{self, Ends, Span};
+pub(crate) use self::shape::Shape;
+use crate::choices::Choices;
+use crate::ends::{Ends, Span};
 use crate::file;
-use crate::key::{print_column, table_prefix};
 use crate::previous;
 use crate::retention;
-use crate::row::RowWriter;
-use crate::schema::Table;
 use crate::state::{self, BEGUN, FINISHED, GAP, log_for};
 use crate::triggers::{DELETE, INSERT, MOVE, SHAPE};
 
@@ -23,165 +24,6 @@ use crate::triggers::{DELETE, INSERT, MOVE, SHAPE};
 const START: usize = 3;
 /// With a rollback journal, commits wait for readers. A read therefore lets them in after so many rows or bytes.
 const PIECE: (u64, u64) = (4_096, 4 << 20);
-
-/// The columns of a table at some time. Log rows name theirs, so they stay readable after a migration.
-#[derive(Debug)]
-pub(crate) struct Shape {
-    /// What the keys of the table begin with.
-    prefix: Vec<u8>,
-    writer: RowWriter,
-    columns: usize,
-    keys: Vec<usize>,
-    has_rowid: bool,
-    narrowed: Option<Narrowed>,
-}
-
-/// The columns of a shape that are left after a later choice.
-#[derive(Debug)]
-struct Narrowed {
-    /// The last row of the log before that choice.
-    upto: i64,
-    writer: RowWriter,
-    columns: Vec<usize>,
-}
-
-impl Shape {
-    /// The number of the shape that this table has now, if it was stored.
-    pub(crate) fn find(connection: &Connection, table: &Table) -> rusqlite::Result<Option<i64>> {
-        let (columns, keys) = Self::as_json(table);
-        let sql =
-            "SELECT id FROM kvwatch_shapes WHERE (name, columns, keys, rowid) = (?1, ?2, ?3, ?4)";
-        let values = params![table.name, columns, keys, table.has_nullable_key()];
-        connection
-            .query_row(sql, values, |row| row.get(0))
-            .optional()
-    }
-
-    /// The number of the shape that this table has now. Stores it if it is new.
-    pub(crate) fn store(connection: &Connection, table: &Table) -> rusqlite::Result<i64> {
-        if let Some(id) = Self::find(connection, table)? {
-            return Ok(id);
-        }
-        let (columns, keys) = Self::as_json(table);
-        let sql = "INSERT INTO kvwatch_shapes(name, columns, keys, rowid) VALUES(?1, ?2, ?3, ?4)";
-        let values = params![table.name, columns, keys, table.has_nullable_key()];
-        connection.execute(sql, values)?;
-        Ok(connection.last_insert_rowid())
-    }
-
-    fn as_json(table: &Table) -> (String, String) {
-        let columns = serde_json::to_string(&table.column_names());
-        let keys = serde_json::to_string(&table.keys);
-        (
-            columns.expect("names have a JSON form"),
-            keys.expect("numbers have a JSON form"),
-        )
-    }
-
-    fn load(connection: &Connection, id: i64) -> rusqlite::Result<Self> {
-        let sql = "SELECT name, columns, keys, rowid FROM kvwatch_shapes WHERE id = ?1";
-        connection.query_row(sql, [id], |row| {
-            let (name, columns, keys): (String, String, String) =
-                (row.get(0)?, row.get(1)?, row.get(2)?);
-            let wrong = |error| {
-                let kind = rusqlite::types::Type::Text;
-                rusqlite::Error::FromSqlConversionFailure(1, kind, Box::new(error))
-            };
-            let columns: Vec<String> = serde_json::from_str(&columns).map_err(wrong)?;
-            let keys = serde_json::from_str(&keys).map_err(wrong)?;
-            let mut shape = Self::new(&name, &columns, keys, row.get(3)?);
-            if let Some((upto, chosen)) = Choices::load(connection)?.of(&name) {
-                shape.narrow(&columns, upto, chosen);
-            }
-            Ok(shape)
-        })
-    }
-
-    fn narrow(&mut self, names: &[String], upto: i64, chosen: &[String]) {
-        let is_left = |(nth, name): &(usize, String)| {
-            self.keys.contains(nth) || choices::contains(chosen, name)
-        };
-        let left = names.iter().cloned().enumerate().filter(is_left);
-        let (columns, names): (_, Vec<_>) = left.unzip();
-        self.narrowed = Some(Narrowed {
-            upto,
-            writer: RowWriter::new(&names),
-            columns,
-        });
-    }
-
-    fn new(table: &str, columns: &[String], keys: Vec<usize>, has_rowid: bool) -> Self {
-        Self {
-            prefix: table_prefix(table),
-            writer: RowWriter::new(columns),
-            columns: columns.len(),
-            keys,
-            has_rowid,
-            narrowed: None,
-        }
-    }
-
-    pub(crate) fn of(table: &Table) -> Self {
-        let columns = table.column_names();
-        Self::new(
-            &table.name,
-            &columns,
-            table.keys.clone(),
-            table.has_nullable_key(),
-        )
-    }
-
-    /// The number of columns that an image of a row has in the log.
-    fn width(&self) -> usize {
-        self.columns + usize::from(self.has_rowid)
-    }
-
-    /// The key and the value of the row whose image begins at this column.
-    pub(crate) fn read(
-        &self,
-        row: &rusqlite::Row<'_>,
-        start: usize,
-    ) -> rusqlite::Result<(Bytes, Bytes)> {
-        Ok((
-            self.read_key(row, start)?,
-            self.writer.write(|nth| row.get_ref(start + nth))?,
-        ))
-    }
-
-    /// The value of the image that begins at this column, in the log's row `seq`.
-    fn read_logged(
-        &self,
-        row: &rusqlite::Row<'_>,
-        start: usize,
-        seq: i64,
-    ) -> rusqlite::Result<Bytes> {
-        match self.narrowed.as_ref().filter(|it| seq <= it.upto) {
-            Some(left) => left
-                .writer
-                .write(|nth| row.get_ref(start + left.columns[nth])),
-            None => self.writer.write(|nth| row.get_ref(start + nth)),
-        }
-    }
-
-    fn read_key(&self, row: &rusqlite::Row<'_>, start: usize) -> rusqlite::Result<Bytes> {
-        let mut key = Vec::with_capacity(self.prefix.len() + 24);
-        key.extend_from_slice(&self.prefix);
-        let mut has_null = false;
-        for (nth, column) in self.keys.iter().enumerate() {
-            if nth > 0 {
-                key.push(b',');
-            }
-            let value = row.get_ref(start + column)?;
-            has_null |= value == ValueRef::Null;
-            print_column(value, &mut key);
-        }
-        if has_null && self.has_rowid {
-            key.push(b',');
-            print_column(row.get_ref(start + self.columns)?, &mut key);
-        }
-        Ok(key.into())
-    }
-}
 
 /// What one read of the log may take.
 pub(crate) struct Limits<'a> {
@@ -201,11 +43,18 @@ pub(crate) enum Read {
     Missing(i64),
 }
 
+/// The lock with which the long reads of a driver take turns, piece by piece.
+///
+/// SQLite lets a connection join the read lock of its process even while another process waits to commit, so
+/// overlapping pieces would never release the file.
+pub(crate) type Turns = Arc<Mutex<()>>;
+
 /// A connection that reads the log.
 #[derive(Debug)]
 pub(crate) struct LogReader {
     pub(crate) connection: Connection,
     pub(crate) ends: Ends,
+    turns: Turns,
     /// The version of the schema for which the next fields hold. A rebuilt log has others.
     schema: Option<i64>,
     select: String,
@@ -215,10 +64,11 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    pub(crate) fn new(connection: Connection, ends: Ends) -> Self {
+    pub(crate) fn new(connection: Connection, ends: Ends, turns: Turns) -> Self {
         Self {
             connection,
             ends,
+            turns,
             schema: None,
             select: String::new(),
             shapes: HashMap::new(),
@@ -247,13 +97,13 @@ impl LogReader {
             changes: Vec::new(),
         };
         let (mut transactions, mut upto, mut events, mut bytes) = (Vec::new(), span.after, 0, 0);
-        let mut piece = (0, 0);
+        let (mut piece, mut turn) = ((0, 0), None);
         for &end in &span.ends {
             let (fits, mut logged) = (end.abs_diff(upto) <= self.largest.0, 0);
             for seq in upto + 1..=end {
                 if piece.0 >= PIECE.0 || piece.1 >= PIECE.1 {
                     drop(rows);
-                    if !let_writers_in(&self.connection, span)? {
+                    if !let_writers_in(&self.connection, span, &self.turns, &mut turn)? {
                         return Ok(Read::Missing(end));
                     }
                     (rows, piece) = (select.query([seq - 1])?, (0, 0));
@@ -302,17 +152,26 @@ impl LogReader {
     }
 }
 
-/// Begins a new read transaction if the current one blocks writers. Returns `false` if a restore has replaced the
-/// rows of the span meanwhile.
-fn let_writers_in(log: &Connection, span: &Span) -> rusqlite::Result<bool> {
+/// Begins a new read transaction, in the next turn, if the current one blocks writers. Returns `false` if the rows of
+/// the span or the choices of columns have changed meanwhile, as after a restore.
+fn let_writers_in<'a>(
+    log: &Connection,
+    span: &Span,
+    turns: &'a Mutex<()>,
+    turn: &mut Option<MutexGuard<'a, ()>>,
+) -> rusqlite::Result<bool> {
     if file::has_wal(log) {
         return Ok(true);
     }
     let last = span.ends.last().copied().unwrap_or_default();
-    let mark = state::mark(log, last)?.unwrap_or_default();
+    let before = (state::mark(log, last)?, Choices::load(log)?);
     file::roll_back(log)?;
+    match turn {
+        Some(turn) => MutexGuard::bump(turn),
+        None => *turn = Some(turns.lock()),
+    }
     file::begin_read(log)?;
-    ends::is_in(log, (last, mark))
+    Ok(before == (state::mark(log, last)?, Choices::load(log)?))
 }
 
 /// The bytes that a change keeps in memory.
@@ -389,40 +248,112 @@ impl Decoder<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
     use std::sync::mpsc;
+
+    use rusqlite::backup::Backup;
+    use tempfile::TempDir;
 
     use super::*;
     use crate::Watched;
     use crate::ends::Begun;
 
+    const FILL: &str = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT 10000) \
+                        INSERT INTO t SELECT n FROM n";
+
+    /// A database whose first revision has 10,000 rows of `t`, and then one of `users`.
+    struct Backlog {
+        path: PathBuf,
+        turns: Turns,
+        _directory: TempDir,
+    }
+
+    impl Backlog {
+        fn new() -> Self {
+            let directory = tempfile::tempdir().unwrap();
+            let backlog = Self {
+                path: directory.path().join("app.db"),
+                turns: Turns::default(),
+                _directory: directory,
+            };
+            let schema = "CREATE TABLE t(id INTEGER PRIMARY KEY); CREATE TABLE users(id INTEGER PRIMARY KEY, pw)";
+            backlog.connect().execute_batch(schema).unwrap();
+            let watched = Watched::open(&backlog.path).unwrap().table("t").unwrap();
+            drop(watched.table("users").unwrap().spawn().unwrap());
+            let fill = format!("{FILL}; INSERT INTO users VALUES(1, 'hush')");
+            backlog.connect().execute_batch(&fill).unwrap();
+            backlog
+        }
+
+        fn connect(&self) -> Connection {
+            Connection::open(&self.path).unwrap()
+        }
+
+        /// Reads the first revision, and calls `between` after each piece but the last.
+        fn read(&self, between: impl FnMut() + Send + 'static) -> Read {
+            let ends = Ends::open(&self.path).unwrap();
+            let mut log =
+                LogReader::new(file::connect(&self.path).unwrap(), ends, self.turns.clone());
+            let Begun::At(position, _) = log.ends.begin(&log.connection, 1).unwrap() else {
+                panic!("the log is intact")
+            };
+            let span = log.ends.span(1, 10_001).unwrap();
+            let limits = Limits {
+                events: 1,
+                bytes: 1,
+                selector: None,
+                prev_values: false,
+            };
+            _ = log.connection.rollback_hook(Some(between));
+            let read = log.read(&span, position.floor, &limits);
+            _ = log.connection.rollback_hook(None::<fn()>);
+            read.unwrap()
+        }
+    }
+
+    fn copy(from: &Connection, to: &mut Connection) {
+        Backup::new(from, to).unwrap().step(-1).unwrap();
+    }
+
     #[test]
     fn a_long_read_lets_writers_commit() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("app.db");
-        let writer = Connection::open(&path).unwrap();
-        writer
-            .execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY)")
-            .unwrap();
-        drop(Watched::open(&path).unwrap().table("t").unwrap().spawn());
-        let fill = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT 10000) \
-                    INSERT INTO t SELECT n FROM n";
-        writer.execute_batch(fill).unwrap();
-        let mut log = LogReader::new(file::connect(&path).unwrap(), Ends::open(&path).unwrap());
-        let Begun::At(position, span) = log.ends.begin(&log.connection, 1).unwrap() else {
-            panic!("the log is intact")
-        };
-        let (committed, commits) = mpsc::channel();
+        let backlog = Backlog::new();
+        let (writer, (committed, commits)) = (backlog.connect(), mpsc::channel());
         let commit = move || _ = committed.send(writer.execute("INSERT INTO t VALUES(NULL)", []));
-        _ = log.connection.rollback_hook(Some(commit));
-        let limits = Limits {
-            events: 1,
-            bytes: 1,
-            selector: None,
-            prev_values: false,
-        };
-        let read = log.read(&span, position.floor, &limits);
-        _ = log.connection.rollback_hook(None::<fn()>);
-        assert!(matches!(read, Ok(Read::Changes(all, 10_000)) if all[0].1.len() == 10_000));
+        let read = backlog.read(commit);
+        assert!(matches!(read, Read::Changes(all, 10_001) if all[0].1.len() == 10_001));
         assert_eq!(Vec::from_iter(commits.try_iter()), [Ok(1), Ok(1)]);
+    }
+
+    #[test]
+    fn later_pieces_keep_other_long_reads_waiting() {
+        let backlog = Backlog::new();
+        let (turns, (ended, pieces)) = (backlog.turns.clone(), mpsc::channel());
+        backlog.read(move || _ = ended.send(turns.is_locked()));
+        assert_eq!(Vec::from_iter(pieces.try_iter()), [false, true]);
+        assert!(!backlog.turns.is_locked());
+    }
+
+    #[test]
+    fn a_restore_between_pieces_reveals_no_column() {
+        let backlog = Backlog::new();
+        let (mut writer, mut backup) = (backlog.connect(), Connection::open_in_memory().unwrap());
+        copy(&writer, &mut backup);
+        let chosen = Watched::open(&backlog.path).unwrap();
+        drop(chosen.table_columns("users", &[]).unwrap().spawn().unwrap());
+        if let Read::Changes(all, _) = backlog.read(move || copy(&backup, &mut writer)) {
+            assert_eq!(all[0].1[10_000].value().unwrap(), r#"{"id":1}"#);
+        }
+    }
+
+    #[test]
+    fn a_restore_between_pieces_mixes_no_logs() {
+        let (backlog, other) = (Backlog::new(), Backlog::new());
+        let (mut writer, backup) = (backlog.connect(), other.connect());
+        // After a limit was lowered, writers remove the rows below the floor bit by bit.
+        let trim = "DELETE FROM t WHERE id < 9; UPDATE kvwatch_state SET value = 10005 WHERE name = 'floor'";
+        backup.execute_batch(trim).unwrap();
+        let read = backlog.read(move || copy(&backup, &mut writer));
+        assert!(matches!(read, Read::Missing(10_001)));
     }
 }

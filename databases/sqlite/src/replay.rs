@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::ends::{self, Ends};
 use crate::error::{Doing as _, Error};
 use crate::file;
-use crate::log::{Limits, LogReader, Read};
+use crate::log::{Limits, LogReader, Read, Turns};
 use crate::state::Position;
 
 /// Connections that are kept for the next reads.
@@ -22,6 +22,7 @@ pub(crate) struct LogReplay {
     idle: Arc<Mutex<Option<Vec<LogReader>>>>,
     /// The last published revision, and the mark of its row. A log without that row was restored.
     published: Arc<Mutex<(i64, i64)>>,
+    pub(crate) turns: Turns,
 }
 
 impl LogReplay {
@@ -32,6 +33,7 @@ impl LogReplay {
             path,
             idle,
             published,
+            turns: Turns::default(),
         }
     }
 
@@ -57,6 +59,7 @@ impl LogReplay {
             None => LogReader::new(
                 file::connect(&self.path)?,
                 Ends::open(&self.path).doing(doing)?,
+                self.turns.clone(),
             ),
         };
         // An error drops the connection, and with it the transaction.

@@ -89,7 +89,8 @@ pub(crate) fn start(
         ends.lower_floor(position.floor).doing(doing)?;
     }
     let repairer = Repairer::new(repair_delay, settings, &hub);
-    let (log, mark) = (LogReader::new(connection, ends), mark.unwrap_or_default());
+    let log = LogReader::new(connection, ends, replay.turns.clone());
+    let mark = mark.unwrap_or_default();
     let follower = Follower::new(log, replay, publisher, repairer, place, mark);
     Ok((follower, followers, hub))
 }

@@ -1,0 +1,173 @@
+//! The columns with which a row was logged, and its key and value.
+
+use bytes::Bytes;
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, OptionalExtension as _, params};
+
+use crate::choices::{self, Choices};
+use crate::key::{print_column, table_prefix};
+use crate::row::RowWriter;
+use crate::schema::Table;
+
+/// The columns of a table at some time. Log rows name theirs, so they stay readable after a migration.
+#[derive(Debug)]
+pub(crate) struct Shape {
+    /// What the keys of the table begin with.
+    prefix: Vec<u8>,
+    writer: RowWriter,
+    columns: usize,
+    keys: Vec<usize>,
+    has_rowid: bool,
+    narrowed: Option<Narrowed>,
+}
+
+/// The columns of a shape that are left after a later choice.
+#[derive(Debug)]
+struct Narrowed {
+    /// The last row of the log before that choice.
+    upto: i64,
+    writer: RowWriter,
+    columns: Vec<usize>,
+}
+
+impl Shape {
+    /// The number of the shape that this table has now, if it was stored.
+    pub(crate) fn find(connection: &Connection, table: &Table) -> rusqlite::Result<Option<i64>> {
+        let (columns, keys) = Self::as_json(table);
+        let sql =
+            "SELECT id FROM kvwatch_shapes WHERE (name, columns, keys, rowid) = (?1, ?2, ?3, ?4)";
+        let values = params![table.name, columns, keys, table.has_nullable_key()];
+        connection
+            .query_row(sql, values, |row| row.get(0))
+            .optional()
+    }
+
+    /// The number of the shape that this table has now. Stores it if it is new.
+    pub(crate) fn store(connection: &Connection, table: &Table) -> rusqlite::Result<i64> {
+        if let Some(id) = Self::find(connection, table)? {
+            return Ok(id);
+        }
+        let (columns, keys) = Self::as_json(table);
+        let sql = "INSERT INTO kvwatch_shapes(name, columns, keys, rowid) VALUES(?1, ?2, ?3, ?4)";
+        let values = params![table.name, columns, keys, table.has_nullable_key()];
+        connection.execute(sql, values)?;
+        Ok(connection.last_insert_rowid())
+    }
+
+    fn as_json(table: &Table) -> (String, String) {
+        let columns = serde_json::to_string(&table.column_names());
+        let keys = serde_json::to_string(&table.keys);
+        (
+            columns.expect("names have a JSON form"),
+            keys.expect("numbers have a JSON form"),
+        )
+    }
+
+    pub(super) fn load(connection: &Connection, id: i64) -> rusqlite::Result<Self> {
+        let sql = "SELECT name, columns, keys, rowid FROM kvwatch_shapes WHERE id = ?1";
+        connection.query_row(sql, [id], |row| {
+            let (name, columns, keys): (String, String, String) =
+                (row.get(0)?, row.get(1)?, row.get(2)?);
+            let wrong = |error| {
+                let kind = rusqlite::types::Type::Text;
+                rusqlite::Error::FromSqlConversionFailure(1, kind, Box::new(error))
+            };
+            let columns: Vec<String> = serde_json::from_str(&columns).map_err(wrong)?;
+            let keys = serde_json::from_str(&keys).map_err(wrong)?;
+            let mut shape = Self::new(&name, &columns, keys, row.get(3)?);
+            if let Some((upto, chosen)) = Choices::load(connection)?.of(&name) {
+                shape.narrow(&columns, upto, chosen);
+            }
+            Ok(shape)
+        })
+    }
+
+    fn narrow(&mut self, names: &[String], upto: i64, chosen: &[String]) {
+        let is_left = |(nth, name): &(usize, String)| {
+            self.keys.contains(nth) || choices::contains(chosen, name)
+        };
+        let left = names.iter().cloned().enumerate().filter(is_left);
+        let (columns, names): (_, Vec<_>) = left.unzip();
+        self.narrowed = Some(Narrowed {
+            upto,
+            writer: RowWriter::new(&names),
+            columns,
+        });
+    }
+
+    fn new(table: &str, columns: &[String], keys: Vec<usize>, has_rowid: bool) -> Self {
+        Self {
+            prefix: table_prefix(table),
+            writer: RowWriter::new(columns),
+            columns: columns.len(),
+            keys,
+            has_rowid,
+            narrowed: None,
+        }
+    }
+
+    pub(crate) fn of(table: &Table) -> Self {
+        let columns = table.column_names();
+        Self::new(
+            &table.name,
+            &columns,
+            table.keys.clone(),
+            table.has_nullable_key(),
+        )
+    }
+
+    /// The number of columns that an image of a row has in the log.
+    pub(super) fn width(&self) -> usize {
+        self.columns + usize::from(self.has_rowid)
+    }
+
+    /// The key and the value of the row whose image begins at this column.
+    pub(crate) fn read(
+        &self,
+        row: &rusqlite::Row<'_>,
+        start: usize,
+    ) -> rusqlite::Result<(Bytes, Bytes)> {
+        Ok((
+            self.read_key(row, start)?,
+            self.writer.write(|nth| row.get_ref(start + nth))?,
+        ))
+    }
+
+    /// The value of the image that begins at this column, in the log's row `seq`.
+    pub(super) fn read_logged(
+        &self,
+        row: &rusqlite::Row<'_>,
+        start: usize,
+        seq: i64,
+    ) -> rusqlite::Result<Bytes> {
+        match self.narrowed.as_ref().filter(|it| seq <= it.upto) {
+            Some(left) => left
+                .writer
+                .write(|nth| row.get_ref(start + left.columns[nth])),
+            None => self.writer.write(|nth| row.get_ref(start + nth)),
+        }
+    }
+
+    pub(super) fn read_key(
+        &self,
+        row: &rusqlite::Row<'_>,
+        start: usize,
+    ) -> rusqlite::Result<Bytes> {
+        let mut key = Vec::with_capacity(self.prefix.len() + 24);
+        key.extend_from_slice(&self.prefix);
+        let mut has_null = false;
+        for (nth, column) in self.keys.iter().enumerate() {
+            if nth > 0 {
+                key.push(b',');
+            }
+            let value = row.get_ref(start + column)?;
+            has_null |= value == ValueRef::Null;
+            print_column(value, &mut key);
+        }
+        if has_null && self.has_rowid {
+            key.push(b',');
+            print_column(row.get_ref(start + self.columns)?, &mut key);
+        }
+        Ok(key.into())
+    }
+}
