@@ -14,6 +14,11 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// The pause before a locked database is tried again. SQLite's own pauses grow to 100 ms, and a busy writer
 /// leaves the lock free for less.
 const RETRY: Duration = Duration::from_micros(100);
+/// With a rollback journal, a write waits this long for a moment without readers, and checks in this interval. Each
+/// check locks the database for microseconds.
+const FOR_READERS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(20));
+/// How long a commit then waits for readers. It keeps new ones out meanwhile, and they must not time out.
+const FOR_COMMIT: Duration = Duration::from_secs(1);
 /// The ending of the file that followers lock.
 pub(crate) const FOLLOWERS: &str = "-kvwatch";
 
@@ -81,9 +86,25 @@ pub(crate) fn in_transaction<T>(
     connection: &Connection,
     run: impl FnOnce(&Connection) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let begin = || connection.execute_batch("BEGIN IMMEDIATE");
-    retry(connection, PATIENCE, begin).doing("write to the database")?;
-    commit_after(connection, run)
+    let doing = "write to the database";
+    begin_write(connection).doing(doing)?;
+    wait_for_locks(connection, FOR_COMMIT).doing(doing)?;
+    let result = commit_after(connection, run);
+    wait_for_locks(connection, PATIENCE).doing(doing)?;
+    result
+}
+
+/// Takes the write lock. With a rollback journal it first tries to find the database unused.
+fn begin_write(connection: &Connection) -> rusqlite::Result<()> {
+    let begin = |sql, patience| retry(connection, patience, || connection.execute_batch(sql));
+    let (start, (longest, interval)) = (Instant::now(), FOR_READERS);
+    while !has_wal(connection) && start.elapsed() < longest {
+        match begin("BEGIN EXCLUSIVE", Duration::ZERO) {
+            Err(error) if is_locked(&error) => thread::sleep(interval),
+            begun => return begun,
+        }
+    }
+    begin("BEGIN IMMEDIATE", PATIENCE.saturating_sub(start.elapsed()))
 }
 
 /// Runs this in the transaction that the caller has begun, and commits it. An error rolls it back.

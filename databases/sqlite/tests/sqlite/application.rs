@@ -13,6 +13,30 @@ const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t V
 const UPDATE: &str = "UPDATE t SET v = v + 1";
 
 #[test]
+fn a_waiting_start_keeps_no_reader_out() {
+    let database = Database::new(SCHEMA);
+    let (report, reader) = (
+        database.connect(),
+        Connection::open(&database.path).unwrap(),
+    );
+    report
+        .pragma_update(None, "journal_mode", "DELETE")
+        .unwrap();
+    report.execute_batch("BEGIN; SELECT * FROM t").unwrap();
+    let watched = database.open().table("t").unwrap();
+    let start = thread::spawn(|| watched.spawn().map(drop));
+    // A start opens this file just before it asks for the lock.
+    let ends = database.path.with_extension("db-kvwatch-ends");
+    eventually("the start has begun", || ends.exists());
+    for _ in 0..20 {
+        thread::sleep(Duration::from_millis(10));
+        assert_eq!(number(&reader, "SELECT count(*) FROM t"), 1);
+    }
+    report.execute_batch("COMMIT").unwrap();
+    start.join().unwrap().unwrap();
+}
+
+#[test]
 fn followers_and_acknowledgements_never_write() {
     let database = Database::new(SCHEMA);
     let watched = database.open().table("t").unwrap();
