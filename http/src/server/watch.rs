@@ -29,6 +29,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a client tries to get hold of the oldest events, before it starts with the newest.
 const RESUME_ATTEMPTS: usize = 3;
 
+/// A client that wants states gets one instead of more revisions than this from the store's log. Each client would read
+/// the log by itself, on a thread that serves the others.
+const LONGEST_REPLAY: u64 = 10_000;
+
 pub(super) type Source = Box<dyn Fn() -> (Hub, Option<Mirror>) + Send + Sync>;
 pub(super) type Authorize =
     Box<dyn Fn(Parts) -> BoxFuture<'static, Result<Grant, StatusCode>> + Send + Sync>;
@@ -210,6 +214,9 @@ fn start(hub: &Hub, keys: &Selector, query: &Query) -> Result<(Watcher, Start), 
     let (mut next, mut start) = (after, Start::Resumed);
     for _ in 0..RESUME_ATTEMPTS {
         match hub.watch_with(keys, from_now.clone().after(next)) {
+            Ok(_) if query.state && in_log(hub, next) > LONGEST_REPLAY => {
+                start = Start::Compacted(after.revision);
+            }
             Ok(watcher) => return Ok((watcher, start)),
             Err(WatchError::Compacted { oldest, .. }) => {
                 start = Start::Compacted(after.revision);
@@ -225,4 +232,9 @@ fn start(hub: &Hub, keys: &Selector, query: &Query) -> Result<(Watcher, Start), 
         break;
     }
     Ok((hub.watch_with(keys, from_now)?, start))
+}
+
+/// The number of revisions after a bookmark that only the store's log has.
+fn in_log(hub: &Hub, after: Bookmark) -> u64 {
+    (hub.stats().history.oldest - 1).saturating_sub(after.revision)
 }

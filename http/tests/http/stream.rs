@@ -3,7 +3,9 @@
 use std::convert::Infallible;
 
 use kvwatch::mirror::Snapshot;
-use kvwatch::{Builder, Change, Mirror, PrevValue};
+use kvwatch::{
+    Builder, Change, Mirror, PrevValue, Replay, ReplayError, ReplayRequest, Replayed, Revision,
+};
 use kvwatch_http::Feed;
 use serde_json::json;
 
@@ -12,6 +14,34 @@ use crate::server::{Events, HANG, SOON, Store, get};
 fn forgetful() -> Store {
     let builder = Builder::new().epoch(1).history_events(1).queue_capacity(1);
     Store::start(builder, Snapshot::at(0))
+}
+
+/// A log that has every revision, and no change.
+struct EmptyLog;
+
+impl Replay for EmptyLog {
+    fn oldest(&self) -> Revision {
+        1
+    }
+
+    fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+        let (transactions, upto) = (Vec::new(), request.to);
+        Ok(Replayed { transactions, upto })
+    }
+}
+
+#[tokio::test]
+async fn a_state_replaces_a_long_replay() {
+    let builder = Builder::new().epoch(1).replay(EmptyLog);
+    let store = Store::start(builder, Snapshot::at(20_000));
+    let router = store.feed().heartbeat(SOON).public();
+    for (query, hello) in [
+        ("after=1-5&state=true", "hello"),
+        ("after=1-19000&state=true", "hello#1-19000"),
+        ("after=1-5", "hello#1-5"),
+    ] {
+        Events::open(&router, query).await.expect(&[hello]).await;
+    }
 }
 
 #[tokio::test]
