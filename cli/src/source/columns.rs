@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use kvwatch_sqlite::status::choices_file;
+
 use crate::database::Database;
 use crate::error::Error;
 use crate::terminal::quote;
@@ -18,8 +20,7 @@ type Version = (Option<SystemTime>, u64, u64);
 
 impl Stamp {
     pub(super) fn of(database: &Path) -> Self {
-        let mut path = database.canonicalize().unwrap_or(database.into());
-        path.as_mut_os_string().push("-kvwatch-columns");
+        let path = choices_file(database);
         let version = version(&path);
         Self { path, version }
     }

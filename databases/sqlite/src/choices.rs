@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
@@ -41,7 +41,7 @@ impl Choices {
 
     /// Reads the copy beside a database.
     pub(crate) fn beside(database: &Path) -> Result<Self, Error> {
-        let path = file::beside(&database.canonicalize().unwrap_or(database.into()), ENDING);
+        let path = file_of(database);
         let read = match fs::read(&path) {
             Ok(json) => serde_json::from_slice(&json).map_err(|_| io::Error::other(DAMAGED)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
@@ -58,7 +58,7 @@ impl Choices {
 
     /// Replaces the copy, or removes it if there is no choice.
     pub(crate) fn store_beside(&self, database: &Path) -> Result<(), Error> {
-        let path = file::beside(database, ENDING);
+        let path = file_of(database);
         let replace = || {
             if self.0.is_empty() {
                 return match path.exists() {
@@ -94,6 +94,11 @@ impl Choices {
         let (_, upto, columns) = self.get(table)?;
         Some((*upto, columns))
     }
+}
+
+/// Where the copy of a database's choices is.
+pub(crate) fn file_of(database: &Path) -> PathBuf {
+    file::beside(&database.canonicalize().unwrap_or(database.into()), ENDING)
 }
 
 pub(crate) fn contains(columns: &[String], column: &str) -> bool {

@@ -1,10 +1,10 @@
 //! What a database has of this crate, for the `kvwatch` command. It is no part of the public API.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
-use crate::choices::Choices;
+use crate::choices::{self, Choices};
 use crate::error::{Doing as _, Error};
 use crate::schema::query;
 use crate::settings::Settings;
@@ -28,16 +28,10 @@ pub struct Status {
     pub log_rows: Option<u64>,
 }
 
-/// The choices of columns at one time. Reading them takes no lock.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ChoicesStamp(Option<Choices>);
-
-impl ChoicesStamp {
-    /// Reads them beside a database.
-    #[must_use]
-    pub fn read(path: &Path) -> Self {
-        Self(Choices::beside(path).ok())
-    }
+/// The file that each new choice of columns replaces.
+#[must_use]
+pub fn choices_file(database: &Path) -> PathBuf {
+    choices::file_of(database)
 }
 
 /// A table whose changes are to be logged.
