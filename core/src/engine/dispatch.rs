@@ -238,8 +238,8 @@ impl Engine {
     /// Takes one step under the dispatch lock. The caller runs `deferred`.
     pub(crate) fn locked_step(&self, deferred: &mut Deferred) -> StepOutcome {
         loop {
-            let guard = FailOnPanic(self);
-            let outcome = self.step(&mut self.dispatch.lock(), deferred);
+            let guard = FailOnPanic(self, deferred);
+            let outcome = self.step(&mut self.dispatch.lock(), guard.1);
             mem::forget(guard);
             if outcome != StepOutcome::Idle || !self.wait_for_claimed() {
                 return outcome;
@@ -249,11 +249,11 @@ impl Engine {
 
     /// Takes one step if the dispatch lock is free; `None` if another thread dispatches.
     pub(crate) fn try_step(&self, deferred: &mut Deferred) -> Option<StepOutcome> {
-        let guard = FailOnPanic(self);
+        let guard = FailOnPanic(self, deferred);
         let outcome = self
             .dispatch
             .try_lock()
-            .map(|mut state| self.step(&mut state, deferred));
+            .map(|mut state| self.step(&mut state, guard.1));
         mem::forget(guard);
         outcome
     }
@@ -315,11 +315,11 @@ impl Engine {
     pub(crate) fn finish(&self, reason: EndReason) {
         let mut deferred = Deferred::default();
         loop {
-            let guard = FailOnPanic(self);
+            let guard = FailOnPanic(self, &mut deferred);
             let mut state = self.dispatch.lock();
-            let more = self.step(&mut state, &mut deferred) != StepOutcome::Idle;
+            let more = self.step(&mut state, guard.1) != StepOutcome::Idle;
             if !more && (reason != EndReason::SourceReset || self.config.replay.is_idle()) {
-                self.end(&state, reason, &mut deferred);
+                self.end(&state, reason, guard.1);
             }
             drop(state);
             mem::forget(guard);
@@ -342,12 +342,14 @@ impl Engine {
 
 /// Dropped only by a panic while dispatching, after every other guard: a bug of ours must not
 /// leave a thread waiting for ever.
-struct FailOnPanic<'a>(&'a Engine);
+struct FailOnPanic<'a>(&'a Engine, &'a mut Deferred);
 
 impl Drop for FailOnPanic<'_> {
     fn drop(&mut self) {
         tracing::error!("dispatching panicked; every watcher ends");
         self.0.fail();
+        // The step took these waiters out of their queues, and its `Deferred` may outlive the panic.
+        self.1.wakes.wake_all();
     }
 }
 
@@ -394,6 +396,24 @@ mod tests {
         drop(publisher);
         assert!(woken.0.load(Ordering::SeqCst));
         assert!(hub.engine.poll_dispatcher(&cx).is_ready());
+    }
+
+    /// A publisher that the store keeps under a lock outlives a panic.
+    #[test]
+    fn panic_in_a_publish_wakes_waiting_tasks() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let mut watcher = hub.watch("k").unwrap();
+        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let waker = Waker::from(Arc::clone(&woken));
+        let mut cx = Context::from_waker(&waker);
+        assert!(watcher.poll_recv(&mut cx).is_pending());
+        FAULT.set(true);
+        let publish = AssertUnwindSafe(|| drop(publisher.publish(Change::put("k", "1"))));
+        assert!(catch_unwind(publish).is_err());
+        FAULT.set(false);
+        assert!(woken.0.load(Ordering::SeqCst));
+        assert_eq!(watcher.recv().unwrap().revision(), 1);
+        assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
     }
 
     #[test]
