@@ -65,11 +65,11 @@ impl Dispatcher {
     /// Dropping the future, polled or not, drops the dispatcher. If the publisher still exists, every
     /// watcher then ends with [`EndReason::Failed`](crate::EndReason::Failed).
     ///
-    /// A publish may leave events for this task to dispatch, so other tasks on the same thread must
-    /// await events instead of blocking in a receive.
+    /// A publish may leave events for this task to dispatch, so other tasks of the same runtime must
+    /// await events instead of blocking in a receive, and yield between two calls of `try_publish`.
     ///
     /// If [`inline_dispatch`](crate::Builder::inline_dispatch) is off, only this task frees capacity in
-    /// the ingress. Other tasks on the same thread must then publish with the async methods, such as
+    /// the ingress. Other tasks of the same runtime must then publish with the async methods, such as
     /// [`publish_async`](crate::Publisher::publish_async).
     ///
     /// ```
