@@ -135,7 +135,10 @@ impl Server {
             let mirrored = tokio::select! {
                 mirrored = source.mirror(Retry::Always) => mirrored,
                 // The mirror would retry a refused read for ever.
-                () = source.outdated() => continue,
+                outdated = source.outdated() => {
+                    outdated?;
+                    continue;
+                }
             };
             match mirrored {
                 Err(Error::Unavailable(_)) => {}
@@ -182,7 +185,8 @@ impl Server {
             tokio::select! {
                 never = monitor => match never {},
                 () = mirrored.ended() => {}
-                () = source.outdated() => source.close(),
+                // The next source meets a lasting error again.
+                _ = source.outdated() => source.close(),
             }
         }
     }

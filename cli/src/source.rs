@@ -55,7 +55,7 @@ enum Driver {
     Log(kvwatch_sqlite::Driver),
     ReadOnly(ReadOnlyDriver),
     Etcd(etcd::Driver),
-    Http(kvwatch_http::Client),
+    Http(http::Upstream),
 }
 
 impl Source {
@@ -96,16 +96,20 @@ impl Source {
     /// It stays true when the cause passes, because the caller may already wait for the next source.
     pub(crate) fn is_outdated(&self) -> bool {
         let is_outdated = match &self.driver {
-            Driver::Http(client) => client.error().is_some_and(|it| http::is_forbidden(&it)),
+            Driver::Http(upstream) => upstream.is_refused(),
             _ => self.choices.as_ref().is_some_and(Stamp::has_changed),
         };
         self.was_outdated.fetch_or(is_outdated, Ordering::Relaxed) || is_outdated
     }
 
-    /// Waits until the source must be opened again, although its hub has not ended.
-    pub(crate) async fn outdated(&self) {
+    /// Waits until the source must be opened again, although its hub has not ended. Fails if that would not help.
+    pub(crate) async fn outdated(&self) -> Result<(), Error> {
         while !self.is_outdated() {
             tokio::time::sleep(RETRY).await;
+        }
+        match &self.driver {
+            Driver::Http(upstream) => upstream.check_state(),
+            _ => Ok(()),
         }
     }
 
@@ -113,7 +117,7 @@ impl Source {
     pub(crate) fn close(&self) {
         match &self.driver {
             Driver::Log(driver) => drop(driver.shutdown(Duration::ZERO)),
-            Driver::Http(client) => client.close(),
+            Driver::Http(upstream) => upstream.client.close(),
             // These end by themselves.
             Driver::ReadOnly(_) | Driver::Etcd(_) => {}
         }
@@ -165,7 +169,7 @@ impl Source {
             Driver::Etcd(driver) => {
                 Mirrored::load(hub, keys, driver.handle.snapshot(), retry).await
             }
-            Driver::Http(client) => Mirrored::load(hub, keys, client.reader(), retry).await,
+            Driver::Http(upstream) => Mirrored::load(hub, keys, upstream.reader(), retry).await,
         }
     }
 
@@ -178,7 +182,7 @@ impl Source {
                 SourceState::Away { error, .. } => Some(format!("etcd is unreachable: {error}")),
                 _ => None,
             },
-            Driver::Http(client) => client.error().map(|error| error.to_string()),
+            Driver::Http(upstream) => upstream.client.error().map(|error| error.to_string()),
         }
     }
 }

@@ -82,7 +82,10 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
             biased;
             end = tail.follow(&source) => end?,
             // Columns that were left out come with a lag, at their place in the output.
-            () = source.outdated(), if source.is_remote() => Break::Reopen,
+            outdated = source.outdated(), if source.is_remote() => {
+                outdated?;
+                Break::Reopen
+            }
         };
         if let Break::Reopen = end {
             drop(source);

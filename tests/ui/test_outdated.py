@@ -13,7 +13,7 @@ from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port
 
 
 class OutdatedTest(CommandTest):
-    def mock(self, answer):
+    def mock(self, answer, stays_open=lambda: False):
         """Starts a server that asks `answer` for the status and the body of each request. Returns its URL."""
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -24,6 +24,9 @@ class OutdatedTest(CommandTest):
                 self.send_header("content-type", "text/event-stream")
                 self.end_headers()
                 self.wfile.write(body.encode())
+                if stays_open() and status == 200 and "event: reset" not in body:
+                    with contextlib.suppress(ConnectionError):
+                        self.rfile.read()
 
             do_POST = do_GET
 
@@ -112,3 +115,40 @@ class OutdatedTest(CommandTest):
         self.assertEqual([tail.json("type") for _ in range(2)], [("start",), ("reset",)])
         tail.terminate()
         self.assertIn("other keys", self.kvwatch("tail", wide, *position, status=1))
+
+    def test_tail_ends_when_a_later_state_is_refused(self):
+        hello, position = self.opening()[0], ["--position", self.directory / "position"]
+        url = self.mock(lambda query: (400, "no_state") if "state=true" in query else (200, hello), stays_open=lambda: True)
+        self.tail(url, "--table", "settings", *position).terminate()
+        position[1].write_text(position[1].read_text().replace("{", '{"torn":true,'))
+        self.assertIn("status 400", self.kvwatch("tail", url, "--table", "settings", "--state", *position, status=1))
+
+    def test_a_relay_ends_when_only_states_are_refused(self):
+        (hello, state), listens, was_reset = self.opening(), threading.Event(), threading.Event()
+
+        def answer(query):
+            if "state=true" in query:
+                return (400, "no_state") if listens.is_set() else (200, state)
+            if listens.is_set() and not was_reset.is_set():
+                was_reset.set()
+                return 200, hello + 'event: reset\nid:\ndata: {"reason":"other_epoch"}\n\n'
+            return 200, hello
+
+        relay = self.serve(self.mock(answer, stays_open=was_reset.is_set), "--table", "settings")
+        listens.set()
+        self.assertEqual(relay.wait(), 1)
+
+    def test_a_forbidden_state_renews_the_stream(self):
+        (hello, state), streams = self.opening(), []
+
+        def answer(query):
+            if "state=true" in query:
+                return (200, state) if len(streams) > 2 else (403, "")
+            streams.append(query)
+            return 200, hello
+
+        url, position = self.mock(answer, stays_open=lambda: True), ["--position", self.directory / "position"]
+        self.tail(url, *position).terminate()
+        position[1].write_text(position[1].read_text().replace("{", '{"torn":true,'))
+        tail = self.tail(url, "--state", *position)
+        self.assertEqual([tail.json("type") for _ in range(3)], [("start",), ("reset",), ("ready",)])

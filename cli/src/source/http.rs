@@ -1,14 +1,50 @@
 //! Another kvwatch server as a source.
 
 use std::env;
+use std::sync::{Arc, OnceLock};
 
 use kvwatch::Selector;
-use kvwatch_http::{ClientError, HttpSource};
+use kvwatch::mirror::{SnapshotReader, read_async};
+use kvwatch_http::{Client, ClientError, HttpSource};
 use kvwatch_sqlite::table;
 
 use super::{Driver, Source, Start};
 use crate::args::Keys;
 use crate::error::Error;
+
+pub(super) struct Upstream {
+    pub(super) client: Client,
+    /// The first refusal of a state. The stream of changes may outlast it, and a mirror would retry for ever.
+    refusal: Arc<OnceLock<ClientError>>,
+}
+
+impl Upstream {
+    pub(super) fn reader(&self) -> impl SnapshotReader<Error = ClientError> + Send + use<> {
+        let (reader, refusal) = (self.client.reader(), Arc::clone(&self.refusal));
+        read_async(move |request| {
+            let (mut reader, refusal) = (reader.clone(), Arc::clone(&refusal));
+            async move {
+                reader.read(request).await.inspect_err(|error| {
+                    if is_forbidden(error) {
+                        refusal.get_or_init(|| error.clone());
+                    }
+                })
+            }
+        })
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.refusal.get().is_some() || self.client.error().is_some_and(|it| is_forbidden(&it))
+    }
+
+    /// Fails if the server sends the changes of the keys, but does not keep their state. No new connection helps then.
+    pub(super) fn check_state(&self) -> Result<(), Error> {
+        match (self.refusal.get(), self.client.error()) {
+            (Some(error @ ClientError::Refused { status: 400, .. }), None) => Err(explain(error)),
+            _ => Ok(()),
+        }
+    }
+}
 
 pub(super) async fn open(
     scheme: &str,
@@ -36,12 +72,15 @@ pub(super) async fn open(
         has_rows: !keys.tables.is_empty() && keys.prefixes.is_empty(),
         choices: None,
         was_outdated: false.into(),
-        driver: Driver::Http(client),
+        driver: Driver::Http(Upstream {
+            client,
+            refusal: Arc::default(),
+        }),
     })
 }
 
 /// Whether the server refuses the token or the keys. A relay answers with 400 for keys that it does not follow.
-pub(super) fn is_forbidden(error: &ClientError) -> bool {
+fn is_forbidden(error: &ClientError) -> bool {
     matches!(
         error,
         ClientError::Refused {
