@@ -96,8 +96,8 @@ impl Changes {
 /// What happens to a file until its writes are released.
 struct Staging {
     changes: Changes,
-    /// Whether the file was written, cut or synced.
-    is_touched: bool,
+    /// Whether the file was written or cut.
+    is_changed: bool,
     /// What to repeat on the file, in order. `None` if that never happens.
     accesses: Option<Vec<Access>>,
 }
@@ -110,7 +110,6 @@ enum Access {
 
 impl Staging {
     fn note(&mut self, access: impl FnOnce() -> Access) {
-        self.is_touched = true;
         if let Some(accesses) = &mut self.accesses {
             accesses.push(access());
         }
@@ -143,7 +142,7 @@ impl Staged {
     fn with_accesses(file: impl StorageBackend, accesses: Option<Vec<Access>>) -> io::Result<Self> {
         let staging = Staging {
             changes: Changes::none(&file)?,
-            is_touched: false,
+            is_changed: false,
             accesses,
         };
         Ok(Self(Arc::new(StagedFile {
@@ -207,6 +206,7 @@ impl StorageBackend for Staged {
         let Some(mut staging) = self.staging() else {
             return self.0.file.set_len(length);
         };
+        staging.is_changed = true;
         staging.changes.set_length(length);
         staging.note(|| Access::SetLength(length));
         Ok(())
@@ -224,6 +224,7 @@ impl StorageBackend for Staged {
         let Some(mut staging) = self.staging() else {
             return self.0.file.write(offset, data);
         };
+        staging.is_changed = true;
         staging.changes.write(&*self.0.file, offset, data)?;
         staging.note(|| Access::Write(offset, data.to_vec()));
         Ok(())
@@ -237,7 +238,7 @@ impl StorageBackend for Staged {
         let is_locked = self.0.file.try_lock_range(start, end)?;
         if is_locked
             && let Some(mut staging) = self.staging()
-            && !staging.is_touched
+            && !staging.is_changed
         {
             // Until now another process could change the length.
             staging.changes = Changes::none(&*self.0.file)?;

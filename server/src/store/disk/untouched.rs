@@ -5,6 +5,7 @@ use std::path::Path;
 
 use redb5::backends::InMemoryBackend;
 
+use super::held::HeldFiles;
 use super::staged::Staged;
 use super::{Disk, Folder};
 
@@ -51,5 +52,49 @@ impl Disk for Untouched {
 
     fn free(&self) -> Option<u64> {
         None
+    }
+
+    fn held_files(&self) -> io::Result<Option<HeldFiles>> {
+        self.0.held_files()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::ops::Bound;
+
+    use redb5::StorageBackend;
+
+    use super::*;
+    use crate::store::disk::DATA;
+
+    /// A server that is stopping changes the length until it unlocks the file.
+    #[test]
+    fn reads_a_synced_file_as_locked() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(DATA);
+        fs::write(&path, "short").unwrap();
+        let file = Untouched::new(folder.path()).open(DATA).unwrap();
+        file.sync_data().unwrap();
+        fs::write(&path, "longer").unwrap();
+        let is_locked = file.try_lock_range(Bound::Unbounded, Bound::Unbounded);
+        assert!(is_locked.unwrap());
+        assert_eq!(file.len().unwrap(), 6);
+    }
+
+    /// A server that defragments unlocks the old file, which then falls behind the journal.
+    #[test]
+    fn notices_a_replaced_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(DATA);
+        fs::write(&path, "old").unwrap();
+        let disk = Untouched::new(folder.path());
+        let _file = disk.open(DATA).unwrap();
+        let lost = || disk.held_files().unwrap().and_then(|files| files.lost());
+        assert_eq!(lost(), None);
+        fs::remove_file(&path).unwrap();
+        fs::write(&path, "new").unwrap();
+        assert_eq!(lost(), Some(DATA));
     }
 }
