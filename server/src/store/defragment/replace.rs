@@ -1,6 +1,7 @@
 //! Replacing the data file with a smaller copy.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -30,7 +31,7 @@ const ROUNDS: usize = 20;
 ///
 /// # Errors
 /// If the disk has no room for a copy, if another call does the same, if `folder` no longer has the store, if the
-/// data file is a symbolic link, or if the copy cannot be made. The store then stays as it is.
+/// data file is a symbolic link or has hard links, or if the copy cannot be made. The store then stays as it is.
 pub(crate) fn defragment(
     disk: &impl Disk,
     folder: &Path,
@@ -82,13 +83,21 @@ pub(crate) fn defragment(
     Ok(())
 }
 
-/// Requires that a rename in `folder` replaces the data file of this writer.
+/// Requires that a rename in `folder` replaces the data file of this writer, under all its names.
 fn require_replaceable(writer: &Writer, folder: &Path) -> Result<(), StoreError> {
     writer.require_files_in(folder)?;
-    if folder.join(DATA).is_symlink() {
+    let data = fs::symlink_metadata(folder.join(DATA)).map_err(StoreError::failed)?;
+    if data.is_symlink() {
         return Err(StoreError::failed(format!(
             "{DATA} is a symbolic link, and defragmenting would move the store off its target: stop the \
              server, and put both files in one directory, which may be a link"
+        )));
+    }
+    if data.nlink() > 1 {
+        // The old file would be unlocked, and a server that opens it would overwrite a shared journal.
+        return Err(StoreError::failed(format!(
+            "{DATA} has another hard link, which defragmenting would leave out of date: remove the other \
+             links to the files of the store, and back it up with `etcdctl snapshot save`"
         )));
     }
     Ok(())

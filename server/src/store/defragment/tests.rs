@@ -180,3 +180,16 @@ async fn a_linked_data_file_is_not_defragmented() {
     assert!(link.is_symlink());
     assert!(store.write(put("key", "value")).await.is_ok());
 }
+
+/// After `cp -al`, the other directory would keep the old data file, unlocked, and share the journal.
+#[tokio::test]
+async fn a_hard_linked_data_file_is_not_defragmented() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(folder.path());
+    let link = folder.path().join("link");
+    std::fs::hard_link(folder.path().join(DATA), &link).unwrap();
+    let refused = store.defragment().await.unwrap_err();
+    assert!(format!("{refused:?}").contains("hard link"));
+    std::fs::remove_file(link).unwrap();
+    store.defragment().await.unwrap();
+}
