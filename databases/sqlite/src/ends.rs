@@ -82,9 +82,9 @@ impl Ends {
     /// Begins a read transaction of the log, and ends a revision with the last row that it sees. The span has the
     /// revisions from `from` on.
     pub(crate) fn begin(&self, log: &Connection, from: i64) -> rusqlite::Result<Begun> {
-        self.write(|| {
-            // Not earlier: others must have ended their revisions before this transaction sees the log.
-            file::begin_read(log)?;
+        let begin = || {
+            // This takes the snapshot. Others must have ended their revisions before it.
+            state::schema_version(log)?;
             match Health::glance(log)? {
                 Health::Intact => {}
                 Health::Missing => return Ok(Begun::Missing),
@@ -98,7 +98,10 @@ impl Ends {
                 self.extend(log, (last.0 + 1).max(position.floor), position.last)?;
             }
             Ok(Begun::At(position, self.span(from, position.last)?))
-        })
+        };
+        file::run_cached(log, "BEGIN")?;
+        // Each try releases the ends, because a start that has locked the log may need them.
+        file::retry(log, PATIENCE, || self.write(begin))
     }
 
     /// Ends revisions in the rows from `first` on: where the log says so, and at `last`. It does not tell where other
@@ -235,27 +238,28 @@ pub(crate) fn is_in(log: &Connection, end: (i64, i64)) -> rusqlite::Result<bool>
 
 #[cfg(test)]
 mod tests {
+    use std::thread;
+    use std::time::Duration;
+
     use super::*;
 
     struct Log {
         log: Connection,
         ends: Ends,
-        _folder: tempfile::TempDir,
+        folder: tempfile::TempDir,
     }
 
     impl Log {
         fn new() -> Self {
             let folder = tempfile::tempdir().unwrap();
-            let log = Connection::open_in_memory().unwrap();
+            let path = folder.path().join("app.db");
+            let log = Connection::open(&path).unwrap();
+            log.execute_batch("PRAGMA synchronous = OFF").unwrap();
             state::create(&log, 0).unwrap();
             let fill = "INSERT INTO kvwatch_tables(name) VALUES('t'); INSERT INTO kvwatch_shapes(id) VALUES(1)";
             log.execute_batch(fill).unwrap();
-            let ends = Ends::open(&folder.path().join("app.db")).unwrap();
-            Self {
-                log,
-                ends,
-                _folder: folder,
-            }
+            let ends = Ends::open(&path).unwrap();
+            Self { log, ends, folder }
         }
 
         fn append(&self, rows: usize) {
@@ -273,6 +277,23 @@ mod tests {
                 _ => None,
             }
         }
+    }
+
+    #[test]
+    fn a_waiting_reader_leaves_the_ends_to_a_start() {
+        let log = Log::new();
+        log.append(1);
+        let path = log.folder.path().join("app.db");
+        let (start, ends) = (file::connect(&path).unwrap(), Ends::open(&path).unwrap());
+        let reader = file::in_transaction(&start, |start| {
+            let reader = thread::spawn(move || log.poll());
+            for _ in 0..10 {
+                thread::sleep(Duration::from_millis(10));
+                ends.recover(start).unwrap();
+            }
+            Ok(reader)
+        });
+        assert_eq!(reader.unwrap().join().unwrap().unwrap(), [1]);
     }
 
     #[test]

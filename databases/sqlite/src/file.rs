@@ -86,10 +86,23 @@ pub(crate) fn in_transaction<T>(
     connection: &Connection,
     run: impl FnOnce(&Connection) -> Result<T, Error>,
 ) -> Result<T, Error> {
+    begin_write(connection).doing("write to the database")?;
+    commit_soon(connection, run)
+}
+
+/// As [`commit_after`], but it waits for readers only briefly.
+fn commit_soon<T>(
+    connection: &Connection,
+    run: impl FnOnce(&Connection) -> Result<T, Error>,
+) -> Result<T, Error> {
     let doing = "write to the database";
-    begin_write(connection).doing(doing)?;
-    wait_for_locks(connection, FOR_COMMIT).doing(doing)?;
-    let result = commit_after(connection, run);
+    // Each statement that overflows the cache would wait too. Without the lock, SQLite keeps the pages in memory.
+    wait_for_locks(connection, Duration::ZERO).doing(doing)?;
+    let result = commit_after(connection, |connection| {
+        let value = run(connection)?;
+        wait_for_locks(connection, FOR_COMMIT).doing(doing)?;
+        Ok(value)
+    });
     wait_for_locks(connection, PATIENCE).doing(doing)?;
     result
 }
@@ -264,5 +277,27 @@ impl Followers {
     fn error(&self, source: std::io::Error) -> Error {
         let path = self.path.clone();
         Error::File { path, source }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_above_the_cache_waits_for_readers_only_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.db");
+        let reader = Connection::open(&path).unwrap();
+        let read = "CREATE TABLE t(v); BEGIN; SELECT * FROM t";
+        reader.execute_batch(read).unwrap();
+        let writer = connect(&path).unwrap();
+        let begin = "PRAGMA cache_size = 10; BEGIN IMMEDIATE";
+        writer.execute_batch(begin).unwrap();
+        let fill = "INSERT INTO t VALUES(zeroblob(100000));".repeat(20);
+        let start = Instant::now();
+        let written = commit_soon(&writer, |it| it.execute_batch(&fill).doing("fill"));
+        assert!(written.unwrap_err().is_retryable());
+        assert!(start.elapsed() < PATIENCE, "{:?}", start.elapsed());
     }
 }
