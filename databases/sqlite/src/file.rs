@@ -111,13 +111,18 @@ fn commit_soon<T>(
 fn begin_write(connection: &Connection) -> rusqlite::Result<()> {
     let begin = |sql, patience| retry(connection, patience, || connection.execute_batch(sql));
     let (start, (longest, interval)) = (Instant::now(), FOR_READERS);
-    while !has_wal(connection) && start.elapsed() < longest {
+    loop {
+        // Writers may leave only short gaps, so the interval is for readers alone.
+        begin("BEGIN IMMEDIATE", PATIENCE.saturating_sub(start.elapsed()))?;
+        if has_wal(connection) || start.elapsed() >= longest {
+            return Ok(());
+        }
+        roll_back(connection)?;
         match begin("BEGIN EXCLUSIVE", Duration::ZERO) {
             Err(error) if is_locked(&error) => thread::sleep(interval),
             begun => return begun,
         }
     }
-    begin("BEGIN IMMEDIATE", PATIENCE.saturating_sub(start.elapsed()))
 }
 
 /// Runs this in the transaction that the caller has begun, and commits it. An error rolls it back.
@@ -282,7 +287,30 @@ impl Followers {
 
 #[cfg(test)]
 mod tests {
+    use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+
     use super::*;
+
+    #[test]
+    fn a_write_tries_often_beside_a_busy_writer() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.db");
+        let busy = Connection::open(&path).unwrap();
+        let write = "CREATE TABLE t(v); BEGIN IMMEDIATE";
+        busy.execute_batch(write).unwrap();
+        let (mut writer, mut tries) = (connect(&path).unwrap(), 0);
+        let slow_tries = FOR_READERS.0.as_millis() / FOR_READERS.1.as_millis();
+        _ = writer.authorizer(Some(move |context: AuthContext<'_>| {
+            tries += u128::from(matches!(context.action, AuthAction::Transaction { .. }));
+            if tries > slow_tries {
+                roll_back(&busy).unwrap();
+            }
+            Authorization::Allow
+        }));
+        let start = Instant::now();
+        begin_write(&writer).unwrap();
+        assert!(start.elapsed() < FOR_READERS.0, "{:?}", start.elapsed());
+    }
 
     #[test]
     fn a_write_above_the_cache_waits_for_readers_only_once() {
