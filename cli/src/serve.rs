@@ -129,20 +129,24 @@ impl Server {
     /// Opens the source again whenever its hub has ended. Returns only errors.
     async fn follow(&self, first: impl Future<Output = ()>) -> Result<(), Error> {
         first.await;
+        let mut was_refused = false;
         loop {
             say("the source was restored, has failed or permits other data: opening it again");
             let source = Source::reopen(&self.args.keys, Start::default()).await?;
             let mirrored = tokio::select! {
                 mirrored = source.mirror(Retry::Always) => mirrored,
                 // The mirror would retry a refused read for ever.
-                outdated = source.outdated() => {
-                    outdated?;
+                () = source.outdated() => {
+                    source.check_state(&mut was_refused)?;
                     continue;
                 }
             };
             match mirrored {
                 Err(Error::Unavailable(_)) => {}
-                mirrored => self.publish(source, mirrored?).await,
+                mirrored => {
+                    was_refused = false;
+                    self.publish(source, mirrored?).await;
+                }
             }
         }
     }
@@ -185,8 +189,7 @@ impl Server {
             tokio::select! {
                 never = monitor => match never {},
                 () = mirrored.ended() => {}
-                // The next source meets a lasting error again.
-                _ = source.outdated() => source.close(),
+                () = source.outdated() => source.close(),
             }
         }
     }

@@ -6,6 +6,7 @@ mod http;
 mod mirrored;
 mod sqlite;
 
+use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -102,15 +103,24 @@ impl Source {
         self.was_outdated.fetch_or(is_outdated, Ordering::Relaxed) || is_outdated
     }
 
-    /// Waits until the source must be opened again, although its hub has not ended. Fails if that would not help.
-    pub(crate) async fn outdated(&self) -> Result<(), Error> {
+    /// Waits until the source must be opened again, although its hub has not ended.
+    pub(crate) async fn outdated(&self) {
         while !self.is_outdated() {
             tokio::time::sleep(RETRY).await;
         }
-        match &self.driver {
-            Driver::Http(upstream) => upstream.check_state(),
-            _ => Ok(()),
+    }
+
+    /// Fails if a server has refused the state to this source, and to an earlier one that set `was_refused`.
+    ///
+    /// One refusal proves nothing: the server may permit fewer keys by now, and only a new connection learns which.
+    pub(crate) fn check_state(&self, was_refused: &mut bool) -> Result<(), Error> {
+        if let Driver::Http(upstream) = &self.driver
+            && let Some(refusal) = upstream.state_refusal()
+            && mem::replace(was_refused, true)
+        {
+            return Err(refusal);
         }
+        Ok(())
     }
 
     /// Ends the hub, which would otherwise last as long as a client of the page.

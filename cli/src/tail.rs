@@ -46,6 +46,8 @@ struct Tail {
     keys: Option<Selector>,
     wants_all_keys: bool,
     has_state: bool,
+    /// Whether a server has refused the state for which the output waits.
+    was_refused: bool,
     stop: Stop,
 }
 
@@ -68,6 +70,7 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
         keys: None,
         wants_all_keys: args.keys.are_all(),
         has_state: args.state,
+        was_refused: false,
         stop,
     };
     // A full pipe blocks here. An open source would meanwhile push its backlog out of the local history.
@@ -82,8 +85,8 @@ pub(crate) async fn run(args: args::Tail, stop: Stop) -> Result<(), Error> {
             biased;
             end = tail.follow(&source) => end?,
             // Columns that were left out come with a lag, at their place in the output.
-            outdated = source.outdated(), if source.is_remote() => {
-                outdated?;
+            () = source.outdated(), if source.is_remote() => {
+                source.check_state(&mut tail.was_refused)?;
                 Break::Reopen
             }
         };
@@ -188,6 +191,7 @@ impl Tail {
         mut watcher: Watcher,
         first: Option<Bookmark>,
     ) -> Result<Break, Error> {
+        self.was_refused = false;
         self.advance(source, watcher.bookmark())?;
         say(format_args!(
             "watching from revision {}",

@@ -116,19 +116,27 @@ class OutdatedTest(CommandTest):
         tail.terminate()
         self.assertIn("other keys", self.kvwatch("tail", wide, *position, status=1))
 
+    def torn_position(self, url):
+        """Returns the flags of a `tail` that has worked before, and needs a state."""
+        position = self.directory / "position"
+        position.unlink(missing_ok=True)
+        self.tail(url, "--position", position).terminate()
+        position.write_text(position.read_text().replace("{", '{"torn":true,'))
+        return "--state", "--position", position
+
     def test_tail_ends_when_a_later_state_is_refused(self):
-        hello, position = self.opening()[0], ["--position", self.directory / "position"]
-        url = self.mock(lambda query: (400, "no_state") if "state=true" in query else (200, hello), stays_open=lambda: True)
-        self.tail(url, "--table", "settings", *position).terminate()
-        position[1].write_text(position[1].read_text().replace("{", '{"torn":true,'))
-        self.assertIn("status 400", self.kvwatch("tail", url, "--table", "settings", "--state", *position, status=1))
+        hello = self.opening()[0]
+        for status in [400, 403]:
+            with self.subTest(status):
+                url = self.mock(lambda query: (status, "") if "state=true" in query else (200, hello), stays_open=lambda: True)
+                self.assertIn(f"status {status}", self.kvwatch("tail", url, *self.torn_position(url), status=1))
 
     def test_a_relay_ends_when_only_states_are_refused(self):
         (hello, state), listens, was_reset = self.opening(), threading.Event(), threading.Event()
 
         def answer(query):
             if "state=true" in query:
-                return (400, "no_state") if listens.is_set() else (200, state)
+                return (403, "") if listens.is_set() else (200, state)
             if listens.is_set() and not was_reset.is_set():
                 was_reset.set()
                 return 200, hello + 'event: reset\nid:\ndata: {"reason":"other_epoch"}\n\n'
@@ -138,17 +146,15 @@ class OutdatedTest(CommandTest):
         listens.set()
         self.assertEqual(relay.wait(), 1)
 
-    def test_a_forbidden_state_renews_the_stream(self):
+    def test_a_refused_state_renews_the_stream(self):
         (hello, state), streams = self.opening(), []
 
         def answer(query):
             if "state=true" in query:
-                return (200, state) if len(streams) > 2 else (403, "")
+                return (200, state) if len(streams) > 2 else (400, "no_state")
             streams.append(query)
             return 200, hello
 
-        url, position = self.mock(answer, stays_open=lambda: True), ["--position", self.directory / "position"]
-        self.tail(url, *position).terminate()
-        position[1].write_text(position[1].read_text().replace("{", '{"torn":true,'))
-        tail = self.tail(url, "--state", *position)
+        url = self.mock(answer, stays_open=lambda: True)
+        tail = self.tail(url, *self.torn_position(url))
         self.assertEqual([tail.json("type") for _ in range(3)], [("start",), ("reset",), ("ready",)])

@@ -37,12 +37,8 @@ impl Upstream {
         self.refusal.get().is_some() || self.client.error().is_some_and(|it| is_forbidden(&it))
     }
 
-    /// Fails if the server sends the changes of the keys, but does not keep their state. No new connection helps then.
-    pub(super) fn check_state(&self) -> Result<(), Error> {
-        match (self.refusal.get(), self.client.error()) {
-            (Some(error @ ClientError::Refused { status: 400, .. }), None) => Err(explain(error)),
-            _ => Ok(()),
-        }
+    pub(super) fn state_refusal(&self) -> Option<Error> {
+        self.refusal.get().map(explain)
     }
 }
 
