@@ -51,6 +51,13 @@ pub(crate) struct Journal {
     frame: Vec<u8>,
 }
 
+impl Drop for Journal {
+    fn drop(&mut self) {
+        // Unlocks the file at once. A child process that is starting would keep the lock a little longer.
+        drop(self.file.close());
+    }
+}
+
 /// What a journal held when it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Replayed {

@@ -49,6 +49,7 @@ pub(crate) fn open_files<D: Disk>(
     let database = database.map_err(|error| OpenError::of(&data, error))?;
     require_same_file(disk).map_err(of_data)?;
     let journal_file = open_stored(disk, JOURNAL).map_err(of_journal)?;
+    lock_journal(&journal_file).map_err(of_journal)?;
     let label = Label::read(&journal_file).map_err(of_journal)?;
     require_known_format(&database, label, folder)?;
     sync_names(disk).map_err(|error| OpenError::of(folder, error))?;
@@ -78,6 +79,16 @@ fn require_same_file(disk: &impl Disk) -> io::Result<()> {
         Some(_) => Err(io::Error::other(
             "it was deleted or replaced while it was opened: check whether another server uses the store",
         )),
+    }
+}
+
+/// Locks the journal, if its file system has locks. Through a link, two data files can have the same journal.
+fn lock_journal(file: &impl StorageBackend) -> io::Result<()> {
+    match file.try_lock_range(Bound::Unbounded, Bound::Unbounded) {
+        Ok(false) => Err(io::Error::other(
+            "another server uses it: stop that server, or give each store a journal that is not a link",
+        )),
+        Ok(true) | Err(_) => Ok(()),
     }
 }
 
@@ -200,5 +211,21 @@ mod tests {
         let disk = Defragmented(Folder::existing(folder.path()), running);
         let refused = open_files(&disk, folder.path(), true).unwrap_err();
         assert!(refused.to_string().contains("another server"), "{refused}");
+    }
+
+    /// As after `cp -a` of a directory whose journal is a symbolic link to another disk.
+    #[test]
+    fn a_second_server_is_refused_on_a_shared_journal() {
+        let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (first, second) = (first.path(), second.path());
+        let open = |folder| Store::open(folder, &StoreOptions::default());
+        drop(open(first).unwrap());
+        std::fs::copy(first.join(DATA), second.join(DATA)).unwrap();
+        std::os::unix::fs::symlink(first.join(JOURNAL), second.join(JOURNAL)).unwrap();
+        let running = open(first).unwrap();
+        let refused = open(second).unwrap_err();
+        assert!(refused.to_string().contains("another server"), "{refused}");
+        running.stop().unwrap();
+        open(second).unwrap();
     }
 }
