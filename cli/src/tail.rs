@@ -46,7 +46,7 @@ struct Tail {
     keys: Option<Selector>,
     wants_all_keys: bool,
     has_state: bool,
-    /// Whether a server has refused the state for which the output waits.
+    /// Whether a server has refused a state since the last progress.
     was_refused: bool,
     stop: Stop,
 }
@@ -191,7 +191,6 @@ impl Tail {
         mut watcher: Watcher,
         first: Option<Bookmark>,
     ) -> Result<Break, Error> {
-        self.was_refused = false;
         self.advance(source, watcher.bookmark())?;
         say(format_args!(
             "watching from revision {}",
@@ -256,11 +255,14 @@ impl Tail {
         unfinished: Option<Unfinished>,
     ) -> Result<(), Error> {
         self.keys = Some(source.selector.clone());
-        let position = source.position(bookmark);
-        let progress = *self.progress.insert(Progress {
-            position,
+        let progress = Progress {
+            position: source.position(bookmark),
             unfinished,
-        });
+        };
+        // A new watcher alone is no progress: it may meet the same lag, and need the same state.
+        if self.progress.replace(progress) != Some(progress) {
+            self.was_refused = false;
+        }
         match &mut self.file {
             Some(file)
                 if file.progress() != Some(progress) || file.has_other_keys(&source.selector) =>

@@ -2,9 +2,11 @@
 
 import contextlib
 import http.server
+import json
 import os
 import socket
 import threading
+import time
 import unittest
 
 import httpx
@@ -14,18 +16,21 @@ from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port
 
 class OutdatedTest(CommandTest):
     def mock(self, answer, stays_open=lambda: False):
-        """Starts a server that asks `answer` for the status and the body of each request. Returns its URL."""
+        """Starts a server that asks `answer` for the status, the body and any later parts of each response. Returns its URL."""
 
         class Handler(http.server.BaseHTTPRequestHandler):
             def do_GET(self):
                 query = self.path + self.rfile.read(int(self.headers.get("content-length", 0))).decode()
-                status, body = answer(query)
+                status, body, *later = answer(query)
                 self.send_response(status)
                 self.send_header("content-type", "text/event-stream")
                 self.end_headers()
                 self.wfile.write(body.encode())
                 if stays_open() and status == 200 and "event: reset" not in body:
                     with contextlib.suppress(ConnectionError):
+                        for part in later:
+                            time.sleep(0.1)
+                            self.wfile.write(part.encode())
                         self.rfile.read()
 
             do_POST = do_GET
@@ -130,6 +135,22 @@ class OutdatedTest(CommandTest):
             with self.subTest(status):
                 url = self.mock(lambda query: (status, "") if "state=true" in query else (200, hello), stays_open=lambda: True)
                 self.assertIn(f"status {status}", self.kvwatch("tail", url, *self.torn_position(url), status=1))
+
+    def test_tail_ends_when_the_state_after_a_lag_is_refused(self):
+        hello, position = self.opening()[0], ["--position", self.directory / "position"]
+        start = json.loads(hello.partition("data:")[2].splitlines()[0])
+        missed = str(int(start["revision"]) + 1)
+        lag = json.dumps({"first": missed, "last": missed, "heals": False})
+        lagged = f"event: lagged\nid: {start['epoch']}-{missed}\ndata: {lag}\n\n"
+
+        def answer(query):
+            if "state=true" in query:
+                return 403, ""
+            return 200, hello, lagged if "after=" in query else ""
+
+        url = self.mock(answer, stays_open=lambda: True)
+        self.tail(url, *position).terminate()
+        self.assertIn("status 403", self.kvwatch("tail", url, "--state", *position, status=1))
 
     def test_a_relay_ends_when_only_states_are_refused(self):
         (hello, state), listens, was_reset = self.opening(), threading.Event(), threading.Event()
