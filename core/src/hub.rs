@@ -16,6 +16,7 @@ use crate::registry::queue::Queue;
 use crate::replay::Replay;
 use crate::selector::Selector;
 use crate::stats::{HistoryStats, Stats, WatcherStats};
+use crate::sync::trace::emit;
 use crate::sync::wait::Wakes;
 use crate::unwatched::Unwatched;
 use crate::watcher::Watcher;
@@ -183,7 +184,8 @@ impl Hub {
             .epochs
             .accept(Bookmark { epoch, revision });
         if let Err(WatchError::RolledBack { requested, kept }) = accepted {
-            tracing::warn!(
+            emit!(
+                warn,
                 requested,
                 kept,
                 "watch refused: the store has lost commits that its bookmark covers"

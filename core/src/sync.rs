@@ -5,6 +5,7 @@
 //! statistics read come from `std`, because no order depends on them. So do reference counts:
 //! nothing depends on the moment at which one reaches zero.
 
+pub(crate) mod trace;
 pub(crate) mod wait;
 
 use std::ops::Deref;

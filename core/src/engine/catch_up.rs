@@ -15,6 +15,7 @@ use crate::options::Filter;
 use crate::registry::queue::Queue;
 use crate::replay::{Replay, ReplayRequest, Replayed};
 use crate::selector::Selector;
+use crate::sync::trace::emit;
 
 /// The number of times in a row that a failed read of the store is tried before it becomes a lag.
 const MAX_ATTEMPTS: u32 = 3;
@@ -115,7 +116,7 @@ impl HistoryCursor {
         let appended = || engine.revisions.appended_before_return(next).max(unsent);
         if queue.advance(next, appended) {
             engine.counters.caught_up.add(1);
-            tracing::debug!(watcher = %queue.id, revision = upto, "watcher caught up");
+            emit!(debug, watcher = %queue.id, revision = upto, "watcher caught up");
             // Events published before this watcher registered may still wait, or may be sent late:
             // the publisher has checked the interest without it.
             engine.request_dispatch(engine.revisions.claimed());
@@ -131,7 +132,7 @@ impl HistoryCursor {
                 self.rare.get_or_insert_default().healing = Some(lagged);
             }
             engine.counters.lagged.add(1);
-            tracing::warn!(watcher = %queue.id, first, last, %reason, "watcher lagged");
+            emit!(warn, watcher = %queue.id, first, last, %reason, "watcher lagged");
         }
         lagged
     }
@@ -184,7 +185,7 @@ fn replay(
             }
             Err(ReplayError::Failed(error)) => {
                 engine.counters.replay_failures.add(1);
-                tracing::error!(%error, first, last, attempt, "replay source failed");
+                emit!(error, %error, first, last, attempt, "replay source failed");
             }
         }
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use crate::end::{End, EndReason};
 use crate::engine::Engine;
 use crate::replay::Replay;
+use crate::sync::trace::emit;
 
 impl Engine {
     /// Ends the engine once everything published is dispatched. Called by the publisher, which publishes
@@ -25,7 +26,10 @@ impl Engine {
         if self.closing().is_some() {
             self.finish_soon();
         } else {
-            tracing::error!("the dispatcher was dropped before the publisher; every watcher ends");
+            emit!(
+                error,
+                "the dispatcher was dropped before the publisher; every watcher ends"
+            );
             self.fail();
         }
     }

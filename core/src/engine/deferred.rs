@@ -8,6 +8,7 @@ use crate::id::WatcherId;
 use crate::lagged::Lagged;
 use crate::log::segment::Segment;
 use crate::registry::queue::Queue;
+use crate::sync::trace::emit;
 use crate::sync::wait::Wakes;
 
 /// Collects, under the engine's locks, the work that runs user code or may take long: waking,
@@ -43,14 +44,14 @@ impl Deferred {
         for trace in self.traces.drain(..) {
             match trace {
                 TraceEvent::Behind(watcher, revision) => {
-                    tracing::debug!(%watcher, revision, "watcher fell behind");
+                    emit!(debug, %watcher, revision, "watcher fell behind");
                 }
                 TraceEvent::Cancelled(watcher, revision) => {
-                    tracing::warn!(%watcher, revision, "watcher cancelled by its overflow");
+                    emit!(warn, %watcher, revision, "watcher cancelled by its overflow");
                 }
                 TraceEvent::Gap(gap) => {
                     let Lagged { first, last, .. } = gap;
-                    tracing::warn!(first, last, reason = %gap.reason, "revisions are missing");
+                    emit!(warn, first, last, reason = %gap.reason, "revisions are missing");
                 }
             }
         }

@@ -19,6 +19,7 @@ use crate::log::entry::Resync;
 use crate::log::records::Records;
 use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
 use crate::options::Overflow;
+use crate::sync::trace::emit;
 
 /// The outcome of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -346,7 +347,7 @@ struct FailOnPanic<'a>(&'a Engine, &'a mut Deferred);
 
 impl Drop for FailOnPanic<'_> {
     fn drop(&mut self) {
-        tracing::error!("dispatching panicked; every watcher ends");
+        emit!(error, "dispatching panicked; every watcher ends");
         self.0.fail();
         // The step took these waiters out of their queues, and its `Deferred` may outlive the panic.
         self.1.wakes.wake_all();

@@ -11,6 +11,7 @@ use crate::engine::dispatch::StepOutcome;
 use crate::engine::spinners::SpinCredit;
 use crate::registry::queue::Queue;
 use crate::sync;
+use crate::sync::trace::emit;
 
 /// How long the dispatcher's thread sleeps between two polls while events are left to it.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
@@ -37,7 +38,7 @@ impl Engine {
     /// the watchers. Runs on the dispatcher's thread.
     pub(crate) fn run_dispatcher(&self) {
         self.parker.adopt();
-        tracing::debug!("dispatcher started");
+        emit!(debug, "dispatcher started");
         let mut deferred = Deferred::default();
         let (mut dispatched, mut interval) = (0, POLL_INTERVAL);
         loop {
@@ -75,7 +76,7 @@ impl Engine {
                 self.parker.park();
             }
         }
-        tracing::debug!("dispatcher stopped");
+        emit!(debug, "dispatcher stopped");
     }
 
     /// One poll of the dispatcher as a task. Ready once the engine has ended. Other tasks run between

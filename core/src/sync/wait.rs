@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use crate::sync::trace::emit;
 use crate::sync::{self, Mutex, Thread};
 
 /// A thread or a task that waits. Each condition has at most one.
@@ -28,7 +29,10 @@ impl Waiter {
             Self::Thread(thread) => thread.unpark(),
             Self::Task(waker) => {
                 if catch_unwind(AssertUnwindSafe(|| waker.wake())).is_err() {
-                    tracing::error!("a waker panicked; the watcher it belongs to may not be woken");
+                    emit!(
+                        error,
+                        "a waker panicked; the watcher it belongs to may not be woken"
+                    );
                 }
             }
         }
