@@ -58,7 +58,9 @@ pub(crate) fn start(
     let followers = Followers::open(path)?;
     let ends = Ends::open(path).doing("open the ends of revisions")?;
     let replay = LogReplay::new(path.to_owned());
-    let (publisher, hub, settings, mark) = file::in_transaction(&connection, |log| {
+    let (followers, publisher, hub, settings, mark) = file::in_transaction(&connection, |log| {
+        // An error must drop this before the write lock, or the next start would join an epoch that has ended.
+        let followers = followers;
         let is_alone = followers.is_alone()?;
         let (known, triggers) = open_log(log, &ends, request, is_alone)?;
         let has_epoch = state::get::<i64>(log, "epoch").doing(doing)?.is_some();
@@ -72,15 +74,11 @@ pub(crate) fn start(
         let last = Position::read(log).doing(doing)?.last;
         let engine = engine.start_revision(last.unsigned_abs());
         let (publisher, hub) = continue_log(log, engine.replay(replay.clone()), survived)?;
+        let mark = state::mark(log, last).doing(doing)?;
         followers.join()?;
         // Last, so that a start that fails leaves the copy as it was.
         choices::copy(log, path, &settings, |table| request.chooses(table))?;
-        Ok((
-            publisher,
-            hub,
-            settings,
-            state::mark(log, last).doing(doing)?,
-        ))
+        Ok((followers, publisher, hub, settings, mark))
     })?;
     // Replays need the ends of everything up to the start.
     let begun = ends.begin(&connection, i64::MAX).doing(doing)?;
@@ -236,4 +234,43 @@ fn continue_log(
     state::set(log, "lineage", hub.lineage().to_string()).doing(doing)?;
     state::set(log, "epoch", hub.epoch().cast_signed()).doing(doing)?;
     Ok((publisher, hub))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
+    use super::*;
+    use crate::Watched;
+
+    #[test]
+    fn a_failed_start_does_not_count_as_a_follower() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.db");
+        let application = Connection::open(&path).unwrap();
+        let create = "PRAGMA journal_mode = WAL; CREATE TABLE t(id INTEGER PRIMARY KEY)";
+        application.execute_batch(create).unwrap();
+        let mut failing = file::connect(&path).unwrap();
+        let place = Place::of(&failing, &path);
+        let epoch_of_a_start = move || {
+            let watched = Watched::open(&path).unwrap().table("t").unwrap();
+            watched.spawn().unwrap().0.epoch()
+        };
+        let old = epoch_of_a_start();
+        let (sender, epochs) = mpsc::channel();
+        // SQLite calls this when it has released the write lock.
+        _ = failing.rollback_hook(Some(move || {
+            let (epoch_of_a_start, sender) = (epoch_of_a_start.clone(), sender.clone());
+            thread::spawn(move || sender.send(epoch_of_a_start()));
+            thread::sleep(Duration::from_millis(300));
+        }));
+        let request = Request {
+            unwatch: vec!["t".to_owned()],
+            ..Request::default()
+        };
+        let failed = start(failing, place, &request, Builder::new(), Duration::ZERO);
+        assert!(matches!(failed, Err(Error::NothingWatched)));
+        assert_ne!(epochs.recv().unwrap(), old);
+    }
 }
