@@ -2,6 +2,7 @@
 
 import contextlib
 import http.server
+import itertools
 import json
 import os
 import socket
@@ -12,6 +13,14 @@ import unittest
 import httpx
 
 from processes import KVWATCH, LIMIT, CommandTest, eventually, free_port
+
+
+def lagged(hello):
+    """Returns the event for a stream that misses the revision after its `hello`."""
+    start = json.loads(hello.partition("data:")[2].splitlines()[0])
+    missed = str(int(start["revision"]) + 1)
+    lag = json.dumps({"first": missed, "last": missed, "heals": False})
+    return f"event: lagged\nid: {start['epoch']}-{missed}\ndata: {lag}\n\n"
 
 
 class OutdatedTest(CommandTest):
@@ -28,7 +37,7 @@ class OutdatedTest(CommandTest):
                 self.wfile.write(body.encode())
                 if stays_open() and status == 200 and "event: reset" not in body:
                     with contextlib.suppress(ConnectionError):
-                        for part in later:
+                        for part in itertools.chain(*later):
                             time.sleep(0.1)
                             self.wfile.write(part.encode())
                         self.rfile.read()
@@ -138,15 +147,11 @@ class OutdatedTest(CommandTest):
 
     def test_tail_ends_when_the_state_after_a_lag_is_refused(self):
         hello, position = self.opening()[0], ["--position", self.directory / "position"]
-        start = json.loads(hello.partition("data:")[2].splitlines()[0])
-        missed = str(int(start["revision"]) + 1)
-        lag = json.dumps({"first": missed, "last": missed, "heals": False})
-        lagged = f"event: lagged\nid: {start['epoch']}-{missed}\ndata: {lag}\n\n"
 
         def answer(query):
             if "state=true" in query:
                 return 403, ""
-            return 200, hello, lagged if "after=" in query else ""
+            return 200, hello, [lagged(hello)] if "after=" in query else []
 
         url = self.mock(answer, stays_open=lambda: True)
         self.tail(url, *position).terminate()
@@ -179,3 +184,26 @@ class OutdatedTest(CommandTest):
         url = self.mock(answer, stays_open=lambda: True)
         tail = self.tail(url, *self.torn_position(url))
         self.assertEqual([tail.json("type") for _ in range(3)], [("start",), ("reset",), ("ready",)])
+
+    def test_a_refusal_does_not_count_after_a_state(self):
+        (hello, state), requests, is_ready = self.opening(), [], threading.Event()
+
+        def lag():
+            is_ready.wait(LIMIT)
+            # Meanwhile `tail` checks its source, and may connect again.
+            time.sleep(0.6)
+            yield lagged(hello)
+
+        def answer(query):
+            if "state=true" not in query:
+                requests.append("stream")
+                return 200, hello, lag()
+            is_first = "first refusal" not in requests
+            requests.append("first refusal" if is_first else "second refusal" if is_ready.is_set() else "state")
+            return (200, state) if requests[-1] == "state" else (403, "")
+
+        url = self.mock(answer, stays_open=lambda: True)
+        tail = self.tail(url, *self.torn_position(url))
+        is_ready.set()
+        self.assertEqual(tail.wait(), 1)
+        self.assertIn("stream", requests[requests.index("second refusal") :])

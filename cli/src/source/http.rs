@@ -1,12 +1,12 @@
 //! Another kvwatch server as a source.
 
 use std::env;
-use std::sync::{Arc, OnceLock};
 
 use kvwatch::Selector;
 use kvwatch::mirror::{SnapshotReader, read_async};
 use kvwatch_http::{Client, ClientError, HttpSource};
 use kvwatch_sqlite::table;
+use tokio::sync::watch;
 
 use super::{Driver, Source, Start};
 use crate::args::Keys;
@@ -14,31 +14,35 @@ use crate::error::Error;
 
 pub(super) struct Upstream {
     pub(super) client: Client,
-    /// The first refusal of a state. The stream of changes may outlast it, and a mirror would retry for ever.
-    refusal: Arc<OnceLock<ClientError>>,
+    /// The refusal of a state, until one arrives. The stream of changes may outlast it, and a mirror would retry for ever.
+    refusal: watch::Sender<Option<ClientError>>,
 }
 
 impl Upstream {
     pub(super) fn reader(&self) -> impl SnapshotReader<Error = ClientError> + Send + use<> {
-        let (reader, refusal) = (self.client.reader(), Arc::clone(&self.refusal));
+        let (reader, refusal) = (self.client.reader(), self.refusal.clone());
         read_async(move |request| {
-            let (mut reader, refusal) = (reader.clone(), Arc::clone(&refusal));
+            let (mut reader, refusal) = (reader.clone(), refusal.clone());
             async move {
-                reader.read(request).await.inspect_err(|error| {
-                    if is_forbidden(error) {
-                        refusal.get_or_init(|| error.clone());
+                let state = reader.read(request).await;
+                match &state {
+                    Ok(_) => drop(refusal.send_replace(None)),
+                    Err(error) if is_forbidden(error) => {
+                        refusal.send_replace(Some(error.clone()));
                     }
-                })
+                    Err(_) => {}
+                }
+                state
             }
         })
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        self.refusal.get().is_some() || self.client.error().is_some_and(|it| is_forbidden(&it))
+        self.refusal.borrow().is_some() || self.client.error().is_some_and(|it| is_forbidden(&it))
     }
 
     pub(super) fn state_refusal(&self) -> Option<Error> {
-        self.refusal.get().map(explain)
+        self.refusal.borrow().as_ref().map(explain)
     }
 }
 
@@ -70,7 +74,7 @@ pub(super) async fn open(
         was_outdated: false.into(),
         driver: Driver::Http(Upstream {
             client,
-            refusal: Arc::default(),
+            refusal: watch::Sender::new(None),
         }),
     })
 }
