@@ -6,6 +6,7 @@
 //! nothing depends on the moment at which one reaches zero.
 
 pub(crate) mod trace;
+pub(crate) mod unwind;
 pub(crate) mod wait;
 
 use std::ops::Deref;

@@ -14,12 +14,12 @@
 use std::iter;
 use std::mem;
 use std::ops::{Deref, Range};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
 use crate::change::{Change, EventKind, PrevValue, Revision};
 use crate::sync::trace::emit;
+use crate::sync::unwind::catch_panic;
 
 /// Keys and values up to this many bytes are copied. Copying a longer one takes more time than it
 /// saves, and handing it out as `Bytes` would copy it once more.
@@ -97,7 +97,7 @@ impl SharedBytes {
 
     fn drop_each(&mut self) {
         for bytes in self.0.drain(..) {
-            if catch_unwind(AssertUnwindSafe(|| drop(bytes))).is_err() {
+            if catch_panic(|| drop(bytes)) {
                 emit!(error, "the drop of a published key or value panicked");
             }
         }

@@ -4,8 +4,7 @@
 /// caught: the caller may still have to wake a watcher or report a lag, or may be unwinding already.
 macro_rules! emit {
     ($level:ident, $($event:tt)+) => {{
-        let event = std::panic::AssertUnwindSafe(|| tracing::$level!($($event)+));
-        drop(std::panic::catch_unwind(event));
+        $crate::sync::unwind::catch_panic(|| tracing::$level!($($event)+));
     }};
 }
 
@@ -14,7 +13,7 @@ pub(crate) use emit;
 #[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
 #[cfg(test)]
 mod tests {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
     use std::task::{Context, Poll, Wake, Waker};
@@ -24,6 +23,15 @@ mod tests {
 
     use crate::{Builder, Change, EndReason, RecvError, Watcher};
 
+    /// The payload of a panic is user code too.
+    struct Payload;
+
+    impl Drop for Payload {
+        fn drop(&mut self) {
+            panic!("the drop of a payload panics on purpose");
+        }
+    }
+
     /// A subscriber, and a waker.
     struct Panicking;
 
@@ -32,7 +40,7 @@ mod tests {
             true
         }
         fn event(&self, _: &Event<'_>) {
-            panic!("a subscriber panics on purpose");
+            panic_any(Payload);
         }
         fn new_span(&self, _: &Attributes<'_>) -> Id {
             Id::from_u64(1)
@@ -45,7 +53,7 @@ mod tests {
 
     impl Wake for Panicking {
         fn wake(self: Arc<Self>) {
-            panic!("a waker panics on purpose");
+            panic_any(Payload);
         }
     }
 

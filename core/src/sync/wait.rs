@@ -4,11 +4,11 @@
 //! that it waits for, taken out under that lock, and woken only after every guard was dropped
 //! ([`Wakes`]): a waker is user code and may do anything.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crate::sync::trace::emit;
+use crate::sync::unwind::catch_panic;
 use crate::sync::{self, Mutex, Thread};
 
 /// A thread or a task that waits. Each condition has at most one.
@@ -28,7 +28,7 @@ impl Waiter {
         match self {
             Self::Thread(thread) => thread.unpark(),
             Self::Task(waker) => {
-                if catch_unwind(AssertUnwindSafe(|| waker.wake())).is_err() {
+                if catch_panic(|| waker.wake()) {
                     emit!(
                         error,
                         "a waker panicked; the watcher it belongs to may not be woken"
