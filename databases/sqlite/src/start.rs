@@ -58,14 +58,11 @@ pub(crate) fn start(
     let followers = Followers::open(path)?;
     let ends = Ends::open(path).doing("open the ends of revisions")?;
     let replay = LogReplay::new(path.to_owned());
-    let (followers, publisher, hub, settings, mark) = file::in_transaction(&connection, |log| {
-        // An error must drop this before the write lock, or the next start would join an epoch that has ended.
-        let followers = followers;
+    let (publisher, hub, settings, mark) = file::in_transaction(&connection, |log| {
         let is_alone = followers.is_alone()?;
         let (known, triggers) = open_log(log, &ends, request, is_alone)?;
-        let has_epoch = state::get::<i64>(log, "epoch").doing(doing)?.is_some();
         // Before anything else ends a revision: rows after the last one may have taken the numbers of lost ones.
-        let survived = match !is_alone && has_epoch && ends.fit(log).doing(doing)? {
+        let survived = match !is_alone && is_epoch_open(log, &ends).doing(doing)? {
             true => None,
             false => Some(recover(log, &ends).doing(doing)?),
         };
@@ -76,9 +73,9 @@ pub(crate) fn start(
         let (publisher, hub) = continue_log(log, engine.replay(replay.clone()), survived)?;
         let mark = state::mark(log, last).doing(doing)?;
         followers.join()?;
-        // Last, so that a start that fails leaves the copy as it was.
+        // Last, so that only a failed commit leaves a choice in the copy that the log lacks.
         choices::copy(log, path, &settings, |table| request.chooses(table))?;
-        Ok((followers, publisher, hub, settings, mark))
+        Ok((publisher, hub, settings, mark))
     })?;
     // Replays need the ends of everything up to the start.
     let begun = ends.begin(&connection, i64::MAX).doing(doing)?;
@@ -190,8 +187,18 @@ fn refuse_renamed(log: &Connection, known: &Settings, settings: &Settings) -> Re
     Ok(())
 }
 
+/// Whether the log has an epoch whose revisions all still hold.
+fn is_epoch_open(log: &Connection, ends: &Ends) -> rusqlite::Result<bool> {
+    let epoch = state::get::<i64>(log, "epoch")?;
+    Ok(epoch.is_some() && epoch != state::get(ends.connection(), "ended")? && ends.fit(log)?)
+}
+
 /// The last revision of earlier followers that the log still has, with the ends of those before it.
 fn recover(log: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
+    if let Some(epoch) = state::get::<i64>(log, "epoch")? {
+        // The ends will fit again, also if this start fails.
+        ends.write(|| state::set(ends.connection(), "ended", epoch))?;
+    }
     let Position { floor, last } = Position::read(log)?;
     let migrated = state::get(log, "migrated")?.unwrap_or(0);
     let mut survived = ends.recover(log)?.max(floor).max(migrated);
@@ -238,39 +245,32 @@ fn continue_log(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
-    use std::thread;
-
     use super::*;
     use crate::Watched;
 
+    /// The lock of the followers may be that of one that has not noticed a restore yet, or of the failing start.
     #[test]
-    fn a_failed_start_does_not_count_as_a_follower() {
+    fn no_start_joins_an_epoch_that_a_failed_one_has_ended() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("app.db");
         let application = Connection::open(&path).unwrap();
-        let create = "PRAGMA journal_mode = WAL; CREATE TABLE t(id INTEGER PRIMARY KEY)";
-        application.execute_batch(create).unwrap();
-        let mut failing = file::connect(&path).unwrap();
-        let place = Place::of(&failing, &path);
-        let epoch_of_a_start = move || {
-            let watched = Watched::open(&path).unwrap().table("t").unwrap();
-            watched.spawn().unwrap().0.epoch()
-        };
+        application
+            .execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY)")
+            .unwrap();
+        let open = || Watched::open(&path).unwrap();
+        let epoch_of_a_start = || open().table("t").unwrap().spawn().unwrap().0.epoch();
         let old = epoch_of_a_start();
-        let (sender, epochs) = mpsc::channel();
-        // SQLite calls this when it has released the write lock.
-        _ = failing.rollback_hook(Some(move || {
-            let (epoch_of_a_start, sender) = (epoch_of_a_start.clone(), sender.clone());
-            thread::spawn(move || sender.send(epoch_of_a_start()));
-            thread::sleep(Duration::from_millis(300));
-        }));
-        let request = Request {
-            unwatch: vec!["t".to_owned()],
-            ..Request::default()
-        };
-        let failed = start(failing, place, &request, Builder::new(), Duration::ZERO);
+        let unaware = Followers::open(&path).unwrap();
+        unaware.join().unwrap();
+        assert_eq!(epoch_of_a_start(), old);
+        let undone = "INSERT INTO revisions VALUES(7, 7)";
+        Ends::open(&path)
+            .unwrap()
+            .connection()
+            .execute_batch(undone)
+            .unwrap();
+        let failed = open().unwatch_table("t").spawn();
         assert!(matches!(failed, Err(Error::NothingWatched)));
-        assert_ne!(epochs.recv().unwrap(), old);
+        assert_ne!(epoch_of_a_start(), old);
     }
 }
