@@ -216,8 +216,26 @@ impl Ends {
             }
         }
         let sql = "DELETE FROM revisions WHERE revision > ?1";
-        self.write(|| self.connection.execute(sql, [kept]))?;
+        self.write(|| match self.connection.execute(sql, [kept])? {
+            0 => Ok(()),
+            // The ends fit the log again, also if the start fails.
+            _ => self.close_epoch(),
+        })?;
         Ok(kept)
+    }
+
+    /// The only epoch that may go on. The log cannot tell: a backup has an earlier one.
+    pub(crate) fn epoch(&self) -> rusqlite::Result<Option<i64>> {
+        state::get(&self.connection, "epoch")
+    }
+
+    pub(crate) fn open_epoch(&self, epoch: i64) -> rusqlite::Result<()> {
+        self.write(|| state::set(&self.connection, "epoch", epoch))
+    }
+
+    /// Ends the epoch, within a [`write`](Self::write).
+    pub(crate) fn close_epoch(&self) -> rusqlite::Result<()> {
+        state::unset(&self.connection, "epoch")
     }
 
     /// Removes the file.

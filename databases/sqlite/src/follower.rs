@@ -175,6 +175,7 @@ impl Follower {
             }
         };
         if state::get(connection, "epoch").doing(doing)? != Some(self.epoch)
+            || ends.epoch().doing(doing)? != Some(self.epoch)
             || !ends::is_in(connection, self.published).doing(doing)?
         {
             return Err(self.replaced());

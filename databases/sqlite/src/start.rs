@@ -60,9 +60,13 @@ pub(crate) fn start(
     let replay = LogReplay::new(path.to_owned());
     let (publisher, hub, settings, mark) = file::in_transaction(&connection, |log| {
         let is_alone = followers.is_alone()?;
+        if is_alone {
+            // If this start fails, the next one may take its lock for that of a follower.
+            ends.write(|| ends.close_epoch()).doing(doing)?;
+        }
         let (known, triggers) = open_log(log, &ends, request, is_alone)?;
         // Before anything else ends a revision: rows after the last one may have taken the numbers of lost ones.
-        let survived = match !is_alone && is_epoch_open(log, &ends).doing(doing)? {
+        let survived = match is_epoch_open(log, &ends).doing(doing)? {
             true => None,
             false => Some(recover(log, &ends).doing(doing)?),
         };
@@ -71,6 +75,7 @@ pub(crate) fn start(
         let last = Position::read(log).doing(doing)?.last;
         let engine = engine.start_revision(last.unsigned_abs());
         let (publisher, hub) = continue_log(log, engine.replay(replay.clone()), survived)?;
+        ends.open_epoch(hub.epoch().cast_signed()).doing(doing)?;
         let mark = state::mark(log, last).doing(doing)?;
         followers.join()?;
         // Last, so that only a failed commit leaves a choice in the copy that the log lacks.
@@ -190,15 +195,11 @@ fn refuse_renamed(log: &Connection, known: &Settings, settings: &Settings) -> Re
 /// Whether the log has an epoch whose revisions all still hold.
 fn is_epoch_open(log: &Connection, ends: &Ends) -> rusqlite::Result<bool> {
     let epoch = state::get::<i64>(log, "epoch")?;
-    Ok(epoch.is_some() && epoch != state::get(ends.connection(), "ended")? && ends.fit(log)?)
+    Ok(epoch.is_some() && epoch == ends.epoch()? && ends.fit(log)?)
 }
 
 /// The last revision of earlier followers that the log still has, with the ends of those before it.
 fn recover(log: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
-    if let Some(epoch) = state::get::<i64>(log, "epoch")? {
-        // The ends will fit again, also if this start fails.
-        ends.write(|| state::set(ends.connection(), "ended", epoch))?;
-    }
     let Position { floor, last } = Position::read(log)?;
     let migrated = state::get(log, "migrated")?.unwrap_or(0);
     let mut survived = ends.recover(log)?.max(floor).max(migrated);
@@ -245,32 +246,87 @@ fn continue_log(
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
     use crate::Watched;
 
-    /// The lock of the followers may be that of one that has not noticed a restore yet, or of the failing start.
+    struct Database {
+        path: PathBuf,
+        _folder: tempfile::TempDir,
+    }
+
+    impl Database {
+        fn new() -> Self {
+            let _folder = tempfile::tempdir().unwrap();
+            let path = _folder.path().join("app.db");
+            let create = "CREATE TABLE t(id INTEGER PRIMARY KEY)";
+            let application = Connection::open(&path).unwrap();
+            application.execute_batch(create).unwrap();
+            let watched = Watched::open(&path).unwrap().table("t").unwrap();
+            drop(watched.spawn().unwrap());
+            Self { path, _folder }
+        }
+
+        /// A follower that notices nothing until its next step.
+        fn start(&self, request: &Request) -> Result<(Follower, Followers, Hub), Error> {
+            let connection = file::connect(&self.path).unwrap();
+            let place = Place::of(&connection, &self.path);
+            start(connection, place, request, Builder::new(), Duration::ZERO)
+        }
+
+        fn epoch_of_a_start(&self) -> u64 {
+            self.start(&Request::default()).unwrap().2.epoch()
+        }
+
+        fn fail_to_start_after_a_restore(&self) {
+            let undone = "INSERT INTO revisions VALUES(7, 7)";
+            let ends = Ends::open(&self.path).unwrap();
+            ends.connection().execute_batch(undone).unwrap();
+            let failed = self.start(&Request {
+                unwatch: vec!["t".to_owned()],
+                ..Request::default()
+            });
+            assert!(matches!(failed, Err(Error::NothingWatched)));
+        }
+    }
+
     #[test]
     fn no_start_joins_an_epoch_that_a_failed_one_has_ended() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("app.db");
-        let application = Connection::open(&path).unwrap();
-        application
-            .execute_batch("CREATE TABLE t(id INTEGER PRIMARY KEY)")
-            .unwrap();
-        let open = || Watched::open(&path).unwrap();
-        let epoch_of_a_start = || open().table("t").unwrap().spawn().unwrap().0.epoch();
-        let old = epoch_of_a_start();
-        let unaware = Followers::open(&path).unwrap();
-        unaware.join().unwrap();
-        assert_eq!(epoch_of_a_start(), old);
-        let undone = "INSERT INTO revisions VALUES(7, 7)";
-        Ends::open(&path)
-            .unwrap()
-            .connection()
-            .execute_batch(undone)
-            .unwrap();
-        let failed = open().unwatch_table("t").spawn();
-        assert!(matches!(failed, Err(Error::NothingWatched)));
-        assert_ne!(epoch_of_a_start(), old);
+        let database = Database::new();
+        let unaware = database.start(&Request::default()).unwrap();
+        assert_eq!(database.epoch_of_a_start(), unaware.2.epoch());
+        database.fail_to_start_after_a_restore();
+        assert_ne!(database.epoch_of_a_start(), unaware.2.epoch());
+    }
+
+    #[test]
+    fn no_follower_stays_in_an_epoch_that_a_failed_start_has_ended() {
+        let database = Database::new();
+        let mut unaware = database.start(&Request::default()).unwrap();
+        database.fail_to_start_after_a_restore();
+        assert!(matches!(unaware.0.step(true), Err(Error::Replaced { .. })));
+    }
+
+    #[test]
+    fn no_start_joins_the_epoch_of_an_old_backup() {
+        let database = Database::new();
+        let old = database.epoch_of_a_start();
+        let backup = std::fs::read(&database.path).unwrap();
+        database.epoch_of_a_start();
+        let _unaware = database.start(&Request::default()).unwrap();
+        std::fs::write(&database.path, backup).unwrap();
+        assert_ne!(database.epoch_of_a_start(), old);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn no_start_joins_followers_that_have_other_ends() {
+        let database = Database::new();
+        let unaware = database.start(&Request::default()).unwrap();
+        for ending in ["-kvwatch-ends", "-kvwatch-ends-wal", "-kvwatch-ends-shm"] {
+            std::fs::remove_file(file::beside(&database.path, ending)).unwrap();
+        }
+        assert_ne!(database.epoch_of_a_start(), unaware.2.epoch());
     }
 }
