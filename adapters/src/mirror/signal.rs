@@ -47,7 +47,13 @@ impl DriverSignal {
 
 /// Wakes a task. A panic in the waker is a bug of that task and must not affect other tasks.
 pub(super) fn wake(waker: Waker) {
-    if catch_unwind(AssertUnwindSafe(|| waker.wake())).is_err() {
+    let Err(panic) = catch_unwind(AssertUnwindSafe(|| waker.wake())) else {
+        return;
+    };
+    // The subscriber and the payload's drop are user code too. Their own panic is leaked, or this might never end.
+    let report = move || {
+        drop(panic);
         tracing::error!("a waker panicked; its task may not be woken");
-    }
+    };
+    let _ = catch_unwind(AssertUnwindSafe(report)).map_err(std::mem::forget);
 }

@@ -27,15 +27,23 @@ impl Chunk {
     where
         C: IntoIterator<Item = Change>,
     {
+        self.extend(entries);
+        self
+    }
+
+    /// Like [`collect`](Self::collect). After a panic, the chunk has the revision of each entry that was begun.
+    pub(crate) fn extend<C>(&mut self, entries: impl IntoIterator<Item = (Revision, C)>)
+    where
+        C: IntoIterator<Item = Change>,
+    {
         // Not a `for` loop, which moves each change twice more.
         entries.into_iter().for_each(|(revision, changes)| {
-            let before = self.records.len();
+            let (before, nth) = (self.records.len(), self.entries.len());
+            self.entries.push((revision, 0));
             let push = |change| self.records.push(revision, &change);
             changes.into_iter().for_each(push);
-            let count = self.records.len() - before;
-            self.entries.push((revision, count));
+            self.entries[nth].1 = self.records.len() - before;
         });
-        self
     }
 
     /// Empties the chunk and keeps its memory for the next one, unless it is large.

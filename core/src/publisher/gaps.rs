@@ -109,7 +109,7 @@ impl Publisher {
         changes: impl IntoIterator<Item = Change>,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        let chunk = self.sender.empty_chunk().collect([(revision, changes)]);
+        let chunk = self.sender.collect([(revision, changes)]);
         self.sender
             .resync(chunk, wait)
             .map_err(|refused| refused.map(Chunk::into_changes))

@@ -190,8 +190,35 @@ impl Publisher {
         entries: impl IntoIterator<Item = (Revision, C)>,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Entries>> {
-        let chunk = self.sender.empty_chunk().collect(entries);
+        let chunk = self.sender.collect(entries);
         let published = self.sender.publish_entries(chunk, wait);
         published.map_err(|refused| refused.map(Chunk::into_entries))
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use std::iter;
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use crate::{Builder, Change, RecvError};
+
+    #[test]
+    fn entries_of_a_panicking_iterator_become_a_lag() {
+        for is_resync in [false, true] {
+            let (mut publisher, hub) = Builder::new().spawn().unwrap();
+            let mut watcher = hub.watch("k").unwrap();
+            let changes = iter::from_fn(|| -> Option<Change> { panic!("on purpose") });
+            let publish = || match is_resync {
+                true => drop(publisher.resync(1, changes)),
+                false => drop(publisher.publish_transactions([(1, changes)])),
+            };
+            assert!(catch_unwind(AssertUnwindSafe(publish)).is_err());
+            publisher
+                .publish_transactions([(2, [Change::put("k", "v")])])
+                .unwrap();
+            assert!(matches!(watcher.recv(), Err(RecvError::Lagged(lag)) if lag.last == 1));
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Publishing in tasks, on any executor.
 
 use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::task::Poll;
 use std::thread;
 
@@ -11,6 +10,7 @@ use crate::change::{Change, Revision};
 use crate::end::EndReason;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError, WaitError};
+use crate::sync::unwind::catch_panic;
 
 /// # Publishing from async tasks
 ///
@@ -257,15 +257,15 @@ impl<C, E: IntoIterator<Item = (Revision, C)>> Drop for Unpublished<'_, C, E> {
         let Some(entries) = self.entries.take() else {
             return;
         };
-        let noted = catch_unwind(AssertUnwindSafe(|| {
+        let note = || {
             let revisions = entries.into_iter().map(|entry| entry.0);
             self.publisher.note_unpublished(revisions);
-        }));
+        };
         // The entries may be the store's code. A second panic that leaves a drop would end the program.
-        if let Err(panic) = noted
-            && !thread::panicking()
-        {
-            resume_unwind(panic);
+        if thread::panicking() {
+            catch_panic(note);
+        } else {
+            note();
         }
     }
 }

@@ -3,9 +3,10 @@
 
 use std::mem;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::{Sender, WaitPolicy};
-use crate::change::{MAX_REVISION, Revision};
+use crate::change::{Change, MAX_REVISION, Revision};
 use crate::engine::chunk::Chunk;
 use crate::error::{PublishError, PublishErrorKind};
 use crate::lagged::{LagReason, Lagged};
@@ -134,6 +135,20 @@ impl Sender {
         published
     }
 
+    /// Collects entries that have the store's revisions. A store may catch a panic of its iterator and continue, so
+    /// they then count as unpublished.
+    pub(crate) fn collect<C: IntoIterator<Item = Change>>(
+        &mut self,
+        entries: impl IntoIterator<Item = (Revision, C)>,
+    ) -> Chunk {
+        let mut chunk = self.empty_chunk();
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| chunk.extend(entries))) {
+            self.note_unpublished(chunk.revisions());
+            resume_unwind(panic);
+        }
+        chunk
+    }
+
     /// Notes revisions that were to be published, and were not.
     pub(crate) fn note_unpublished(&mut self, revisions: impl Iterator<Item = Revision>) {
         // After the end nothing is published any more.
@@ -186,7 +201,6 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::change::Change;
     use crate::engine::Engine;
     use crate::engine::config::Config;
 
