@@ -80,6 +80,10 @@ impl Publisher {
     /// published on error. If the store then skips the refused revisions, the next publish reports them
     /// as [lost](Self::lost), or fails with [`PassedOver`](crate::PublishErrorKind::PassedOver) if one
     /// of them falls between two of its own revisions.
+    ///
+    /// # Panics
+    /// If `entries` panics. The revisions that it has yielded then count as refused. The engine knows no others:
+    /// report them as [lost](Self::lost) if you catch the panic and skip them.
     pub fn publish_transactions<C: IntoIterator<Item = Change>>(
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,

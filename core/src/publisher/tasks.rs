@@ -258,8 +258,10 @@ impl<C, E: IntoIterator<Item = (Revision, C)>> Drop for Unpublished<'_, C, E> {
             return;
         };
         let note = || {
-            let revisions = entries.into_iter().map(|entry| entry.0);
-            self.publisher.note_unpublished(revisions);
+            // The changes are dropped after the note, because that may panic.
+            for (revision, _changes) in entries {
+                self.publisher.note_unpublished([revision]);
+            }
         };
         // The entries may be the store's code. A second panic that leaves a drop would end the program.
         if thread::panicking() {
