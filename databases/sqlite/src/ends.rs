@@ -179,9 +179,13 @@ impl Ends {
         Ok(state::get(&self.connection, "floor")?.unwrap_or(0))
     }
 
-    /// Notes that the log has committed this floor, which [`recover`](Self::recover) may have found lower than before.
-    pub(crate) fn lower_floor(&self, floor: i64) -> rusqlite::Result<()> {
-        self.write(|| state::set(&self.connection, "floor", self.floor()?.min(floor)))
+    /// Notes that a start has committed what [`recover`](Self::recover) found, with this floor, which may be lower than
+    /// before.
+    pub(crate) fn end_recovery(&self, floor: i64) -> rusqlite::Result<()> {
+        self.write(|| {
+            state::unset(&self.connection, "survived")?;
+            state::set(&self.connection, "floor", self.floor()?.min(floor))
+        })
     }
 
     /// Notes an end that may have been lost, within a write transaction of the log.
@@ -216,12 +220,17 @@ impl Ends {
             }
         }
         let sql = "DELETE FROM revisions WHERE revision > ?1";
-        self.write(|| match self.connection.execute(sql, [kept])? {
-            0 => Ok(()),
-            // The ends fit the log again, also if the start fails.
-            _ => self.close_epoch(),
-        })?;
-        Ok(kept)
+        self.write(|| {
+            // If an earlier start has failed, a follower that was unaware may have ended new rows since.
+            let survived =
+                state::get(&self.connection, "survived")?.map_or(kept, |it| kept.min(it));
+            if self.connection.execute(sql, [kept])? > 0 {
+                // The ends fit the log again, also if this start fails.
+                state::set(&self.connection, "survived", survived)?;
+                self.close_epoch()?;
+            }
+            Ok(survived)
+        })
     }
 
     /// The only epoch that may go on. The log cannot tell: a backup has an earlier one.

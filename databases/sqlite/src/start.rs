@@ -75,7 +75,9 @@ pub(crate) fn start(
         let last = Position::read(log).doing(doing)?.last;
         let engine = engine.start_revision(last.unsigned_abs());
         let (publisher, hub) = continue_log(log, engine.replay(replay.clone()), survived)?;
-        ends.open_epoch(hub.epoch().cast_signed()).doing(doing)?;
+        if survived.is_some() {
+            ends.open_epoch(hub.epoch().cast_signed()).doing(doing)?;
+        }
         let mark = state::mark(log, last).doing(doing)?;
         followers.join()?;
         // Last, so that only a failed commit leaves a choice in the copy that the log lacks.
@@ -86,7 +88,7 @@ pub(crate) fn start(
     let begun = ends.begin(&connection, i64::MAX).doing(doing)?;
     file::roll_back(&connection).doing(doing)?;
     if let Begun::At(position, _) = begun {
-        ends.lower_floor(position.floor).doing(doing)?;
+        ends.end_recovery(position.floor).doing(doing)?;
     }
     let repairer = Repairer::new(repair_delay, settings, &hub);
     let log = LogReader::new(connection, ends, replay.turns.clone());
@@ -328,5 +330,26 @@ mod tests {
             std::fs::remove_file(file::beside(&database.path, ending)).unwrap();
         }
         assert_ne!(database.epoch_of_a_start(), unaware.2.epoch());
+    }
+
+    #[test]
+    fn undone_revisions_stay_undone_after_a_failed_start() {
+        let database = Database::new();
+        let (mut follower, _followers, hub) = database.start(&Request::default()).unwrap();
+        let application = Connection::open(&database.path).unwrap();
+        let insert = "INSERT INTO t VALUES(NULL), (NULL);";
+        application.execute_batch(insert).unwrap();
+        follower.step(true).unwrap();
+        let undone = kvwatch::WatchOptions::new().after(hub.bookmark());
+        let restore = format!("DELETE FROM kvwatch_log; {insert} {insert}");
+        application.execute_batch(&restore).unwrap();
+        let failing = Request {
+            unwatch: vec!["t".to_owned()],
+            ..Request::default()
+        };
+        assert!(database.start(&failing).is_err());
+        assert!(follower.step(true).is_err());
+        let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
+        assert!(hub.watch_with("t/1", undone).is_err());
     }
 }
