@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use kvwatch_sqlite::Error as SqliteError;
-use kvwatch_sqlite::rusqlite::ErrorCode;
+use kvwatch_sqlite::rusqlite::{self, Connection, ErrorCode, OpenFlags};
 use kvwatch_sqlite::status::{Status, WatchedTable};
 
 use crate::error::Error;
@@ -20,7 +20,7 @@ pub(crate) struct Database<'a> {
 }
 
 impl<'a> Database<'a> {
-    /// Reads the tables of a file. Writes nothing, and creates no file.
+    /// Reads the tables of a file. Changes none of its content, and creates no file.
     pub(crate) fn inspect(path: &'a Path) -> Result<Self, Error> {
         let name = path.display();
         let remedy = "name an existing SQLite file, etcd://HOST:PORT or http://HOST:PORT";
@@ -33,7 +33,11 @@ impl<'a> Database<'a> {
             }
             Err(error) => return Err(format!("{name}: {error}").into()),
         }
-        let status = Status::read(path).map_err(|error| explain(path, &[], &error))?;
+        let status = Status::read(path).or_else(|error| match code(&error) {
+            Some(ErrorCode::ReadOnly) if roll_back_journal(path).is_ok() => Status::read(path),
+            _ => Err(error),
+        });
+        let status = status.map_err(|error| explain(path, &[], &error))?;
         Ok(Self { path, status })
     }
 
@@ -73,6 +77,12 @@ impl<'a> Database<'a> {
     pub(crate) fn explain(&self, error: &SqliteError) -> Error {
         explain(self.path, &self.status.tables, error)
     }
+}
+
+/// Undoes the transaction of a killed writer, as every reader of SQLite does. A read-only connection cannot.
+fn roll_back_journal(path: &Path) -> rusqlite::Result<()> {
+    let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    connection.query_row("PRAGMA schema_version", [], |_| Ok(()))
 }
 
 fn list(tables: &[String]) -> String {

@@ -214,6 +214,14 @@ class SqliteTest(PositionTest):
         self.assertIn("the columns that `users` leaves out", self.kvwatch("tail", self.file, "--table", "users", status=1))
         self.assertIn("with the columns id, name", self.kvwatch("install", self.file, "--table", "users"))
 
+    def test_a_start_recovers_from_a_killed_writer(self):
+        self.sql("PRAGMA journal_mode = DELETE")
+        crash = """import os, sqlite3, sys
+sqlite3.connect(sys.argv[1]).executescript("PRAGMA cache_size = 1; BEGIN; INSERT INTO settings VALUES(1, zeroblob(1000000))") and os._exit(0)"""
+        subprocess.run(["python3", "-c", crash, self.file], check=True)
+        self.assertTrue(os.path.exists(f"{self.file}-journal"))
+        self.assertIn("settings: logged", self.kvwatch("install", self.file, "--table", "settings"))
+
     def test_a_choice_ends_the_read_only_mode(self):
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")
         tail = self.tail(self.file, "--table", "users", "--state")
