@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use kvwatch::Hub;
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _};
 
 use crate::error::Error;
@@ -238,8 +239,11 @@ impl Ends {
         state::get(&self.connection, "epoch")
     }
 
-    pub(crate) fn open_epoch(&self, epoch: i64) -> rusqlite::Result<()> {
-        self.write(|| state::set(&self.connection, "epoch", epoch))
+    pub(crate) fn open_epoch(&self, hub: &Hub) -> rusqlite::Result<()> {
+        self.write(|| {
+            state::set(&self.connection, "lineage", hub.lineage().to_string())?;
+            state::set(&self.connection, "epoch", hub.epoch().cast_signed())
+        })
     }
 
     /// Ends the epoch, within a [`write`](Self::write).

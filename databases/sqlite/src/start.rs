@@ -74,10 +74,7 @@ pub(crate) fn start(
         state::seal(log).doing(doing)?;
         let last = Position::read(log).doing(doing)?.last;
         let engine = engine.start_revision(last.unsigned_abs());
-        let (publisher, hub) = continue_log(log, engine.replay(replay.clone()), survived)?;
-        if survived.is_some() {
-            ends.open_epoch(hub.epoch().cast_signed()).doing(doing)?;
-        }
+        let (publisher, hub) = continue_log(log, &ends, engine.replay(replay.clone()), survived)?;
         let mark = state::mark(log, last).doing(doing)?;
         followers.join()?;
         // Last, so that only a failed commit leaves a choice in the copy that the log lacks.
@@ -222,6 +219,7 @@ fn recover(log: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
 /// Builds the engine. It begins an epoch after the revision that `survived`, or joins that of other followers.
 fn continue_log(
     log: &Connection,
+    ends: &Ends,
     engine: Builder,
     survived: Option<i64>,
 ) -> Result<(Publisher, Hub), Error> {
@@ -237,12 +235,22 @@ fn continue_log(
         let engine = engine.epoch(epoch.unwrap_or_default().cast_unsigned());
         return Ok(engine.continues(lineage(&epochs)).spawn()?);
     };
+    // A backup may be from between a restore and the next start, and so not know where its epoch was cut. Its own
+    // positions still hold.
+    let cuts = state::kept_epochs(ends.connection()).doing(doing)?;
+    let positions = positions::inside(log).doing(doing)?;
     for kept in &mut epochs {
-        kept.revision = kept.revision.min(survived.unsigned_abs());
+        let is_own = |it: &&Bookmark| it.epoch == kept.epoch;
+        let cut = cuts.iter().find(is_own).map_or(kept.revision, |cut| {
+            let held = positions.values().filter(is_own).map(|it| it.revision);
+            held.fold(cut.revision, u64::max)
+        });
+        kept.revision = kept.revision.min(cut).min(survived.unsigned_abs());
     }
     let (publisher, hub) = engine.continues(lineage(&epochs)).spawn()?;
     state::set(log, "lineage", hub.lineage().to_string()).doing(doing)?;
     state::set(log, "epoch", hub.epoch().cast_signed()).doing(doing)?;
+    ends.open_epoch(&hub).doing(doing)?;
     Ok((publisher, hub))
 }
 
@@ -349,6 +357,22 @@ mod tests {
         };
         assert!(database.start(&failing).is_err());
         assert!(follower.step(true).is_err());
+        let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
+        assert!(hub.watch_with("t/1", undone).is_err());
+    }
+
+    #[test]
+    fn undone_revisions_stay_undone_after_a_second_restore() {
+        let database = Database::new();
+        let write = |sql: &str| Connection::open(&database.path)?.execute_batch(sql);
+        let start = || database.start(&Request::default()).unwrap().2;
+        let insert = "INSERT INTO t VALUES(NULL), (NULL);";
+        write(insert).unwrap();
+        let undone = kvwatch::WatchOptions::new().after(start().bookmark());
+        write(&format!("DELETE FROM kvwatch_log; {insert} {insert}")).unwrap();
+        let backup = std::fs::read(&database.path).unwrap();
+        start();
+        std::fs::write(&database.path, backup).unwrap();
         let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
         assert!(hub.watch_with("t/1", undone).is_err());
     }
