@@ -241,10 +241,11 @@ fn continue_log(
     let positions = positions::inside(log).doing(doing)?;
     for kept in &mut epochs {
         let is_own = |it: &&Bookmark| it.epoch == kept.epoch;
-        let cut = cuts.iter().find(is_own).map_or(kept.revision, |cut| {
-            let held = positions.values().filter(is_own).map(|it| it.revision);
-            held.fold(cut.revision, u64::max)
-        });
+        // Ends that have other epochs cannot vouch for this one.
+        let unknown = if cuts.is_empty() { kept.revision } else { 0 };
+        let cut = cuts.iter().find(is_own).map_or(unknown, |it| it.revision);
+        let held = positions.values().filter(is_own).map(|it| it.revision);
+        let cut = held.fold(cut, u64::max);
         kept.revision = kept.revision.min(cut).min(survived.unsigned_abs());
     }
     let (publisher, hub) = engine.continues(lineage(&epochs)).spawn()?;
@@ -363,17 +364,22 @@ mod tests {
 
     #[test]
     fn undone_revisions_stay_undone_after_a_second_restore() {
-        let database = Database::new();
-        let write = |sql: &str| Connection::open(&database.path)?.execute_batch(sql);
-        let start = || database.start(&Request::default()).unwrap().2;
-        let insert = "INSERT INTO t VALUES(NULL), (NULL);";
-        write(insert).unwrap();
-        let undone = kvwatch::WatchOptions::new().after(start().bookmark());
-        write(&format!("DELETE FROM kvwatch_log; {insert} {insert}")).unwrap();
-        let backup = std::fs::read(&database.path).unwrap();
-        start();
-        std::fs::write(&database.path, backup).unwrap();
-        let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
-        assert!(hub.watch_with("t/1", undone).is_err());
+        // A rebuilt log makes the ends forget the old epochs.
+        for between in ["", "DROP TABLE kvwatch_state"] {
+            let database = Database::new();
+            let write = |sql: &str| Connection::open(&database.path)?.execute_batch(sql);
+            let start = || database.start(&Request::default()).unwrap();
+            let insert = "INSERT INTO t VALUES(NULL), (NULL);";
+            write(insert).unwrap();
+            let undone = kvwatch::WatchOptions::new().after(start().2.bookmark());
+            write(&format!("DELETE FROM kvwatch_log; {insert} {insert}")).unwrap();
+            let backup = std::fs::read(&database.path).unwrap();
+            start();
+            write(between).unwrap();
+            start();
+            std::fs::write(&database.path, backup).unwrap();
+            let (_follower, _followers, hub) = start();
+            assert!(hub.watch_with("t/1", undone).is_err(), "{between}");
+        }
     }
 }
