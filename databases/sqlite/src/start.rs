@@ -201,7 +201,8 @@ fn is_epoch_open(log: &Connection, ends: &Ends) -> rusqlite::Result<bool> {
 fn recover(log: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
     let Position { floor, last } = Position::read(log)?;
     let migrated = state::get(log, "migrated")?.unwrap_or(0);
-    let mut survived = ends.recover(log)?.max(floor).max(migrated);
+    // Bookmarks below the floor get a lag or a refusal anyway. The floor itself may be a new row.
+    let mut survived = ends.recover(log)?.max(floor - 1).max(migrated);
     // A restored log may have rows again whose ends were forgotten. Their revisions would merge.
     let mut forgotten = ends.floor()?.min(last);
     // A position in the database was committed after its revision, so it tells of an end even in a bare backup.
@@ -381,5 +382,19 @@ mod tests {
             let (_follower, _followers, hub) = start();
             assert!(hub.watch_with("t/1", undone).is_err(), "{between}");
         }
+    }
+
+    #[test]
+    fn the_floor_of_a_rebuilt_log_revives_no_bookmark() {
+        let database = Database::new();
+        let undone = Bookmark {
+            epoch: database.epoch_of_a_start(),
+            revision: 1,
+        };
+        let application = Connection::open(&database.path).unwrap();
+        application.execute_batch("DROP TABLE kvwatch_log").unwrap();
+        let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
+        let after = kvwatch::WatchOptions::new().after(undone);
+        assert!(hub.watch_with("t/1", after).is_err());
     }
 }
