@@ -220,8 +220,8 @@ async fn bounded_server_refuses_half_sent_requests_beyond_the_limit() {
     }
 }
 
-/// The documented limit for all connections, in MiB, and what their buffers take besides.
-const HALF_SENT: u64 = 128 + 32;
+/// The documented limit for all connections, in MiB, and beside it the windows of five and the buffers of 500 requests.
+const HALF_SENT: u64 = 128 + 5 * 8 + 32;
 
 #[tokio::test]
 async fn bounded_server_holds_its_limit_of_half_sent_requests() {
