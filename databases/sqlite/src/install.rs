@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use kvwatch::Bookmark;
 use rusqlite::{Connection, params};
 
 use crate::catalog::Catalog;
@@ -13,6 +14,7 @@ use crate::conflicts::Conflicts;
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::log::Shape;
+use crate::positions;
 use crate::retention;
 use crate::schema::{Table, query, quote};
 use crate::settings::{Choice, Settings};
@@ -181,8 +183,13 @@ pub(crate) fn rebuild(
     let lineage = unless_dropped(state::get::<String>(connection, "lineage"))?.flatten();
     let sql = "SELECT ifnull(max(seq), 0) FROM kvwatch_log";
     let last = unless_dropped(connection.query_row(sql, [], |row| row.get(0)))?;
+    // A start takes each position in the database for a revision that the log has.
+    let positions = positions::inside(connection)?.into_values();
+    let is_own = |it: &Bookmark| state::is_kept(connection, *it).unwrap_or(false);
+    let held = positions.filter(is_own).map(|it| it.revision.cast_signed());
+    let last = held.fold(ends.last()?.0.max(last.unwrap_or(0)), i64::max);
     drop_triggers(connection)?;
-    state::create(connection, ends.last()?.0.max(last.unwrap_or(0)) + 1)?;
+    state::create(connection, last + 1)?;
     choices.store(connection)?;
     if let Some((epoch, lineage)) = epoch.zip(lineage) {
         state::set(connection, "epoch", epoch)?;

@@ -351,7 +351,7 @@ mod tests {
         application.execute_batch(insert).unwrap();
         follower.step(true).unwrap();
         let undone = kvwatch::WatchOptions::new().after(hub.bookmark());
-        let restore = format!("DELETE FROM kvwatch_log; {insert} {insert}");
+        let restore = format!("DELETE FROM kvwatch_log WHERE seq > 0; {insert} {insert}");
         application.execute_batch(&restore).unwrap();
         let failing = Request {
             unwatch: vec!["t".to_owned()],
@@ -373,7 +373,10 @@ mod tests {
             let insert = "INSERT INTO t VALUES(NULL), (NULL);";
             write(insert).unwrap();
             let undone = kvwatch::WatchOptions::new().after(start().2.bookmark());
-            write(&format!("DELETE FROM kvwatch_log; {insert} {insert}")).unwrap();
+            write(&format!(
+                "DELETE FROM kvwatch_log WHERE seq > 0; {insert} {insert}"
+            ))
+            .unwrap();
             let backup = std::fs::read(&database.path).unwrap();
             start();
             write(between).unwrap();
@@ -396,5 +399,26 @@ mod tests {
         let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
         let after = kvwatch::WatchOptions::new().after(undone);
         assert!(hub.watch_with("t/1", after).is_err());
+    }
+
+    #[test]
+    fn no_position_vouches_for_a_log_that_was_lost() {
+        for (stored, damage) in [(0, "DELETE FROM"), (2, "DELETE FROM"), (1, "DROP TABLE")] {
+            let database = Database::new();
+            let (epoch, revision) = (database.epoch_of_a_start(), stored);
+            let position = Bookmark { epoch, revision };
+            let application = Connection::open(&database.path).unwrap();
+            let insert = "INSERT INTO t VALUES(NULL), (NULL), (NULL)";
+            crate::SqlitePositions::store_in(&application, "a", position).unwrap();
+            let lose = format!(
+                "UPDATE kvwatch_positions SET revision = {stored}; {insert}; {damage} kvwatch_log"
+            );
+            application.execute_batch(&lose).unwrap();
+            // It fails if the log is dropped.
+            _ = application.execute_batch(insert);
+            let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
+            let after = kvwatch::WatchOptions::new().after(position);
+            assert!(hub.watch_with("t/1", after).is_err(), "{stored}");
+        }
     }
 }

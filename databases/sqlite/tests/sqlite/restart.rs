@@ -186,7 +186,7 @@ fn ends_when_an_older_state_is_restored_in_place() {
         let mut watcher = hub.watch(table("t")).unwrap();
         insert(&writer, 1..=1);
         watcher.recv().unwrap();
-        let restore = format!("BEGIN; DELETE FROM kvwatch_log; {later}; COMMIT");
+        let restore = format!("BEGIN; DELETE FROM kvwatch_log WHERE seq > 0; {later}; COMMIT");
         writer.execute_batch(&restore).unwrap();
         assert_eq!(
             watcher.recv(),
