@@ -220,8 +220,8 @@ async fn bounded_server_refuses_half_sent_requests_beyond_the_limit() {
     }
 }
 
-/// The documented limit for all connections, in MiB, and beside it the windows of five and the buffers of 500 requests.
-const HALF_SENT: u64 = 128 + 5 * 8 + 32;
+/// The documented limit for all connections, in MiB, and what their buffers take besides.
+const HALF_SENT: u64 = 128 + 32;
 
 #[tokio::test]
 async fn bounded_server_holds_its_limit_of_half_sent_requests() {
@@ -235,7 +235,8 @@ async fn bounded_server_holds_its_limit_of_half_sent_requests() {
         let half_sent = join_all(connections).await;
         measured.settle().await;
         let (peak, _) = measured.note(&format!("5 connections with 100 to {path} each"));
-        assert!(peak < idle + HALF_SENT, "{peak}");
+        // On a busy machine, the window of each connection fills too.
+        assert!(peak < idle + HALF_SENT + 5 * 8, "{peak}");
         drop(half_sent);
         // Others have their part again, once the server has noticed.
         let large = PutRequest {
