@@ -89,7 +89,8 @@ pub(crate) fn trigger(retention: Retention) -> (String, String) {
          ifnull((SELECT revision FROM kvwatch_marks WHERE {is_needed} ORDER BY revision LIMIT 1), NEW.seq)), 0)) \
          WHERE name = 'floor'; \
          DELETE FROM kvwatch_marks WHERE revision < {floor}; \
-         DELETE FROM kvwatch_log WHERE seq < min({floor}, (SELECT min(seq) FROM kvwatch_log) + {MAX_REMOVED}); END"
+         DELETE FROM kvwatch_log WHERE seq > 0 \
+         AND seq < min({floor}, (SELECT min(seq) FROM kvwatch_log WHERE seq > 0) + {MAX_REMOVED}); END"
     );
     ("kvwatch_trim".to_owned(), sql)
 }

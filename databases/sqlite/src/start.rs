@@ -421,4 +421,15 @@ mod tests {
             assert!(hub.watch_with("t/1", after).is_err(), "{stored}");
         }
     }
+
+    #[test]
+    fn notices_an_emptied_log_above_its_floor() {
+        let database = Database::new();
+        let application = Connection::open(&database.path).unwrap();
+        application.execute_batch("DROP TABLE kvwatch_log").unwrap();
+        database.epoch_of_a_start();
+        let refill = "DELETE FROM kvwatch_log; INSERT INTO t VALUES(NULL), (NULL), (NULL)";
+        application.execute_batch(refill).unwrap();
+        assert_eq!(Health::check(&application).unwrap(), Health::Missing);
+    }
 }

@@ -49,8 +49,8 @@ const SEAL: &str = "UPDATE kvwatch_log SET ends = 1 \
 const IS_FILLED: &str = "SELECT EXISTS (SELECT 1 FROM kvwatch_tables) AND EXISTS (SELECT 1 FROM kvwatch_shapes) \
     AND EXISTS (SELECT 1 FROM kvwatch_state WHERE name = 'floor' \
         AND value <= ifnull((SELECT max(seq) FROM kvwatch_log), 0) \
-        AND (value > 0 OR EXISTS (SELECT 1 FROM kvwatch_log WHERE seq = 0) \
-            OR NOT EXISTS (SELECT 1 FROM kvwatch_state WHERE name = 'floor row')))";
+        AND (EXISTS (SELECT 1 FROM kvwatch_log WHERE seq = 0) \
+            OR NOT EXISTS (SELECT 1 FROM kvwatch_state WHERE name = 'row 0')))";
 
 /// How far the log goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,13 +169,13 @@ pub(crate) fn create(connection: &Connection, floor: i64) -> rusqlite::Result<()
     end_at_floor(connection)
 }
 
-/// Ensures that the log has its floor as a row, and that a revision ends there. Row 0 tells a new log from an emptied
-/// one, whose numbers start again at 1.
+/// Ensures that the log has its floor as a row, and that a revision ends there. Row 0 stays for ever: it tells the log
+/// from an emptied one, whose numbers start again at 1.
 pub(crate) fn end_at_floor(connection: &Connection) -> rusqlite::Result<()> {
     let sql = "INSERT OR IGNORE INTO kvwatch_log(seq, ends, tag) \
-               SELECT value, 1, ?1 FROM kvwatch_state WHERE name = 'floor'";
+               SELECT value, 1, ?1 FROM kvwatch_state WHERE name = 'floor' UNION SELECT 0, 1, ?1";
     connection.execute(sql, [GAP])?;
-    set(connection, "floor row", true)
+    set(connection, "row 0", true)
 }
 
 /// The first columns for values.
