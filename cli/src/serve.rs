@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     Ok(())
 }
 
-/// Waits while the source is outdated, because a status of an error would end a browser's `EventSource`.
+/// Waits while the source is outdated, because an error status would end a browser's `EventSource`.
 async fn respond(mut routes: watch::Receiver<Routes>, request: Request) -> Response {
     let is_current = |it: &Routes| it.as_ref().is_some_and(|(source, _)| !source.is_outdated());
     let current = routes.wait_for(is_current).await.map(|it| it.clone());

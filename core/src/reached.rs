@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::error::WaitError;
 use crate::sync::wait::{Waiter, park_until};
 
-/// How often a blocked thread dispatches in the place of a task. It may hold that task back, and nobody can tell.
+/// How often a blocked thread polls for work if the dispatcher is a task, which may be queued on that thread.
 const TASK_POLL: Duration = Duration::from_millis(10);
 
 /// A future that completes when everything up to a revision has been dispatched. Returned by

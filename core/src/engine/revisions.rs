@@ -68,7 +68,7 @@ impl Revisions {
         self.appended.load(SeqCst)
     }
 
-    /// What is appended, for a watcher that goes live if this is below `next`.
+    /// Returns the last appended revision. If it is below `next`, the watcher may go live, so this counts a return first.
     pub(crate) fn appended_before_return(&self, next: Revision) -> Revision {
         let appended = self.appended();
         if appended >= next {

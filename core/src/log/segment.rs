@@ -122,7 +122,7 @@ pub(crate) struct Run {
 
 /// A run is sparse if its segment is at least this many times larger.
 const SPARSE_FACTOR: usize = 8;
-/// Segments below this size are not worth detaching from. A default queue has space for one with each of its events.
+/// Segments below this size are not worth detaching from. A default queue can hold one per event.
 const MIN_DETACH_BYTES: usize = 2 * 1024;
 
 impl Run {

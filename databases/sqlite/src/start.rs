@@ -77,7 +77,7 @@ pub(crate) fn start(
         let (publisher, hub) = continue_log(log, &ends, engine.replay(replay.clone()), survived)?;
         let mark = state::mark(log, last).doing(doing)?;
         followers.join()?;
-        // Last, so that only a failed commit leaves a choice in the copy that the log lacks.
+        // This comes last, so that earlier errors leave the copy unchanged.
         choices::copy(log, path, &settings, |table| request.chooses(table))?;
         Ok((publisher, hub, settings, mark))
     })?;

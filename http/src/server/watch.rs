@@ -29,8 +29,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a client tries to get hold of the oldest events, before it starts with the newest.
 const RESUME_ATTEMPTS: usize = 3;
 
-/// A client that wants states gets one instead of more revisions than this from the store's log. Each client would read
-/// the log by itself, on a thread that serves the others.
+/// The most revisions that a client with `state=true` replays from the store's log. Beyond that it gets a new state,
+/// because each replay blocks a thread that serves other clients.
 const LONGEST_REPLAY: u64 = 10_000;
 
 pub(super) type Source = Box<dyn Fn() -> (Hub, Option<Mirror>) + Send + Sync>;
