@@ -92,7 +92,7 @@ fn wanted(
     settings: &Settings,
     found: &[Found<'_>],
 ) -> rusqlite::Result<Vec<Trigger>> {
-    let mut wanted = vec![retention::trigger(settings.retention)];
+    let mut wanted = Vec::from(retention::triggers(settings.retention));
     let widths = state::widths(connection)?;
     wanted.extend(widths.into_iter().flat_map(state::wide_triggers));
     for Found { choice, table } in found {

@@ -200,9 +200,11 @@ impl Decoder<'_> {
             tag @ 1.. => self.decode_values(seq, tag, row),
             negated => {
                 let (id, width): (i64, u16) = (row.get(START)?, row.get(START + 1)?);
-                let sql = format!("SELECT * FROM {} WHERE id = ?1", log_for(width.into()));
+                // If somebody has emptied the wide table, another change may have the id now.
+                let (table, mark) = (log_for(width.into()), state::mark(self.connection, seq)?);
+                let sql = format!("SELECT * FROM {table} WHERE id = ?1 AND mark = ?2");
                 let mut wide = self.connection.prepare_cached(&sql)?;
-                wide.query_row([id], |row| self.decode_values(seq, -negated, row))
+                wide.query_row((id, mark), |row| self.decode_values(seq, -negated, row))
             }
         };
         Ok(decoded.optional()?.is_some())

@@ -8,6 +8,7 @@ use rusqlite::{Connection, params};
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::install::{self, IS_OVERTAKEN};
+use crate::positions;
 use crate::retention;
 use crate::schema::query;
 use crate::state::{self, COLUMNS, FORMAT, Position, log_columns, unless_dropped};
@@ -25,7 +26,7 @@ SELECT EXISTS (SELECT 1 FROM last)
         SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND tbl_name = watched.name COLLATE NOCASE
         AND name IN ('kvwatch_insert_' || tbl_name, 'kvwatch_update_' || tbl_name, 'kvwatch_delete_' || tbl_name)))";
 
-/// Converts the tables, and returns whether the old triggers have logged every change. The caller installs new ones.
+/// Converts the tables, and returns whether the log has every change. The caller installs new ones.
 pub(crate) fn from_format_1(
     connection: &Connection,
     ends: &Ends,
@@ -43,17 +44,17 @@ pub(crate) fn from_format_1(
             connection.execute_batch(&format!("ALTER TABLE kvwatch_log ADD COLUMN {column}"))?;
         }
         state::end_at_floor(connection)?;
-        save_ends(connection, ends)?;
+        let last_end = save_ends(connection, ends)?;
         measure(connection, columns, retention)?;
         state::set(connection, "format", FORMAT)?;
-        Ok(has_triggers)
+        Ok(has_triggers && !has_position_after(connection, last_end)?)
     };
-    let has_triggers = convert().doing("migrate the log")?;
-    Ok(has_triggers && install::has_logged_shapes(connection)?)
+    let is_complete = convert().doing("migrate the log")?;
+    Ok(is_complete && install::has_logged_shapes(connection)?)
 }
 
-/// Marks the ends in the log that a killed follower has left beside it.
-fn save_ends(connection: &Connection, ends: &Ends) -> rusqlite::Result<()> {
+/// Marks the ends in the log that a killed follower has left beside it. Returns the last end.
+fn save_ends(connection: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
     let sql = "SELECT revision, mark FROM ends";
     let left = query::<(i64, i64)>(ends.connection(), sql, [], |row| row.try_into());
     for end in unless_dropped(left)?.unwrap_or_default() {
@@ -64,7 +65,17 @@ fn save_ends(connection: &Connection, ends: &Ends) -> rusqlite::Result<()> {
     let sql =
         "SELECT ifnull((SELECT seq FROM kvwatch_log WHERE ends ORDER BY seq DESC LIMIT 1), 0)";
     let last: i64 = connection.query_row(sql, [], |row| row.get(0))?;
-    state::set(connection, "migrated", last)
+    state::set(connection, "migrated", last).map(|()| last)
+}
+
+/// Whether a consumer has passed this row. In format 1, rows after the last end may have the numbers of deleted ones.
+fn has_position_after(connection: &Connection, seq: i64) -> rusqlite::Result<bool> {
+    for position in positions::inside(connection)?.into_values() {
+        if position.revision > seq.unsigned_abs() && state::is_kept(connection, position)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Sets the marks anew. Those of format 1 had the bytes of their own segment, and ended where a follower had stopped.

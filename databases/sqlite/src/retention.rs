@@ -1,4 +1,4 @@
-//! The trigger with which writers remove the oldest part of the log.
+//! The triggers with which writers remove the oldest part of the log.
 //!
 //! Marks cut the log into segments. Each mark has its time, and the bytes of all changes up to it. The writer that
 //! completes a segment sets a mark, and removes the segments that the limits do not need. It writes anyway, so
@@ -9,7 +9,8 @@ use std::time::Duration;
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
-use crate::state;
+use crate::state::{self, GAP};
+use crate::triggers::Trigger;
 
 /// A segment has this part of each limit at most.
 const PARTS: u64 = 32;
@@ -19,6 +20,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 const MAX_REMOVED: u64 = 4_096;
 /// Milliseconds since 1970.
 const NOW: &str = "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)";
+const FLOOR: &str = "(SELECT value FROM kvwatch_state WHERE name = 'floor')";
 
 /// The limits as they are stored: events, bytes and milliseconds.
 type Limits = [Option<u64>; 3];
@@ -62,8 +64,23 @@ pub(crate) fn segment(retention: Retention) -> (u64, u64) {
     (rows, bytes / rows)
 }
 
-/// The name of the trigger, and the statement that creates it.
-pub(crate) fn trigger(retention: Retention) -> (String, String) {
+pub(crate) fn triggers(retention: Retention) -> [Trigger; 2] {
+    [trim(retention), raise_floor()]
+}
+
+/// Turns a `DELETE` of somebody else into a trim. It never leaves the log without a later row, because SQLite would
+/// use the numbers again, and consumers would skip the new rows.
+fn raise_floor() -> Trigger {
+    let sql = format!(
+        "CREATE TRIGGER kvwatch_floor AFTER DELETE ON kvwatch_log WHEN OLD.seq >= {FLOOR} BEGIN \
+         UPDATE kvwatch_state SET value = OLD.seq + 1 WHERE name = 'floor'; \
+         INSERT INTO kvwatch_log(seq, tag) SELECT OLD.seq + 1, {GAP} \
+         WHERE NOT EXISTS (SELECT 1 FROM kvwatch_log WHERE seq = OLD.seq + 1); END"
+    );
+    ("kvwatch_floor".to_owned(), sql)
+}
+
+fn trim(retention: Retention) -> Trigger {
     let last = |column: &str| {
         format!("ifnull((SELECT {column} FROM kvwatch_marks ORDER BY revision DESC LIMIT 1), 0)")
     };
@@ -79,7 +96,6 @@ pub(crate) fn trigger(retention: Retention) -> (String, String) {
         is_needed.push(format!("{NOW} - time <= {max}"));
     }
     let is_needed = is_needed.join(" AND ");
-    let floor = "(SELECT value FROM kvwatch_state WHERE name = 'floor')";
     // No statement may fail, whatever a tool has done to the rows of these tables.
     let sql = format!(
         "CREATE TRIGGER kvwatch_trim AFTER INSERT ON kvwatch_log WHEN {is_due} BEGIN \
@@ -88,9 +104,8 @@ pub(crate) fn trigger(retention: Retention) -> (String, String) {
          UPDATE kvwatch_state SET value = max(value, ifnull((SELECT max(revision) FROM kvwatch_marks WHERE revision < \
          ifnull((SELECT revision FROM kvwatch_marks WHERE {is_needed} ORDER BY revision LIMIT 1), NEW.seq)), 0)) \
          WHERE name = 'floor'; \
-         DELETE FROM kvwatch_marks WHERE revision < {floor}; \
-         DELETE FROM kvwatch_log WHERE seq > 0 \
-         AND seq < min({floor}, (SELECT min(seq) FROM kvwatch_log WHERE seq > 0) + {MAX_REMOVED}); END"
+         DELETE FROM kvwatch_marks WHERE revision < {FLOOR}; \
+         DELETE FROM kvwatch_log WHERE seq < min({FLOOR}, (SELECT min(seq) FROM kvwatch_log) + {MAX_REMOVED}); END"
     );
     ("kvwatch_trim".to_owned(), sql)
 }

@@ -260,6 +260,8 @@ fn continue_log(
 mod tests {
     use std::path::PathBuf;
 
+    use rusqlite::config::DbConfig;
+
     use super::*;
     use crate::Watched;
 
@@ -289,6 +291,15 @@ mod tests {
 
         fn epoch_of_a_start(&self) -> u64 {
             self.start(&Request::default()).unwrap().2.epoch()
+        }
+
+        /// Removes the rows of the log as a restore does, so that others get their numbers.
+        fn undo_log(&self) {
+            let connection = Connection::open(&self.path).unwrap();
+            let triggers = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
+            connection.set_db_config(triggers, false).unwrap();
+            let undo = "DELETE FROM kvwatch_log WHERE seq > 0";
+            connection.execute_batch(undo).unwrap();
         }
 
         fn fail_to_start_after_a_restore(&self) {
@@ -351,8 +362,8 @@ mod tests {
         application.execute_batch(insert).unwrap();
         follower.step(true).unwrap();
         let undone = kvwatch::WatchOptions::new().after(hub.bookmark());
-        let restore = format!("DELETE FROM kvwatch_log WHERE seq > 0; {insert} {insert}");
-        application.execute_batch(&restore).unwrap();
+        database.undo_log();
+        application.execute_batch(&insert.repeat(2)).unwrap();
         let failing = Request {
             unwatch: vec!["t".to_owned()],
             ..Request::default()
@@ -373,10 +384,8 @@ mod tests {
             let insert = "INSERT INTO t VALUES(NULL), (NULL);";
             write(insert).unwrap();
             let undone = kvwatch::WatchOptions::new().after(start().2.bookmark());
-            write(&format!(
-                "DELETE FROM kvwatch_log WHERE seq > 0; {insert} {insert}"
-            ))
-            .unwrap();
+            database.undo_log();
+            write(&insert.repeat(2)).unwrap();
             let backup = std::fs::read(&database.path).unwrap();
             start();
             write(between).unwrap();
@@ -420,16 +429,5 @@ mod tests {
             let after = kvwatch::WatchOptions::new().after(position);
             assert!(hub.watch_with("t/1", after).is_err(), "{stored}");
         }
-    }
-
-    #[test]
-    fn notices_an_emptied_log_above_its_floor() {
-        let database = Database::new();
-        let application = Connection::open(&database.path).unwrap();
-        application.execute_batch("DROP TABLE kvwatch_log").unwrap();
-        database.epoch_of_a_start();
-        let refill = "DELETE FROM kvwatch_log; INSERT INTO t VALUES(NULL), (NULL), (NULL)";
-        application.execute_batch(refill).unwrap();
-        assert_eq!(Health::check(&application).unwrap(), Health::Missing);
     }
 }

@@ -5,7 +5,7 @@
 //! end in the log itself.
 //!
 //! Each column of a table costs every row a byte. The log has few, and the values of a wider change are in one of the
-//! tables `kvwatch_wide_N`. Its log row has the negated tag, the id there, and `N`.
+//! tables `kvwatch_wide_N`. Its log row has the negated tag, the id there, `N`, and the same mark.
 
 use kvwatch::Bookmark;
 use rusqlite::types::{FromSql, ToSql};
@@ -26,6 +26,8 @@ pub(crate) const BEGUN: i64 = 1;
 /// The tag that such a row gets then.
 pub(crate) const FINISHED: i64 = 2;
 
+/// The column that [`mark`] reads.
+const MARK: &str = "mark DEFAULT (random() & 0x7FFFFFFF)";
 const CREATE: &str = "
 CREATE TABLE kvwatch_state(name TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE kvwatch_marks(revision INTEGER PRIMARY KEY, time INTEGER, bytes INTEGER);
@@ -48,9 +50,7 @@ const SEAL: &str = "UPDATE kvwatch_log SET ends = 1 \
     WHERE seq = (SELECT max(seq) FROM kvwatch_log) AND ends IS NULL";
 const IS_FILLED: &str = "SELECT EXISTS (SELECT 1 FROM kvwatch_tables) AND EXISTS (SELECT 1 FROM kvwatch_shapes) \
     AND EXISTS (SELECT 1 FROM kvwatch_state WHERE name = 'floor' \
-        AND value <= ifnull((SELECT max(seq) FROM kvwatch_log), 0) \
-        AND (EXISTS (SELECT 1 FROM kvwatch_log WHERE seq = 0) \
-            OR NOT EXISTS (SELECT 1 FROM kvwatch_state WHERE name = 'row 0')))";
+        AND value <= ifnull((SELECT max(seq) FROM kvwatch_log), 0))";
 
 /// How far the log goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ pub(crate) fn create(connection: &Connection, floor: i64) -> rusqlite::Result<()
     drop_all(connection)?;
     connection.execute_batch(CREATE)?;
     connection.execute_batch(&format!(
-        "CREATE TABLE kvwatch_log(seq INTEGER PRIMARY KEY, ends, tag, mark DEFAULT (random() & 0x7FFFFFFF), size, {})",
+        "CREATE TABLE kvwatch_log(seq INTEGER PRIMARY KEY, ends, tag, {MARK}, size, {})",
         log_columns(COLUMNS).join(", ")
     ))?;
     set(connection, "format", FORMAT)?;
@@ -169,13 +169,11 @@ pub(crate) fn create(connection: &Connection, floor: i64) -> rusqlite::Result<()
     end_at_floor(connection)
 }
 
-/// Ensures that the log has its floor as a row, and that a revision ends there. Row 0 stays for ever: it tells the log
-/// from an emptied one, whose numbers start again at 1.
+/// Ensures that the log has its floor as a row, and that a revision ends there.
 pub(crate) fn end_at_floor(connection: &Connection) -> rusqlite::Result<()> {
     let sql = "INSERT OR IGNORE INTO kvwatch_log(seq, ends, tag) \
-               SELECT value, 1, ?1 FROM kvwatch_state WHERE name = 'floor' UNION SELECT 0, 1, ?1";
-    connection.execute(sql, [GAP])?;
-    set(connection, "row 0", true)
+               SELECT value, 1, ?1 FROM kvwatch_state WHERE name = 'floor'";
+    connection.execute(sql, [GAP]).map(drop)
 }
 
 /// The first columns for values.
@@ -213,7 +211,8 @@ pub(crate) fn widen(connection: &Connection, values: usize) -> rusqlite::Result<
         return Ok(());
     }
     let (table, columns) = (log_for(width), log_columns(width).join(", "));
-    let create = format!("CREATE TABLE {table}(id INTEGER PRIMARY KEY, tag, size, {columns})");
+    let create =
+        format!("CREATE TABLE {table}(id INTEGER PRIMARY KEY, tag, size, {columns}, {MARK})");
     connection.execute_batch(&create)?;
     widths.push(width);
     set_json(connection, "widths", &widths)
@@ -224,11 +223,11 @@ pub(crate) fn wide_triggers(width: usize) -> [(String, String); 2] {
     let table = log_for(width);
     let insert = format!(
         "AFTER INSERT ON {table} BEGIN \
-         INSERT INTO kvwatch_log(tag, size, c0, c1) VALUES(-NEW.tag, NEW.size, NEW.id, {width}); END"
+         INSERT INTO kvwatch_log(tag, mark, size, c0, c1) VALUES(-NEW.tag, NEW.mark, NEW.size, NEW.id, {width}); END"
     );
     let delete = format!(
         "AFTER DELETE ON kvwatch_log WHEN OLD.tag < 0 AND OLD.c1 = {width} BEGIN \
-         DELETE FROM {table} WHERE id = OLD.c0; END"
+         DELETE FROM {table} WHERE id = OLD.c0 AND mark = OLD.mark; END"
     );
     [("insert", insert), ("delete", delete)].map(|(what, sql)| {
         let name = format!("{table}_{what}");

@@ -111,6 +111,23 @@ fn reports_what_the_old_triggers_may_have_missed() {
 }
 
 #[test]
+fn an_emptied_log_brings_a_lag() {
+    let database = released();
+    let rows = fill("settings", 9, "n, 0");
+    let refill = format!("DELETE FROM kvwatch_log; {rows}");
+    database.connect().execute_batch(&refill).unwrap();
+    let (hub, _driver) = database.watch(&[]);
+    let mut current = subscribe(&database, &hub, "current");
+    database
+        .connect()
+        .execute_batch("DELETE FROM settings")
+        .unwrap();
+    let mut received = std::iter::repeat_with(|| current.recv_timeout(HANG));
+    let other = received.find(|it| !it.as_ref().is_ok_and(|event| event.revision() == 9));
+    assert!(matches!(other, Some(Err(RecvTimeoutError::Lagged(_)))));
+}
+
+#[test]
 fn keeps_the_floor_and_the_columns_of_a_wide_log() {
     let database = released();
     let writer = database.connect();

@@ -2,6 +2,7 @@
 
 mod application;
 mod columns;
+mod deleted;
 mod doubts;
 mod format1;
 mod limits;
@@ -20,6 +21,7 @@ use kvwatch::mirror::Mirror;
 use kvwatch::{Hub, RecvTimeoutError, Selector, Watcher};
 use kvwatch_sqlite::{Driver, Row, RowKey, Watched};
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 use rusqlite::types::{Value, ValueRef};
 use tempfile::TempDir;
 
@@ -106,6 +108,15 @@ fn copy(from: &Connection, to: &mut Connection) {
     let backup = rusqlite::backup::Backup::new(from, to).unwrap();
     let pause = Duration::from_millis(1);
     backup.run_to_completion(1_000, pause, None).unwrap();
+}
+
+/// Removes the rows of the log after this one as a restore does, so that others get their numbers.
+fn undo_log_after(connection: &Connection, seq: i64) {
+    let enable = |on| connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, on);
+    enable(false).unwrap();
+    let undo = "DELETE FROM kvwatch_log WHERE seq > ?1";
+    connection.execute(undo, [seq]).unwrap();
+    enable(true).unwrap();
 }
 
 fn assert_lag(watcher: &mut Watcher) {

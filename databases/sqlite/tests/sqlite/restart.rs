@@ -166,8 +166,8 @@ fn refuses_bookmarks_of_commits_that_a_power_cut_has_taken() {
     let (kept, lost) = (receive(1), receive(2));
     drop((driver, hub));
     // What a disk forgets that has not synced the last commits.
-    let forget = "DELETE FROM t WHERE id = 2; DELETE FROM kvwatch_log WHERE seq > 1";
-    writer.execute_batch(forget).unwrap();
+    writer.execute_batch("DELETE FROM t WHERE id = 2").unwrap();
+    undo_log_after(&writer, 1);
     // Its number was given out before.
     insert(&writer, 3..=3);
     let (hub, _driver) = database.watch(&["more"]);
@@ -186,8 +186,9 @@ fn ends_when_an_older_state_is_restored_in_place() {
         let mut watcher = hub.watch(table("t")).unwrap();
         insert(&writer, 1..=1);
         watcher.recv().unwrap();
-        let restore = format!("BEGIN; DELETE FROM kvwatch_log WHERE seq > 0; {later}; COMMIT");
-        writer.execute_batch(&restore).unwrap();
+        writer.execute_batch("BEGIN").unwrap();
+        undo_log_after(&writer, 0);
+        writer.execute_batch(&format!("{later}; COMMIT")).unwrap();
         assert_eq!(
             watcher.recv(),
             Err(RecvError::Closed(EndReason::SourceReset))

@@ -1,0 +1,72 @@
+//! Rows that somebody deletes from the log by hand.
+
+use kvwatch::{Subscription, WatchOptions};
+use kvwatch_sqlite::{SqlitePositions, table};
+
+use super::*;
+
+const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY)";
+const INSERT: &str = "INSERT INTO t VALUES(NULL), (NULL), (NULL);";
+/// Each removes the fifth row at least.
+const FILTERS: [&str; 5] = ["1", "seq > 0", "seq > 4", "seq < 6", "seq = 5"];
+
+fn lose(filter: &str) -> String {
+    format!("BEGIN; {INSERT} DELETE FROM kvwatch_log WHERE {filter}; {INSERT} {INSERT} COMMIT")
+}
+
+#[test]
+fn a_follower_reports_a_lag_and_continues() {
+    for (filter, recursive) in FILTERS.into_iter().zip([true, false].into_iter().cycle()) {
+        let database = Database::new(SCHEMA);
+        let (hub, _driver) = database.watch(&["t"]);
+        let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+        let setting = format!("PRAGMA recursive_triggers = {recursive}; {INSERT}");
+        writer.execute_batch(&setting).unwrap();
+        watcher.recv_batch_timeout(HANG).unwrap();
+        writer.execute_batch(&lose(filter)).unwrap();
+        assert_lag(&mut watcher);
+        writer.execute_batch(INSERT).unwrap();
+        assert_eq!(watcher.recv_timeout(HANG).unwrap().key(), "t/13");
+    }
+}
+
+#[test]
+fn a_stopped_subscription_is_refused() {
+    for filter in FILTERS {
+        let database = Database::new(SCHEMA);
+        let (writer, (hub, driver)) = (database.connect(), database.watch(&["t"]));
+        let mut watcher = hub.watch(table("t")).unwrap();
+        writer.execute_batch(INSERT).unwrap();
+        watcher.recv_batch_timeout(HANG).unwrap();
+        SqlitePositions::store_in(&writer, "a", watcher.bookmark()).unwrap();
+        drop(driver);
+        writer.execute_batch(&lose(filter)).unwrap();
+        let (hub, _driver) = database.watch(&[]);
+        let positions = SqlitePositions::open(&database.path).unwrap();
+        let opened = Subscription::open(&hub, "a", table("t"), WatchOptions::new(), positions);
+        assert!(opened.is_err(), "{filter}");
+    }
+}
+
+#[test]
+fn old_rows_can_go_without_a_lag() {
+    let database = Database::new(SCHEMA);
+    let (hub, _driver) = database.watch(&["t"]);
+    let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+    writer.execute_batch(INSERT).unwrap();
+    watcher.recv_batch_timeout(HANG).unwrap();
+    writer.execute_batch(&lose("seq < 3")).unwrap();
+    assert_eq!(watcher.recv_batch_timeout(HANG).unwrap().len(), 9);
+}
+
+#[test]
+fn an_emptied_wide_table_brings_a_lag() {
+    let columns: String = (0..20).map(|nth| format!(", c{nth}")).collect();
+    let database = Database::new(&format!("CREATE TABLE t(id INTEGER PRIMARY KEY{columns})"));
+    let (hub, _driver) = database.watch(&["t"]);
+    let mut watcher = hub.watch(table("t")).unwrap();
+    let insert = "INSERT INTO t(id) VALUES(NULL)";
+    let lose = format!("BEGIN; {insert}; DELETE FROM kvwatch_wide_32; {insert}; COMMIT");
+    database.connect().execute_batch(&lose).unwrap();
+    assert_lag(&mut watcher);
+}
