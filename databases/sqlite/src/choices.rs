@@ -42,8 +42,9 @@ impl Choices {
     /// Reads the copy beside a database.
     pub(crate) fn beside(database: &Path) -> Result<Self, Error> {
         let path = file_of(database);
+        let damaged = |_| io::Error::new(ErrorKind::InvalidData, DAMAGED);
         let read = match fs::read(&path) {
-            Ok(json) => serde_json::from_slice(&json).map_err(|_| io::Error::other(DAMAGED)),
+            Ok(json) => serde_json::from_slice(&json).map_err(damaged),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
             Err(error) => Err(error),
         };
@@ -60,15 +61,15 @@ impl Choices {
     pub(crate) fn store_beside(&self, database: &Path) -> Result<(), Error> {
         let path = file_of(database);
         let replace = || {
+            let next = file::beside(&path, ".new");
+            // A crash may have left it.
+            _ = fs::remove_file(&next);
             if self.0.is_empty() {
                 return match path.exists() {
                     true => fs::remove_file(&path),
                     false => Ok(()),
                 };
             }
-            let next = file::beside(&path, ".new");
-            // A crash may have left it.
-            _ = fs::remove_file(&next);
             let mut file = File::create_new(&next)?;
             file::share_access(database, &next);
             file.write_all(&serde_json::to_vec(&self.0)?)?;
@@ -163,5 +164,27 @@ pub(crate) fn copy(
     match beside == before {
         true => Ok(()),
         false => beside.store_beside(database),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_copy_is_not_retryable() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = directory.path().join("app.db");
+        fs::write(file_of(&database), "{").unwrap();
+        assert!(!Choices::beside(&database).unwrap_err().is_retryable());
+    }
+
+    #[test]
+    fn removes_what_a_crash_has_left() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = directory.path().join("app.db");
+        fs::write(file::beside(&file_of(&database), ".new"), "{").unwrap();
+        Choices::default().store_beside(&database).unwrap();
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }

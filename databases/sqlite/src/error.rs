@@ -170,7 +170,10 @@ impl Error {
     /// Whether the same call may succeed later, as after a lock or a full disk.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Sqlite { .. } | Self::File { .. } | Self::InUse)
+        match self {
+            Self::File { source, .. } => source.kind() != std::io::ErrorKind::InvalidData,
+            _ => matches!(self, Self::Sqlite { .. } | Self::InUse),
+        }
     }
 }
 
