@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kvwatch::Bookmark;
 use rusqlite::{Connection, params};
 
 use crate::catalog::Catalog;
@@ -18,7 +17,7 @@ use crate::positions;
 use crate::retention;
 use crate::schema::{Table, query, quote};
 use crate::settings::{Choice, Settings};
-use crate::state::{self, Position, unless_dropped};
+use crate::state::{self, GAP, Position, unless_dropped};
 use crate::triggers::{self, INSERT, Trigger, image};
 
 /// A table that is watched from now on beside others gets its rows into the log, if it has no more than this.
@@ -166,7 +165,27 @@ pub(crate) fn repair(connection: &Connection, ends: &Ends) -> Result<(), Error> 
         return Ok(());
     }
     install(connection, &Settings::load(connection).doing(doing)?)?;
-    state::add_gap(connection).doing(doing)
+    add_gap(connection).doing(doing)
+}
+
+/// Records that changes may be missing up to here. Watchers get the log before it, and then a lag.
+pub(crate) fn add_gap(connection: &Connection) -> rusqlite::Result<()> {
+    state::seal(connection)?;
+    // While the triggers were gone, somebody may have deleted the last rows of the log.
+    let last = Position::read(connection)?.last.max(last_held(connection)?);
+    let sql = "INSERT INTO kvwatch_log(seq, ends, tag) VALUES(?1, 1, ?2)";
+    connection.execute(sql, [last + 1, GAP]).map(drop)
+}
+
+/// The last row that a start takes for a revision of the log without checking a mark.
+pub(crate) fn last_held(connection: &Connection) -> rusqlite::Result<i64> {
+    let mut last = unless_dropped(state::get(connection, "migrated"))?.flatten();
+    for position in positions::inside(connection)?.into_values() {
+        if state::is_kept(connection, position)? {
+            last = last.max(Some(position.revision.cast_signed()));
+        }
+    }
+    Ok(last.unwrap_or(0))
 }
 
 /// Replaces the remains of a log with an empty one that begins after every revision so far. Returns the `known`
@@ -183,11 +202,8 @@ pub(crate) fn rebuild(
     let lineage = unless_dropped(state::get::<String>(connection, "lineage"))?.flatten();
     let sql = "SELECT ifnull(max(seq), 0) FROM kvwatch_log";
     let last = unless_dropped(connection.query_row(sql, [], |row| row.get(0)))?;
-    // A start takes each position in the database for a revision that the log has.
-    let positions = positions::inside(connection)?.into_values();
-    let is_own = |it: &Bookmark| state::is_kept(connection, *it).unwrap_or(false);
-    let held = positions.filter(is_own).map(|it| it.revision.cast_signed());
-    let last = held.fold(ends.last()?.0.max(last.unwrap_or(0)), i64::max);
+    let last = ends.last()?.0.max(last.unwrap_or(0));
+    let last = last.max(last_held(connection)?);
     drop_triggers(connection)?;
     state::create(connection, last + 1)?;
     choices.store(connection)?;
@@ -205,7 +221,7 @@ pub(crate) fn announce_rows(connection: &Connection, choice: &Choice) -> Result<
     let announce = || {
         let count = format!("SELECT count(*) FROM (SELECT 1 {from} LIMIT {MAX_COPIED_ROWS} + 1)");
         if connection.query_row(&count, [], |row| row.get::<_, i64>(0))? > MAX_COPIED_ROWS {
-            return state::add_gap(connection);
+            return add_gap(connection);
         }
         state::seal(connection)?;
         let shape = Shape::store(connection, &table)?;

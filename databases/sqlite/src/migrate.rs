@@ -8,7 +8,6 @@ use rusqlite::{Connection, params};
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::install::{self, IS_OVERTAKEN};
-use crate::positions;
 use crate::retention;
 use crate::schema::query;
 use crate::state::{self, COLUMNS, FORMAT, Position, log_columns, unless_dropped};
@@ -47,7 +46,7 @@ pub(crate) fn from_format_1(
         let last_end = save_ends(connection, ends)?;
         measure(connection, columns, retention)?;
         state::set(connection, "format", FORMAT)?;
-        Ok(has_triggers && !has_position_after(connection, last_end)?)
+        Ok(has_triggers && last_read(connection)? <= last_end)
     };
     let is_complete = convert().doing("migrate the log")?;
     Ok(is_complete && install::has_logged_shapes(connection)?)
@@ -68,14 +67,13 @@ fn save_ends(connection: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
     state::set(connection, "migrated", last).map(|()| last)
 }
 
-/// Whether a consumer has passed this row. In format 1, rows after the last end may have the numbers of deleted ones.
-fn has_position_after(connection: &Connection, seq: i64) -> rusqlite::Result<bool> {
-    for position in positions::inside(connection)?.into_values() {
-        if position.revision > seq.unsigned_abs() && state::is_kept(connection, position)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+/// The last row that consumers or earlier followers have read. If it is beyond the last end, the rows there may have
+/// the numbers of deleted ones.
+fn last_read(connection: &Connection) -> rusqlite::Result<i64> {
+    let mut closed = state::kept_epochs(connection)?;
+    closed.pop();
+    let closed = closed.iter().map(|it| it.revision.cast_signed());
+    Ok(closed.fold(install::last_held(connection)?, i64::max))
 }
 
 /// Sets the marks anew. Those of format 1 had the bytes of their own segment, and ended where a follower had stopped.

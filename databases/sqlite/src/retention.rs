@@ -64,20 +64,30 @@ pub(crate) fn segment(retention: Retention) -> (u64, u64) {
     (rows, bytes / rows)
 }
 
-pub(crate) fn triggers(retention: Retention) -> [Trigger; 2] {
-    [trim(retention), raise_floor()]
+pub(crate) fn triggers(retention: Retention) -> [Trigger; 3] {
+    [trim(retention), raise_floor(), keep_last()]
 }
 
-/// Turns a `DELETE` of somebody else into a trim. It never leaves the log without a later row, because SQLite would
-/// use the numbers again, and consumers would skip the new rows.
+/// Turns a `DELETE` of somebody else into a trim. The last row comes back without its values: otherwise SQLite would
+/// use its number again, and consumers would skip the new row.
 fn raise_floor() -> Trigger {
     let sql = format!(
         "CREATE TRIGGER kvwatch_floor AFTER DELETE ON kvwatch_log WHEN OLD.seq >= {FLOOR} BEGIN \
-         UPDATE kvwatch_state SET value = OLD.seq + 1 WHERE name = 'floor'; \
-         INSERT INTO kvwatch_log(seq, tag) SELECT OLD.seq + 1, {GAP} \
-         WHERE NOT EXISTS (SELECT 1 FROM kvwatch_log WHERE seq = OLD.seq + 1); END"
+         INSERT INTO kvwatch_log(seq, ends, tag, mark) SELECT OLD.seq, OLD.ends, {GAP}, OLD.mark \
+         WHERE NOT EXISTS (SELECT 1 FROM kvwatch_log WHERE seq > OLD.seq); \
+         UPDATE kvwatch_state SET value = (SELECT min(seq) FROM kvwatch_log WHERE seq >= OLD.seq) \
+         WHERE name = 'floor'; END"
     );
     ("kvwatch_floor".to_owned(), sql)
+}
+
+/// Skips that row from then on, so that a loop which deletes until nothing changes comes to an end.
+fn keep_last() -> Trigger {
+    let sql = format!(
+        "CREATE TRIGGER kvwatch_keep BEFORE DELETE ON kvwatch_log \
+         WHEN OLD.tag = {GAP} AND OLD.seq = (SELECT max(seq) FROM kvwatch_log) BEGIN SELECT RAISE(IGNORE); END"
+    );
+    ("kvwatch_keep".to_owned(), sql)
 }
 
 fn trim(retention: Retention) -> Trigger {

@@ -165,7 +165,7 @@ fn apply(
         kept.is_some_and(|kept| kept.columns == choice.columns)
     };
     if triggers == Triggers::Doubtful || !known.tables.iter().all(is_kept) {
-        state::add_gap(log).doing(doing)?;
+        install::add_gap(log).doing(doing)?;
     } else if install::was_followed(log).doing(doing)? {
         let mut new = settings
             .tables

@@ -287,13 +287,6 @@ pub(crate) fn unset(connection: &Connection, name: &str) -> rusqlite::Result<()>
     Ok(())
 }
 
-/// Records that changes may be missing up to here. Watchers get the log before it, and then a lag.
-pub(crate) fn add_gap(connection: &Connection) -> rusqlite::Result<()> {
-    seal(connection)?;
-    let sql = "INSERT INTO kvwatch_log(ends, tag) VALUES(1, ?1)";
-    connection.execute(sql, [GAP]).map(drop)
-}
-
 /// The number that SQLite raises with each statement that changes the schema.
 pub(crate) fn schema_version(connection: &Connection) -> rusqlite::Result<i64> {
     let mut version = connection.prepare_cached("PRAGMA schema_version")?;

@@ -1,6 +1,6 @@
 //! Rows that somebody deletes from the log by hand.
 
-use kvwatch::{Subscription, WatchOptions};
+use kvwatch::{Bookmark, Subscription, WatchOptions};
 use kvwatch_sqlite::{SqlitePositions, table};
 
 use super::*;
@@ -57,6 +57,58 @@ fn old_rows_can_go_without_a_lag() {
     watcher.recv_batch_timeout(HANG).unwrap();
     writer.execute_batch(&lose("seq < 3")).unwrap();
     assert_eq!(watcher.recv_batch_timeout(HANG).unwrap().len(), 9);
+}
+
+#[test]
+fn a_purge_ends_and_leaves_no_value() {
+    let database = Database::new(SCHEMA);
+    let (hub, _driver) = database.watch(&["t"]);
+    let (writer, mut watcher) = (database.connect(), hub.watch(table("t")).unwrap());
+    writer.execute_batch(INSERT).unwrap();
+    watcher.recv_batch_timeout(HANG).unwrap();
+    let purge = "DELETE FROM kvwatch_log WHERE seq IN (SELECT seq FROM kvwatch_log LIMIT 2)";
+    let deleted = [(); 3].map(|()| writer.execute(purge, []).unwrap());
+    assert_eq!(deleted, [2, 2, 0]);
+    assert_eq!(number(&writer, "SELECT count(c0) FROM kvwatch_log"), 0);
+    writer.execute_batch(INSERT).unwrap();
+    assert_eq!(watcher.recv_timeout(HANG).unwrap().key(), "t/4");
+}
+
+#[test]
+fn no_position_passes_the_gap_of_a_suspension() {
+    let database = Database::new(SCHEMA);
+    let (writer, (hub, driver)) = (database.connect(), database.watch(&["t"]));
+    let mut watcher = hub.watch(table("t")).unwrap();
+    writer.execute_batch(INSERT).unwrap();
+    watcher.recv_batch_timeout(HANG).unwrap();
+    let position = watcher.bookmark();
+    SqlitePositions::store_in(&writer, "a", position).unwrap();
+    let suspended = driver.suspend(HANG).unwrap();
+    writer.execute_batch("DELETE FROM kvwatch_log").unwrap();
+    _ = suspended.resume();
+    drop(driver);
+    writer.execute_batch(&INSERT.repeat(2)).unwrap();
+    assert_no_silent_resume(&database, position);
+}
+
+#[test]
+fn no_migrated_bookmark_passes_a_gap() {
+    let database = Database::new(include_str!("format1.sql"));
+    drop(database.watch(&[]));
+    let writer = database.connect();
+    let triggers = for_each_own(&writer, "trigger", "'DROP TRIGGER ' || name");
+    let lose = "DELETE FROM kvwatch_log WHERE seq > 4; DELETE FROM kvwatch_positions";
+    writer.execute_batch(&(triggers + lose)).unwrap();
+    drop(database.watch(&[]));
+    writer.execute_batch("DELETE FROM settings").unwrap();
+    assert_no_silent_resume(&database, "d72b25693705477a-5".parse().unwrap());
+}
+
+fn assert_no_silent_resume(database: &Database, bookmark: Bookmark) {
+    let (hub, _driver) = database.watch(&[]);
+    if let Ok(mut watcher) = hub.watch_with(Selector::all(), WatchOptions::new().after(bookmark)) {
+        assert_lag(&mut watcher);
+    }
 }
 
 #[test]

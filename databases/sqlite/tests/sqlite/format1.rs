@@ -112,19 +112,20 @@ fn reports_what_the_old_triggers_may_have_missed() {
 
 #[test]
 fn an_emptied_log_brings_a_lag() {
-    let database = released();
-    let rows = fill("settings", 9, "n, 0");
-    let refill = format!("DELETE FROM kvwatch_log; {rows}");
-    database.connect().execute_batch(&refill).unwrap();
-    let (hub, _driver) = database.watch(&[]);
-    let mut current = subscribe(&database, &hub, "current");
-    database
-        .connect()
-        .execute_batch("DELETE FROM settings")
-        .unwrap();
-    let mut received = std::iter::repeat_with(|| current.recv_timeout(HANG));
-    let other = received.find(|it| !it.as_ref().is_ok_and(|event| event.revision() == 9));
-    assert!(matches!(other, Some(Err(RecvTimeoutError::Lagged(_)))));
+    // Either a position or an earlier epoch tells of the lost rows.
+    for name in ["current", "start"] {
+        let database = released();
+        let (writer, rows) = (database.connect(), fill("settings", 9, "n, 0"));
+        let others = format!("DELETE FROM kvwatch_positions WHERE name <> '{name}'");
+        let refill = format!("{others}; DELETE FROM kvwatch_log; {rows}");
+        writer.execute_batch(&refill).unwrap();
+        let (hub, _driver) = database.watch(&[]);
+        let mut subscription = subscribe(&database, &hub, name);
+        writer.execute_batch("DELETE FROM settings").unwrap();
+        let mut received = std::iter::repeat_with(|| subscription.recv_timeout(HANG));
+        let other = received.find(|it| !it.as_ref().is_ok_and(|event| event.revision() == 9));
+        assert!(matches!(other, Some(Err(RecvTimeoutError::Lagged(_)))));
+    }
 }
 
 #[test]
