@@ -15,10 +15,10 @@ use crate::error::{Doing as _, Error};
 use crate::log::Shape;
 use crate::positions;
 use crate::retention;
-use crate::schema::{Table, query, quote};
+use crate::schema::{Table, Trigger, query, quote};
 use crate::settings::{Choice, Settings};
 use crate::state::{self, GAP, Position, unless_dropped};
-use crate::triggers::{self, INSERT, Trigger, image};
+use crate::triggers::{self, INSERT, image};
 
 /// A table that is watched from now on beside others gets its rows into the log, if it has no more than this.
 /// Otherwise every watcher is told that it lagged.

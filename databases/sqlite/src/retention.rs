@@ -9,8 +9,8 @@ use std::time::Duration;
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
+use crate::schema::Trigger;
 use crate::state::{self, GAP};
-use crate::triggers::Trigger;
 
 /// A segment has this part of each limit at most.
 const PARTS: u64 = 32;

@@ -9,6 +9,9 @@ use crate::tokens::tokenize;
 pub(crate) const MAX_COLUMNS: usize = 990;
 pub(crate) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
+/// The name of a trigger, and the statement that creates it.
+pub(crate) type Trigger = (String, String);
+
 /// A table that can be watched.
 #[derive(Debug)]
 pub(crate) struct Table {

@@ -13,7 +13,7 @@ use rusqlite::{Connection, OptionalExtension as _, params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::schema::{MAX_COLUMNS, query, quote};
+use crate::schema::{MAX_COLUMNS, Trigger, query, quote};
 
 /// The number of today's tables and triggers. A later one comes with a migration.
 pub(crate) const FORMAT: i64 = 2;
@@ -219,7 +219,7 @@ pub(crate) fn widen(connection: &Connection, values: usize) -> rusqlite::Result<
 }
 
 /// The triggers that give each wide change its log row, and remove both together.
-pub(crate) fn wide_triggers(width: usize) -> [(String, String); 2] {
+pub(crate) fn wide_triggers(width: usize) -> [Trigger; 2] {
     let table = log_for(width);
     let insert = format!(
         "AFTER INSERT ON {table} BEGIN \

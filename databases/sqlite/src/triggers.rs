@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use crate::conflicts::{Conflicts, Lookup};
-use crate::schema::{ROWID_NAMES, Table, quote};
+use crate::schema::{ROWID_NAMES, Table, Trigger, quote};
 use crate::state::{BEGUN, FINISHED, log_columns, log_for};
 use crate::tokens::{Token, tokenize};
 
@@ -33,9 +33,6 @@ const SPARE_NOTES: usize = 32;
 const NOW: &str = "julianday('now')";
 /// Marks a trigger that logs only chosen columns. It outlasts a tool that drops the tables of this crate.
 const CHOSEN: &str = " /* kvwatch chosen columns */";
-
-/// The name of a trigger, and the statement that creates it.
-pub(crate) type Trigger = (String, String);
 
 /// Writes the triggers of one table.
 struct Triggers<'a> {
