@@ -7,6 +7,7 @@ use std::process::{Command, ExitCode};
 use clap::{Parser, Subcommand, ValueEnum};
 use tokio::runtime;
 
+use crate::machine::Machine;
 use crate::peer::Setup;
 use crate::peers::Peers;
 use crate::progress::OUTSTANDING;
@@ -154,7 +155,7 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
         named => named,
     };
     let rounds = usize::from(args.rounds);
-    let mut report = Report::new(rounds, args.quick);
+    let (machine, mut rows) = (Machine::prepare(), Vec::new());
     for workload in workloads {
         let value = workload.to_possible_value().expect("none is skipped");
         for (index, mut group) in workload.groups(scale).into_iter().enumerate() {
@@ -162,15 +163,16 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
             if let Some(row) = group.rows.first() {
                 eprintln!("{}: {} ...", group.workload, row.name);
             }
-            let rows = group.run(peers, rounds, |case| {
+            let measured = group.run(peers, rounds, |case| {
                 let (group, case) = (index.to_string(), case.to_string());
                 let mut arguments = vec![value.get_name(), &group, &case];
                 arguments.extend(args.quick.then_some("--quick"));
                 run_in_child(&arguments)
             })?;
-            report.extend(rows);
+            rows.extend(measured);
         }
     }
+    let report = Report::new(rows, rounds, args.quick, &machine);
     println!("{}", report.markdown(peers));
     let mut written = report.write(peers, &args.out)?;
     if let Some(folder) = &args.page {

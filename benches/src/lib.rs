@@ -28,6 +28,7 @@ pub mod cli;
 mod events;
 mod group;
 mod jobs;
+mod machine;
 mod peer;
 pub mod peers;
 mod progress;

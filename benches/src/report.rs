@@ -8,8 +8,8 @@ mod table;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread;
 
+use crate::machine::Machine;
 use crate::peers::Peers;
 use crate::row::Row;
 
@@ -19,33 +19,30 @@ pub(crate) struct Report {
     rows: Vec<Row>,
     rounds: usize,
     quick: bool,
+    machine: String,
 }
 
 impl Report {
-    pub(crate) fn new(rounds: usize, quick: bool) -> Self {
+    pub(crate) fn new(rows: Vec<Row>, rounds: usize, quick: bool, machine: &Machine) -> Self {
         Self {
-            rows: Vec::new(),
+            rows,
             rounds,
             quick,
+            machine: machine.describe(),
         }
-    }
-
-    pub(crate) fn extend(&mut self, rows: Vec<Row>) {
-        self.rows.extend(rows);
     }
 
     /// The table, with aligned columns so that it reads as plain text too.
     pub(crate) fn markdown(&self, peers: &Peers) -> String {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
         let quick = if self.quick {
             " This was a quick run: its figures do not count."
         } else {
             ""
         };
         format!(
-            "Medians over {} rounds on {cores} cores; in each round all peers of a row took their \
-             turn.{quick}\n\n{}",
+            "Medians over {} rounds, in which the peers of a row took turns, on {}{quick}\n\n{}",
             self.rounds,
+            self.machine,
             table::markdown(&self.rows, peers)
         )
     }
@@ -73,7 +70,8 @@ impl Report {
         }
         let plots: Vec<&str> = files.iter().map(|file| &*file.0).collect();
         let before = fs::read_to_string(folder.join(page::FILE)).unwrap_or_default();
-        let page = page::render(&self.rows, &plots, self.rounds) + page::kept(&before);
+        let page =
+            page::render(&self.rows, &plots, self.rounds, &self.machine) + page::kept(&before);
         files.push((page::FILE.to_owned(), page));
         write_all(folder, files)
     }

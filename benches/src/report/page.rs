@@ -1,8 +1,5 @@
 //! The page for readers: a table for each workload, with every peer, and the plots.
 
-use std::fs;
-use std::thread;
-
 use clap::ValueEnum;
 
 use super::summary;
@@ -43,10 +40,9 @@ const CHANNELS: [&str; 5] = [
 ];
 
 /// The page. `plots` are the names of the files beside it.
-pub(super) fn render(rows: &[Row], plots: &[&str], rounds: usize) -> String {
+pub(super) fn render(rows: &[Row], plots: &[&str], rounds: usize, machine: &str) -> String {
     let mut page = format!(
-        "# Benchmarks\n\n`make bench` writes the tables of the engine: medians of {rounds} rounds on {}.\n\n{}{METHOD}",
-        machine(),
+        "# Benchmarks\n\n`make bench` writes the tables of the engine: medians of {rounds} rounds on {machine}\n\n{}{METHOD}",
         summary::render(rows, |peer| !CHANNELS.contains(&peer)),
     );
     for workload in Workload::value_variants() {
@@ -77,20 +73,6 @@ pub(super) fn render(rows: &[Row], plots: &[&str], rounds: usize) -> String {
 /// The part of an earlier page that other commands have measured.
 pub(super) fn kept(page: &str) -> &str {
     page.find(OTHER_RESULTS).map_or("", |start| &page[start..])
-}
-
-/// The processor and the number of its cores, as far as the system tells.
-fn machine() -> String {
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let about = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = about.lines().find_map(|line| {
-        let (name, model) = line.split_once(':')?;
-        (name.trim() == "model name").then(|| model.trim())
-    });
-    match model {
-        Some(model) => format!("{cores} cores of an {model}"),
-        None => format!("{cores} cores"),
-    }
 }
 
 fn line(row: &Row) -> String {
