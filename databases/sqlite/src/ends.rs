@@ -5,7 +5,6 @@
 
 use std::path::Path;
 
-use kvwatch::Hub;
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _};
 
 use crate::error::Error;
@@ -239,10 +238,10 @@ impl Ends {
         state::get(&self.connection, "epoch")
     }
 
-    pub(crate) fn open_epoch(&self, hub: &Hub) -> rusqlite::Result<()> {
+    pub(crate) fn open_epoch(&self, epoch: i64, lineage: &str) -> rusqlite::Result<()> {
         self.write(|| {
-            state::set(&self.connection, "lineage", hub.lineage().to_string())?;
-            state::set(&self.connection, "epoch", hub.epoch().cast_signed())
+            state::set(&self.connection, "lineage", lineage)?;
+            state::set(&self.connection, "epoch", epoch)
         })
     }
 

@@ -58,6 +58,7 @@ mod conflicts;
 mod decode;
 mod driver;
 mod ends;
+mod epochs;
 mod error;
 mod file;
 mod follower;

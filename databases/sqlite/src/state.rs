@@ -218,7 +218,8 @@ pub(crate) fn widen(connection: &Connection, values: usize) -> rusqlite::Result<
     set_json(connection, "widths", &widths)
 }
 
-/// The triggers that give each wide change its log row, and remove both together.
+/// The triggers that give each wide change its log row, and remove both together. Earlier changes go too, because
+/// their log rows may have been deleted while the triggers were gone.
 pub(crate) fn wide_triggers(width: usize) -> [Trigger; 2] {
     let table = log_for(width);
     let insert = format!(
@@ -227,7 +228,7 @@ pub(crate) fn wide_triggers(width: usize) -> [Trigger; 2] {
     );
     let delete = format!(
         "AFTER DELETE ON kvwatch_log WHEN OLD.tag < 0 AND OLD.c1 = {width} BEGIN \
-         DELETE FROM {table} WHERE id = OLD.c0 AND mark = OLD.mark; END"
+         DELETE FROM {table} WHERE id <= (SELECT id FROM {table} WHERE id = OLD.c0 AND mark = OLD.mark); END"
     );
     [("insert", insert), ("delete", delete)].map(|(what, sql)| {
         let name = format!("{table}_{what}");

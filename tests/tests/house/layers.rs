@@ -63,7 +63,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "watched read_only transaction",
             "driver start",
             "follower rows",
-            "migrate reader repair replay",
+            "epochs migrate reader repair replay",
             "install",
             "log positions",
             "choices",

@@ -111,10 +111,26 @@ fn assert_no_silent_resume(database: &Database, bookmark: Bookmark) {
     }
 }
 
+fn wide() -> Database {
+    let columns: String = (0..20).map(|nth| format!(", c{nth}")).collect();
+    Database::new(&format!("CREATE TABLE t(id INTEGER PRIMARY KEY{columns})"))
+}
+
+#[test]
+fn wide_values_without_a_log_row_are_removed() {
+    let database = wide();
+    drop(database.watch(&["t"]));
+    let (writer, insert) = (database.connect(), "INSERT INTO t(id) VALUES(NULL)");
+    writer.execute_batch(insert).unwrap();
+    undo_log_after(&writer, 0);
+    let purge = format!("{insert}; DELETE FROM kvwatch_log");
+    writer.execute_batch(&purge).unwrap();
+    assert_eq!(number(&writer, "SELECT count(*) FROM kvwatch_wide_32"), 0);
+}
+
 #[test]
 fn an_emptied_wide_table_brings_a_lag() {
-    let columns: String = (0..20).map(|nth| format!(", c{nth}")).collect();
-    let database = Database::new(&format!("CREATE TABLE t(id INTEGER PRIMARY KEY{columns})"));
+    let database = wide();
     let (hub, _driver) = database.watch(&["t"]);
     let mut watcher = hub.watch(table("t")).unwrap();
     let insert = "INSERT INTO t(id) VALUES(NULL)";
