@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use kvwatch::Hub;
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _};
 
 use crate::error::Error;
@@ -91,8 +92,11 @@ impl Ends {
                 Health::OtherFormat(_) => return Ok(Begun::Diverged),
             }
             let (position, last) = (Position::read(log)?, self.last()?);
-            if !is_in(log, last)? {
+            if !is_in(log, last)? || position.floor < self.unconfirmed()? {
                 return Ok(Begun::Diverged);
+            }
+            if last.0 < position.floor {
+                state::set(&self.connection, "unconfirmed", position.floor)?;
             }
             if last.0 < position.last {
                 self.extend(log, (last.0 + 1).max(position.floor), position.last)?;
@@ -154,7 +158,13 @@ impl Ends {
 
     /// Whether the log has the last revision that was ended.
     pub(crate) fn fit(&self, log: &Connection) -> rusqlite::Result<bool> {
-        is_in(log, self.last()?)
+        Ok(is_in(log, self.last()?)? && self.unconfirmed()? <= Position::read(log)?.floor)
+    }
+
+    /// The floor of the log when it had last removed the row of the last end. No mark could then tell whether the
+    /// earlier revisions belong to this log. That does no harm until a restore lowers the floor again.
+    fn unconfirmed(&self) -> rusqlite::Result<i64> {
+        Ok(state::get(&self.connection, "unconfirmed")?.unwrap_or(0))
     }
 
     /// Forgets the ends below the floor of the log, and syncs the others.
@@ -209,12 +219,13 @@ impl Ends {
     /// The last end that the log still has, after a time without followers. A power cut, or a restored backup, has
     /// taken those after it, and other rows may have their numbers now. Forgets these.
     pub(crate) fn recover(&self, log: &Connection) -> rusqlite::Result<i64> {
-        let mut kept = 0;
+        let (mut kept, floor) = (0, Position::read(log)?.floor);
+        let is_usable = self.unconfirmed()? <= floor;
         let sql = "SELECT revision, mark FROM revisions ORDER BY revision DESC";
         let mut ends = self.connection.prepare(sql)?;
         for end in ends.query_map([], |row| row.try_into())? {
             let end = end?;
-            if is_in(log, end)? {
+            if is_usable && is_in(log, end)? {
                 kept = end.0;
                 break;
             }
@@ -229,6 +240,9 @@ impl Ends {
                 state::set(&self.connection, "survived", survived)?;
                 self.close_epoch()?;
             }
+            if !is_usable {
+                state::unset(&self.connection, "unconfirmed")?;
+            }
             Ok(survived)
         })
     }
@@ -238,10 +252,10 @@ impl Ends {
         state::get(&self.connection, "epoch")
     }
 
-    pub(crate) fn open_epoch(&self, epoch: i64, lineage: &str) -> rusqlite::Result<()> {
+    pub(crate) fn open_epoch(&self, hub: &Hub) -> rusqlite::Result<()> {
         self.write(|| {
-            state::set(&self.connection, "lineage", lineage)?;
-            state::set(&self.connection, "epoch", epoch)
+            state::set(&self.connection, "lineage", hub.lineage().to_string())?;
+            state::set(&self.connection, "epoch", hub.epoch().cast_signed())
         })
     }
 

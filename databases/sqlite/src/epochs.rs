@@ -18,9 +18,8 @@ pub(crate) fn is_epoch_open(log: &Connection, ends: &Ends) -> rusqlite::Result<b
 pub(crate) fn recover(log: &Connection, ends: &Ends) -> rusqlite::Result<i64> {
     let Position { floor, last } = Position::read(log)?;
     let migrated = state::get(log, "migrated")?.unwrap_or(0);
-    // No mark can confirm an end below the floor.
-    let confirmed = Some(ends.recover(log)?).filter(|end| *end >= floor);
-    let mut survived = confirmed.unwrap_or(0).max(migrated);
+    // Bookmarks below the floor get a lag or a refusal anyway. The floor itself may be a new row.
+    let mut survived = ends.recover(log)?.max(floor - 1).max(migrated);
     // A restored log may have rows again whose ends were forgotten. Their revisions would merge.
     let mut forgotten = ends.floor()?.min(last);
     // A position in the database was committed after its revision, so it tells of an end even in a bare backup.
@@ -44,42 +43,20 @@ pub(crate) fn continue_log(
 ) -> Result<(Publisher, Hub), Error> {
     let doing = "begin an epoch";
     let mut epochs = state::kept_epochs(log).doing(doing)?;
-    let lineage = |epochs: &[Bookmark]| -> Lineage { join(epochs).parse().unwrap_or_default() };
+    let lineage = |epochs: &[Bookmark]| -> Lineage {
+        let epochs: Vec<String> = epochs.iter().map(Bookmark::to_string).collect();
+        epochs.join(" ").parse().unwrap_or_default()
+    };
     let Some(survived) = survived else {
         let epoch = state::get::<i64>(log, "epoch").doing(doing)?;
         epochs.pop();
         let engine = engine.epoch(epoch.unwrap_or_default().cast_unsigned());
         return Ok(engine.continues(lineage(&epochs)).spawn()?);
     };
-    let mut confirmed = confirm(log, ends, &epochs, survived).doing(doing)?;
-    // Bookmarks below the floor are refused as too old, whatever their history. The floor itself may be a new row.
-    let trimmed = (Position::read(log).doing(doing)?.floor - 1).max(0);
-    for (kept, confirmed) in epochs.iter_mut().zip(&confirmed) {
-        let cut = confirmed.revision.max(trimmed.unsigned_abs());
-        kept.revision = kept.revision.min(cut);
-    }
-    let (publisher, hub) = engine.continues(lineage(&epochs)).spawn()?;
-    let epoch = hub.epoch().cast_signed();
-    state::set(log, "lineage", hub.lineage().to_string()).doing(doing)?;
-    state::set(log, "epoch", epoch).doing(doing)?;
-    // The ends outlast a restore, which may lower the floor again, so they get only what is confirmed.
-    confirmed.extend(state::kept_epochs(log).doing(doing)?.pop());
-    ends.open_epoch(epoch, &join(&confirmed)).doing(doing)?;
-    Ok((publisher, hub))
-}
-
-/// Cuts each epoch at the last revision that the log is known to share with it.
-fn confirm(
-    log: &Connection,
-    ends: &Ends,
-    epochs: &[Bookmark],
-    survived: i64,
-) -> rusqlite::Result<Vec<Bookmark>> {
     // A backup may be from between a restore and the next start, and so not know where its epoch was cut. Its own
     // positions still hold.
-    let cuts = state::kept_epochs(ends.connection())?;
-    let positions = positions::inside(log)?;
-    let mut epochs = epochs.to_vec();
+    let cuts = state::kept_epochs(ends.connection()).doing(doing)?;
+    let positions = positions::inside(log).doing(doing)?;
     for kept in &mut epochs {
         let is_own = |it: &&Bookmark| it.epoch == kept.epoch;
         // Ends that have other epochs cannot vouch for this one.
@@ -89,10 +66,9 @@ fn confirm(
         let cut = held.fold(cut, u64::max);
         kept.revision = kept.revision.min(cut).min(survived.unsigned_abs());
     }
-    Ok(epochs)
-}
-
-/// The text of a [`Lineage`].
-fn join(epochs: &[Bookmark]) -> String {
-    Vec::from_iter(epochs.iter().map(Bookmark::to_string)).join(" ")
+    let (publisher, hub) = engine.continues(lineage(&epochs)).spawn()?;
+    state::set(log, "lineage", hub.lineage().to_string()).doing(doing)?;
+    state::set(log, "epoch", hub.epoch().cast_signed()).doing(doing)?;
+    ends.open_epoch(&hub).doing(doing)?;
+    Ok((publisher, hub))
 }

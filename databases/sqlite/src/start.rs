@@ -196,11 +196,11 @@ fn refuse_renamed(log: &Connection, known: &Settings, settings: &Settings) -> Re
 mod tests {
     use std::path::PathBuf;
 
-    use kvwatch::Bookmark;
+    use kvwatch::{Bookmark, WatchOptions};
     use rusqlite::config::DbConfig;
 
     use super::*;
-    use crate::Watched;
+    use crate::{SqlitePositions, Watched};
 
     struct Database {
         path: PathBuf,
@@ -298,7 +298,7 @@ mod tests {
         let insert = "INSERT INTO t VALUES(NULL), (NULL);";
         application.execute_batch(insert).unwrap();
         follower.step(true).unwrap();
-        let undone = kvwatch::WatchOptions::new().after(hub.bookmark());
+        let undone = WatchOptions::new().after(hub.bookmark());
         database.undo_log();
         application.execute_batch(&insert.repeat(2)).unwrap();
         let failing = Request {
@@ -320,7 +320,7 @@ mod tests {
             let start = || database.start(&Request::default()).unwrap();
             let insert = "INSERT INTO t VALUES(NULL), (NULL);";
             write(insert).unwrap();
-            let undone = kvwatch::WatchOptions::new().after(start().2.bookmark());
+            let undone = WatchOptions::new().after(start().2.bookmark());
             database.undo_log();
             write(&insert.repeat(2)).unwrap();
             let backup = std::fs::read(&database.path).unwrap();
@@ -335,25 +335,38 @@ mod tests {
 
     #[test]
     fn a_restored_floor_revives_no_bookmark() {
-        let database = Database::new();
-        let write = |sql: &str| Connection::open(&database.path)?.execute_batch(sql);
-        let start = || database.start(&Request::default()).unwrap();
-        let insert = "INSERT INTO t VALUES(NULL), (NULL);";
-        let first = start().2.bookmark();
-        let application = Connection::open(&database.path).unwrap();
-        crate::SqlitePositions::store_in(&application, "a", first).unwrap();
-        write(insert).unwrap();
-        let undone = kvwatch::WatchOptions::new().after(start().2.bookmark());
-        database.undo_log();
-        write(&insert.repeat(2)).unwrap();
-        let backup = std::fs::read(&database.path).unwrap();
-        write("DELETE FROM kvwatch_log").unwrap();
-        start();
-        std::fs::write(&database.path, backup).unwrap();
-        let (_follower, _followers, hub) = start();
-        assert!(hub.watch_with("t/1", undone).is_err());
-        let stored = kvwatch::WatchOptions::new().after(first);
-        assert!(hub.watch_with("t/1", stored).is_ok());
+        for between in ["a start", "new ends", "a poll"] {
+            let database = Database::new();
+            let connect = || Connection::open(&database.path).unwrap();
+            let write = |sql: &str| connect().execute_batch(sql).unwrap();
+            let store =
+                |name, hub: &Hub| SqlitePositions::store_in(&connect(), name, hub.bookmark());
+            let start = || database.start(&Request::default()).unwrap();
+            let insert = "INSERT INTO t VALUES(NULL), (NULL);";
+            let mut running = start();
+            let stored = WatchOptions::new().after(running.2.bookmark());
+            store("a", &running.2).unwrap();
+            write(insert);
+            running.0.step(true).unwrap();
+            let undone = WatchOptions::new().after(running.2.bookmark());
+            database.undo_log();
+            write(&insert.repeat(2));
+            let backup = std::fs::read(&database.path).unwrap();
+            write("DELETE FROM kvwatch_log");
+            if between == "a poll" {
+                running.0.step(true).unwrap();
+            }
+            drop(running);
+            store("b", &start().2).unwrap();
+            if between == "new ends" {
+                std::fs::remove_file(file::beside(&database.path, "-kvwatch-ends")).unwrap();
+                start();
+            }
+            std::fs::write(&database.path, backup).unwrap();
+            let (_follower, _followers, hub) = start();
+            assert!(hub.watch_with("t/1", undone).is_err(), "{between}");
+            assert!(hub.watch_with("t/1", stored).is_ok(), "{between}");
+        }
     }
 
     #[test]
@@ -366,7 +379,7 @@ mod tests {
         let application = Connection::open(&database.path).unwrap();
         application.execute_batch("DROP TABLE kvwatch_log").unwrap();
         let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
-        let after = kvwatch::WatchOptions::new().after(undone);
+        let after = WatchOptions::new().after(undone);
         assert!(hub.watch_with("t/1", after).is_err());
     }
 
@@ -378,7 +391,7 @@ mod tests {
             let position = Bookmark { epoch, revision };
             let application = Connection::open(&database.path).unwrap();
             let insert = "INSERT INTO t VALUES(NULL), (NULL), (NULL)";
-            crate::SqlitePositions::store_in(&application, "a", position).unwrap();
+            SqlitePositions::store_in(&application, "a", position).unwrap();
             let lose = format!(
                 "UPDATE kvwatch_positions SET revision = {stored}; {insert}; {damage} kvwatch_log"
             );
@@ -386,7 +399,7 @@ mod tests {
             // It fails if the log is dropped.
             _ = application.execute_batch(insert);
             let (_follower, _followers, hub) = database.start(&Request::default()).unwrap();
-            let after = kvwatch::WatchOptions::new().after(position);
+            let after = WatchOptions::new().after(position);
             assert!(hub.watch_with("t/1", after).is_err(), "{stored}");
         }
     }
