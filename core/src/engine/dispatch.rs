@@ -89,10 +89,9 @@ impl Engine {
             if spans.is_empty() {
                 break;
             }
-            let keys = spans.iter().map(|span| {
-                let first = &records[span.start as usize];
-                (records.key(first), first.kind())
-            });
+            let keys = spans
+                .iter()
+                .map(|span| records.head(&records[span.start as usize]));
             let (marks, matched) = (&mut state.slot_marks, &mut state.matched);
             registry.matching(keys, &self.hasher, &mut state.lookup, |nth, watcher| {
                 DispatchState::mark(marks, matched, &spans[nth], watcher);

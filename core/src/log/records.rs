@@ -281,7 +281,14 @@ impl Records {
         }
         let mut ends = mem::take(&mut self.span_ends);
         ends.clear();
-        ends.extend(self.spans(0).map(|span| span.end));
+        let mut heads = self.list.iter().map(|record| self.head(record));
+        let mut last = heads.next().expect("there are two records");
+        for (nth, head) in (1..).zip(heads) {
+            if !is_same(mem::replace(&mut last, head), head) {
+                ends.push(nth);
+            }
+        }
+        ends.push(self.list.len() as u32);
         self.span_ends = ends;
     }
 
@@ -435,21 +442,23 @@ impl Records {
 
     /// The end of the span that starts with this record. `None` if there is no such record.
     fn span_end(&self, start: u32) -> Option<u32> {
-        let mut records = self.list.get(start as usize..)?.iter();
-        let first = records.next()?;
-        if records.len() == 0 {
-            return Some(start + 1);
-        }
-        let key = self.key(first);
-        let same = records.take_while(|record| {
-            let next = self.key(record);
-            // Most keys that differ do so at their end. To compare that first takes no call.
-            record.kind() == first.kind()
-                && next.last_chunk::<8>() == key.last_chunk()
-                && next == key
-        });
-        Some(start + 1 + same.count() as u32)
+        let (first, others) = self.list.get(start as usize..)?.split_first()?;
+        let continues = |record: &&Record| is_same(self.head(first), self.head(record));
+        Some(start + 1 + others.iter().take_while(continues).count() as u32)
     }
+
+    /// The key and the kind, which decide who matches a record.
+    #[inline(always)]
+    pub(crate) fn head(&self, record: &Record) -> (&[u8], EventKind) {
+        (self.key(record), record.kind())
+    }
+}
+
+/// Whether two [heads](Records::head) are equal.
+#[inline(always)]
+fn is_same((key, kind): (&[u8], EventKind), other: (&[u8], EventKind)) -> bool {
+    // Most keys that differ do so at their end. To compare that first takes no call.
+    key.last_chunk::<8>() == other.0.last_chunk() && (key, kind) == other
 }
 
 impl Deref for Records {
