@@ -2,11 +2,11 @@
 //! which thread dispatches it.
 
 mod gaps;
+mod room;
 
 use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use crate::change::{Change, MAX_REVISION, Revision};
@@ -20,10 +20,7 @@ use crate::engine::pace::Pace;
 use crate::error::{PublishError, PublishErrorKind};
 use crate::options::Writer;
 use crate::replay::Replay;
-use crate::sync::{
-    self,
-    wait::{Waiter, park_until},
-};
+use crate::sync;
 
 /// How long a publish waits for room.
 #[derive(Clone, Copy)]
@@ -222,31 +219,6 @@ impl Sender {
         Ok(last)
     }
 
-    /// Makes sure that there is room for one message.
-    #[inline(always)]
-    pub(crate) fn reserve(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
-        if let Some(reason) = self.engine.ended() {
-            return Err(PublishErrorKind::Closed(reason));
-        }
-        if self.room.is_empty() {
-            self.refill()?;
-        }
-        if self.room.is_empty() {
-            self.make_room(wait)?;
-        }
-        Ok(())
-    }
-
-    /// Looks for room that was made. There is none for a publisher that was closed.
-    #[inline(never)]
-    fn refill(&mut self) -> Result<(), PublishErrorKind> {
-        if let Some(reason) = self.stopped() {
-            return Err(PublishErrorKind::Closed(reason));
-        }
-        self.room = self.engine.ingress.room();
-        Ok(())
-    }
-
     /// The reason for which nothing can be published any more, if so.
     fn stopped(&self) -> Option<EndReason> {
         self.engine.ended().or_else(|| self.engine.closing())
@@ -257,74 +229,6 @@ impl Sender {
         self.room = Room::default();
         if self.stopped().is_none() {
             self.engine.close(reason);
-        }
-    }
-
-    #[cold]
-    fn make_room(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
-        let full = PublishErrorKind::Full {
-            capacity: self.engine.ingress.capacity(),
-            capacity_bytes: self.engine.ingress.capacity_bytes(),
-        };
-        let deadline = match wait {
-            WaitPolicy::Try => {
-                self.engine.wake_dispatcher();
-                self.room = self.engine.ingress.room();
-                return if self.room.is_empty() {
-                    Err(full)
-                } else {
-                    Ok(())
-                };
-            }
-            WaitPolicy::Until(deadline) => Some(deadline),
-            WaitPolicy::Block => None,
-        };
-        // Within a waker. Only this thread makes room, unless it dispatches right here.
-        let on_dispatcher = self.engine.parker.is_this_thread();
-        if self.engine.config.inline_dispatch {
-            if !on_dispatcher {
-                self.dispatch_now(sync::now());
-            }
-            // If another thread held the dispatch lock, the events were left to the dispatcher.
-            if self.engine.parker.may_need_this_thread() {
-                self.engine.drain();
-            }
-        }
-        loop {
-            match self.check_room(Waiter::this_thread) {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(reason) => return Err(PublishErrorKind::Closed(reason)),
-            }
-            if on_dispatcher {
-                self.engine.ingress.stop_waiting();
-                return Err(PublishErrorKind::OnDispatcher);
-            }
-            if !park_until(deadline) {
-                self.engine.ingress.stop_waiting();
-                return Err(full);
-            }
-        }
-    }
-
-    /// Checks for room, registers a waiter, and checks again.
-    fn check_room(&mut self, waiter: impl FnOnce() -> Waiter) -> Result<bool, EndReason> {
-        // Publishing trusts `room`, so a closed sender must never get any.
-        if let Some(reason) = self.stopped() {
-            return Err(reason);
-        }
-        let ingress = &self.engine.ingress;
-        if self.room.is_empty() {
-            self.room = ingress.room();
-        }
-        if self.room.is_empty() {
-            ingress.wait_for_room(waiter());
-            self.engine.wake_dispatcher();
-            self.room = ingress.room();
-        }
-        match self.stopped() {
-            Some(reason) => Err(reason),
-            None => Ok(!self.room.is_empty()),
         }
     }
 
@@ -407,43 +311,5 @@ impl Sender {
                 None => return self.leave(),
             }
         }
-    }
-
-    /// Ready once there is room for a message.
-    pub(crate) fn poll_room(&mut self, cx: &Context<'_>) -> Poll<Result<(), EndReason>> {
-        match self.check_room(|| Waiter::Task(cx.waker().clone())) {
-            Ok(true) => Poll::Ready(Ok(())),
-            Ok(false) => Poll::Pending,
-            Err(reason) => Poll::Ready(Err(reason)),
-        }
-    }
-}
-
-#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
-#[cfg(test)]
-mod tests {
-    use std::task::Waker;
-    use std::thread;
-
-    use super::*;
-    use crate::Builder;
-
-    /// An executor may queue a woken task on the thread that wakes it, where no other thread takes it.
-    #[test]
-    fn blocked_publisher_needs_no_poll_of_the_task() {
-        let (mut publisher, hub, _dispatcher) = Builder::new().ingress_capacity(4).build().unwrap();
-        let _watcher = hub.watch("k").unwrap();
-        let cx = Context::from_waker(Waker::noop());
-        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
-        // Another thread is at the end of a step.
-        let dispatching = hub.engine.dispatch.lock();
-        while publisher.try_publish(Change::put("k", "v")).is_ok() {}
-        thread::scope(|scope| {
-            let publishing = scope.spawn(|| publisher.publish(Change::put("k", "v")));
-            // By now the other thread has most likely found the lock taken.
-            thread::sleep(Duration::from_millis(20));
-            drop(dispatching);
-            publishing.join().unwrap().unwrap();
-        });
     }
 }

@@ -1,4 +1,4 @@
-//! Which receivers wait for events without sleeping, and for how long.
+//! Which threads wait without sleeping, and for how long.
 
 use std::num::NonZeroUsize;
 use std::sync::LazyLock;
@@ -59,11 +59,11 @@ impl SpinCredit {
     }
 }
 
-/// How many receivers may still spin.
+/// How many threads may still spin.
 #[derive(Debug)]
 pub(crate) struct Spinners(AtomicUsize);
 
-/// The turn of one receiver.
+/// The turn of one thread.
 pub(crate) struct Turn<'a>(&'a Spinners);
 
 impl Spinners {

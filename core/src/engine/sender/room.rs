@@ -1,0 +1,188 @@
+//! Reserving room in the ingress, and waiting for it.
+
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use super::{Sender, WaitPolicy};
+use crate::end::EndReason;
+use crate::error::PublishErrorKind;
+use crate::sync;
+use crate::sync::wait::{Waiter, park_until};
+
+/// How long the publisher spins for room in a flood: about the time in which a receiver handles a segment.
+const SPIN: Duration = Duration::from_micros(50);
+
+/// After this time it dispatches by itself. The dispatcher's thread may be stuck in a waker.
+const PATIENCE: Duration = Duration::from_millis(1);
+
+impl Sender {
+    /// Makes sure that there is room for one message.
+    #[inline(always)]
+    pub(crate) fn reserve(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
+        if let Some(reason) = self.engine.ended() {
+            return Err(PublishErrorKind::Closed(reason));
+        }
+        if self.room.is_empty() {
+            self.refill()?;
+        }
+        if self.room.is_empty() {
+            self.make_room(wait)?;
+        }
+        Ok(())
+    }
+
+    /// Looks for room that was made. There is none for a publisher that was closed.
+    #[inline(never)]
+    fn refill(&mut self) -> Result<(), PublishErrorKind> {
+        if let Some(reason) = self.stopped() {
+            return Err(PublishErrorKind::Closed(reason));
+        }
+        self.room = self.engine.ingress.room();
+        Ok(())
+    }
+
+    #[cold]
+    fn make_room(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
+        let full = PublishErrorKind::Full {
+            capacity: self.engine.ingress.capacity(),
+            capacity_bytes: self.engine.ingress.capacity_bytes(),
+        };
+        let deadline = match wait {
+            WaitPolicy::Try => {
+                self.engine.wake_dispatcher();
+                self.room = self.engine.ingress.room();
+                return if self.room.is_empty() {
+                    Err(full)
+                } else {
+                    Ok(())
+                };
+            }
+            WaitPolicy::Until(deadline) => Some(deadline),
+            WaitPolicy::Block => None,
+        };
+        // Within a waker. Only this thread makes room, unless it dispatches right here.
+        let on_dispatcher = self.engine.parker.is_this_thread();
+        if self.engine.config.inline_dispatch {
+            if !on_dispatcher {
+                if self.pace.is_flood() && self.wait_for_others(deadline)? {
+                    return Ok(());
+                }
+                self.dispatch_now(sync::now());
+            }
+            // If another thread held the dispatch lock, the events were left to the dispatcher.
+            if self.engine.parker.may_need_this_thread() {
+                self.engine.drain();
+            }
+        }
+        loop {
+            match self.check_room(Waiter::this_thread) {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(reason) => return Err(PublishErrorKind::Closed(reason)),
+            }
+            if on_dispatcher {
+                self.engine.ingress.stop_waiting();
+                return Err(PublishErrorKind::OnDispatcher);
+            }
+            if !park_until(deadline) {
+                self.engine.ingress.stop_waiting();
+                return Err(full);
+            }
+        }
+    }
+
+    /// Waits briefly for other threads to make room. Returns whether they have.
+    ///
+    /// In a flood, a receiver dispatches and has the queues in its cache. A dispatch by the publisher would
+    /// move them to another core, and so would one by the dispatcher, which the spin avoids waking.
+    fn wait_for_others(&mut self, deadline: Option<Instant>) -> Result<bool, PublishErrorKind> {
+        let (engine, start) = (&*self.engine, sync::now());
+        if engine.parker.is_task() {
+            // This thread may keep it from running.
+            return Ok(false);
+        }
+        let after = |wait| deadline.map_or(start + wait, |deadline| deadline.min(start + wait));
+        let has_room = || !engine.ingress.room().is_empty();
+        let spin = |_turn| sync::spin_until(after(SPIN), has_room);
+        if !engine.spinners.begin().is_some_and(spin) {
+            let checked = self.check_room(Waiter::this_thread);
+            if !checked.map_err(PublishErrorKind::Closed)? {
+                park_until(Some(after(PATIENCE)));
+            }
+        }
+        self.refill().map(|()| !self.room.is_empty())
+    }
+
+    /// Checks for room, registers a waiter, and checks again.
+    fn check_room(&mut self, waiter: impl FnOnce() -> Waiter) -> Result<bool, EndReason> {
+        // Publishing trusts `room`, so a closed sender must never get any.
+        if let Some(reason) = self.stopped() {
+            return Err(reason);
+        }
+        let ingress = &self.engine.ingress;
+        if self.room.is_empty() {
+            self.room = ingress.room();
+        }
+        if self.room.is_empty() {
+            ingress.wait_for_room(waiter());
+            self.engine.wake_dispatcher();
+            self.room = ingress.room();
+        }
+        match self.stopped() {
+            Some(reason) => Err(reason),
+            None => Ok(!self.room.is_empty()),
+        }
+    }
+
+    /// Ready once there is room for a message.
+    pub(crate) fn poll_room(&mut self, cx: &Context<'_>) -> Poll<Result<(), EndReason>> {
+        match self.check_room(|| Waiter::Task(cx.waker().clone())) {
+            Ok(true) => Poll::Ready(Ok(())),
+            Ok(false) => Poll::Pending,
+            Err(reason) => Poll::Ready(Err(reason)),
+        }
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+    use std::thread;
+
+    use super::*;
+    use crate::{Builder, Change};
+
+    /// An executor may queue a woken task on the thread that wakes it, where no other thread takes it.
+    #[test]
+    fn blocked_publisher_needs_no_poll_of_the_task() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().ingress_capacity(4).build().unwrap();
+        let _watcher = hub.watch("k").unwrap();
+        let cx = Context::from_waker(Waker::noop());
+        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        // Another thread is at the end of a step.
+        let dispatching = hub.engine.dispatch.lock();
+        while publisher.try_publish(Change::put("k", "v")).is_ok() {}
+        thread::scope(|scope| {
+            let publishing = scope.spawn(|| publisher.publish(Change::put("k", "v")));
+            // By now the other thread has most likely found the lock taken.
+            thread::sleep(Duration::from_millis(20));
+            drop(dispatching);
+            publishing.join().unwrap().unwrap();
+        });
+    }
+
+    /// The dispatcher's thread may be stuck in a waker.
+    #[test]
+    fn flood_needs_no_running_dispatcher() {
+        let builder = Builder::new().ingress_capacity(64);
+        let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
+        let _watcher = hub.watch("k").unwrap();
+        thread::scope(|scope| drop(scope.spawn(|| hub.engine.parker.adopt())));
+        for _ in 0..10_000 {
+            let published =
+                publisher.publish_timeout(Change::put("k", "v"), Duration::from_secs(60));
+            published.unwrap();
+        }
+    }
+}
