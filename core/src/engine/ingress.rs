@@ -306,7 +306,7 @@ impl Ingress {
         }
     }
 
-    /// The publisher's waiter, because there will be no room any more.
+    /// The publisher's waiter, whether or not there is room.
     pub(crate) fn take_waiter(&self) -> Option<Waiter> {
         self.waiter.take()
     }

@@ -189,3 +189,15 @@ fn reliable_task_that_waits_is_woken_though_it_has_tried_to_receive_since() {
     let options = WatchOptions::new();
     check!(Subscription::open(&hub, "worker", "k", options, positions).unwrap());
 }
+
+#[test]
+fn blocked_publish_wakes_a_pending_poll_reserve() {
+    let builder = Builder::new().inline_dispatch(false).ingress_capacity(1);
+    let (mut publisher, _hub, _dispatcher) = builder.build().unwrap();
+    publisher.publish(put("k")).unwrap();
+    let (counter, waker) = CountingWaker::pair();
+    let polled = publisher.poll_reserve(&mut Context::from_waker(&waker));
+    assert!(polled.is_pending());
+    assert!(publisher.publish_timeout(put("k"), Duration::ZERO).is_err());
+    assert_eq!(counter.calls(), 1);
+}

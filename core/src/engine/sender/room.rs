@@ -60,6 +60,10 @@ impl Sender {
             WaitPolicy::Until(deadline) => Some(deadline),
             WaitPolicy::Block => None,
         };
+        // This thread replaces the waker of a pending `poll_reserve`, whose task must then poll again.
+        if let Some(task @ Waiter::Task(_)) = self.engine.ingress.take_waiter() {
+            task.wake();
+        }
         // Within a waker. Only this thread makes room, unless it dispatches right here.
         let on_dispatcher = self.engine.parker.is_this_thread();
         if self.engine.config.inline_dispatch {
