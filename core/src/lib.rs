@@ -78,6 +78,8 @@ mod stats;
 mod sync;
 mod unwatched;
 mod watcher;
+#[cfg(test)]
+mod woken;
 
 pub use batch::{Batch, BatchIter, Transaction};
 pub use bookmark::{Bookmark, BookmarkError, Lineage, LineageError};

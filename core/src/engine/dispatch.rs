@@ -358,10 +358,10 @@ mod tests {
     use std::cell::Cell;
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
-    use std::task::{Context, Wake, Waker};
+    use std::task::{Context, Waker};
     use std::time::Duration;
 
+    use crate::woken::Woken;
     use crate::{Builder, Change, EndReason, PublishErrorKind, RecvError};
 
     thread_local! {
@@ -373,19 +373,11 @@ mod tests {
         assert!(!FAULT.get(), "a fault on purpose");
     }
 
-    struct Woken(AtomicBool);
-
-    impl Wake for Woken {
-        fn wake(self: Arc<Self>) {
-            self.0.store(true, Ordering::SeqCst);
-        }
-    }
-
     #[test]
     fn dispatcher_stops_after_a_panic_on_another_thread() {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         let _watcher = hub.watch("k").unwrap();
-        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let woken = Arc::new(Woken::default());
         let waker = Waker::from(Arc::clone(&woken));
         let cx = Context::from_waker(&waker);
         assert!(hub.engine.poll_dispatcher(&cx).is_pending());
@@ -394,7 +386,7 @@ mod tests {
         assert!(catch_unwind(publish).is_err());
         FAULT.set(false);
         drop(publisher);
-        assert!(woken.0.load(Ordering::SeqCst));
+        assert!(woken.is_set());
         assert!(hub.engine.poll_dispatcher(&cx).is_ready());
     }
 
@@ -403,7 +395,7 @@ mod tests {
     fn panic_in_a_publish_wakes_waiting_tasks() {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         let mut watcher = hub.watch("k").unwrap();
-        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let woken = Arc::new(Woken::default());
         let waker = Waker::from(Arc::clone(&woken));
         let mut cx = Context::from_waker(&waker);
         assert!(watcher.poll_recv(&mut cx).is_pending());
@@ -411,7 +403,7 @@ mod tests {
         let publish = AssertUnwindSafe(|| drop(publisher.publish(Change::put("k", "1"))));
         assert!(catch_unwind(publish).is_err());
         FAULT.set(false);
-        assert!(woken.0.load(Ordering::SeqCst));
+        assert!(woken.is_set());
         assert_eq!(watcher.recv().unwrap().revision(), 1);
         assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
     }
@@ -421,7 +413,7 @@ mod tests {
         let (mut publisher, hub, dispatcher) =
             Builder::new().inline_dispatch(false).build().unwrap();
         let mut watcher = hub.watch("k").unwrap();
-        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let woken = Arc::new(Woken::default());
         let waker = Waker::from(Arc::clone(&woken));
         let mut cx = Context::from_waker(&waker);
         assert!(watcher.poll_recv(&mut cx).is_pending());
@@ -431,7 +423,7 @@ mod tests {
             dispatcher.run();
         });
         assert!(thread.join().is_err());
-        assert!(woken.0.load(Ordering::SeqCst));
+        assert!(woken.is_set());
         assert_eq!(watcher.recv().unwrap().revision(), 1);
         assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
     }

@@ -15,12 +15,12 @@ pub(crate) use emit;
 mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
     use std::task::{Context, Poll, Wake, Waker};
 
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 
+    use crate::woken::Woken;
     use crate::{Builder, Change, EndReason, RecvError, Watcher};
 
     /// The payload of a panic is user code too.
@@ -57,14 +57,6 @@ mod tests {
         }
     }
 
-    struct Woken(AtomicBool);
-
-    impl Wake for Woken {
-        fn wake(self: Arc<Self>) {
-            self.0.store(true, SeqCst);
-        }
-    }
-
     /// Calls `act` under a subscriber that panics. `None` if the panic reaches the caller.
     fn traced<T>(act: impl FnOnce() -> T) -> Option<T> {
         let act = AssertUnwindSafe(|| tracing::subscriber::with_default(Panicking, act));
@@ -97,7 +89,7 @@ mod tests {
     #[test]
     fn other_tasks_are_woken_although_a_waker_and_the_subscriber_panic() {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
-        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let woken = Arc::new(Woken::default());
         let wakers: [Waker; 2] = [Arc::new(Panicking).into(), Arc::clone(&woken).into()];
         let _watchers = wakers.map(|waker| {
             let mut watcher = hub.watch("k").unwrap();
@@ -106,6 +98,6 @@ mod tests {
             watcher
         });
         traced(|| publisher.publish(Change::put("k", "v")).unwrap());
-        assert!(woken.0.load(SeqCst));
+        assert!(woken.is_set());
     }
 }

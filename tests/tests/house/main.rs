@@ -15,7 +15,7 @@ use self::layers::{Layers, PACKAGES};
 const BENCHES: [&str; 3] = ["benches", "benches/etcd", "benches/http"];
 
 /// Modules that exist only for tests.
-const TEST_MODULES: [&str; 2] = ["models", "random"];
+const TEST_MODULES: [&str; 3] = ["models", "random", "woken"];
 
 const MAX_FILE_LINES: usize = 500;
 const MAX_FUNCTION_LINES: usize = 70;

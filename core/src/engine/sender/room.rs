@@ -38,7 +38,18 @@ impl Sender {
             return Err(PublishErrorKind::Closed(reason));
         }
         self.room = self.engine.ingress.room();
+        if !self.room.is_empty() {
+            self.wake_pending_poll();
+        }
         Ok(())
+    }
+
+    /// Wakes the task of a pending `poll_reserve`, before another call takes the room or the place of its
+    /// waker. The task could otherwise sleep for ever.
+    fn wake_pending_poll(&self) {
+        if let Some(task @ Waiter::Task(_)) = self.engine.ingress.take_waiter() {
+            task.wake();
+        }
     }
 
     #[cold]
@@ -50,7 +61,7 @@ impl Sender {
         let deadline = match wait {
             WaitPolicy::Try => {
                 self.engine.wake_dispatcher();
-                self.room = self.engine.ingress.room();
+                self.refill()?;
                 return if self.room.is_empty() {
                     Err(full)
                 } else {
@@ -60,10 +71,7 @@ impl Sender {
             WaitPolicy::Until(deadline) => Some(deadline),
             WaitPolicy::Block => None,
         };
-        // This thread replaces the waker of a pending `poll_reserve`, whose task must then poll again.
-        if let Some(task @ Waiter::Task(_)) = self.engine.ingress.take_waiter() {
-            task.wake();
-        }
+        self.wake_pending_poll();
         // Within a waker. Only this thread makes room, unless it dispatches right here.
         let on_dispatcher = self.engine.parker.is_this_thread();
         if self.engine.config.inline_dispatch {
@@ -151,10 +159,12 @@ impl Sender {
 #[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::task::Waker;
     use std::thread;
 
     use super::*;
+    use crate::woken::Woken;
     use crate::{Builder, Change};
 
     /// An executor may queue a woken task on the thread that wakes it, where no other thread takes it.
@@ -174,6 +184,21 @@ mod tests {
             drop(dispatching);
             publishing.join().unwrap().unwrap();
         });
+    }
+
+    #[test]
+    fn publish_that_finds_room_wakes_a_pending_poll() {
+        let builder = Builder::new().inline_dispatch(false).ingress_capacity(1);
+        let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
+        publisher.publish(Change::put("k", "v")).unwrap();
+        let woken = Arc::new(Woken::default());
+        let waker = Waker::from(Arc::clone(&woken));
+        let polled = publisher.poll_reserve(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        // A step has taken the batch, and has not yet checked for a waiter.
+        hub.engine.ingress.receive().unwrap();
+        publisher.try_publish(Change::put("k", "v")).unwrap();
+        assert!(woken.is_set());
     }
 
     /// The dispatcher's thread may be stuck in a waker.
