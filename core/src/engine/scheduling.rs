@@ -12,6 +12,7 @@ use crate::engine::spinners::SpinCredit;
 use crate::registry::queue::Queue;
 use crate::sync;
 use crate::sync::trace::emit;
+use crate::sync::wait::Wakes;
 
 /// How long the dispatcher's thread sleeps between two polls while events are left to it.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
@@ -122,15 +123,23 @@ impl Engine {
     pub(crate) fn inline_step(&self, deferred: &mut Deferred) -> Option<StepOutcome> {
         let outcome = self.try_step(deferred)?;
         if !self.parker.is_absent() && !deferred.wakes.wake_while_cheap() {
-            self.handed_over.lock().append(&mut deferred.wakes);
-            self.parker.rouse();
-            if self.ended().is_some() {
-                // The dispatcher may be gone.
-                deferred.wakes.append(&mut self.handed_over.lock());
-            }
+            self.hand_over(&mut deferred.wakes);
         }
         deferred.run(&self.ingress);
         Some(outcome)
+    }
+
+    /// Leaves these wakes to the dispatcher. They stay with the caller if the engine has ended.
+    pub(crate) fn hand_over(&self, wakes: &mut Wakes) {
+        self.handed_over.lock().append(wakes);
+        // A dispatcher that starts later finds them in its first step.
+        if !self.parker.is_absent() {
+            self.parker.rouse();
+        }
+        if self.ended().is_some() {
+            // The dispatcher may be gone.
+            wakes.append(&mut self.handed_over.lock());
+        }
     }
 
     /// Dispatches one segment for a receiver that has run out of events. Returns whether it did.

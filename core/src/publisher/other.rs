@@ -16,7 +16,8 @@ use crate::sync::wait::Waiter;
 /// for [reserving capacity](Self::reserve) before a publish, and aliases. All of them remain supported.
 impl Publisher {
     /// Polls for capacity for one message. Once this returns `Ready`, the next publish does not wait.
-    /// Otherwise the waker from the most recent call is woken when half of the ingress is free.
+    /// Otherwise the waker from the most recent call is woken when half of the ingress is free. The async
+    /// methods count as calls of this one.
     ///
     /// Cancel safe: it reserves nothing.
     ///

@@ -193,11 +193,14 @@ fn reliable_task_that_waits_is_woken_though_it_has_tried_to_receive_since() {
 #[test]
 fn blocked_publish_wakes_a_pending_poll_reserve() {
     let builder = Builder::new().inline_dispatch(false).ingress_capacity(1);
-    let (mut publisher, _hub, _dispatcher) = builder.build().unwrap();
+    let (mut publisher, _hub, dispatcher) = builder.build().unwrap();
     publisher.publish(put("k")).unwrap();
     let (counter, waker) = CountingWaker::pair();
     let polled = publisher.poll_reserve(&mut Context::from_waker(&waker));
     assert!(polled.is_pending());
     assert!(publisher.publish_timeout(put("k"), Duration::ZERO).is_err());
-    assert_eq!(counter.calls(), 1);
+    let dispatching = thread::spawn(move || dispatcher.run());
+    counter.park_beyond(0);
+    drop(publisher);
+    join_in_time(dispatching);
 }

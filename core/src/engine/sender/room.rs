@@ -7,7 +7,7 @@ use super::{Sender, WaitPolicy};
 use crate::end::EndReason;
 use crate::error::PublishErrorKind;
 use crate::sync;
-use crate::sync::wait::{Waiter, park_until};
+use crate::sync::wait::{Waiter, Wakes, park_until};
 
 /// How long the publisher spins for room in a flood: about the time in which a receiver handles a segment.
 const SPIN: Duration = Duration::from_micros(50);
@@ -47,9 +47,16 @@ impl Sender {
     /// Wakes the task of a pending `poll_reserve`, before another call takes the room or the place of its
     /// waker. The task could otherwise sleep for ever.
     fn wake_pending_poll(&self) {
-        if let Some(task @ Waiter::Task(_)) = self.engine.ingress.take_waiter() {
-            task.wake();
+        let engine = &*self.engine;
+        let Some(task @ Waiter::Task(_)) = engine.ingress.take_waiter() else {
+            return;
+        };
+        let mut wakes = Wakes::default();
+        wakes.push(Some(task));
+        if !engine.config.inline_dispatch {
+            engine.hand_over(&mut wakes);
         }
+        wakes.wake_all();
     }
 
     #[cold]
@@ -198,6 +205,9 @@ mod tests {
         // A step has taken the batch, and has not yet checked for a waiter.
         hub.engine.ingress.receive().unwrap();
         publisher.try_publish(Change::put("k", "v")).unwrap();
+        assert!(!woken.is_set(), "inline dispatch is off");
+        let cx = Context::from_waker(Waker::noop());
+        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
         assert!(woken.is_set());
     }
 
