@@ -138,11 +138,11 @@ deny: ## licences and advisories of every dependency
 ##@ Keep what is released
 
 .PHONY: released
-released: ## the API, the programs and the data of each release, with the crates of today
-	$(TEST) --test released
+released: ## the API, the programs, the command and the data of each release, with the crates of today
+	$(TEST) --test released --no-fail-fast
 
 # What later versions must stay compatible with: the newest tag, or this commit before the first one.
-RELEASED = $(or $(shell git describe --tags --abbrev=0 --match 'v*' 2>/dev/null),1d494a8)
+RELEASED = $(or $(shell git describe --tags --abbrev=0 --match 'v*' 2>/dev/null),6944def)
 SEMVER_CHECKS := 0.51.0
 
 # Its own optimizations would take longer than they save. All crates share a directory, in which both versions of

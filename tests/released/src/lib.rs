@@ -6,3 +6,8 @@
 #[path = "../1d494a8/api.rs"]
 #[rustfmt::skip]
 mod release_1d494a8;
+
+#[allow(warnings, clippy::all, clippy::pedantic, clippy::restriction)]
+#[path = "../6944def/api.rs"]
+#[rustfmt::skip]
+mod release_6944def;
