@@ -10,7 +10,7 @@ use kvwatch_sqlite::rusqlite::Connection;
 use kvwatch_sqlite::{SqlitePositions, Watched};
 use redb5::{Database, TableDefinition, Value};
 
-use crate::{SECOND, describe};
+use crate::{Release, SECOND, THIRD, describe};
 
 type Mixed = (&'static str, i32, Option<u16>, bool, char, &'static [u8]);
 
@@ -57,9 +57,8 @@ where
     format!("{:?}", content.changes().collect::<Vec<_>>())
 }
 
-#[test]
-fn redb_log() {
-    let data = SECOND.data();
+fn check_redb(release: &Release) {
+    let data = release.data();
     let directory = data.path().join("databases");
     let open = || {
         let file = Database::open(directory.join("watched.redb")).unwrap();
@@ -111,9 +110,8 @@ fn redb_log() {
     assert_eq!(resumed(&hub, database.positions(), &names), events);
 }
 
-#[test]
-fn sqlite_log() {
-    let data = SECOND.data();
+fn check_sqlite(release: &Release) {
+    let data = release.data();
     let directory = data.path().join("databases");
     let path = directory.join("watched.db");
     let open = || {
@@ -146,4 +144,24 @@ fn sqlite_log() {
     drop((driver, connection));
     let (hub, _driver) = open();
     assert_eq!(resumed(&hub, positions(), &names), events);
+}
+
+#[test]
+fn resumes_redb_log_of_format_1() {
+    check_redb(&SECOND);
+}
+
+#[test]
+fn resumes_redb_log_of_format_2() {
+    check_redb(&THIRD);
+}
+
+#[test]
+fn resumes_sqlite_log_of_format_1() {
+    check_sqlite(&SECOND);
+}
+
+#[test]
+fn resumes_sqlite_log_of_format_2() {
+    check_sqlite(&THIRD);
 }

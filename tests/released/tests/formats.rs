@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::describe::refusal;
-use crate::{FIRST, SECOND};
+use crate::{FIRST, Release, SECOND, THIRD};
 
 const BOOKMARK: Bookmark = Bookmark {
     epoch: 0x5eed,
@@ -62,7 +62,12 @@ fn record_of_etcd() {
 
 #[test]
 fn lineage() {
-    let text = |name| String::from_utf8(SECOND.sample(name)).unwrap();
+    check_lineage(&SECOND);
+    check_lineage(&THIRD);
+}
+
+fn check_lineage(release: &Release) {
+    let text = |name| String::from_utf8(release.sample(name)).unwrap();
     let stored = text("databases/lineage.txt");
     let lineage: Lineage = stored.parse().unwrap();
     assert_eq!(lineage.to_string(), stored);

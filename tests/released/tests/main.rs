@@ -1,5 +1,5 @@
 //! Earlier releases with the crates of today: programs that were written for them, and data that they
-//! stored or sent.
+//! stored or sent. The tests of the `kvwatch` command are in `../command`.
 
 mod backups;
 mod cursor;
@@ -10,6 +10,7 @@ mod positions;
 mod programs;
 mod servers;
 mod store;
+mod support;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,11 @@ const SECOND: Release = Release {
     binary: env!("CARGO_BIN_EXE_released-1d494a8"),
 };
 
+const THIRD: Release = Release {
+    directory: "6944def",
+    binary: env!("CARGO_BIN_EXE_released-6944def"),
+};
+
 /// The frozen programs and data of a release.
 struct Release {
     directory: &'static str,
@@ -41,13 +47,7 @@ impl Release {
 
     /// Unpacks the data that the release wrote into a new directory.
     fn data(&self) -> TempDir {
-        let directory = tempfile::tempdir().unwrap();
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(self.path("data.tar.gz"));
-        tar.args(["--strip-components=1", "-C"])
-            .arg(directory.path());
-        assert!(tar.status().unwrap().success());
-        directory
+        support::unpack(&self.path("data.tar.gz"))
     }
 
     /// Reads one file of the data.

@@ -1,6 +1,6 @@
 //! Programs that end by themselves. What they print is in the folder `output`.
 
-use crate::{FIRST, Release, SECOND};
+use crate::{FIRST, Release, SECOND, THIRD};
 
 /// Compares what a program prints with what it printed at its release. There, `*` at the end of a line
 /// stands for a message to people, which may change.
@@ -38,6 +38,10 @@ prints_the_same! {
 
 prints_the_same! {
     SECOND: tasks own_database watched_redb watched_sqlite embedded_server
+}
+
+prints_the_same! {
+    THIRD: http_client http_grants sqlite_read_only sqlite_columns redb_entries hub_as_etcd iterators
 }
 
 /// Its workers share the jobs as they like.

@@ -1,59 +1,19 @@
 //! Programs that serve until they are killed.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Lines, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use kvwatch_etcd::wire::etcdserverpb::kv_client::KvClient;
 use kvwatch_etcd::wire::etcdserverpb::{PutRequest, RangeRequest};
-use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::FIRST;
+use crate::support::Running;
 
-/// A program that is killed when this is dropped, and the lines that it prints.
-struct Running {
-    process: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-    /// Where it keeps its files, and its log.
-    folder: TempDir,
-}
-
-impl Running {
-    fn start(name: &str, arguments: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut command = FIRST.program(name);
-        let command = command.args(arguments).current_dir(folder.path());
-        let command = command.stderr(File::create(folder.path().join("log")).unwrap());
-        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
-        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        Self {
-            process,
-            lines,
-            folder,
-        }
-    }
-
-    /// Waits for a line with this text.
-    fn prints(&mut self, text: &str) -> String {
-        let mut lines = self.lines.by_ref().map(|line| line.unwrap());
-        let line = lines.find(|line| line.contains(text));
-        line.unwrap_or_else(|| panic!("it has ended without {text}"))
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        // The test harness shows it if the test fails.
-        let log = fs::read(self.folder.path().join("log")).unwrap_or_default();
-        eprint!("{}", String::from_utf8_lossy(&log));
-    }
+fn start(name: &str, arguments: &[&str]) -> Running {
+    Running::start(FIRST.program(name).args(arguments))
 }
 
 /// An address that is free. Linux gives no port below 32,768 to connections, so it stays free.
@@ -91,17 +51,17 @@ async fn put(client: &mut KvClient<Channel>, value: &'static str) -> i64 {
 #[tokio::test]
 async fn readme_server_and_sources() {
     let address = free_address();
-    let mut server = Running::start("readme_server", &[&address]);
+    let mut server = start("readme_server", &[&address]);
     server.prints("serving clients of etcd");
     let endpoint = format!("http://{address}");
-    let mut source = Running::start("readme_source", &[&endpoint]);
+    let mut source = start("readme_source", &[&endpoint]);
     source.prints("watching app/port");
     let mut client = client(&address).await;
     assert_eq!(put(&mut client, "80").await, 2);
     server.prints("app/port has changed");
     source.prints(r#"Put { revision: 2, key: "app/port", value: "80" }"#);
 
-    let mut source = Running::start("etcd_source", &[&endpoint, "app/"]);
+    let mut source = start("etcd_source", &[&endpoint, "app/"]);
     source.prints("app/port = 80");
     put(&mut client, "81").await;
     source.prints("3: app/port = 81");
@@ -110,7 +70,7 @@ async fn readme_server_and_sources() {
 #[tokio::test]
 async fn etcd_serve() {
     let address = free_address();
-    let _server = Running::start("etcd_serve", &[&address]);
+    let _server = start("etcd_serve", &[&address]);
     let mut client = client(&address).await;
     assert_eq!(put(&mut client, "80").await, 2);
     let range = RangeRequest {
@@ -134,7 +94,7 @@ fn ids(address: &str, last: Option<&str>) -> Vec<String> {
 
 #[test]
 fn sse() {
-    let mut server = Running::start("sse", &["127.0.0.1:0"]);
+    let mut server = start("sse", &["127.0.0.1:0"]);
     let line = server.prints("listening on http://");
     let address = line.trim_start_matches("listening on http://");
     let first = ids(address, None);
