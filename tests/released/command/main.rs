@@ -1,0 +1,15 @@
+//! The `kvwatch` command of today, used as scripts and clients used each release.
+//!
+//! This test belongs to the package `kvwatch-cli`, so that cargo builds the program for it. The expectations are in
+//! the directories of the releases. The modules here only run the command, and drop what a later release may add.
+
+mod etcd;
+mod http;
+mod json;
+mod run;
+#[path = "../tests/support.rs"]
+mod support;
+mod tail;
+
+#[path = "../6944def/command/main.rs"]
+mod release_6944def;
