@@ -10,6 +10,7 @@ use crate::change::{MAX_REVISION, Revision};
 use crate::dispatcher::Dispatcher;
 use crate::engine::Engine;
 use crate::engine::config::Config;
+use crate::engine::parker::Mode;
 use crate::engine::replay_source::ReplaySource;
 use crate::error::BuildError;
 use crate::hub::Hub;
@@ -255,10 +256,9 @@ impl Builder {
 
     /// Sets whether publishing and receiving threads may also dispatch events. Default: `true`.
     ///
-    /// Inline dispatch halves the latency of a single event, but **runs wakers inside `publish`** and
-    /// inside other watchers' receives. Turn it off if a commit must not wait while many watchers are
-    /// matched, or if wakers may block. A publish then only hands its events to the dispatcher's
-    /// thread.
+    /// Inline dispatch halves the latency of a single event, but **runs wakers inside `publish`**. Turn it
+    /// off if a commit must not wait while many watchers are matched, if wakers may block, or if watchers run
+    /// at a low priority on a busy machine. A publish then only hands its events to the dispatcher.
     ///
     /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the
     /// dispatcher, and publishing continues until the ingress is full.
@@ -399,7 +399,7 @@ impl Builder {
         let (publisher, hub, dispatcher) = self.build()?;
         // The thread counts as running from now on. Otherwise a shutdown that comes before it starts
         // would call the wakers, of which one may block.
-        hub.engine.parker.begin();
+        hub.engine.parker.set_mode(Mode::Thread);
         let thread = thread::Builder::new()
             .name(name)
             .spawn(|| dispatcher.run())

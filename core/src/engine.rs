@@ -2,15 +2,16 @@
 //!
 //! An event passes the files of this folder in this order: `sender` and `chunk` (the publisher's
 //! side), `ingress`, `dispatch` with `scratch` and `stragglers`, and `receiver` with `catch_up` (the watcher's
-//! side). `pace`, `hints`, `scheduling` and `parker` decide which thread dispatches, and when;
-//! `revisions` and `waiters` tell how far dispatching is.
+//! side). `pace`, `hints`, `scheduling` and `parker` decide which thread dispatches, with the constants of
+//! `tuning`. `waking` decides which thread calls a waker, and `blocking` is where callers sleep. `revisions`
+//! and `waiters` track how far dispatching is.
 //!
-//! A thread takes locks in this order: dispatch, registry, then one of: history, a queue, the
-//! ingress' open batch and then its spare memory, revision waiters. Between claiming and publishing a
+//! `docs/design.md` lists the locks and their order. Between claiming and publishing a
 //! revision the publisher takes no lock but the ingress', and waits for no other thread. No user code
 //! runs under a lock: wakers, replay sources, `tracing` and drops of the store's bytes run after every
 //! guard was dropped ([`Deferred`](deferred::Deferred)).
 
+pub(crate) mod blocking;
 pub(crate) mod catch_up;
 pub(crate) mod chunk;
 pub(crate) mod closing;
@@ -31,12 +32,14 @@ pub(crate) mod sender;
 pub(crate) mod shared_steps;
 pub(crate) mod spinners;
 pub(crate) mod stragglers;
+pub(crate) mod tuning;
 pub(crate) mod waiters;
+pub(crate) mod waking;
 
 use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::end::{End, EndReason};
 use crate::engine::config::Config;
@@ -48,6 +51,7 @@ use crate::engine::revisions::Revisions;
 use crate::engine::scratch::DispatchState;
 use crate::engine::shared_steps::SharedSteps;
 use crate::engine::spinners::Spinners;
+use crate::engine::tuning::CLAIM_TIMEOUT;
 use crate::engine::waiters::RevisionWaiters;
 use crate::id::WatcherId;
 use crate::log::history::History;
@@ -79,10 +83,10 @@ pub(crate) struct Engine {
     /// Of the receivers that [spin for events](Self::spin_for_events).
     pub(crate) spinners: OwnLines<Spinners>,
     pub(crate) hints: Hints,
-    /// Wakes that other threads leave to the dispatcher's thread.
+    /// Wakes that other threads leave to the dispatcher.
     pub(crate) handed_over: Mutex<Wakes>,
     pub(crate) counters: OwnLines<Counters>,
-    pub(crate) revisions: OwnLines<Revisions>,
+    pub(crate) revisions: Revisions,
     next_watcher: AtomicU64,
     /// The number of watchers that want previous values.
     prev_wanted: AtomicUsize,
@@ -95,12 +99,6 @@ pub(crate) struct Engine {
     /// are told once every watcher has ended too: see [`RevisionWaiters::end`].
     ended: AtomicU8,
 }
-
-/// The longest wait for a claimed revision to be published. A publish normally takes nanoseconds
-/// from the claim, because it waits for no thread but one that takes the open batch. A publisher
-/// that was preempted for longer sees the waiter when it goes on. One that a bug has stopped never
-/// publishes, and must not stop other threads.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Engine {
     pub(crate) fn new(config: Config) -> Self {
@@ -125,7 +123,7 @@ impl Engine {
             hints: Hints::default(),
             handed_over: Mutex::default(),
             counters: OwnLines::default(),
-            revisions: OwnLines(Revisions::new(start)),
+            revisions: Revisions::new(start),
             next_watcher: AtomicU64::new(0),
             prev_wanted: AtomicUsize::new(0),
             closing: AtomicU8::new(End::NONE.0),

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crate::bookmark::{Bookmark, Lineage};
@@ -17,7 +18,7 @@ use crate::replay::Replay;
 use crate::selector::Selector;
 use crate::stats::{HistoryStats, Stats, WatcherStats};
 use crate::sync::trace::emit;
-use crate::sync::wait::Wakes;
+use crate::sync::wait::{Waiter, Wakes};
 use crate::unwatched::Unwatched;
 use crate::watcher::Watcher;
 
@@ -139,7 +140,7 @@ impl Hub {
                 drop(registry);
                 let mut wakes = Wakes::default();
                 drop(engine.unregister(slot, queue.id, &mut wakes));
-                wakes.wake_all();
+                engine.wake(&mut wakes);
                 return Err(WatchError::Compacted {
                     requested: start,
                     oldest,
@@ -208,6 +209,17 @@ impl Hub {
     #[must_use]
     pub fn followed_keys(&self) -> &Selector {
         &self.engine.config.keys
+    }
+
+    /// Wakes tasks as a publish does: where the caller's task could hold them back, the dispatcher's thread
+    /// calls the wakers. A panic in a waker is caught.
+    #[doc(hidden)]
+    pub fn wake(&self, tasks: impl IntoIterator<Item = Waker>) {
+        let mut wakes = Wakes::default();
+        for task in tasks {
+            wakes.push(Some(Waiter::Task(task)));
+        }
+        self.engine.wake(&mut wakes);
     }
 
     /// Checks that the history, or the store's own log, reaches back to `requested`.

@@ -4,15 +4,13 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::change::Revision;
 use crate::engine::Engine;
+use crate::engine::blocking::Awaited;
 use crate::error::WaitError;
-use crate::sync::wait::{Waiter, park_until};
-
-/// How often a blocked thread polls for work if the dispatcher is a task, which may be queued on that thread.
-const TASK_POLL: Duration = Duration::from_millis(10);
+use crate::sync::wait::Waiter;
 
 /// A future that completes when everything up to a revision has been dispatched. Returned by
 /// [`Hub::wait_for_async`](crate::Hub::wait_for_async).
@@ -62,33 +60,17 @@ impl Reached {
         if let Some(outcome) = self.outcome() {
             return Some(outcome);
         }
-        self.engine
-            .waiters
-            .wait(self.revision, self.ticket, waiter());
-        self.engine.wake_dispatcher();
+        let engine = &self.engine;
+        engine.wake_one(engine.waiters.wait(self.revision, self.ticket, waiter()));
+        engine.wake_dispatcher();
         self.outcome()
     }
 
     /// Waits on this thread.
     pub(crate) fn block(self, deadline: Instant) -> Result<(), WaitError> {
-        loop {
-            if let Some(outcome) = self.check(Waiter::this_thread) {
-                return outcome;
-            }
-            let is_over = || self.outcome().is_some() || Instant::now() >= deadline;
-            self.engine.dispatch_before_wait(is_over);
-            if let Some(outcome) = self.outcome() {
-                return outcome;
-            }
-            let until = match self.engine.parker.is_task() {
-                true => deadline.min(Instant::now() + TASK_POLL),
-                false => deadline,
-            };
-            if !park_until(Some(until)) && until == deadline {
-                let wanted = self.revision;
-                return self.outcome().unwrap_or(Err(WaitError::Timeout { wanted }));
-            }
-        }
+        let (wanted, check) = (self.revision, || self.check(Waiter::this_thread));
+        let outcome = self.engine.block(Awaited::Dispatch, Some(deadline), check);
+        outcome.unwrap_or(Err(WaitError::Timeout { wanted }))
     }
 }
 

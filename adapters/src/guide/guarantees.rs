@@ -13,6 +13,16 @@
 //! | clean | a dropped watcher is removed immediately. A shutdown first delivers everything published | – |
 //! | no hidden resources | an engine has one thread: the one from [`spawn`](crate::Builder::spawn), or your own | – |
 //!
+//! # A task blocks, or a thread gets no CPU time
+//!
+//! A handler or a commit that blocks its thread delays no watcher on another thread. Isolation has three limits:
+//!
+//! | case | effect | remedy |
+//! | --- | --- | --- |
+//! | a watcher's thread is descheduled while it holds a lock of the engine, as at a low priority on a busy machine | other watchers wait until it runs again, and so may the publisher | equal priorities. With [`inline_dispatch(false)`](crate::Builder::inline_dispatch), watchers hold locks only for moments |
+//! | the dispatcher is [a task](crate::Dispatcher::run_async) | a task that blocks can hold it back | [`spawn`](crate::Builder::spawn) |
+//! | tokio's workers have a custom `thread_name`, and a task publishes and then blocks | one woken watcher waits until that task yields | the async publish methods, which yield within one commit; or a name that starts with `tokio-` |
+//!
 //! # The store crashes between a commit and its publish
 //!
 //! The watchers in this process are gone too, so nobody has seen a later event. Restart the engine with

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::error::{Health, MirrorEnd, MirrorWaitError};
 use super::past::{PastView, PastViews};
-use super::signal::{DriverSignal, wake};
+use super::signal::DriverSignal;
 use super::view::View;
 use crate::{EndReason, Hub, Revision, Selector, WaitError};
 
@@ -183,7 +183,7 @@ impl<T> Shared<T> {
         // The driver waits for the lowest revision only, and proceeds to the next by itself. So it
         // is woken only if this revision is the new lowest.
         if is_lowest {
-            self.driver.wake();
+            self.hub.wake(self.driver.take());
         }
         Poll::Pending
     }
@@ -226,10 +226,8 @@ impl<T> Shared<T> {
         let failing = state.failing.take();
         state.is_resyncing = false;
         drop(state);
-        ready
-            .into_values()
-            .chain(changed.into_values())
-            .for_each(wake);
+        self.hub
+            .wake(ready.into_values().chain(changed.into_values()));
         // Only now, so that no reader waits while a large map is freed.
         drop((old, removed, failing));
     }
@@ -257,10 +255,8 @@ impl<T> Shared<T> {
         let readers = mem::take(&mut state.readers);
         let change_readers = mem::take(&mut state.change_readers);
         drop(state);
-        readers
-            .into_values()
-            .chain(change_readers.into_values())
-            .for_each(wake);
+        self.hub
+            .wake(readers.into_values().chain(change_readers.into_values()));
     }
 
     /// Completes with the reason once the mirror was asked to end, or the engine has ended.

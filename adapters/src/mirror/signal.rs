@@ -20,7 +20,7 @@ struct State {
 
 impl DriverSignal {
     /// Registers the waker of the driver and returns whether the driver was asked to end. The waker
-    /// is woken when that happens later, and by [`wake`](Self::wake).
+    /// is woken when that happens later, and by whoever [takes](Self::take) it.
     pub(super) fn register(&self, waker: &Waker) -> bool {
         let waker = waker.clone();
         let mut state = self.state.lock();
@@ -34,19 +34,19 @@ impl DriverSignal {
     /// Asks the driver to end.
     pub(super) fn close(&self) {
         self.state.lock().closing = true;
-        self.wake();
-    }
-
-    pub(super) fn wake(&self) {
-        let driver = self.state.lock().driver.take();
-        if let Some(driver) = driver {
+        if let Some(driver) = self.take() {
             wake(driver);
         }
+    }
+
+    /// Takes the driver's waker, if the driver waits.
+    pub(super) fn take(&self) -> Option<Waker> {
+        self.state.lock().driver.take()
     }
 }
 
 /// Wakes a task. A panic in the waker is a bug of that task and must not affect other tasks.
-pub(super) fn wake(waker: Waker) {
+fn wake(waker: Waker) {
     let Err(panic) = catch_unwind(AssertUnwindSafe(|| waker.wake())) else {
         return;
     };

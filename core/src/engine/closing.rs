@@ -37,9 +37,8 @@ impl Engine {
     /// Has the dispatcher's thread [finish](Self::finish) the engine. If no thread runs the dispatcher,
     /// this one does it.
     fn finish_soon(&self) {
-        let is_unrun = self.parker.is_absent() && self.config.inline_dispatch;
         if let Some(reason) = self.closing()
-            && (is_unrun || self.abandoned.load(SeqCst))
+            && (self.is_callers_job() || self.abandoned.load(SeqCst))
         {
             self.finish(reason);
         }

@@ -266,40 +266,12 @@ impl Engine {
         }
     }
 
-    /// Has everything that waits dispatched: by the dispatcher's thread, or by this one if no
-    /// thread runs the dispatcher.
+    /// Ensures that everything that waits gets dispatched soon.
     pub(crate) fn wake_dispatcher(&self) {
-        if self.parker.is_absent() && self.config.inline_dispatch {
+        if self.is_callers_job() {
             self.drain();
         }
         self.parker.notify();
-    }
-
-    /// Does the dispatcher's work if this thread, which is about to block, may keep the dispatcher from
-    /// running. Stops once the wait `is_over`, because a flood always leaves more.
-    ///
-    /// Wakers may park, and so consume this thread's wake-up. The last round therefore calls none, unless
-    /// the wait is over. The caller checks for that before it parks.
-    pub(crate) fn dispatch_before_wait(&self, is_over: impl Fn() -> bool) {
-        if !self.config.inline_dispatch || !self.parker.may_need_this_thread() {
-            return;
-        }
-        let mut deferred = Deferred::default();
-        loop {
-            self.parker.mark_blocked();
-            let closing = self.closing();
-            deferred.wakes.append(&mut self.handed_over.lock());
-            if self.locked_step(&mut deferred) == StepOutcome::Idle && deferred.wakes.len() == 0 {
-                if let Some(reason) = closing {
-                    self.finish(reason);
-                }
-                return;
-            }
-            deferred.run(&self.ingress);
-            if closing.is_none() && is_over() {
-                return;
-            }
-        }
     }
 
     /// Requests that everything up to `revision` is dispatched soon.

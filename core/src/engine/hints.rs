@@ -6,13 +6,8 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::engine::tuning::{AWAITED_SHARE, FLOOD};
 use crate::sync::{self, OwnLines};
-
-/// Events count as awaited if at least one in this many runs goes to a watcher that has run out of them.
-const AWAITED_SHARE: usize = 3;
-
-/// The number of runs in a row to busy watchers after which events no longer count as awaited.
-const PATIENCE: usize = 32;
 
 /// Added to a [mark](sync::thread_mark) during a flood.
 const IN_FLOOD: usize = 1;
@@ -21,8 +16,10 @@ const IN_FLOOD: usize = 1;
 pub(crate) struct Hints {
     /// The mark of the thread that has left events to others, or 0.
     left_by: OwnLines<AtomicUsize>,
-    /// Rises with each run, up to [`PATIENCE`], and falls with each awaited one.
+    /// Rises with each run, up to [`FLOOD`], and falls with each awaited one.
     unawaited: OwnLines<AtomicUsize>,
+    /// 1 if a task has polled a watcher since the publisher cleared this.
+    polled: OwnLines<AtomicUsize>,
 }
 
 impl Hints {
@@ -51,12 +48,21 @@ impl Hints {
         self.left_by.load(Relaxed) & IN_FLOOD != 0
     }
 
+    /// Set by a task that polls a watcher, and cleared by the publisher when it wakes tasks.
+    pub(crate) fn set_polled(&self, polled: bool) {
+        update(&self.polled, |_| usize::from(polled));
+    }
+
+    pub(crate) fn was_polled(&self) -> bool {
+        self.polled.load(Relaxed) != 0
+    }
+
     /// Counts the runs of a segment, and how many of them went to a watcher that had run out of events.
     /// The dispatch lock must be held.
     pub(crate) fn count_runs(&self, runs: usize, awaited: usize) {
         update(&self.unawaited, |before| {
             let after = (before + runs).saturating_sub(awaited * AWAITED_SHARE);
-            after.min(PATIENCE)
+            after.min(FLOOD)
         });
     }
 
@@ -68,7 +74,7 @@ impl Hints {
 
     /// Whether watchers have waited for the latest events. If not, dispatching sooner gains little.
     pub(crate) fn are_awaited(&self) -> bool {
-        self.unawaited.load(Relaxed) < PATIENCE
+        self.unawaited.load(Relaxed) < FLOOD
     }
 }
 
@@ -95,7 +101,7 @@ mod tests {
             let options = WatchOptions::new().overflow(overflow);
             let _busy: Vec<_> = (0..100).map(|_| hub.watch("k").unwrap()).collect();
             let _tested = hub.watch_with("k", options).unwrap();
-            for _ in 0..2 * PATIENCE {
+            for _ in 0..2 * FLOOD {
                 publisher.publish(Change::put("k", "v")).unwrap();
             }
             hub.engine.hints.are_awaited()

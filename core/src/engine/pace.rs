@@ -10,24 +10,10 @@
 use std::mem;
 use std::time::{Duration, Instant};
 
-use crate::sync;
-
-/// The shortest rest. It covers what a dispatch costs afterwards: cache lines that move between cores.
-const GATHER: Duration = Duration::from_micros(3);
-
-/// How much rest the publisher may owe. A short burst is thus dispatched at once, and a dispatch that an
-/// interrupt has slowed down delays no later event.
-const CREDIT: Duration = Duration::from_micros(40);
-
-/// The number of wanted events over which the rate is measured. The model checkers run few events,
-/// which must reach a flood too.
-const FLOOD: usize = if sync::IN_CHECKER { 2 } else { 64 };
-
-/// At [`FLOOD`] events in this time, the publisher has no time to dispatch.
-const FAST: Duration = Duration::from_micros(20);
+use crate::engine::tuning::{CREDIT, FAST, FLOOD, GATHER, WAKE_COST};
 
 /// At [`FLOOD`] events in this time, large segments pay off, unless watchers wait for the events.
-const DENSE: Duration = Duration::from_micros(200);
+const DENSE: Duration = WAKE_COST.saturating_mul(FLOOD as u32);
 
 /// The publisher's account of events and time.
 #[derive(Debug)]
@@ -84,8 +70,6 @@ impl Pace {
         if self.events >= FLOOD || elapsed >= DENSE {
             if elapsed < FAST || elapsed < DENSE && !are_awaited() {
                 self.flood = 2;
-                // A flood that only falters must not be taken for a short burst.
-                self.rested = self.rested.max(now + CREDIT);
             } else if self.events >= FLOOD {
                 self.flood = self.flood.saturating_sub(1);
             } else {
@@ -208,7 +192,7 @@ mod tests {
     fn gathers_a_stream_for_microseconds() {
         let mut publisher = Publisher::new(MICRO / 2);
         let (dispatches, longest) = publisher.events(100_000, MICRO);
-        assert!((25_000..30_000).contains(&dispatches), "{dispatches}");
+        assert!((45_000..=50_100).contains(&dispatches), "{dispatches}");
         assert!(longest <= GATHER + MICRO, "{longest:?}");
     }
 
@@ -216,7 +200,7 @@ mod tests {
     fn leaves_a_flood_to_others_until_it_ends() {
         let mut publisher = Publisher::new(MICRO / 2);
         let (dispatches, _) = publisher.events(100_000, MICRO / 10);
-        assert!(dispatches < 20, "{dispatches}");
+        assert!(dispatches < 30, "{dispatches}");
         // It is interrupted once.
         publisher.events(1, 2 * FAST);
         assert_eq!(publisher.events(1_000, MICRO / 10).0, 0);

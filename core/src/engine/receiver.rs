@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use crate::change::Revision;
 use crate::engine::Engine;
+use crate::engine::blocking::Awaited;
 use crate::engine::catch_up::HistoryCursor;
 use crate::engine::spinners::SpinCredit;
 use crate::error::{RecvError, TryRecvError};
@@ -17,7 +18,7 @@ use crate::options::Writer;
 use crate::registry::queue::{Queue, Taken};
 use crate::registry::slab::Slot;
 use crate::selector::Selector;
-use crate::sync::wait::{Waiter, Wakes, park_until};
+use crate::sync::wait::{Waiter, Wakes};
 
 /// A watcher's name in the registry, with which it is closed.
 #[derive(Clone)]
@@ -35,9 +36,7 @@ impl QueueHandle {
         let (waiter, runs) = self.queue.close(dispatched, dropped);
         let removed = self.unregister();
         drop((runs, removed));
-        if let Some(waiter) = waiter {
-            waiter.wake();
-        }
+        self.engine.wake_one(waiter);
     }
 
     /// Removes the watcher from the registry, and ends it once it has delivered what was
@@ -45,16 +44,14 @@ impl QueueHandle {
     pub(crate) fn drain(&self) {
         let waiter = self.queue.drain(|| self.engine.revisions.dispatched());
         drop(self.unregister());
-        if let Some(waiter) = waiter {
-            waiter.wake();
-        }
+        self.engine.wake_one(waiter);
     }
 
     /// Removes the watcher from the registry. Returns its queue, to be dropped without any guard.
     pub(crate) fn unregister(&self) -> Option<Arc<Queue>> {
         let mut wakes = Wakes::default();
         let removed = self.engine.unregister(self.slot, self.queue.id, &mut wakes);
-        wakes.wake_all();
+        self.engine.wake(&mut wakes);
         removed
     }
 }
@@ -118,8 +115,12 @@ impl Receiver {
             return Ok(Filled::Ready);
         }
         let QueueHandle { engine, queue, .. } = &self.handle;
+        if waker.is_some() {
+            engine.hints.set_polled(true);
+        }
         let mut taken = queue.take(&mut self.ready, waker);
-        if matches!(taken, Taken::Empty { .. }) && engine.dispatch_for_receiver(self.spin.wake_up())
+        if matches!(taken, Taken::Empty { .. })
+            && engine.dispatch_for_receiver(self.spin.wake_up(), waker.is_some())
         {
             taken = queue.take(&mut self.ready, waker);
         }
@@ -193,7 +194,8 @@ impl Receiver {
                 continue;
             }
             self.spin = SpinCredit::ASLEEP;
-            if queue.wait(Waiter::this_thread()) && !park_until(deadline) {
+            let has_news = || (!queue.wait(Waiter::this_thread())).then_some(());
+            if engine.block(Awaited::Event, deadline, has_news).is_none() {
                 queue.stop_waiting();
                 return Ok(matches!(self.fill(None)?, Filled::Ready));
             }

@@ -8,16 +8,18 @@
 //! | `published` | the publisher, after it has sent | was sent, or concerns no watcher |
 //! | `appended` | the thread that dispatches | is in the history |
 //! | `dispatched` | the thread that dispatches | is in the queues of the watchers it concerns |
+//!
+//! `claimed ≥ published` and `claimed ≥ appended ≥ dispatched` always hold. `appended` can be above `published`
+//! for a moment, because another thread may dispatch a message before the publisher has marked it.
 
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
 
 use crate::change::Revision;
-use crate::sync::AtomicU64;
+use crate::sync::{AtomicU64, OwnLines};
 
 #[derive(Debug)]
 pub(crate) struct Revisions {
-    claimed: AtomicU64,
-    published: AtomicU64,
+    publisher: OwnLines<PublisherSide>,
     appended: AtomicU64,
     dispatched: AtomicU64,
     /// Up to here a watcher may want an event that had no interest when it was published.
@@ -26,12 +28,21 @@ pub(crate) struct Revisions {
     returns: AtomicU64,
 }
 
+/// Written for each event, while spinning receivers read `dispatched`.
+#[derive(Debug)]
+struct PublisherSide {
+    claimed: AtomicU64,
+    published: AtomicU64,
+}
+
 impl Revisions {
     /// Everything up to `start` was committed before the engine existed.
     pub(crate) fn new(start: Revision) -> Self {
         Self {
-            claimed: AtomicU64::new(start),
-            published: AtomicU64::new(start),
+            publisher: OwnLines(PublisherSide {
+                claimed: AtomicU64::new(start),
+                published: AtomicU64::new(start),
+            }),
             appended: AtomicU64::new(start),
             dispatched: AtomicU64::new(start),
             unfiltered_up_to: AtomicU64::new(0),
@@ -40,28 +51,28 @@ impl Revisions {
     }
 
     pub(crate) fn claimed(&self) -> Revision {
-        self.claimed.load(SeqCst)
+        self.publisher.claimed.load(SeqCst)
     }
 
     /// Claims everything up to `revision`. The publisher calls it before it checks the interest.
     pub(crate) fn claim(&self, revision: Revision) {
-        self.claimed.store(revision, SeqCst);
+        self.publisher.claimed.store(revision, SeqCst);
     }
 
     /// Claims without a fence. The publisher calls it if it does not check the interest: the message
     /// is then matched when it is dispatched, and the registry's lock orders registrations.
     pub(crate) fn claim_unordered(&self, revision: Revision) {
-        self.claimed.store(revision, Release);
+        self.publisher.claimed.store(revision, Release);
     }
 
     pub(crate) fn published(&self) -> Revision {
-        self.published.load(Acquire)
+        self.publisher.published.load(Acquire)
     }
 
     /// The publisher calls it once everything up to `revision` was sent, or found to concern no
     /// watcher.
     pub(crate) fn mark_published(&self, revision: Revision) {
-        self.published.store(revision, Release);
+        self.publisher.published.store(revision, Release);
     }
 
     pub(crate) fn appended(&self) -> Revision {

@@ -3,81 +3,80 @@
 
 use std::mem;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
+use crate::engine::parker::Mode;
 use crate::engine::spinners::SpinCredit;
+use crate::engine::tuning::POLL_INTERVAL;
 use crate::registry::queue::Queue;
 use crate::sync;
 use crate::sync::trace::emit;
-use crate::sync::wait::Wakes;
 
-/// How long the dispatcher's thread sleeps between two polls while events are left to it.
-const POLL_INTERVAL: Duration = Duration::from_micros(50);
-
-/// Each poll interrupts a busy thread. While the publisher keeps up with a stream, or few watchers wait for
-/// its events, the interval grows by an eighth with each poll, up to this.
-const MAX_POLL_INTERVAL: Duration = Duration::from_micros(500);
-
-/// A receiver stops spinning once nothing was published for this long.
-const PAUSE: Duration = Duration::from_micros(10);
-
-/// What waits after a step of the dispatcher.
-#[derive(PartialEq)]
-enum Left {
-    Nothing,
-    More,
-    /// More waits, and the step has woken a receiver, which dispatches by itself. It would fall
-    /// behind if the dispatcher went on.
-    ToReceiver,
+/// The result of one step of the dispatcher.
+pub(crate) struct Stepped {
+    pub(crate) outcome: StepOutcome,
+    pub(crate) has_woken: bool,
 }
 
 impl Engine {
+    /// Whether threads other than the dispatcher's may dispatch.
+    pub(crate) fn may_dispatch(&self) -> bool {
+        self.config.inline_dispatch
+    }
+
+    /// Whether each caller must do the dispatcher's work, because no dispatcher runs.
+    pub(crate) fn is_callers_job(&self) -> bool {
+        self.may_dispatch() && self.parker.mode() == Mode::Absent
+    }
+
     /// Dispatches until the publisher is gone and everything published is in the queues, then ends
     /// the watchers. Runs on the dispatcher's thread.
     pub(crate) fn run_dispatcher(&self) {
         self.parker.adopt();
         emit!(debug, "dispatcher started");
-        let mut deferred = Deferred::default();
-        let (mut dispatched, mut interval) = (0, POLL_INTERVAL);
+        let (mut deferred, mut dispatched) = (Deferred::default(), 0);
         loop {
             let is_asked = self.parker.begin();
             let before = mem::replace(&mut dispatched, self.revisions.dispatched());
-            let others_dispatch = is_asked && dispatched > before;
-            let is_flood = self.hints.is_flood();
-            let may_back_off = others_dispatch && !is_flood || !self.hints.are_awaited();
-            interval = if may_back_off && self.config.inline_dispatch {
-                MAX_POLL_INTERVAL.min(interval + interval / 8)
-            } else {
-                POLL_INTERVAL
-            };
-            if others_dispatch && is_flood {
-                // Receivers dispatch. With few cores, this thread would take their time.
+            if is_asked && dispatched > before {
+                // Other threads dispatch. With few cores, this one would take their time.
                 self.parker.ask();
-                self.parker.poll_sleep(interval);
+                self.parker.poll_sleep(POLL_INTERVAL);
                 continue;
             }
-            let left = loop {
-                match self.dispatcher_step(&mut deferred) {
-                    Left::More => {}
-                    left => break left,
-                }
-            };
+            let leaves_some = self.dispatch_for_a_turn(&mut deferred);
             if self.ended().is_some() {
                 break;
             }
             dispatched = self.revisions.dispatched();
-            if is_asked || left == Left::ToReceiver {
+            if is_asked || leaves_some {
                 // More is likely to be left, and waking this thread for it takes the publisher's time.
-                self.parker.poll_sleep(interval);
+                self.parker.poll_sleep(POLL_INTERVAL);
             } else {
-                interval = POLL_INTERVAL;
                 self.parker.park();
             }
         }
         emit!(debug, "dispatcher stopped");
+    }
+
+    /// Dispatches until nothing waits, or until a receiver was woken: it dispatches by itself, and would fall
+    /// behind if the dispatcher went on. Returns whether events are left.
+    ///
+    /// The receiver may be slow, so a revision that a thread waits for is never left to it.
+    fn dispatch_for_a_turn(&self, deferred: &mut Deferred) -> bool {
+        loop {
+            let Stepped { outcome, has_woken } = self.dispatcher_step(deferred);
+            if outcome != StepOutcome::More {
+                return false;
+            }
+            let is_waited_for = || self.waiters.any_up_to(self.revisions.published());
+            if has_woken && self.may_dispatch() && !is_waited_for() {
+                return true;
+            }
+        }
     }
 
     /// One poll of the dispatcher as a task. Ready once the engine has ended. Other tasks run between
@@ -85,61 +84,27 @@ impl Engine {
     pub(crate) fn poll_dispatcher(&self, cx: &Context<'_>) -> Poll<()> {
         self.parker.adopt_task(cx.waker());
         self.parker.begin();
-        let left = self.dispatcher_step(&mut Deferred::default());
+        let outcome = self.dispatcher_step(&mut Deferred::default()).outcome;
         if self.ended().is_some() {
             return Poll::Ready(());
         }
-        if left != Left::Nothing || !self.parker.park_task() {
+        if outcome == StepOutcome::More || !self.parker.try_park() {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
     }
 
-    /// One step of the dispatcher's thread or task. Ends the engine if the publisher was gone before.
-    fn dispatcher_step(&self, deferred: &mut Deferred) -> Left {
+    /// One step of the dispatcher's work. Ends the engine if the publisher was gone before.
+    pub(crate) fn dispatcher_step(&self, deferred: &mut Deferred) -> Stepped {
         let closing = self.closing();
         deferred.wakes.append(&mut self.handed_over.lock());
         let outcome = self.locked_step(deferred);
-        let wakes_receiver = deferred.wakes.len() > 0;
+        let has_woken = !deferred.wakes.is_empty();
         deferred.run(&self.ingress);
         if let Some(reason) = closing {
             self.finish(reason);
-            return Left::Nothing;
         }
-        match outcome {
-            StepOutcome::Idle | StepOutcome::Last => Left::Nothing,
-            StepOutcome::More if wakes_receiver && self.may_leave_to_receiver() => Left::ToReceiver,
-            StepOutcome::More => Left::More,
-        }
-    }
-
-    /// A woken receiver may be slow, so a revision that a thread waits for is not left to it.
-    fn may_leave_to_receiver(&self) -> bool {
-        self.config.inline_dispatch && !self.waiters.any_up_to(self.revisions.published())
-    }
-
-    /// Takes one step on the publisher's thread or a receiver's, and hands costly wakes over to the
-    /// dispatcher. `None` if another thread dispatches.
-    pub(crate) fn inline_step(&self, deferred: &mut Deferred) -> Option<StepOutcome> {
-        let outcome = self.try_step(deferred)?;
-        if !self.parker.is_absent() && !deferred.wakes.wake_while_cheap() {
-            self.hand_over(&mut deferred.wakes);
-        }
-        deferred.run(&self.ingress);
-        Some(outcome)
-    }
-
-    /// Leaves these wakes to the dispatcher. They stay with the caller if the engine has ended.
-    pub(crate) fn hand_over(&self, wakes: &mut Wakes) {
-        self.handed_over.lock().append(wakes);
-        // A dispatcher that starts later finds them in its first step.
-        if !self.parker.is_absent() {
-            self.parker.rouse();
-        }
-        if self.ended().is_some() {
-            // The dispatcher may be gone.
-            wakes.append(&mut self.handed_over.lock());
-        }
+        Stepped { outcome, has_woken }
     }
 
     /// Dispatches one segment for a receiver that has run out of events. Returns whether it did.
@@ -148,30 +113,35 @@ impl Engine {
     /// - a full batch. It thus keeps up with a flood without a sleep for each segment;
     /// - what its own thread has published, because nobody publishes meanwhile;
     /// - what the publisher left, outside of a flood, while the receiver woke up.
-    pub(crate) fn dispatch_for_receiver(&self, has_woken: bool) -> bool {
+    pub(crate) fn dispatch_for_receiver(&self, has_woken: bool, is_task: bool) -> bool {
         let hints = &self.hints;
         hints.is_left()
             && (self.ingress.has_batch()
                 || hints.is_left_by_this_thread()
                 || has_woken && !hints.is_flood())
+            // One task cannot safely hand wakes over to another.
+            && !(is_task && self.parker.mode() == Mode::Task)
             && self.dispatch_left()
     }
 
     /// Dispatches one segment of what the publisher has left, unless another thread dispatches. Returns
     /// whether it did.
+    ///
+    /// The receiver's handler runs next and may block, so the dispatcher wakes the other watchers.
     fn dispatch_left(&self) -> bool {
-        self.config.inline_dispatch
-            && self.hints.is_left()
-            && self.revisions.published() > self.revisions.dispatched()
-            && self
-                .inline_step(&mut Deferred::default())
-                .is_some_and(|outcome| outcome != StepOutcome::Idle)
+        let is_due = || self.revisions.published() > self.revisions.dispatched();
+        if !(self.may_dispatch() && self.hints.is_left() && is_due()) {
+            return false;
+        }
+        let mut deferred = Deferred::default();
+        let outcome = self.try_step(&mut deferred);
+        self.hand_over(&mut deferred.wakes);
+        deferred.run(&self.ingress);
+        outcome.is_some_and(|outcome| outcome != StepOutcome::Idle)
     }
 
-    /// Waits for more events without sleeping, while the publisher keeps publishing and `credit` lasts.
-    /// Returns whether there may be some. Called by a receiver that has run out of events.
-    ///
-    /// At most half of the cores spin: more would take time from the publisher.
+    /// Waits for more events without sleeping, while `credit` lasts, and then dispatches what the publisher
+    /// has left. Returns whether there may be events. Called by a receiver that has run out of them.
     pub(crate) fn spin_for_events(
         &self,
         queue: &Queue,
@@ -189,19 +159,10 @@ impl Engine {
             return false;
         };
         let end = deadline.map_or(start + longest, |deadline| deadline.min(start + longest));
-        let has_events = || self.ingress.has_batch() || !queue.is_idle();
-        let (mut until, mut published) = (start, None);
-        let found = loop {
-            until = end.min(until + PAUSE);
-            if sync::spin_until(until, has_events) {
-                break true;
-            }
-            // Read rarely: the publisher writes it for each event.
-            let before = published.replace(self.revisions.published());
-            if until == end || before == published {
-                break false;
-            }
-        };
+        // The spin only reads. Locking the queue would slow down the thread that fills it.
+        let dispatched = self.revisions.dispatched();
+        let has_news = || self.ingress.has_batch() || self.revisions.dispatched() > dispatched;
+        let found = !queue.is_idle() || sync::spin_until(end, has_news);
         drop(turn);
         credit.spend(sync::now().saturating_duration_since(start));
         found || self.dispatch_left()
@@ -215,10 +176,12 @@ mod tests {
     use std::sync::{Arc, Barrier, Mutex};
     use std::task::{Wake, Waker};
     use std::thread;
+    use std::time::Duration;
 
     use futures::executor::block_on;
 
     use super::*;
+    use crate::woken::Woken;
     use crate::{Builder, Change, EndReason, Hub, Publisher, Revision, WaitError, Watcher};
 
     const LONG: Duration = Duration::from_secs(60);
@@ -233,7 +196,9 @@ mod tests {
 
     /// Leaves this many events to a dispatcher that never looks for them.
     fn leave(engine: &Engine, publisher: &mut Publisher, key: &'static str, events: usize) {
-        engine.parker.adopt();
+        if engine.parker.mode() == Mode::Absent {
+            engine.parker.adopt();
+        }
         let _dispatching = engine.dispatch.lock();
         for _ in 0..events {
             publisher.publish(Change::put(key, "v")).unwrap();
@@ -461,10 +426,28 @@ mod tests {
             if is_waited_for {
                 hub.engine.request_dispatch(600);
             }
-            hub.engine.dispatcher_step(&mut Deferred::default())
+            hub.engine.dispatch_for_a_turn(&mut Deferred::default())
         };
-        assert!(left_after_a_wake(false) == Left::ToReceiver);
-        assert!(left_after_a_wake(true) == Left::More);
+        assert!(left_after_a_wake(false));
+        assert!(!left_after_a_wake(true));
+    }
+
+    #[test]
+    fn isolated_receiver_calls_no_other_waker() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let [mut receiver, mut other] = [(); 2].map(|()| hub.watch("k").unwrap());
+        let woken = Arc::new(Woken::default());
+        let waker = Waker::from(Arc::clone(&woken));
+        assert!(
+            other
+                .poll_recv(&mut Context::from_waker(&waker))
+                .is_pending()
+        );
+        leave(&hub.engine, &mut publisher, "k", 1);
+        let polled = receiver.poll_recv(&mut Context::from_waker(Waker::noop()));
+        assert!(polled.is_ready() && !woken.is_set());
+        hub.engine.dispatcher_step(&mut Deferred::default());
+        assert!(woken.is_set());
     }
 
     #[test]

@@ -17,6 +17,8 @@ use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
 use crate::engine::ingress::Room;
 use crate::engine::pace::Pace;
+use crate::engine::parker::Mode;
+use crate::engine::tuning::STALL;
 use crate::error::{PublishError, PublishErrorKind};
 use crate::options::Writer;
 use crate::replay::Replay;
@@ -53,6 +55,8 @@ pub(crate) struct Sender {
     /// There is room for at least this, which only this sender uses up.
     room: Room,
     pace: Pace,
+    /// When this publisher first woke a task, since it last [checked](Self::holds_back_tasks).
+    woke_task: Option<Instant>,
     deferred: Deferred,
     /// An empty chunk with the memory of the last one.
     spare: Chunk,
@@ -69,6 +73,7 @@ impl Sender {
             unpublished: BTreeSet::new(),
             engine,
             room: Room::default(),
+            woke_task: None,
             pace: Pace::new(sync::now()),
             deferred: Deferred::default(),
             spare: Chunk::default(),
@@ -87,6 +92,15 @@ impl Sender {
 
     pub(crate) fn last(&self) -> Revision {
         self.last
+    }
+
+    /// Whether a task that this publisher woke a while ago may still wait for the publisher's thread.
+    pub(crate) fn holds_back_tasks(&mut self) -> bool {
+        let is_old = |woken: &mut Instant| sync::now().duration_since(*woken) >= STALL;
+        let engine = &*self.engine;
+        // Any worker can run a task that the dispatcher has woken, so one poll shows that a worker is free.
+        self.woke_task.take_if(is_old).is_some()
+            && !(engine.hands_over_tasks() && engine.hints.was_polled())
     }
 
     /// Publishes one change.
@@ -261,7 +275,7 @@ impl Sender {
         let must_ask = self.pace.count(if wanted { events } else { 0 });
         if self.engine.waiters.any_up_to(self.last) {
             self.dispatch_now(sync::now());
-        } else if is_due && (must_ask || !self.engine.parker.is_awake()) {
+        } else if is_due && (must_ask || self.engine.parker.is_parked()) {
             // A parked dispatcher shows that a flood may have ended.
             self.dispatch_or_leave();
         } else if is_due {
@@ -272,7 +286,9 @@ impl Sender {
     #[inline(never)]
     fn dispatch_or_leave(&mut self) {
         let (now, engine) = (sync::now(), &*self.engine);
-        if engine.parker.is_absent() || self.pace.may_dispatch(now, || engine.hints.are_awaited()) {
+        if engine.parker.mode() == Mode::Absent
+            || self.pace.may_dispatch(now, || engine.hints.are_awaited())
+        {
             self.dispatch_now(now);
         } else {
             self.leave();
@@ -290,24 +306,31 @@ impl Sender {
     #[inline(never)]
     fn dispatch_now(&mut self, now: Instant) {
         self.engine.hints.clear_left();
-        if self.engine.config.inline_dispatch {
-            self.dispatch_all();
+        if self.engine.may_dispatch() {
+            self.dispatch_all(now);
             self.pace.dispatched(now, sync::now());
         } else {
             self.engine.parker.notify();
         }
     }
 
-    fn dispatch_all(&mut self) {
+    fn dispatch_all(&mut self, now: Instant) {
         let engine = &*self.engine;
         loop {
-            match engine.inline_step(&mut self.deferred) {
+            let outcome = engine.try_step(&mut self.deferred);
+            if self.woke_task.is_none() && self.deferred.wakes.tasks() > 0 {
+                self.woke_task = Some(now);
+                engine.hints.set_polled(false);
+            }
+            engine.wake(&mut self.deferred.wakes);
+            self.deferred.run(&engine.ingress);
+            match outcome {
                 Some(StepOutcome::More) => {}
                 Some(_) => return,
-                // Another thread dispatches, and may have looked at the ingress before the message
-                // came. Without a dispatcher there is no thread to notify.
-                None if engine.parker.is_absent() => return engine.drain(),
-                None if engine.waiters.any_up_to(self.last) => return engine.parker.rouse(),
+                // Another thread dispatches, and may have checked the ingress before the message came.
+                None if engine.is_callers_job() || engine.waiters.any_up_to(self.last) => {
+                    return engine.wake_dispatcher();
+                }
                 None => return self.leave(),
             }
         }

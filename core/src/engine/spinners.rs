@@ -7,14 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
-/// The microseconds of spinning that an event earns: about the CPU time of sleeping and being woken.
-const MICROS_PER_EVENT: usize = 4;
-
-/// The longest spin, in microseconds. A flood fills a batch in this time.
-const MAX_MICROS: usize = 80;
-
-/// A run of this many events suggests a flood, whose last batch may still be open.
-const LARGE_RUN: usize = 64;
+use crate::engine::tuning::{FLOOD, MAX_SPIN, WAKE_COST};
 
 /// How long a receiver may spin. Spinning never costs much more than sleeping for each event would.
 ///
@@ -38,13 +31,14 @@ impl SpinCredit {
         was_asleep
     }
 
-    /// Counts a run of events.
+    /// Counts a run of events. A long one suggests a flood, whose last batch may still be open.
     pub(crate) fn earn(&mut self, events: usize) {
-        if events >= LARGE_RUN {
-            self.micros = MAX_MICROS as u8;
+        let most = MAX_SPIN.as_micros() as usize;
+        if events >= FLOOD {
+            self.micros = most as u8;
         } else if *self != Self::ASLEEP {
-            let micros = usize::from(self.micros) + events * MICROS_PER_EVENT;
-            self.micros = micros.min(MAX_MICROS) as u8;
+            let earned = events * WAKE_COST.as_micros() as usize;
+            self.micros = most.min(usize::from(self.micros) + earned) as u8;
         }
     }
 
@@ -93,6 +87,7 @@ impl Drop for Turn<'_> {
     }
 }
 
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -110,20 +105,20 @@ mod tests {
     #[test]
     fn only_events_after_a_wake_earn_a_spin() {
         let mut credit = SpinCredit::ASLEEP;
-        credit.earn(LARGE_RUN - 1);
+        credit.earn(FLOOD - 1);
         assert!(credit.wake_up() && !credit.wake_up());
         assert_eq!(credit.left(), None);
         credit.earn(2);
         assert_eq!(credit.left(), Some(Duration::from_micros(8)));
-        credit.earn(LARGE_RUN - 1);
-        assert_eq!(credit.left(), Some(Duration::from_micros(80)));
+        credit.earn(FLOOD - 1);
+        assert_eq!(credit.left(), Some(MAX_SPIN));
     }
 
     #[test]
     fn large_run_earns_a_spin_at_once() {
         let mut credit = SpinCredit::ASLEEP;
         credit.earn(usize::MAX);
-        assert_eq!(credit.left(), Some(Duration::from_micros(80)));
+        assert_eq!(credit.left(), Some(MAX_SPIN));
     }
 
     #[test]

@@ -70,8 +70,9 @@ impl RevisionWaiters {
         waiting.tickets
     }
 
-    /// Registers a waiter in place of the one that the same ticket registered before.
-    pub(crate) fn wait(&self, revision: Revision, ticket: u64, waiter: Waiter) {
+    /// Registers a waiter in place of the one that the same ticket registered before. Returns the publisher,
+    /// to be woken, if it listens for this revision.
+    pub(crate) fn wait(&self, revision: Revision, ticket: u64, waiter: Waiter) -> Option<Waiter> {
         let mut waiting = self.waiting.lock();
         let old = waiting.by_revision.insert((revision, ticket), Some(waiter));
         self.lowest.store(waiting.lowest(), SeqCst);
@@ -80,9 +81,7 @@ impl RevisionWaiters {
         let listener = waiting.listener.take_if(listens);
         drop(waiting);
         drop(old);
-        if let Some((_, publisher)) = listener {
-            publisher.wake();
-        }
+        listener.map(|(_, publisher)| publisher)
     }
 
     /// The lowest revision above `above` that is waited for. If there is none, registers the

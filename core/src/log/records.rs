@@ -25,6 +25,9 @@ use crate::sync::unwind::catch_panic;
 /// saves, and handing it out as `Bytes` would copy it once more.
 const MAX_COPIED: usize = 512;
 
+/// Spans are found in advance from this many records on. For fewer, the allocation costs more than it saves.
+const MIN_SPANNED: usize = 16;
+
 /// Where the bytes of a key or a value are stored.
 #[derive(Clone, Copy, Debug)]
 struct Slice {
@@ -276,7 +279,7 @@ impl Records {
     /// Finds the [spans](Self::spans) in advance, for many watchers that are to be matched with these
     /// records. Call it after the last record.
     pub(crate) fn find_spans(&mut self) {
-        if self.list.len() < 2 {
+        if self.list.len() < MIN_SPANNED {
             return;
         }
         let mut ends = mem::take(&mut self.span_ends);

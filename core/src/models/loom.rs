@@ -16,8 +16,8 @@ use crate::log::runs::Runs;
 use crate::log::segment::{Picking, Run, Segment};
 use crate::options::{Filter, Overflow};
 use crate::registry::queue::{Queue, Taken};
-use crate::sync::wait::{Waiter, park_until};
-use crate::sync::{AtomicU64, RwLock};
+use crate::sync::wait::Waiter;
+use crate::sync::{AtomicU64, RwLock, park};
 
 /// Runs `body` under all schedules, with any number of preemptions.
 fn check(body: impl Fn() + Send + Sync + 'static) {
@@ -140,7 +140,7 @@ impl Shared {
                 Taken::Ended(_) => return received,
                 Taken::Empty { .. } => {
                     if self.queue.wait(Waiter::this_thread()) {
-                        park_until(None);
+                        park();
                     }
                 }
             }
@@ -281,7 +281,7 @@ fn reliable_publisher_that_waits_for_room_is_woken() {
             while sending.room().is_empty() {
                 sending.wait_for_room(Waiter::this_thread());
                 if sending.room().is_empty() {
-                    park_until(None);
+                    park();
                 }
             }
             send(&sending, 2);

@@ -11,13 +11,16 @@ use crate::end::EndReason;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError, WaitError};
 use crate::sync::unwind::catch_panic;
+use crate::sync::wait::Waiter;
 
 /// # Publishing from async tasks
 ///
 /// These methods suspend the task instead of blocking the thread. They need no runtime.
 ///
-/// A task that never has to wait for capacity yields after every 128 events: the next future returns
-/// `Pending` once and wakes its task immediately. [`poll_reserve`](Self::poll_reserve) never yields.
+/// They also yield to other tasks: after every 128 events, and if a task that an earlier publish woke may
+/// have waited a millisecond for this thread. A watcher thus gets its event within one commit, even if
+/// commits block the thread. To yield, a future returns `Pending` once, before it publishes.
+/// [`poll_reserve`](Self::poll_reserve) never yields.
 ///
 /// A publish takes effect in the final poll of its future. Dropping the future earlier publishes
 /// nothing and drops the changes. To keep them, [reserve](Self::reserve_async) capacity first. If a
@@ -54,6 +57,12 @@ impl Publisher {
             let events = self.sender.engine().counters.published_events.get();
             if self.turn.is_over(events) {
                 cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            if self.sender.holds_back_tasks() {
+                // This wake takes the same way as theirs, so the executor runs them first.
+                let own = Waiter::Task(cx.waker().clone());
+                self.sender.engine().wake_one(Some(own));
                 return Poll::Pending;
             }
             self.poll_reserve(cx)

@@ -14,6 +14,7 @@ mod flume;
 mod gaps;
 mod input;
 mod interest;
+mod isolation;
 mod latest;
 mod lineage;
 mod messages;

@@ -1,19 +1,15 @@
 //! Reserving room in the ingress, and waiting for it.
 
+use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
 
 use super::{Sender, WaitPolicy};
 use crate::end::EndReason;
+use crate::engine::blocking::Awaited;
+use crate::engine::tuning::MAX_SPIN;
 use crate::error::PublishErrorKind;
 use crate::sync;
-use crate::sync::wait::{Waiter, Wakes, park_until};
-
-/// How long the publisher spins for room in a flood: about the time in which a receiver handles a segment.
-const SPIN: Duration = Duration::from_micros(50);
-
-/// After this time it dispatches by itself. The dispatcher's thread may be stuck in a waker.
-const PATIENCE: Duration = Duration::from_millis(1);
+use crate::sync::wait::{Waiter, Wakes};
 
 impl Sender {
     /// Makes sure that there is room for one message.
@@ -53,10 +49,10 @@ impl Sender {
         };
         let mut wakes = Wakes::default();
         wakes.push(Some(task));
-        if !engine.config.inline_dispatch {
+        if !engine.may_dispatch() {
             engine.hand_over(&mut wakes);
         }
-        wakes.wake_all();
+        engine.wake(&mut wakes);
     }
 
     #[cold]
@@ -79,57 +75,34 @@ impl Sender {
             WaitPolicy::Block => None,
         };
         self.wake_pending_poll();
-        // Within a waker. Only this thread makes room, unless it dispatches right here.
-        let on_dispatcher = self.engine.parker.is_this_thread();
-        if self.engine.config.inline_dispatch {
-            if !on_dispatcher {
-                if self.pace.is_flood() && self.wait_for_others(deadline)? {
-                    return Ok(());
-                }
-                self.dispatch_now(sync::now());
+        let engine = Arc::clone(&self.engine);
+        let may_dispatch = engine.may_dispatch();
+        if may_dispatch {
+            if self.pace.is_flood() && self.spin_for_room() {
+                return self.refill();
             }
-            // If another thread held the dispatch lock, the events were left to the dispatcher.
-            if self.engine.parker.may_need_this_thread() {
-                self.engine.drain();
-            }
+            self.dispatch_now(sync::now());
         }
-        loop {
-            match self.check_room(Waiter::this_thread) {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(reason) => return Err(PublishErrorKind::Closed(reason)),
-            }
-            if on_dispatcher {
-                self.engine.ingress.stop_waiting();
-                return Err(PublishErrorKind::OnDispatcher);
-            }
-            if !park_until(deadline) {
-                self.engine.ingress.stop_waiting();
-                return Err(full);
-            }
-        }
+        // Only this thread could make room, once it has returned to the dispatcher.
+        let is_stuck = !may_dispatch && engine.parker.is_this_thread();
+        let check = || match self.check_room(Waiter::this_thread) {
+            Ok(true) => Some(Ok(())),
+            Ok(false) => is_stuck.then_some(Err(PublishErrorKind::OnDispatcher)),
+            Err(reason) => Some(Err(PublishErrorKind::Closed(reason))),
+        };
+        let outcome = engine.block(Awaited::Dispatch, deadline, check);
+        engine.ingress.stop_waiting();
+        outcome.unwrap_or(Err(full))
     }
 
-    /// Waits briefly for other threads to make room. Returns whether they have.
+    /// Gives other threads a moment to make room. Returns whether they have.
     ///
     /// In a flood, a receiver dispatches and has the queues in its cache. A dispatch by the publisher would
-    /// move them to another core, and so would one by the dispatcher, which the spin avoids waking.
-    fn wait_for_others(&mut self, deadline: Option<Instant>) -> Result<bool, PublishErrorKind> {
-        let (engine, start) = (&*self.engine, sync::now());
-        if engine.parker.is_task() {
-            // This thread may keep it from running.
-            return Ok(false);
-        }
-        let after = |wait| deadline.map_or(start + wait, |deadline| deadline.min(start + wait));
-        let has_room = || !engine.ingress.room().is_empty();
-        let spin = |_turn| sync::spin_until(after(SPIN), has_room);
-        if !engine.spinners.begin().is_some_and(spin) {
-            let checked = self.check_room(Waiter::this_thread);
-            if !checked.map_err(PublishErrorKind::Closed)? {
-                park_until(Some(after(PATIENCE)));
-            }
-        }
-        self.refill().map(|()| !self.room.is_empty())
+    /// move them to another core.
+    fn spin_for_room(&self) -> bool {
+        let has_room = || !self.engine.ingress.room().is_empty();
+        let spin = |_turn| sync::spin_until(sync::now() + MAX_SPIN, has_room);
+        self.engine.spinners.begin().is_some_and(spin)
     }
 
     /// Checks for room, registers a waiter, and checks again.
@@ -166,9 +139,9 @@ impl Sender {
 #[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::task::Waker;
     use std::thread;
+    use std::time::Duration;
 
     use super::*;
     use crate::woken::Woken;

@@ -1,0 +1,53 @@
+//! The one place in which a caller's thread sleeps.
+
+use std::time::Instant;
+
+use crate::engine::Engine;
+use crate::engine::deferred::Deferred;
+use crate::engine::dispatch::StepOutcome;
+use crate::engine::parker::Mode;
+use crate::engine::tuning::STALL;
+use crate::sync;
+
+/// What a blocked thread waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// An event that may never be published.
+    Event,
+    /// Capacity, a revision or the end: each needs the dispatcher's work.
+    Dispatch,
+}
+
+impl Engine {
+    /// Blocks until `check` has an outcome. `None` once the deadline has passed. A `check` without an outcome
+    /// must leave this thread registered as a waiter.
+    ///
+    /// A blocked thread may hold the dispatcher back: it may be the dispatcher's own, inside a waker, or the
+    /// dispatcher's task may be queued on it. It then does the dispatcher's work.
+    pub(crate) fn block<T>(
+        &self,
+        awaited: Awaited,
+        deadline: Option<Instant>,
+        mut check: impl FnMut() -> Option<T>,
+    ) -> Option<T> {
+        loop {
+            if let Some(outcome) = check() {
+                return Some(outcome);
+            }
+            let stands_in = awaited == Awaited::Dispatch
+                && self.may_dispatch()
+                && (self.parker.mode() == Mode::Task || self.parker.is_this_thread());
+            let has_worked = stands_in
+                && self.dispatcher_step(&mut Deferred::default()).outcome != StepOutcome::Idle;
+            let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            match left {
+                Some(left) if left.is_zero() => return check(),
+                _ if has_worked => {}
+                // Nothing tells this thread about new work, and a waker may have consumed its wake-up.
+                _ if stands_in => sync::park_timeout(left.map_or(STALL, |left| left.min(STALL))),
+                Some(left) => sync::park_timeout(left),
+                None => sync::park(),
+            }
+        }
+    }
+}

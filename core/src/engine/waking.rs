@@ -1,0 +1,113 @@
+//! The choice of the thread that calls a waker.
+//!
+//! A tokio worker runs a task that it has woken only after its current task yields, and no other worker
+//! can take that task. A wake inside one task can thus make another wait for as long as the first one blocks.
+//! The dispatcher's thread runs no tasks, so other threads hand such wakes over to it.
+
+use std::thread;
+
+use crate::engine::Engine;
+use crate::engine::parker::Mode;
+use crate::engine::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS};
+use crate::sync;
+use crate::sync::wait::{Waiter, Wakes};
+
+/// Whether tokio has started this thread. Only its name shows that, because the engine does not depend on tokio.
+fn is_tokio_thread() -> bool {
+    thread_local! {
+        static IS_TOKIO: bool = thread::current().name().is_some_and(|it| it.starts_with("tokio-"));
+    }
+    IS_TOKIO.with(|is_tokio| *is_tokio)
+}
+
+impl Engine {
+    /// Whether this thread leaves the wake of every task to the dispatcher.
+    pub(crate) fn hands_over_tasks(&self) -> bool {
+        is_tokio_thread() && self.parker.mode() == Mode::Thread
+    }
+
+    /// Wakes these waiters, or hands them over if that is safer or cheaper. No guard may be held.
+    pub(crate) fn wake(&self, wakes: &mut Wakes) {
+        if !wakes.is_empty() && self.parker.mode() != Mode::Absent {
+            let tasks = wakes.tasks();
+            let is_crowd = wakes.len() > FEW_WAITERS || wakes.len() - tasks > FEW_THREADS;
+            if is_crowd || tasks > 0 && self.hands_over_tasks() {
+                self.hand_over(wakes);
+            } else if wakes.len() > FEW_THREADS {
+                // Each of these wakers may wake a thread, as those of `block_on` do.
+                wakes.wake_until(sync::now() + CREDIT);
+                self.hand_over(wakes);
+            }
+        }
+        wakes.wake_all();
+    }
+
+    pub(crate) fn wake_one(&self, waiter: Option<Waiter>) {
+        let mut wakes = Wakes::default();
+        wakes.push(waiter);
+        self.wake(&mut wakes);
+    }
+
+    /// Leaves these wakes to the dispatcher. They stay with the caller if the engine has ended.
+    pub(crate) fn hand_over(&self, wakes: &mut Wakes) {
+        if wakes.is_empty() {
+            return;
+        }
+        self.handed_over.lock().append(wakes);
+        self.parker.notify();
+        if self.ended().is_some() {
+            // The dispatcher may be gone.
+            wakes.append(&mut self.handed_over.lock());
+        }
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::task::{Wake, Waker};
+
+    use super::*;
+    use crate::engine::config::Config;
+
+    /// The number of these waiters that this thread hands over.
+    fn handed_over(mode: Mode, count: usize, waiter: impl Fn() -> Waiter) -> usize {
+        let engine = Engine::new(Config::default());
+        engine.parker.set_mode(mode);
+        let mut wakes = Wakes::default();
+        (0..count).for_each(|_| wakes.push(Some(waiter())));
+        engine.wake(&mut wakes);
+        engine.handed_over.lock().len()
+    }
+
+    fn task() -> Waiter {
+        Waiter::Task(Waker::noop().clone())
+    }
+
+    #[test]
+    fn wakes_two_threads_and_leaves_more() {
+        assert_eq!(handed_over(Mode::Thread, 2, Waiter::this_thread), 0);
+        assert_eq!(handed_over(Mode::Thread, 3, Waiter::this_thread), 3);
+        assert_eq!(handed_over(Mode::Absent, 3, Waiter::this_thread), 0);
+    }
+
+    #[test]
+    fn wakes_a_hundred_tasks_and_leaves_a_crowd() {
+        // A thread that is interrupted leaves the rest, so it tries again.
+        assert!((0..10_000).any(|_| handed_over(Mode::Thread, 100, task) == 0));
+        assert_eq!(handed_over(Mode::Thread, 257, task), 257);
+    }
+
+    #[test]
+    fn isolated_stops_waking_when_wakers_are_slow() {
+        struct Slow;
+        impl Wake for Slow {
+            fn wake(self: Arc<Self>) {
+                thread::sleep(CREDIT);
+            }
+        }
+        let slow = || Waiter::Task(Arc::new(Slow).into());
+        assert!(handed_over(Mode::Thread, 100, slow) >= 99);
+    }
+}
