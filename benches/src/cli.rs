@@ -31,7 +31,7 @@ struct Args {
     /// The folder for the table (Markdown and JSON) and the plots (SVG)
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
-    /// A folder for a page that shows every workload and peer to readers, with its plots
+    /// A folder for a page that shows every workload to readers, with its plots
     #[arg(long, conflicts_with_all = ["workloads", "peer", "quick", "options"])]
     page: Option<PathBuf>,
     /// Measure only this peer, by its name in the table (may be repeated)

@@ -1,4 +1,4 @@
-//! The page for readers: a table for each workload, with every peer, and the plots.
+//! The page for readers: a table for each workload, with the best peers, and the plots.
 
 use clap::ValueEnum;
 
@@ -27,7 +27,8 @@ row with each other, not with another machine's.
   channels and the thread between them, as in any engine with a dispatcher.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
 
-Comparisons with a million watchers run only three rounds. The best of each row, without the bare channels, is **bold**.
+Each row shows the two best peers and the best bare channel, and the command prints all of them. The best figure,
+without the bare channels, is **bold**. Comparisons with a million watchers run only three rounds.
 ";
 
 /// They match no keys and have one receiver.
@@ -53,7 +54,7 @@ pub(super) fn render(rows: &[Row], plots: &[&str], rounds: usize, machine: &str)
             let title = value.get_help().map(ToString::to_string);
             page.push_str(&format!(
                 "\n## {}\n\n`make bench W={}`\n\n\
-                 | | kvwatch | watch engines and broadcasts | bare channels |\n\
+                 | | kvwatch | best peers | bare channel |\n\
                  | --- | --- | --- | --- |\n{lines}",
                 title.unwrap_or_default(),
                 value.get_name(),
@@ -91,7 +92,9 @@ fn line(row: &Row) -> String {
     };
     let by_rank = |a: &(_, &Estimate), b: &(_, &Estimate)| rank(a.1).total_cmp(&rank(b.1));
     engines.sort_by(by_rank);
+    engines.truncate(2);
     channels.sort_by(by_rank);
+    channels.truncate(1);
     let best = engines.iter().chain(&ours).map(|peer| rank(peer.1));
     let best = best.fold(f64::INFINITY, f64::min);
     let figure = |estimate: &Estimate, bold: bool| {

@@ -29,10 +29,13 @@ fn rows(name: &str, job: &Job, ours: &[(&'static str, Option<f64>)]) -> Group {
         let mut row = if ours == OURS {
             RowSpec::new(name, Unit::Nanoseconds, ours)
                 .beside(PEERS)
-                .headline(
-                    (name == "publish, one matches, busy")
-                        .then_some("cost of a publish under load"),
-                )
+                .headline(match name {
+                    "publish, one matches, busy" => Some("cost of a publish under load"),
+                    "publish, a hundred match, idle" => {
+                        Some("cost of a publish that wakes 100 tasks")
+                    }
+                    _ => None,
+                })
         } else {
             RowSpec::new(format!("{name}; {ours}"), Unit::Nanoseconds, ours)
         };

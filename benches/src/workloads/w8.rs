@@ -54,7 +54,11 @@ fn group(scale: Scale, watchers: usize, rate: u32, receiver: ReceiverKind, name:
     let mut p99 = row("p99", Unit::Microseconds, 1);
     let rivals = &peers[..3];
     match (watchers, rate, receiver) {
-        (1, 1_000_000, _) => p50 = p50.at_most(2.0, rivals),
+        (1, 1_000_000, receiver) => {
+            let is_thread = receiver == ReceiverKind::Thread;
+            p50 = p50.at_most(if is_thread { 1.1 } else { 2.0 }, rivals);
+            p99 = p99.at_most(2.0, rivals);
+        }
         (1, ..) | (_, 10_000, ReceiverKind::Task) => {
             p50 = p50.at_most(1.15, rivals);
             p99 = p99.at_most(1.5, rivals);
@@ -72,8 +76,8 @@ fn headline(watchers: usize, rate: u32, receiver: ReceiverKind) -> Option<&'stat
         (1, 10_000, ReceiverKind::Thread) => "latency to one thread at 10,000 events/s, p50",
         (1, 100_000, ReceiverKind::Task) => "latency to one task at 100,000 events/s, p50",
         (1, 1_000_000, ReceiverKind::Thread) => "latency to one thread at 1M events/s, p50",
+        (1, 1_000_000, ReceiverKind::Task) => "latency to one task at 1M events/s, p50",
         (100, 10_000, ReceiverKind::Task) => "latency to 100 tasks at 10,000 events/s, p50",
-        (100, 10_000, ReceiverKind::Thread) => "latency to 100 threads at 10,000 events/s, p50",
         _ => return None,
     })
 }
