@@ -2,6 +2,10 @@
 //!
 //! This is public for the source crates of kvwatch only. It is not part of the API, and may change in any
 //! release.
+//!
+//! A receiver type implements one poll method and reports its position. `impl_receives!` derives every receive
+//! method from those two, so all receivers wait, yield and end in the same way. For receivers that start with a
+//! state, [`AfterState`] orders the state before the changes, and holds the bookmark back until the state is delivered.
 
 mod after_state;
 mod state;

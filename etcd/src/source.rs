@@ -37,6 +37,19 @@
 //!
 //! To continue after a restart of the process, keep the bookmarks of the consumers and the source's
 //! [`Cursor`].
+//!
+//! # How it works
+//!
+//! The source must never miss a change, and never mistake another history for its own.
+//!
+//! - The cluster ID does not identify a history. A restored backup keeps the ID, and after enough writes its revision
+//!   overtakes the source's. A new connection therefore resumes *at* the last revision that had an event, and compares
+//!   that event with the published one. If there is no such revision, or its event does not arrive within two seconds, the
+//!   source counts the keys at its revision and compares the most recently changed ones.
+//! - Only a linearizable read proves that the history has diverged. A lagging member proves nothing.
+//! - When a request sorts a range or filters it by revision, etcd up to 3.6 loads the whole range with its values. To
+//!   avoid that, the source reads keys in pages that fit into one message, and fetches the newest changes by name.
+//! - Reads that check for a stalled watch use at most 5 % of the time.
 
 mod answers;
 mod audit;

@@ -39,6 +39,87 @@
 //!   bolt               the file format of etcd's snapshots
 //!   error, progress    errors, and the progress of long commands
 //! ```
+//!
+//! # The files
+//!
+//! | file | contents | verification |
+//! | --- | --- | --- |
+//! | `kvwatch.redb` | every version of every key, the revision log, leases, and the number of the last commit | every page at startup; at each read, a checksum over the record, its key and its revision |
+//! | `kvwatch.journal` | the commits since the last checkpoint of the data file | a checksum per frame; two marks, on separate pages, that name the latest commits |
+//!
+//! ## Commits and recovery
+//!
+//! A commit writes one frame and one mark, and syncs once. Zeros follow the frame, so that leftovers from an earlier pass
+//! over the journal are never read as a frame. At startup, the server replays the frames that the data file lacks. An
+//! interrupted recovery can be repeated.
+//!
+//! A checkpoint makes the data file durable and resets the journal. It happens when the journal is full, and after a
+//! compaction that removed at least 1 MiB, because redb reuses the freed pages only after a durable commit.
+//!
+//! An incomplete frame is either a torn write or later corruption. The marks tell the two apart, because only the last
+//! commit can have been in progress. If acknowledged writes are missing, the server refuses to start. `--accept-loss`
+//! overrides that: all earlier revisions become compacted and are never reused, so clients that saw more must list again.
+//!
+//! After a failed sync, Linux marks the cached pages as clean, and later syncs succeed without writing them. A recovery
+//! that trusted the cache would treat those commits as durable and reset the journal. To prevent that, startup syncs both
+//! files and drops their cached pages before reading them. Anything missing on disk then shows, and is still in the
+//! journal, which is reset only after a successful sync of the data file in the same run.
+//!
+//! If ext4 had no space for new pages, it may refuse to read them until it is remounted. The server reports this and does
+//! not start. macOS and some BSDs have no call that drops the cache. On those systems, reboot after a failed sync before
+//! you restart the server.
+//!
+//! ## Format versions
+//!
+//! Both files carry a format version: the data file in its state table, and the journal after each mark, with a separate
+//! checksum. Files without a version are in format 1. The server refuses an unknown format before it writes anything. redb
+//! writes to a file as soon as it opens it, so those writes stay in memory until the format is known. `scrub` never
+//! flushes them.
+//!
+//! ## Failures
+//!
+//! | failure | result |
+//! | --- | --- |
+//! | an operation fails, or reads a corrupt record | its caller gets an error, and other operations continue |
+//! | the disk is full | writes fail with etcd's no-space error. Reads continue, also after a restart, and writes succeed again once there is free space |
+//! | any other I/O error | every caller gets a response, `Status` reports the cause, and the process exits with a non-zero status. The next start has every acknowledged write, even after a power failure. Writes that failed with the error may or may not be present |
+//!
+//! redb serves no reads after a failed write. The server therefore stops writing when the free space falls below the amount
+//! that redb may buffer: the length of the data file, capped at 64 MiB, plus a 4 MiB margin. An operation that changes more
+//! than that is written through, so the server rechecks the free space for each MiB, and again before a large commit grows
+//! the journal. It refuses such an operation while there is still space for others.
+//!
+//! On a full disk, the server checks the free space every second and confirms it with a test write, because a quota may
+//! not be visible. It can start on a full disk if the journal's commits fit into redb's buffer. Otherwise it starts once
+//! there is free space.
+//!
+//! ## Large operations
+//!
+//! - A commit groups waiting writes until their effects reach 16 MiB.
+//! - If an operation deletes more than 64 MiB, watches get the remaining deletes without previous values.
+//! - An expired lease with more than about 9,000 keys is revoked in parts, under several revisions, so that other writes
+//!   can run in between. If the server stops midway, the lease comes back with its remaining keys, like
+//!   any lease after a restart.
+//! - Compaction removes rows in 5 ms steps, each committed together with the waiting writes. Only a caller that asks for a
+//!   physical compaction waits for the last step.
+//! - A snapshot is a bbolt file, whose first page names its last. One scan in key order gives an upper bound for the page
+//!   count, and the unused pages, about 3 %, become free pages. The server then reads the versions in batches sorted by
+//!   key, and writes them in revision order. Keys from before the compaction take up to 64 MiB, and a batch the rest of
+//!   128 MiB.
+//!
+//! The server's unit tests run redb and the journal on a simulated disk. They cover 500 corrupted stores, 200 power
+//! failures that keep an arbitrary part of the unsynced data, a power failure at each access during recovery, 500 stores
+//! that lose the pages of a failed sync and then power, an I/O error at each access while 64 clients write, and a disk that
+//! other programs fill.
+//!
+//! # Decisions
+//!
+//! | choice | instead of | reason | `make bench-etcd W=` |
+//! | --- | --- | --- | --- |
+//! | a cache of encoded events | encoding for each watch | encoding an event costs far more than copying its bytes | `streams10` |
+//! | a journal that is filled with zeros in advance | a durable redb commit per write | a commit becomes one sync of already allocated blocks | `latency` |
+//! | the caller commits a lone small write | handing it to the writer thread | this saves a thread handoff | `latency` |
+//! | one runtime thread per core (`--threads`) | a single thread | a single thread has lower latency for a lone event, but lower throughput in a fan-out | |
 
 #![forbid(unsafe_code)]
 

@@ -5,6 +5,9 @@
 //! raises the filter and then reads the last claimed revision; the publisher claims a revision and
 //! then reads the filter, all with SeqCst. So either the publisher sees the interest, or the watch
 //! starts after that revision.
+//!
+//! The filter has counters for hashed keys and prefixes, for prefix lengths, for the first bytes of ranges,
+//! and one for watches of all keys. The publisher reads one bit per counter.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 

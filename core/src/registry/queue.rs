@@ -16,6 +16,10 @@
 //! ([`Queue::advance`]). So a segment is either seen by the watcher, which stays behind and reads
 //! it, or queued after the watcher went live. No event is delivered twice, because the dispatcher
 //! drops the records below `next`.
+//!
+//! A close can race with a watcher that is reading a replay step, whose events are still delivered. To keep
+//! the progress from going backwards, `advance` moves `next` even after a close, and `close` reads the dispatched
+//! revision under the lock. `models/loom.rs` covers both.
 
 use std::mem;
 use std::task::Waker;

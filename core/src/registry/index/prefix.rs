@@ -2,7 +2,7 @@
 //!
 //! A look-up hashes and probes once for each length, whatever the number of prefixes, and any byte
 //! may end a prefix. This was faster than a table of `/`-segments and than a radix trie at every
-//! size tried (docs/design.md has the figures). Its weakness is a key space with prefixes of many
+//! size tried. Its weakness is a key space with prefixes of many
 //! lengths.
 
 use crate::registry::index::exact::KeyTable;
