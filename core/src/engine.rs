@@ -3,7 +3,7 @@
 //! An event passes the files of this folder in this order: `sender` and `chunk` (the publisher's
 //! side), `ingress`, `dispatch` with `scratch` and `stragglers`, and `receiver` with `catch_up` (the watcher's
 //! side). `pace`, `hints`, `scheduling` and `parker` decide which thread dispatches, with the constants of
-//! `tuning`. `waking` decides which thread calls a waker, and `blocking` is where callers sleep. `revisions`
+//! `tuning`. `waking` decides which thread calls a waker, and `blocking` is where callers wait. `revisions`
 //! and `waiters` track how far dispatching is.
 //!
 //! `docs/design.md` lists the locks and their order. Between claiming and publishing a
@@ -35,6 +35,7 @@ pub(crate) mod stragglers;
 pub(crate) mod tuning;
 pub(crate) mod waiters;
 pub(crate) mod waking;
+pub(crate) mod woken_tasks;
 
 use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;

@@ -211,8 +211,8 @@ impl Hub {
         &self.engine.config.keys
     }
 
-    /// Wakes tasks as a publish does: where the caller's task could hold them back, the dispatcher's thread
-    /// calls the wakers. A panic in a waker is caught.
+    /// Wakes tasks. Where the caller's own task could hold them back, the dispatcher's thread calls the
+    /// wakers. A panic in a waker is caught.
     #[doc(hidden)]
     pub fn wake(&self, tasks: impl IntoIterator<Item = Waker>) {
         let mut wakes = Wakes::default();

@@ -68,8 +68,12 @@ impl Reached {
 
     /// Waits on this thread.
     pub(crate) fn block(self, deadline: Instant) -> Result<(), WaitError> {
-        let (wanted, check) = (self.revision, || self.check(Waiter::this_thread));
-        let outcome = self.engine.block(Awaited::Dispatch, Some(deadline), check);
+        // The waiter stays registered until there is an outcome.
+        let wait = || {
+            self.engine
+                .block(Awaited::Dispatch, Some(deadline), || self.outcome())
+        };
+        let (wanted, outcome) = (self.revision, self.check(Waiter::this_thread).or_else(wait));
         outcome.unwrap_or(Err(WaitError::Timeout { wanted }))
     }
 }

@@ -20,8 +20,8 @@
 //! | case | effect | remedy |
 //! | --- | --- | --- |
 //! | a watcher's thread is descheduled while it holds a lock of the engine, as at a low priority on a busy machine | other watchers wait until it runs again, and so may the publisher | equal priorities. With [`inline_dispatch(false)`](crate::Builder::inline_dispatch), watchers hold locks only for moments |
-//! | the dispatcher is [a task](crate::Dispatcher::run_async) | a task that blocks can hold it back | [`spawn`](crate::Builder::spawn) |
-//! | tokio's workers have a custom `thread_name`, and a task publishes and then blocks | one woken watcher waits until that task yields | the async publish methods, which yield within one commit; or a name that starts with `tokio-` |
+//! | the dispatcher is [a task](crate::Dispatcher::run_async), or never runs | a task that blocks can hold back the dispatcher, or a task that it has woken | [`spawn`](crate::Builder::spawn) |
+//! | tokio's workers have a custom `thread_name`, and a task blocks after it publishes, closes a watcher or uses a mirror | one task that the call woke waits until the caller yields. An async publish yields before the next one | a name that starts with `tokio-` |
 //!
 //! # The store crashes between a commit and its publish
 //!

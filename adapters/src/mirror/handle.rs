@@ -259,7 +259,7 @@ impl<T> Mirror<T> {
     /// The hub that this mirror follows.
     #[must_use]
     pub fn hub(&self) -> Hub {
-        self.shared.hub.clone()
+        Hub::clone(&self.shared.hub)
     }
 
     /// The keys that this mirror holds.

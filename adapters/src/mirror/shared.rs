@@ -19,7 +19,7 @@ use super::view::View;
 use crate::{EndReason, Hub, Revision, Selector, WaitError};
 
 pub(super) struct Shared<T> {
-    pub(super) hub: Hub,
+    pub(super) hub: Arc<Hub>,
     pub(super) selector: Selector,
     pub(super) driver: Arc<DriverSignal>,
     state: Mutex<State<T>>,
@@ -102,10 +102,11 @@ impl<T> State<T> {
 
 impl<T> Shared<T> {
     pub(super) fn new(hub: Hub, selector: Selector, past_views: usize) -> Self {
+        let hub = Arc::new(hub);
         Self {
+            driver: Arc::new(DriverSignal::new(Arc::downgrade(&hub))),
             hub,
             selector,
-            driver: Arc::default(),
             state: Mutex::new(State {
                 view: None,
                 past: PastViews::new(past_views),
@@ -183,7 +184,7 @@ impl<T> Shared<T> {
         // The driver waits for the lowest revision only, and proceeds to the next by itself. So it
         // is woken only if this revision is the new lowest.
         if is_lowest {
-            self.hub.wake(self.driver.take());
+            self.driver.wake();
         }
         Poll::Pending
     }

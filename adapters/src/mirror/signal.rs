@@ -1,12 +1,16 @@
 //! Wakes the driver of a mirror, and asks it to end.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Weak;
 use std::task::Waker;
 
 use parking_lot::Mutex;
 
-#[derive(Debug, Default)]
+use crate::Hub;
+
+#[derive(Debug)]
 pub(super) struct DriverSignal {
+    /// Weak, so that a closer does not keep the engine and its store.
+    hub: Weak<Hub>,
     state: Mutex<State>,
 }
 
@@ -19,8 +23,13 @@ struct State {
 }
 
 impl DriverSignal {
+    pub(super) fn new(hub: Weak<Hub>) -> Self {
+        let state = Mutex::default();
+        Self { hub, state }
+    }
+
     /// Registers the waker of the driver and returns whether the driver was asked to end. The waker
-    /// is woken when that happens later, and by whoever [takes](Self::take) it.
+    /// is woken when that happens later, and by [`wake`](Self::wake).
     pub(super) fn register(&self, waker: &Waker) -> bool {
         let waker = waker.clone();
         let mut state = self.state.lock();
@@ -34,26 +43,14 @@ impl DriverSignal {
     /// Asks the driver to end.
     pub(super) fn close(&self) {
         self.state.lock().closing = true;
-        if let Some(driver) = self.take() {
-            wake(driver);
+        self.wake();
+    }
+
+    pub(super) fn wake(&self) {
+        let driver = self.state.lock().driver.take();
+        // The driver keeps the hub.
+        if let Some(hub) = self.hub.upgrade() {
+            hub.wake(driver);
         }
     }
-
-    /// Takes the driver's waker, if the driver waits.
-    pub(super) fn take(&self) -> Option<Waker> {
-        self.state.lock().driver.take()
-    }
-}
-
-/// Wakes a task. A panic in the waker is a bug of that task and must not affect other tasks.
-fn wake(waker: Waker) {
-    let Err(panic) = catch_unwind(AssertUnwindSafe(|| waker.wake())) else {
-        return;
-    };
-    // The subscriber and the payload's drop are user code too. Their own panic is leaked, or this might never end.
-    let report = move || {
-        drop(panic);
-        tracing::error!("a waker panicked; its task may not be woken");
-    };
-    let _ = catch_unwind(AssertUnwindSafe(report)).map_err(std::mem::forget);
 }

@@ -1,4 +1,4 @@
-//! The one place in which a caller's thread sleeps.
+//! The wait behind every blocking call: for an event, for capacity, for a revision or for the end.
 
 use std::time::Instant;
 

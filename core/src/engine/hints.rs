@@ -18,8 +18,8 @@ pub(crate) struct Hints {
     left_by: OwnLines<AtomicUsize>,
     /// Rises with each run, up to [`FLOOD`], and falls with each awaited one.
     unawaited: OwnLines<AtomicUsize>,
-    /// 1 if a task has polled a watcher since the publisher cleared this.
-    polled: OwnLines<AtomicUsize>,
+    /// 1 while the dispatcher calls wakers.
+    dispatcher_wakes: OwnLines<AtomicUsize>,
 }
 
 impl Hints {
@@ -48,13 +48,12 @@ impl Hints {
         self.left_by.load(Relaxed) & IN_FLOOD != 0
     }
 
-    /// Set by a task that polls a watcher, and cleared by the publisher when it wakes tasks.
-    pub(crate) fn set_polled(&self, polled: bool) {
-        update(&self.polled, |_| usize::from(polled));
+    pub(crate) fn set_dispatcher_waking(&self, is_waking: bool) {
+        update(&self.dispatcher_wakes, |_| usize::from(is_waking));
     }
 
-    pub(crate) fn was_polled(&self) -> bool {
-        self.polled.load(Relaxed) != 0
+    pub(crate) fn is_dispatcher_waking(&self) -> bool {
+        self.dispatcher_wakes.load(Relaxed) != 0
     }
 
     /// Counts the runs of a segment, and how many of them went to a watcher that had run out of events.

@@ -115,12 +115,8 @@ impl Receiver {
             return Ok(Filled::Ready);
         }
         let QueueHandle { engine, queue, .. } = &self.handle;
-        if waker.is_some() {
-            engine.hints.set_polled(true);
-        }
         let mut taken = queue.take(&mut self.ready, waker);
-        if matches!(taken, Taken::Empty { .. })
-            && engine.dispatch_for_receiver(self.spin.wake_up(), waker.is_some())
+        if matches!(taken, Taken::Empty { .. }) && engine.dispatch_for_receiver(self.spin.wake_up())
         {
             taken = queue.take(&mut self.ready, waker);
         }

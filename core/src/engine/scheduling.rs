@@ -100,7 +100,9 @@ impl Engine {
         deferred.wakes.append(&mut self.handed_over.lock());
         let outcome = self.locked_step(deferred);
         let has_woken = !deferred.wakes.is_empty();
+        self.hints.set_dispatcher_waking(has_woken);
         deferred.run(&self.ingress);
+        self.hints.set_dispatcher_waking(false);
         if let Some(reason) = closing {
             self.finish(reason);
         }
@@ -113,15 +115,16 @@ impl Engine {
     /// - a full batch. It thus keeps up with a flood without a sleep for each segment;
     /// - what its own thread has published, because nobody publishes meanwhile;
     /// - what the publisher left, outside of a flood, while the receiver woke up.
-    pub(crate) fn dispatch_for_receiver(&self, has_woken: bool, is_task: bool) -> bool {
+    ///
+    /// Beside a dispatcher's task it takes only its own thread's events. Handing wakes over to that task could
+    /// queue it behind the receiver's handler.
+    pub(crate) fn dispatch_for_receiver(&self, has_woken: bool) -> bool {
         let hints = &self.hints;
-        hints.is_left()
-            && (self.ingress.has_batch()
-                || hints.is_left_by_this_thread()
-                || has_woken && !hints.is_flood())
-            // One task cannot safely hand wakes over to another.
-            && !(is_task && self.parker.mode() == Mode::Task)
-            && self.dispatch_left()
+        let helps = || {
+            self.parker.mode() == Mode::Thread
+                && (self.ingress.has_batch() || has_woken && !hints.is_flood())
+        };
+        hints.is_left() && (hints.is_left_by_this_thread() || helps()) && self.dispatch_left()
     }
 
     /// Dispatches one segment of what the publisher has left, unless another thread dispatches. Returns

@@ -18,7 +18,6 @@ use crate::engine::dispatch::StepOutcome;
 use crate::engine::ingress::Room;
 use crate::engine::pace::Pace;
 use crate::engine::parker::Mode;
-use crate::engine::tuning::STALL;
 use crate::error::{PublishError, PublishErrorKind};
 use crate::options::Writer;
 use crate::replay::Replay;
@@ -55,8 +54,6 @@ pub(crate) struct Sender {
     /// There is room for at least this, which only this sender uses up.
     room: Room,
     pace: Pace,
-    /// When this publisher first woke a task, since it last [checked](Self::holds_back_tasks).
-    woke_task: Option<Instant>,
     deferred: Deferred,
     /// An empty chunk with the memory of the last one.
     spare: Chunk,
@@ -73,7 +70,6 @@ impl Sender {
             unpublished: BTreeSet::new(),
             engine,
             room: Room::default(),
-            woke_task: None,
             pace: Pace::new(sync::now()),
             deferred: Deferred::default(),
             spare: Chunk::default(),
@@ -92,15 +88,6 @@ impl Sender {
 
     pub(crate) fn last(&self) -> Revision {
         self.last
-    }
-
-    /// Whether a task that this publisher woke a while ago may still wait for the publisher's thread.
-    pub(crate) fn holds_back_tasks(&mut self) -> bool {
-        let is_old = |woken: &mut Instant| sync::now().duration_since(*woken) >= STALL;
-        let engine = &*self.engine;
-        // Any worker can run a task that the dispatcher has woken, so one poll shows that a worker is free.
-        self.woke_task.take_if(is_old).is_some()
-            && !(engine.hands_over_tasks() && engine.hints.was_polled())
     }
 
     /// Publishes one change.
@@ -307,22 +294,18 @@ impl Sender {
     fn dispatch_now(&mut self, now: Instant) {
         self.engine.hints.clear_left();
         if self.engine.may_dispatch() {
-            self.dispatch_all(now);
+            self.dispatch_all();
             self.pace.dispatched(now, sync::now());
         } else {
             self.engine.parker.notify();
         }
     }
 
-    fn dispatch_all(&mut self, now: Instant) {
+    fn dispatch_all(&mut self) {
         let engine = &*self.engine;
         loop {
             let outcome = engine.try_step(&mut self.deferred);
-            if self.woke_task.is_none() && self.deferred.wakes.tasks() > 0 {
-                self.woke_task = Some(now);
-                engine.hints.set_polled(false);
-            }
-            engine.wake(&mut self.deferred.wakes);
+            engine.wake_a_few(&mut self.deferred.wakes);
             self.deferred.run(&engine.ingress);
             match outcome {
                 Some(StepOutcome::More) => {}

@@ -1,6 +1,6 @@
 //! Every constant that decides which thread dispatches, and how long a thread spins or sleeps.
 //!
-//! No promise depends on these values. `docs/design.md` names the benchmark that justifies each rule.
+//! `docs/design.md` names the benchmark that justifies each rule.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(crate) const FEW_THREADS: usize = 2;
 /// The most waiters that a caller wakes by itself. Waking a task mostly pushes it to a queue.
 pub(crate) const FEW_WAITERS: usize = if IN_CHECKER { 2 } else { 256 };
 
-/// A task that was woken this long ago may be stuck behind a thread that blocks.
+/// How often a thread checks for a task that it may hold back by blocking.
 pub(crate) const STALL: Duration = Duration::from_millis(1);
 
 /// The longest wait for a claimed revision to be published, which normally takes nanoseconds. A publisher

@@ -4,6 +4,7 @@
 //! can take that task. A wake inside one task can thus make another wait for as long as the first one blocks.
 //! The dispatcher's thread runs no tasks, so other threads hand such wakes over to it.
 
+use std::task::Waker;
 use std::thread;
 
 use crate::engine::Engine;
@@ -20,32 +21,72 @@ fn is_tokio_thread() -> bool {
     IS_TOKIO.with(|is_tokio| *is_tokio)
 }
 
+/// How a task lets others run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Yield {
+    /// It wakes itself, which is cheap. tokio then prefers it to the tasks in other queues.
+    Requeue,
+    /// The dispatcher's thread wakes it. Meanwhile its executor finds every other task that can run.
+    Sleep,
+}
+
 impl Engine {
-    /// Whether this thread leaves the wake of every task to the dispatcher.
-    pub(crate) fn hands_over_tasks(&self) -> bool {
+    /// Wakes these waiters, or hands them over if this thread could hold back a task among them. No guard may
+    /// be held.
+    pub(crate) fn wake(&self, wakes: &mut Wakes) {
+        if wakes.tasks() > 0 && self.holds_back_tasks() {
+            self.hand_over(wakes);
+        }
+        wakes.wake_all();
+    }
+
+    fn holds_back_tasks(&self) -> bool {
         is_tokio_thread() && self.parker.mode() == Mode::Thread
     }
 
-    /// Wakes these waiters, or hands them over if that is safer or cheaper. No guard may be held.
-    pub(crate) fn wake(&self, wakes: &mut Wakes) {
-        if !wakes.is_empty() && self.parker.mode() != Mode::Absent {
-            let tasks = wakes.tasks();
-            let is_crowd = wakes.len() > FEW_WAITERS || wakes.len() - tasks > FEW_THREADS;
-            if is_crowd || tasks > 0 && self.hands_over_tasks() {
-                self.hand_over(wakes);
-            } else if wakes.len() > FEW_THREADS {
+    /// Like [`wake`](Self::wake), for the publisher. It also hands over what would take too much of its time.
+    pub(crate) fn wake_a_few(&self, wakes: &mut Wakes) {
+        if wakes.len() > FEW_THREADS && self.parker.mode() != Mode::Absent {
+            let are_few = wakes.len() <= FEW_WAITERS && wakes.len() - wakes.tasks() <= FEW_THREADS;
+            if are_few && !self.holds_back_tasks() {
                 // Each of these wakers may wake a thread, as those of `block_on` do.
                 wakes.wake_until(sync::now() + CREDIT);
-                self.hand_over(wakes);
             }
+            self.hand_over(wakes);
         }
-        wakes.wake_all();
+        self.wake(wakes);
     }
 
     pub(crate) fn wake_one(&self, waiter: Option<Waiter>) {
         let mut wakes = Wakes::default();
         wakes.push(waiter);
         self.wake(&mut wakes);
+    }
+
+    /// Whether a task that was woken for an event has not run yet: a watcher's, or the dispatcher's. The caller
+    /// yields if so. `None` while another thread dispatches.
+    pub(crate) fn has_starved_task(&self) -> Option<bool> {
+        let is_due = self.parker.mode() == Mode::Task && !self.parker.is_parked();
+        if is_due || self.hints.is_dispatcher_waking() {
+            return Some(true);
+        }
+        let mut state = self.dispatch.try_lock()?;
+        let registry = self.registry.read();
+        Some(state.woken_tasks.any_starved(|it| registry.is_starved(it)))
+    }
+
+    /// Wakes a task that is about to return `Pending` only to let others run.
+    pub(crate) fn yield_task(&self, task: &Waker, how: Yield) {
+        // A waker may block the dispatcher, and must not block this task too.
+        let is_free = || self.parker.mode() == Mode::Thread && !self.hints.is_dispatcher_waking();
+        if how == Yield::Sleep && is_free() {
+            let mut wakes = Wakes::default();
+            wakes.push(Some(Waiter::Task(task.clone())));
+            self.hand_over(&mut wakes);
+            wakes.wake_all();
+        } else {
+            task.wake_by_ref();
+        }
     }
 
     /// Leaves these wakes to the dispatcher. They stay with the caller if the engine has ended.
@@ -66,7 +107,7 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::task::{Wake, Waker};
+    use std::task::Wake;
 
     use super::*;
     use crate::engine::config::Config;
@@ -77,7 +118,7 @@ mod tests {
         engine.parker.set_mode(mode);
         let mut wakes = Wakes::default();
         (0..count).for_each(|_| wakes.push(Some(waiter())));
-        engine.wake(&mut wakes);
+        engine.wake_a_few(&mut wakes);
         engine.handed_over.lock().len()
     }
 

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 use std::thread;
+use std::time::Instant;
 
 use super::Publisher;
 use super::permit::{Permit, ReserveError};
@@ -11,15 +12,14 @@ use crate::end::EndReason;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError, WaitError};
 use crate::sync::unwind::catch_panic;
-use crate::sync::wait::Waiter;
 
 /// # Publishing from async tasks
 ///
 /// These methods suspend the task instead of blocking the thread. They need no runtime.
 ///
-/// They also yield to other tasks: after every 128 events, and if a task that an earlier publish woke may
-/// have waited a millisecond for this thread. A watcher thus gets its event within one commit, even if
-/// commits block the thread. To yield, a future returns `Pending` once, before it publishes.
+/// They also yield to other tasks before they publish: after every 128 events, and once per millisecond if a
+/// watcher's task was woken and has not run. Even if commits block its thread, that task gets its event within
+/// one commit or a millisecond. The publisher keeps half of its time, so watchers that need more fall behind.
 /// [`poll_reserve`](Self::poll_reserve) never yields.
 ///
 /// A publish takes effect in the final poll of its future. Dropping the future earlier publishes
@@ -54,15 +54,11 @@ impl Publisher {
     /// changes.
     async fn room(&mut self) -> Result<(), EndReason> {
         poll_fn(|cx| {
-            let events = self.sender.engine().counters.published_events.get();
-            if self.turn.is_over(events) {
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            if self.sender.holds_back_tasks() {
-                // This wake takes the same way as theirs, so the executor runs them first.
-                let own = Waiter::Task(cx.waker().clone());
-                self.sender.engine().wake_one(Some(own));
+            let engine = self.sender.engine();
+            let events = engine.counters.published_events.get();
+            let has_starved = || engine.has_starved_task();
+            if let Some(how) = self.turn.next(Instant::now(), events, has_starved) {
+                engine.yield_task(cx.waker(), how);
                 return Poll::Pending;
             }
             self.poll_reserve(cx)

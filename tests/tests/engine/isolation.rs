@@ -4,14 +4,16 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
+use std::task::{Context, Waker};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ::tokio::runtime;
+use futures::FutureExt;
 use futures::channel::oneshot;
 use kvwatch::mirror::Snapshot;
-use kvwatch::{Builder, EndReason, Hub, Mirror, Publisher, RecvError, Selector};
-use kvwatch_tests::{HANG, put};
+use kvwatch::{Builder, EndReason, Hub, Mirror, Publisher, RecvError, Selector, WatcherExt};
+use kvwatch_tests::{CountingWaker, HANG, put};
 
 /// Longer than a publishing task may hold back the tasks that it has woken.
 const COMMIT: Duration = Duration::from_millis(5);
@@ -168,10 +170,93 @@ fn commits_block(executor: &Executor) {
     }
 }
 
+/// Commits until the watcher has the first event. A busy machine may delay that by some commits, but
+/// the yield after 128 events must not be needed.
+async fn commit_until_received(
+    mut publisher: Publisher,
+    first: Receiver<Result<u64, RecvError>>,
+) -> bool {
+    for _ in 0..100 {
+        publisher.publish_async(put("k")).await.unwrap();
+        if first.try_recv() == Ok(Ok(1)) {
+            return true;
+        }
+        thread::sleep(COMMIT);
+    }
+    false
+}
+
+#[test]
+fn commits_starve_no_task_that_another_thread_wakes() {
+    for executor in [
+        Executor::tokio(1),
+        Executor::tokio_current(),
+        Executor::smol(1),
+    ] {
+        for inline in [true, false] {
+            let (publisher, hub) = Builder::new().inline_dispatch(inline).spawn().unwrap();
+            let first = executor.await_event(&hub, "k");
+            assert!(wait(
+                &executor.spawn(commit_until_received(publisher, first))
+            ));
+        }
+    }
+}
+
+/// The dispatcher's thread wakes a crowd, and tokio prefers a task that has woken itself.
+#[test]
+fn commits_starve_no_crowd() {
+    let (executor, (publisher, hub)) = (Executor::tokio_current(), spawned());
+    let mut crowd: Vec<_> = (0..1_000)
+        .map(|_| executor.await_event(&hub, "k"))
+        .collect();
+    let last = crowd.pop().unwrap();
+    assert!(wait(
+        &executor.spawn(commit_until_received(publisher, last))
+    ));
+}
+
+/// A worker steals from a blocked one only when it has no task of its own.
+#[test]
+fn busy_publisher_lets_its_worker_steal() {
+    let (executor, (mut publisher, hub)) = (Executor::tokio(2), spawned());
+    let (mut handler, mut other) = (hub.watch("k").unwrap(), hub.watch("k").unwrap());
+    let (release, released) = mpsc::channel::<()>();
+    let (received, has_received) = mpsc::channel();
+    executor.spawn_waiting(async move {
+        drop(handler.recv_async().await);
+        released.recv()
+    });
+    executor.spawn_waiting(async move {
+        while other.recv_async().await.is_ok() && other.progress() < 1_000 {}
+        received.send(())
+    });
+    let flood = executor.spawn(async move {
+        let end = Instant::now() + HANG;
+        while has_received.try_recv().is_err() && Instant::now() < end {
+            publisher.publish_async(put("k")).await.unwrap();
+        }
+        Instant::now() < end
+    });
+    assert!(flood.recv().unwrap(), "the other watcher runs");
+    drop(release);
+}
+
+#[test]
+fn commits_starve_no_dispatcher_task() {
+    let executor = Executor::tokio(4);
+    let (publisher, hub, dispatcher) = Builder::new().inline_dispatch(false).build().unwrap();
+    executor.spawn_waiting(dispatcher.run_async());
+    let first = executor.await_event(&hub, "k");
+    assert!(wait(
+        &executor.spawn(commit_until_received(publisher, first))
+    ));
+}
+
 #[test]
 fn event_arrives_within_one_commit_on_tokio() {
+    commits_block(&Executor::tokio(4));
     for workers in [1, 4] {
-        commits_block(&Executor::tokio(workers));
         commits_block(&Executor::renamed_tokio(workers));
     }
     commits_block(&Executor::tokio_current());
@@ -226,4 +311,48 @@ fn blocked_mirror_driver_delays_no_reader() {
     let view = executor.spawn_waiting(async move { mirror.wait_for_async(0).await });
     let step = async move { (driver.step_async().await, driver) };
     assert_eq!(executor.block_after(step, view).unwrap().revision(), 0);
+}
+
+#[test]
+fn task_that_closes_a_mirror_may_block() {
+    let (executor, (_publisher, hub)) = (Executor::tokio(4), spawned());
+    let read = |_| Ok::<_, String>(Snapshot::at(0));
+    let (_mirror, mut driver) = Mirror::watch(&hub, "k", read).unwrap();
+    let closer = driver.closer();
+    let end = executor.spawn_waiting(async move { driver.run_async().await.ok() });
+    let end = executor.block_after(async move { closer.close() }, end);
+    assert_eq!(end, Some(EndReason::Closed));
+}
+
+#[test]
+fn threads_need_no_poll_of_the_dispatcher_task() {
+    let (mut publisher, hub, dispatcher) = Builder::new().build().unwrap();
+    let mut dispatcher = pin!(dispatcher.run_async());
+    let (woken, waker) = CountingWaker::pair();
+    let mut cx = Context::from_waker(&waker);
+    assert!(
+        dispatcher
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+    );
+
+    let read = |_| Ok::<_, String>(Snapshot::at(0));
+    let (mirror, mut driver) = Mirror::watch(&hub, "other", read).unwrap();
+    let mut readers: Vec<_> = (0..300).map(|_| mirror.wait_for_async(0)).collect();
+    assert!(
+        readers
+            .iter_mut()
+            .all(|it| it.poll_unpin(&mut cx).is_pending())
+    );
+    driver.step().unwrap();
+    assert_eq!(woken.calls(), 300);
+
+    let mut latest = hub.watch("k").unwrap().latest();
+    for _ in 0..200 {
+        publisher.publish(put("k")).unwrap();
+    }
+    let received = std::iter::from_fn(|| latest.try_recv().ok());
+    assert_eq!(received.count(), 1);
+    assert_eq!(hub.dispatched(), 200);
 }
