@@ -35,7 +35,6 @@ pub(crate) mod stragglers;
 pub(crate) mod tuning;
 pub(crate) mod waiters;
 pub(crate) mod waking;
-pub(crate) mod woken_tasks;
 
 use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;

@@ -351,12 +351,6 @@ impl Registry {
         &self.registrations[watcher].queue
     }
 
-    /// Whether the watcher in this slot, if there still is one, [is starved](Queue::is_starved).
-    pub(crate) fn is_starved(&self, watcher: Slot) -> bool {
-        let registration = self.registrations.get(watcher);
-        registration.is_some_and(|it| it.queue.is_starved())
-    }
-
     /// One above the largest slot in use.
     pub(crate) fn slots(&self) -> usize {
         self.registrations.len()

@@ -31,7 +31,7 @@
 //!
 //! A publish often dispatches its own events and wakes up to two threads and 256 tasks, because that is
 //! faster than waking the dispatcher's thread. **Wakers therefore run inside `publish`, and must return
-//! promptly.** On a worker that tokio has started, a publish leaves tasks to the dispatcher's thread: tokio
+//! promptly.** On a thread that tokio has started, a publish leaves tasks to the dispatcher's thread: tokio
 //! would not run them until the publishing task yields. A receive does the same on every thread.
 //!
 //! Dispatching can take a while if many watchers match. To keep it off the commit path, set

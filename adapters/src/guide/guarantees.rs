@@ -15,13 +15,16 @@
 //!
 //! # A task blocks, or a thread gets no CPU time
 //!
-//! A handler or a commit that blocks its thread delays no watcher on another thread. Isolation has three limits:
+//! A handler or a commit that blocks its thread delays no watcher that has another thread to run on. Isolation
+//! has these limits:
 //!
 //! | case | effect | remedy |
 //! | --- | --- | --- |
+//! | handlers or commits block every thread of an executor | its tasks take turns, a publishing task included. tokio may then run a task that another thread has woken only after 61 turns | a thread of its own for the store, and `spawn_blocking` for handlers |
 //! | a watcher's thread is descheduled while it holds a lock of the engine, as at a low priority on a busy machine | other watchers wait until it runs again, and so may the publisher | equal priorities. With [`inline_dispatch(false)`](crate::Builder::inline_dispatch), watchers hold locks only for moments |
+//! | a waker blocks | it stops the thread that calls it: the publisher's or the dispatcher's | wakers of executors never block |
 //! | the dispatcher is [a task](crate::Dispatcher::run_async), or never runs | a task that blocks can hold back the dispatcher, or a task that it has woken | [`spawn`](crate::Builder::spawn) |
-//! | tokio's workers have a custom `thread_name`, and a task blocks after it publishes, closes a watcher or uses a mirror | one task that the call woke waits until the caller yields. An async publish yields before the next one | a name that starts with `tokio-` |
+//! | tokio's workers have a custom `thread_name`, and a task blocks after it publishes, closes a watcher or uses a mirror | one task that the call woke waits until the caller yields | a name that starts with `tokio-` |
 //!
 //! # The store crashes between a commit and its publish
 //!

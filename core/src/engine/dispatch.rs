@@ -20,7 +20,6 @@ use crate::log::records::Records;
 use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
 use crate::options::Overflow;
 use crate::sync::trace::emit;
-use crate::sync::wait::Waiter;
 
 /// The outcome of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,9 +111,6 @@ impl Engine {
             runs += usize::from(enqueued.queued > 0);
             awaited += usize::from(enqueued.awaited);
             is_urgent |= queue.overflow == Overflow::Cancel;
-            if let Some(Waiter::Task(_)) = enqueued.waiter {
-                state.woken_tasks.add(watcher);
-            }
             deferred.wakes.push(enqueued.waiter);
             if let Some(revision) = enqueued.overflowed {
                 if queue.overflow == Overflow::Cancel {

@@ -7,10 +7,19 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::engine::tuning::{AWAITED_SHARE, FLOOD};
+use crate::sync::wait::Wakes;
 use crate::sync::{self, OwnLines};
 
 /// Added to a [mark](sync::thread_mark) during a flood.
 const IN_FLOOD: usize = 1;
+
+/// Who has ever woken a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TaskWaker {
+    Nobody,
+    Publisher,
+    Dispatcher,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
@@ -18,8 +27,8 @@ pub(crate) struct Hints {
     left_by: OwnLines<AtomicUsize>,
     /// Rises with each run, up to [`FLOOD`], and falls with each awaited one.
     unawaited: OwnLines<AtomicUsize>,
-    /// 1 while the dispatcher calls wakers.
-    dispatcher_wakes: OwnLines<AtomicUsize>,
+    /// The highest [`TaskWaker`] so far.
+    task_waker: OwnLines<AtomicUsize>,
 }
 
 impl Hints {
@@ -48,12 +57,16 @@ impl Hints {
         self.left_by.load(Relaxed) & IN_FLOOD != 0
     }
 
-    pub(crate) fn set_dispatcher_waking(&self, is_waking: bool) {
-        update(&self.dispatcher_wakes, |_| usize::from(is_waking));
+    /// Called before `waker` wakes these waiters, or hands them over.
+    pub(crate) fn note_wakes(&self, wakes: &Wakes, waker: TaskWaker) {
+        if self.task_waker() < waker && wakes.tasks() > 0 {
+            self.task_waker.fetch_max(waker as usize, Relaxed);
+        }
     }
 
-    pub(crate) fn is_dispatcher_waking(&self) -> bool {
-        self.dispatcher_wakes.load(Relaxed) != 0
+    pub(crate) fn task_waker(&self) -> TaskWaker {
+        use TaskWaker::{Dispatcher, Nobody, Publisher};
+        [Nobody, Publisher, Dispatcher][self.task_waker.load(Relaxed)]
     }
 
     /// Counts the runs of a segment, and how many of them went to a watcher that had run out of events.

@@ -8,6 +8,7 @@ use std::time::Instant;
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
+use crate::engine::hints::TaskWaker;
 use crate::engine::parker::Mode;
 use crate::engine::spinners::SpinCredit;
 use crate::engine::tuning::POLL_INTERVAL;
@@ -100,9 +101,9 @@ impl Engine {
         deferred.wakes.append(&mut self.handed_over.lock());
         let outcome = self.locked_step(deferred);
         let has_woken = !deferred.wakes.is_empty();
-        self.hints.set_dispatcher_waking(has_woken);
+        self.hints
+            .note_wakes(&deferred.wakes, TaskWaker::Dispatcher);
         deferred.run(&self.ingress);
-        self.hints.set_dispatcher_waking(false);
         if let Some(reason) = closing {
             self.finish(reason);
         }

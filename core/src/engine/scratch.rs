@@ -4,12 +4,11 @@ use std::ops::Range;
 
 use crate::engine::message_batch::MessageBatch;
 use crate::engine::stragglers::{BEHIND, Stragglers};
-use crate::engine::woken_tasks::WokenTasks;
 use crate::log::segment::Picking;
 use crate::registry::LookupBuffers;
 use crate::registry::slab::Slot;
 
-/// Guarded by the dispatch lock. All but the first six fields are scratch, which carries nothing from one
+/// Guarded by the dispatch lock. All but the first five is scratch, which carries nothing from one
 /// step to the next.
 #[derive(Debug)]
 pub(crate) struct DispatchState {
@@ -23,7 +22,6 @@ pub(crate) struct DispatchState {
     /// Whether a step has begun but not ended. A thread that finds this has the lock after a panic.
     pub(crate) unfinished: bool,
     pub(crate) stragglers: Stragglers,
-    pub(crate) woken_tasks: WokenTasks,
     /// By slot: 1 + the index in `matched` of the watcher, or 0. The mark [`BEHIND`] lasts.
     pub(crate) slot_marks: Vec<u32>,
     pub(crate) lookup: LookupBuffers,
@@ -44,7 +42,6 @@ impl DispatchState {
             more_waits: false,
             unfinished: false,
             stragglers: Stragglers::default(),
-            woken_tasks: WokenTasks::default(),
             slot_marks: Vec::new(),
             lookup: LookupBuffers::default(),
             spans: Vec::new(),
@@ -58,7 +55,6 @@ impl DispatchState {
         let most = 4 * slots.max(MIN_SLOTS);
         self.slot_marks.shrink_to(most);
         self.matched.shrink_to(most);
-        self.woken_tasks.limit(slots.max(MIN_SLOTS));
     }
 
     /// Records that a watcher matches the records of the span `nth`.

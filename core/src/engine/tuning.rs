@@ -38,7 +38,8 @@ pub(crate) const FEW_THREADS: usize = 2;
 /// The most waiters that a caller wakes by itself. Waking a task mostly pushes it to a queue.
 pub(crate) const FEW_WAITERS: usize = if IN_CHECKER { 2 } else { 256 };
 
-/// How often a thread checks for a task that it may hold back by blocking.
+/// How long a thread may hold back a task: a publishing task then yields, and a blocked thread does the
+/// work of the dispatcher's task.
 pub(crate) const STALL: Duration = Duration::from_millis(1);
 
 /// The longest wait for a claimed revision to be published, which normally takes nanoseconds. A publisher

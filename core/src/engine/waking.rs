@@ -8,6 +8,7 @@ use std::task::Waker;
 use std::thread;
 
 use crate::engine::Engine;
+use crate::engine::hints::TaskWaker;
 use crate::engine::parker::Mode;
 use crate::engine::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS};
 use crate::sync;
@@ -19,15 +20,6 @@ fn is_tokio_thread() -> bool {
         static IS_TOKIO: bool = thread::current().name().is_some_and(|it| it.starts_with("tokio-"));
     }
     IS_TOKIO.with(|is_tokio| *is_tokio)
-}
-
-/// How a task lets others run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Yield {
-    /// It wakes itself, which is cheap. tokio then prefers it to the tasks in other queues.
-    Requeue,
-    /// The dispatcher's thread wakes it. Meanwhile its executor finds every other task that can run.
-    Sleep,
 }
 
 impl Engine {
@@ -46,6 +38,7 @@ impl Engine {
 
     /// Like [`wake`](Self::wake), for the publisher. It also hands over what would take too much of its time.
     pub(crate) fn wake_a_few(&self, wakes: &mut Wakes) {
+        self.hints.note_wakes(wakes, TaskWaker::Publisher);
         if wakes.len() > FEW_THREADS && self.parker.mode() != Mode::Absent {
             let are_few = wakes.len() <= FEW_WAITERS && wakes.len() - wakes.tasks() <= FEW_THREADS;
             if are_few && !self.holds_back_tasks() {
@@ -63,30 +56,24 @@ impl Engine {
         self.wake(&mut wakes);
     }
 
-    /// Whether a task that was woken for an event has not run yet: a watcher's, or the dispatcher's. The caller
-    /// yields if so. `None` while another thread dispatches.
-    pub(crate) fn has_starved_task(&self) -> Option<bool> {
-        let is_due = self.parker.mode() == Mode::Task && !self.parker.is_parked();
-        if is_due || self.hints.is_dispatcher_waking() {
-            return Some(true);
-        }
-        let mut state = self.dispatch.try_lock()?;
-        let registry = self.registry.read();
-        Some(state.woken_tasks.any_starved(|it| registry.is_starved(it)))
+    /// Whether there are tasks that a publishing task could starve.
+    pub(crate) fn wakes_tasks(&self) -> bool {
+        self.hints.task_waker() != TaskWaker::Nobody || self.parker.mode() == Mode::Task
     }
 
-    /// Wakes a task that is about to return `Pending` only to let others run.
-    pub(crate) fn yield_task(&self, task: &Waker, how: Yield) {
-        // A waker may block the dispatcher, and must not block this task too.
-        let is_free = || self.parker.mode() == Mode::Thread && !self.hints.is_dispatcher_waking();
-        if how == Yield::Sleep && is_free() {
-            let mut wakes = Wakes::default();
-            wakes.push(Some(Waiter::Task(task.clone())));
+    /// Wakes a task that yields, in the way in which the other tasks are woken.
+    ///
+    /// tokio prefers a task that has woken itself to those that another thread has woken, and its worker then
+    /// steals from no blocked one. Without inline dispatch, no publish may wait for the dispatcher's wakers.
+    pub(crate) fn wake_behind_others(&self, task: &Waker) {
+        let mut wakes = Wakes::default();
+        wakes.push(Some(Waiter::Task(task.clone())));
+        let is_remote =
+            self.hints.task_waker() == TaskWaker::Dispatcher && self.parker.mode() == Mode::Thread;
+        if is_remote && self.may_dispatch() {
             self.hand_over(&mut wakes);
-            wakes.wake_all();
-        } else {
-            task.wake_by_ref();
         }
+        wakes.wake_all();
     }
 
     /// Leaves these wakes to the dispatcher. They stay with the caller if the engine has ended.

@@ -1,7 +1,7 @@
 //! Publishing in tasks, on any executor.
 
 use std::future::poll_fn;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 use std::thread;
 use std::time::Instant;
 
@@ -17,9 +17,9 @@ use crate::sync::unwind::catch_panic;
 ///
 /// These methods suspend the task instead of blocking the thread. They need no runtime.
 ///
-/// They also yield to other tasks before they publish: after every 128 events, and once per millisecond if a
-/// watcher's task was woken and has not run. Even if commits block its thread, that task gets its event within
-/// one commit or a millisecond. The publisher keeps half of its time, so watchers that need more fall behind.
+/// They also yield before they publish: after every 128 events, and once per millisecond if the engine wakes
+/// other tasks. Those tasks thus run between commits that block the thread. After a yield that took longer than a
+/// millisecond, the publisher runs for as long, or for 128 events.
 /// [`poll_reserve`](Self::poll_reserve) never yields.
 ///
 /// A publish takes effect in the final poll of its future. Dropping the future earlier publishes
@@ -53,17 +53,18 @@ impl Publisher {
     /// Yields if that is due, and waits for room. If there will be none, a publish says why, and returns its
     /// changes.
     async fn room(&mut self) -> Result<(), EndReason> {
-        poll_fn(|cx| {
-            let engine = self.sender.engine();
-            let events = engine.counters.published_events.get();
-            let has_starved = || engine.has_starved_task();
-            if let Some(how) = self.turn.next(Instant::now(), events, has_starved) {
-                engine.yield_task(cx.waker(), how);
-                return Poll::Pending;
-            }
-            self.poll_reserve(cx)
-        })
-        .await
+        let engine = self.sender.engine();
+        if engine.wakes_tasks()
+            && let now = Instant::now()
+            && self.turn.pauses(now)
+        {
+            yield_once(|task| engine.wake_behind_others(task)).await;
+            self.turn.resume(now, Instant::now());
+        }
+        if self.turn.is_over(engine.counters.published_events.get()) {
+            yield_once(Waker::wake_by_ref).await;
+        }
+        poll_fn(|cx| self.poll_reserve(cx)).await
     }
 
     /// The async version of [`publish`](Self::publish).
@@ -236,6 +237,19 @@ impl Publisher {
             }
         }
     }
+}
+
+/// Returns `Pending` once. `wake` must wake the task.
+async fn yield_once(wake: impl FnOnce(&Waker)) {
+    let mut wake = Some(wake);
+    poll_fn(|cx| match wake.take() {
+        Some(wake) => {
+            wake(cx.waker());
+            Poll::Pending
+        }
+        None => Poll::Ready(()),
+    })
+    .await;
 }
 
 /// Entries whose publish waits for room. If it is dropped before, the publisher notes their revisions.

@@ -1,10 +1,8 @@
 //! The share of a thread that a publishing task takes before it yields.
 
-use std::mem;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::engine::tuning::STALL;
-use crate::engine::waking::Yield;
 
 /// Half of what a watcher receives in one turn, so that a watcher on the same thread keeps up.
 const EVENTS_PER_TURN: u64 = 128;
@@ -16,57 +14,39 @@ pub(super) struct Turn {
     events_before: u64,
     /// Counted too, because a call may publish no event.
     calls: u64,
-    /// When the task next checks for starved watchers.
-    next_check: Option<Instant>,
-    /// Whether a turn has ended since the last check, so that the task may never have slept.
-    is_busy: bool,
-    /// When the task began to yield to starved watchers, and how often it has.
-    pause: Option<(Instant, u32)>,
+    /// When the last pause ended.
+    resumed: Option<Instant>,
+    /// How long it took, until the turn is over.
+    paused_for: Duration,
 }
 
 impl Turn {
-    /// Counts a call, given the number of events published so far. Returns how the task must yield first.
-    ///
-    /// `has_starved` tells whether a woken task has not run yet, or returns `None` if it cannot tell now.
-    pub(super) fn next(
-        &mut self,
-        now: Instant,
-        events: u64,
-        has_starved: impl FnOnce() -> Option<bool>,
-    ) -> Option<Yield> {
-        if now >= *self.next_check.get_or_insert(now + STALL)
-            && let Some(how) = self.pause(now, has_starved)
-        {
-            return Some(how);
-        }
-        if self.calls.max(events - self.events_before) < EVENTS_PER_TURN {
+    /// Counts a call, given the number of events published so far. Returns whether the task must yield
+    /// first.
+    pub(super) fn is_over(&mut self, events: u64) -> bool {
+        let is_over = self.calls.max(events - self.events_before) >= EVENTS_PER_TURN;
+        if is_over {
+            (self.events_before, self.calls, self.paused_for) = (events, 0, Duration::ZERO);
+        } else {
             self.calls += 1;
-            return None;
         }
-        (self.events_before, self.calls, self.is_busy) = (events, 0, true);
-        Some(Yield::Requeue)
+        is_over
     }
 
-    /// Begins, continues or ends a pause. A busy task always pauses, because a watcher that catches up has
-    /// no event in its queue to show that it starves.
-    ///
-    /// A watcher may only look starved, and one yield may take long, so the task keeps half of its time.
-    fn pause(&mut self, now: Instant, has_starved: impl FnOnce() -> Option<bool>) -> Option<Yield> {
-        let (since, yields) = self.pause.take().unwrap_or((now, 0));
-        // Asked after the last yield too, so that the tasks that have run are crossed off.
-        let is_needed = mem::take(&mut self.is_busy) || has_starved()?;
-        if !is_needed || now >= since + STALL {
-            self.next_check = Some(now + STALL.max(now - since));
-            return None;
+    /// Whether the task must pause, because it may have blocked its thread since the last time. Other tasks may
+    /// take long, so it first runs for as long as it last paused.
+    pub(super) fn pauses(&mut self, now: Instant) -> bool {
+        let turn = STALL.max(self.paused_for);
+        let is_due = self.resumed.is_none_or(|resumed| now >= resumed + turn);
+        if is_due {
+            // The pause may be cancelled.
+            self.resume(now, now);
         }
-        let yields = yields + 1;
-        self.pause = Some((since, yields));
-        // A sleep can end before the executor has noticed it, so there is more than one.
-        Some(if yields.is_power_of_two() {
-            Yield::Sleep
-        } else {
-            Yield::Requeue
-        })
+        is_due
+    }
+
+    pub(super) fn resume(&mut self, paused: Instant, now: Instant) {
+        (self.resumed, self.paused_for) = (Some(now), now - paused);
     }
 }
 
@@ -75,40 +55,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_for_half_of_its_time() {
+    fn long_pause_earns_one_long_turn() {
         let (mut turn, start) = (Turn::default(), Instant::now());
-        let times = (0..100).map(|nth| start + STALL / 10 * nth);
-        let yields = times.filter_map(|now| turn.next(now, 0, || Some(true)));
-        assert_eq!(yields.count(), 50);
-    }
-
-    #[test]
-    fn long_yield_earns_a_long_turn() {
-        let (mut turn, start) = (Turn::default(), Instant::now());
-        let yields =
-            [0, 1, 101, 200, 201].map(|at| turn.next(start + STALL * at, 0, || Some(true)));
+        let at = |millis| start + STALL * millis;
         assert_eq!(
-            yields,
-            [None, Some(Yield::Sleep), None, None, Some(Yield::Sleep)]
+            [0, 0, 1, 1].map(|it| turn.pauses(at(it))),
+            [true, false, true, false]
         );
-    }
-
-    #[test]
-    fn checks_again_only_if_it_could_not_tell() {
-        let (mut turn, start) = (Turn::default(), Instant::now());
-        assert_eq!(turn.next(start, 0, || Some(true)), None);
-        let answers = [None, Some(true), Some(false), Some(true)];
-        let yields = answers.map(|starved| turn.next(start + STALL, 0, || starved));
-        assert_eq!(yields, [None, Some(Yield::Sleep), None, None]);
-    }
-
-    #[test]
-    fn busy_task_sleeps_once_per_check() {
-        let (mut turn, start) = (Turn::default(), Instant::now());
-        let yields = [0, 0, 1, 1, 2].map(|at| turn.next(start + STALL * at, 500, || Some(false)));
-        assert_eq!(
-            yields,
-            [Some(Yield::Requeue), None, Some(Yield::Sleep), None, None]
-        );
+        turn.resume(at(1), at(101));
+        assert_eq!([200, 201].map(|it| turn.pauses(at(it))), [false, true]);
+        turn.resume(at(201), at(301));
+        assert!(turn.is_over(EVENTS_PER_TURN) && turn.pauses(at(302)));
     }
 }

@@ -358,12 +358,6 @@ impl Queue {
         self.state.lock().is_idle()
     }
 
-    /// Whether events have come for a watcher that waited, and it has not taken them yet.
-    pub(crate) fn is_starved(&self) -> bool {
-        let state = self.state.lock();
-        state.awaited && !state.runs.is_empty()
-    }
-
     /// Registers a waiter if the queue is idle. Returns whether it was registered.
     pub(crate) fn wait(&self, waiter: Waiter) -> bool {
         let mut state = self.state.lock();

@@ -157,27 +157,37 @@ fn blocked_handler_delays_no_dispatcher_task() {
 }
 
 /// The second commit ends only when the watcher has the event of the first one.
-fn commits_block(executor: &Executor) {
-    for (mut publisher, hub) in [spawned(), executor.engine()] {
-        let first = executor.await_event(&hub, "k");
-        let apply = async move {
-            publisher.publish_async(put("k")).await.unwrap();
-            thread::sleep(COMMIT);
-            publisher.publish_async(put("k")).await.unwrap();
-            publisher
-        };
-        assert_eq!(executor.block_after(apply, first), Ok(1));
-    }
+fn second_commit_blocks(executor: &Executor, (mut publisher, hub): (Publisher, Hub)) {
+    let first = executor.await_event(&hub, "k");
+    let apply = async move {
+        publisher.publish_async(put("k")).await.unwrap();
+        thread::sleep(COMMIT);
+        publisher.publish_async(put("k")).await.unwrap();
+        publisher
+    };
+    assert_eq!(executor.block_after(apply, first), Ok(1));
 }
 
-/// Commits until the watcher has the first event. A busy machine may delay that by some commits, but
-/// the yield after 128 events must not be needed.
+fn commits_block(executor: &Executor) {
+    let (publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+    second_commit_blocks(executor, (publisher, hub));
+    second_commit_blocks(executor, executor.engine());
+    let (publisher, hub) = spawned();
+    let first = executor.await_event(&hub, "k");
+    assert!(wait(
+        &executor.spawn(commit_until_received(publisher, first))
+    ));
+}
+
+/// Commits until the watcher has the first event. The dispatcher's thread may delay that by some commits,
+/// but the yield after 128 events must not be needed.
 async fn commit_until_received(
     mut publisher: Publisher,
     first: Receiver<Result<u64, RecvError>>,
 ) -> bool {
     for _ in 0..100 {
         publisher.publish_async(put("k")).await.unwrap();
+        publisher.flush(HANG).unwrap();
         if first.try_recv() == Ok(Ok(1)) {
             return true;
         }
@@ -247,10 +257,7 @@ fn commits_starve_no_dispatcher_task() {
     let executor = Executor::tokio(4);
     let (publisher, hub, dispatcher) = Builder::new().inline_dispatch(false).build().unwrap();
     executor.spawn_waiting(dispatcher.run_async());
-    let first = executor.await_event(&hub, "k");
-    assert!(wait(
-        &executor.spawn(commit_until_received(publisher, first))
-    ));
+    second_commit_blocks(&executor, (publisher, hub));
 }
 
 #[test]
@@ -270,10 +277,40 @@ fn event_arrives_within_one_commit_on_smol() {
 }
 
 #[test]
+fn commits_starve_no_handler_that_awaits() {
+    let (executor, (publisher, hub)) = (Executor::tokio_current(), spawned());
+    let (mut watcher, reached) = (hub.watch("k").unwrap(), hub.wait_for_async(5));
+    let handled = executor.spawn_waiting(async move {
+        let first = watcher.recv_async().await?.revision();
+        ::tokio::task::yield_now().await;
+        reached.await.unwrap();
+        Ok(first)
+    });
+    assert!(wait(
+        &executor.spawn(commit_until_received(publisher, handled))
+    ));
+}
+
+#[test]
+fn publisher_pauses_only_for_other_tasks() {
+    let (mut publisher, hub) = spawned();
+    let _watcher = hub.watch("k").unwrap();
+    for _ in 0..3 {
+        assert!(publisher.publish_async(put("k")).now_or_never().is_some());
+        thread::sleep(COMMIT);
+    }
+}
+
+#[test]
 fn publishing_task_that_never_yields_delays_nobody() {
     let (executor, (mut publisher, hub)) = (Executor::tokio(4), spawned());
     let event = executor.await_event(&hub, "k");
     let publish = async move { (publisher.publish(put("k")), publisher) };
+    assert_eq!(executor.block_after(publish, event), Ok(1));
+
+    let (mut publisher, hub) = spawned();
+    let event = executor.await_event(&hub, "k");
+    let publish = async move { (publisher.publish_async(put("k")).await, publisher) };
     assert_eq!(executor.block_after(publish, event), Ok(1));
 }
 
