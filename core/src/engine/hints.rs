@@ -13,22 +13,14 @@ use crate::sync::{self, OwnLines};
 /// Added to a [mark](sync::thread_mark) during a flood.
 const IN_FLOOD: usize = 1;
 
-/// Who has ever woken a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TaskWaker {
-    Nobody,
-    Publisher,
-    Dispatcher,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
     /// The mark of the thread that has left events to others, or 0.
     left_by: OwnLines<AtomicUsize>,
     /// Rises with each run, up to [`FLOOD`], and falls with each awaited one.
     unawaited: OwnLines<AtomicUsize>,
-    /// The highest [`TaskWaker`] so far.
-    task_waker: OwnLines<AtomicUsize>,
+    /// 1 once the dispatcher has woken a task.
+    dispatcher_wakes_tasks: OwnLines<AtomicUsize>,
 }
 
 impl Hints {
@@ -57,16 +49,15 @@ impl Hints {
         self.left_by.load(Relaxed) & IN_FLOOD != 0
     }
 
-    /// Called before `waker` wakes these waiters, or hands them over.
-    pub(crate) fn note_wakes(&self, wakes: &Wakes, waker: TaskWaker) {
-        if self.task_waker() < waker && wakes.tasks() > 0 {
-            self.task_waker.fetch_max(waker as usize, Relaxed);
+    /// Called by the dispatcher before it wakes these waiters.
+    pub(crate) fn note_wakes(&self, wakes: &Wakes) {
+        if !self.dispatcher_wakes_tasks() && wakes.tasks() > 0 {
+            self.dispatcher_wakes_tasks.store(1, Relaxed);
         }
     }
 
-    pub(crate) fn task_waker(&self) -> TaskWaker {
-        use TaskWaker::{Dispatcher, Nobody, Publisher};
-        [Nobody, Publisher, Dispatcher][self.task_waker.load(Relaxed)]
+    pub(crate) fn dispatcher_wakes_tasks(&self) -> bool {
+        self.dispatcher_wakes_tasks.load(Relaxed) != 0
     }
 
     /// Counts the runs of a segment, and how many of them went to a watcher that had run out of events.

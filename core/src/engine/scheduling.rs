@@ -8,7 +8,6 @@ use std::time::Instant;
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
-use crate::engine::hints::TaskWaker;
 use crate::engine::parker::Mode;
 use crate::engine::spinners::SpinCredit;
 use crate::engine::tuning::POLL_INTERVAL;
@@ -101,8 +100,7 @@ impl Engine {
         deferred.wakes.append(&mut self.handed_over.lock());
         let outcome = self.locked_step(deferred);
         let has_woken = !deferred.wakes.is_empty();
-        self.hints
-            .note_wakes(&deferred.wakes, TaskWaker::Dispatcher);
+        self.hints.note_wakes(&deferred.wakes);
         deferred.run(&self.ingress);
         if let Some(reason) = closing {
             self.finish(reason);
@@ -117,8 +115,7 @@ impl Engine {
     /// - what its own thread has published, because nobody publishes meanwhile;
     /// - what the publisher left, outside of a flood, while the receiver woke up.
     ///
-    /// Beside a dispatcher's task it takes only its own thread's events. Handing wakes over to that task could
-    /// queue it behind the receiver's handler.
+    /// Beside a dispatcher's task, no thread takes over its wakes, so it takes only its own thread's events.
     pub(crate) fn dispatch_for_receiver(&self, has_woken: bool) -> bool {
         let hints = &self.hints;
         let helps = || {
@@ -131,7 +128,7 @@ impl Engine {
     /// Dispatches one segment of what the publisher has left, unless another thread dispatches. Returns
     /// whether it did.
     ///
-    /// The receiver's handler runs next and may block, so the dispatcher wakes the other watchers.
+    /// The receiver's handler runs next and may block, so the dispatcher's thread wakes the other watchers.
     fn dispatch_left(&self) -> bool {
         let is_due = || self.revisions.published() > self.revisions.dispatched();
         if !(self.may_dispatch() && self.hints.is_left() && is_due()) {
@@ -139,7 +136,9 @@ impl Engine {
         }
         let mut deferred = Deferred::default();
         let outcome = self.try_step(&mut deferred);
-        self.hand_over(&mut deferred.wakes);
+        if self.parker.mode() == Mode::Thread {
+            self.hand_over(&mut deferred.wakes);
+        }
         deferred.run(&self.ingress);
         outcome.is_some_and(|outcome| outcome != StepOutcome::Idle)
     }
@@ -434,6 +433,17 @@ mod tests {
         };
         assert!(left_after_a_wake(false));
         assert!(!left_after_a_wake(true));
+    }
+
+    #[test]
+    fn receiver_leaves_no_wake_to_a_task() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let (mut receiver, cx) = (hub.watch("k").unwrap(), Context::from_waker(Waker::noop()));
+        let _other = waiting(&hub);
+        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        leave(&hub.engine, &mut publisher, "k", 1);
+        receiver.try_recv().unwrap();
+        assert!(hub.engine.handed_over.lock().is_empty());
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::task::Waker;
 use std::thread;
 
 use crate::engine::Engine;
-use crate::engine::hints::TaskWaker;
 use crate::engine::parker::Mode;
 use crate::engine::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS};
 use crate::sync;
@@ -38,7 +37,6 @@ impl Engine {
 
     /// Like [`wake`](Self::wake), for the publisher. It also hands over what would take too much of its time.
     pub(crate) fn wake_a_few(&self, wakes: &mut Wakes) {
-        self.hints.note_wakes(wakes, TaskWaker::Publisher);
         if wakes.len() > FEW_THREADS && self.parker.mode() != Mode::Absent {
             let are_few = wakes.len() <= FEW_WAITERS && wakes.len() - wakes.tasks() <= FEW_THREADS;
             if are_few && !self.holds_back_tasks() {
@@ -56,11 +54,6 @@ impl Engine {
         self.wake(&mut wakes);
     }
 
-    /// Whether there are tasks that a publishing task could starve.
-    pub(crate) fn wakes_tasks(&self) -> bool {
-        self.hints.task_waker() != TaskWaker::Nobody || self.parker.mode() == Mode::Task
-    }
-
     /// Wakes a task that yields, in the way in which the other tasks are woken.
     ///
     /// tokio prefers a task that has woken itself to those that another thread has woken, and its worker then
@@ -68,9 +61,8 @@ impl Engine {
     pub(crate) fn wake_behind_others(&self, task: &Waker) {
         let mut wakes = Wakes::default();
         wakes.push(Some(Waiter::Task(task.clone())));
-        let is_remote =
-            self.hints.task_waker() == TaskWaker::Dispatcher && self.parker.mode() == Mode::Thread;
-        if is_remote && self.may_dispatch() {
+        let is_remote = self.hints.dispatcher_wakes_tasks() && self.parker.mode() == Mode::Thread;
+        if is_remote && self.may_dispatch() && !self.parker.is_this_thread() {
             self.hand_over(&mut wakes);
         }
         wakes.wake_all();
@@ -111,6 +103,18 @@ mod tests {
 
     fn task() -> Waiter {
         Waiter::Task(Waker::noop().clone())
+    }
+
+    #[test]
+    fn dispatcher_hands_no_yield_to_itself() {
+        let (engine, mut wakes) = (Engine::new(Config::default()), Wakes::default());
+        wakes.push(Some(task()));
+        engine.hints.note_wakes(&wakes);
+        engine.parker.adopt();
+        engine.wake_behind_others(Waker::noop());
+        assert!(engine.handed_over.lock().is_empty());
+        thread::scope(|scope| drop(scope.spawn(|| engine.wake_behind_others(Waker::noop()))));
+        assert_eq!(engine.handed_over.lock().len(), 1);
     }
 
     #[test]

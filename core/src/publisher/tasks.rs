@@ -17,9 +17,9 @@ use crate::sync::unwind::catch_panic;
 ///
 /// These methods suspend the task instead of blocking the thread. They need no runtime.
 ///
-/// They also yield before they publish: after every 128 events, and once per millisecond if the engine wakes
-/// other tasks. Those tasks thus run between commits that block the thread. After a yield that took longer than a
-/// millisecond, the publisher runs for as long, or for 128 events.
+/// They also yield before they publish: after every 128 events, and once per millisecond. Other tasks thus run
+/// between commits that block the thread. If they keep taking longer than a millisecond, the publisher runs for
+/// as long as they do, up to 128 events.
 /// [`poll_reserve`](Self::poll_reserve) never yields.
 ///
 /// A publish takes effect in the final poll of its future. Dropping the future earlier publishes
@@ -54,10 +54,8 @@ impl Publisher {
     /// changes.
     async fn room(&mut self) -> Result<(), EndReason> {
         let engine = self.sender.engine();
-        if engine.wakes_tasks()
-            && let now = Instant::now()
-            && self.turn.pauses(now)
-        {
+        let now = Instant::now();
+        if self.turn.must_pause(now) && is_in_a_task().await {
             yield_once(|task| engine.wake_behind_others(task)).await;
             self.turn.resume(now, Instant::now());
         }
@@ -237,6 +235,11 @@ impl Publisher {
             }
         }
     }
+}
+
+/// False for a poll with a waker that does nothing, as in `now_or_never`: no executor would run other tasks.
+async fn is_in_a_task() -> bool {
+    poll_fn(|cx| Poll::Ready(!cx.waker().data().is_null())).await
 }
 
 /// Returns `Pending` once. `wake` must wake the task.

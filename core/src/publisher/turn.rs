@@ -14,10 +14,10 @@ pub(super) struct Turn {
     events_before: u64,
     /// Counted too, because a call may publish no event.
     calls: u64,
-    /// When the last pause ended.
+    /// When the last pause ended. After a cancelled one, the next call sets it.
     resumed: Option<Instant>,
-    /// How long it took, until the turn is over.
-    paused_for: Duration,
+    /// How long the last two pauses of this turn took.
+    pauses: [Duration; 2],
 }
 
 impl Turn {
@@ -26,27 +26,23 @@ impl Turn {
     pub(super) fn is_over(&mut self, events: u64) -> bool {
         let is_over = self.calls.max(events - self.events_before) >= EVENTS_PER_TURN;
         if is_over {
-            (self.events_before, self.calls, self.paused_for) = (events, 0, Duration::ZERO);
+            (self.events_before, self.calls, self.pauses) = (events, 0, Default::default());
         } else {
             self.calls += 1;
         }
         is_over
     }
 
-    /// Whether the task must pause, because it may have blocked its thread since the last time. Other tasks may
-    /// take long, so it first runs for as long as it last paused.
-    pub(super) fn pauses(&mut self, now: Instant) -> bool {
-        let turn = STALL.max(self.paused_for);
-        let is_due = self.resumed.is_none_or(|resumed| now >= resumed + turn);
-        if is_due {
-            // The pause may be cancelled.
-            self.resume(now, now);
-        }
-        is_due
+    /// Whether the task must pause, because it may have blocked its thread since the last time. If other tasks
+    /// keep taking long, it first runs for as long as they do.
+    pub(super) fn must_pause(&mut self, now: Instant) -> bool {
+        let earned = self.pauses[0].min(self.pauses[1]);
+        let due = *self.resumed.get_or_insert(now) + STALL.max(earned);
+        self.resumed.take_if(|_| now >= due).is_some()
     }
 
     pub(super) fn resume(&mut self, paused: Instant, now: Instant) {
-        (self.resumed, self.paused_for) = (Some(now), now - paused);
+        (self.resumed, self.pauses) = (Some(now), [self.pauses[1], now - paused]);
     }
 }
 
@@ -55,16 +51,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_pause_earns_one_long_turn() {
+    fn only_repeated_long_pauses_earn_a_long_turn() {
         let (mut turn, start) = (Turn::default(), Instant::now());
         let at = |millis| start + STALL * millis;
-        assert_eq!(
-            [0, 0, 1, 1].map(|it| turn.pauses(at(it))),
-            [true, false, true, false]
-        );
+        assert_eq!([0, 1].map(|it| turn.must_pause(at(it))), [false, true]);
         turn.resume(at(1), at(101));
-        assert_eq!([200, 201].map(|it| turn.pauses(at(it))), [false, true]);
-        turn.resume(at(201), at(301));
-        assert!(turn.is_over(EVENTS_PER_TURN) && turn.pauses(at(302)));
+        assert!(turn.must_pause(at(102)));
+        turn.resume(at(102), at(202));
+        assert_eq!([301, 302].map(|it| turn.must_pause(at(it))), [false, true]);
+        turn.resume(at(302), at(402));
+        assert!(turn.is_over(EVENTS_PER_TURN) && turn.must_pause(at(403)));
+    }
+
+    #[test]
+    fn cancelled_pause_is_not_repeated() {
+        let (mut turn, start) = (Turn::default(), Instant::now());
+        let pauses = [0, 2, 4, 6].map(|it| turn.must_pause(start + STALL * it));
+        assert_eq!(pauses, [false, true, false, true]);
     }
 }

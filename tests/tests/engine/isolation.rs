@@ -292,9 +292,21 @@ fn commits_starve_no_handler_that_awaits() {
 }
 
 #[test]
-fn publisher_pauses_only_for_other_tasks() {
-    let (mut publisher, hub) = spawned();
-    let _watcher = hub.watch("k").unwrap();
+fn commits_starve_no_task_that_never_ran() {
+    let (executor, (publisher, hub)) = (Executor::tokio(2), spawned());
+    let mut watcher = hub.watch("k").unwrap();
+    let apply = executor.spawn(async move {
+        let (received, first) = mpsc::channel();
+        let receive = async move { Ok(watcher.recv_async().await?.revision()) };
+        ::tokio::spawn(receive.map(move |revision| received.send(revision)));
+        commit_until_received(publisher, first).await
+    });
+    assert!(wait(&apply));
+}
+
+#[test]
+fn publish_that_is_polled_once_never_pauses() {
+    let (mut publisher, _hub) = spawned();
     for _ in 0..3 {
         assert!(publisher.publish_async(put("k")).now_or_never().is_some());
         thread::sleep(COMMIT);
