@@ -19,8 +19,7 @@ use crate::sync::unwind::catch_panic;
 ///
 /// They also yield before they publish: after every 128 events, and once per millisecond. Other tasks thus run
 /// between commits that block the thread. If they keep taking longer than a millisecond, the publisher runs for
-/// as long as they do, up to 128 events.
-/// [`poll_reserve`](Self::poll_reserve) never yields.
+/// as long as they do, up to 128 events. [`poll_reserve`](Self::poll_reserve) never yields.
 ///
 /// A publish takes effect in the final poll of its future. Dropping the future earlier publishes
 /// nothing and drops the changes. To keep them, [reserve](Self::reserve_async) capacity first. If a
