@@ -35,6 +35,7 @@
 
 mod budget;
 mod publisher;
+mod replay;
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -48,6 +49,8 @@ use self::budget::in_budget;
 use crate::timed::{in_turn, timed};
 use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher, stream};
 pub use publisher::AsyncPublisher;
+#[doc(hidden)]
+pub use replay::poll_ready_without_blocking;
 
 timed! {
     /// A stream over a watcher that consumes tokio's budget. In new code, prefer the [`Watcher`]

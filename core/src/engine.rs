@@ -1,10 +1,10 @@
 //! What publisher, dispatcher, hub and watchers share.
 //!
 //! An event passes the files of this folder in this order: `sender` and `chunk` (the publisher's
-//! side), `ingress`, `dispatch` with `scratch` and `stragglers`, and `receiver` with `catch_up` (the watcher's
-//! side). `pace`, `hints`, `scheduling` and `parker` decide which thread dispatches, with the constants of
-//! `tuning`. `waking` decides which thread calls a waker, and `blocking` is where callers wait. `revisions`
-//! and `waiters` track how far dispatching is.
+//! side), `ingress`, `dispatch` with `scratch` and `stragglers`, and `receiver` with `catch_up` and
+//! `log_reads` (the watcher's side). `pace`, `hints`, `scheduling` and `parker` decide which thread dispatches,
+//! with the constants of `tuning`. `waking` decides which thread calls a waker, and `blocking` is where
+//! callers wait. `revisions` and `waiters` track how far dispatching is.
 //!
 //! `docs/design.md` lists the locks and their order. Between claiming and publishing a
 //! revision the publisher takes no lock but the ingress', and waits for no other thread. No user code
@@ -20,6 +20,7 @@ pub(crate) mod deferred;
 pub(crate) mod dispatch;
 pub(crate) mod hints;
 pub(crate) mod ingress;
+pub(crate) mod log_reads;
 pub(crate) mod message_batch;
 pub(crate) mod pace;
 pub(crate) mod parker;
@@ -29,7 +30,6 @@ pub(crate) mod revisions;
 pub(crate) mod scheduling;
 pub(crate) mod scratch;
 pub(crate) mod sender;
-pub(crate) mod shared_steps;
 pub(crate) mod spinners;
 pub(crate) mod stragglers;
 pub(crate) mod tuning;
@@ -46,10 +46,10 @@ use crate::engine::config::Config;
 use crate::engine::deferred::Deferred;
 use crate::engine::hints::Hints;
 use crate::engine::ingress::Ingress;
+use crate::engine::log_reads::LogReads;
 use crate::engine::parker::DispatcherParker;
 use crate::engine::revisions::Revisions;
 use crate::engine::scratch::DispatchState;
-use crate::engine::shared_steps::SharedSteps;
 use crate::engine::spinners::Spinners;
 use crate::engine::tuning::CLAIM_TIMEOUT;
 use crate::engine::waiters::RevisionWaiters;
@@ -74,7 +74,7 @@ pub(crate) struct Engine {
     pub(crate) dispatch: Mutex<DispatchState>,
     pub(crate) history: RwLock<History>,
     /// Of the watchers that read the store's own log.
-    pub(crate) shared_steps: Mutex<Weak<SharedSteps>>,
+    pub(crate) log_reads: Mutex<Weak<LogReads>>,
     pub(crate) registry: RwLock<Registry>,
     pub(crate) interest: Interest,
     pub(crate) hasher: KeyHasher,
@@ -113,7 +113,7 @@ impl Engine {
             ),
             dispatch: Mutex::new(DispatchState::new(segment_events)),
             history: RwLock::new(history),
-            shared_steps: Mutex::default(),
+            log_reads: Mutex::default(),
             registry: RwLock::new(Registry::new(config.max_watchers)),
             interest: Interest::new(),
             hasher: KeyHasher::default(),

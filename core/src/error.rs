@@ -597,6 +597,10 @@ pub enum ReplayError {
     /// a lag with the reason [`ReplayFailed`](crate::LagReason::ReplayFailed). Each error is logged
     /// with `tracing`.
     Failed(Box<dyn Error + Send + Sync>),
+    /// The source cannot be read right now: it is locked, for example, or the process has no free file
+    /// descriptor. The watcher keeps its position and tries again, so `try_recv` finds no event meanwhile. If
+    /// the engine has ended, the watcher ends with [`Failed`](crate::EndReason::Failed).
+    Unavailable(Box<dyn Error + Send + Sync>),
 }
 
 impl fmt::Display for ReplayError {
@@ -606,6 +610,7 @@ impl fmt::Display for ReplayError {
                 write!(f, "the oldest revision that can be replayed is {oldest}")
             }
             Self::Failed(_) => f.write_str("the replay source failed"),
+            Self::Unavailable(_) => f.write_str("the replay source is unavailable"),
         }
     }
 }
@@ -613,7 +618,7 @@ impl fmt::Display for ReplayError {
 impl Error for ReplayError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
-            Self::Failed(error) => Some(&**error),
+            Self::Failed(error) | Self::Unavailable(error) => Some(&**error),
             Self::Compacted { .. } => None,
         }
     }

@@ -32,7 +32,7 @@
 //!  registry         registry.rs           which watchers match: registry/index.rs
 //!    ▼
 //!  queue            registry/queue.rs     runs of records (log/runs.rs), bounded
-//!    ▼              engine/receiver.rs    engine/catch_up.rs reads on from the history
+//!    ▼              engine/receiver.rs    engine/catch_up.rs reads the history, or the store's log
 //!  Watcher          watcher.rs            delivers an Event (event.rs) or a Batch (batch.rs)
 //! ```
 //!
@@ -90,6 +90,8 @@ pub use bytes::Bytes;
 pub use change::{Change, EventKind, MAX_REVISION, PrevValue, Revision};
 pub use dispatcher::Dispatcher;
 pub use end::EndReason;
+#[doc(hidden)]
+pub use engine::log_reads::ReplayJob;
 pub use error::{
     BuildError, CompactError, Entries, PublishError, PublishErrorKind, RecvError, RecvTimeoutError,
     ReplayError, TryRecvError, WaitError, WatchError,

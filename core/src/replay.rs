@@ -15,8 +15,7 @@ use crate::selector::Selector;
 /// Write a transaction to the log before you publish it.
 ///
 /// The receiving thread or task calls the source without holding a lock, one bounded step at a time, so
-/// a slow source delays only that watcher. If the source fails, the watcher gets a
-/// [`Lagged`](crate::Lagged) and resumes after it.
+/// a slow source delays only that watcher. Watchers that replay at the same time share their reads.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;
@@ -57,7 +56,7 @@ use crate::selector::Selector;
 /// ```
 pub trait Replay: Send + Sync {
     /// Returns the oldest revision from which a [`read`](Self::read) succeeds. For an empty log, that is the
-    /// revision of the next commit.
+    /// revision of the next commit. If the log cannot be read, return 1: the read then decides.
     fn oldest(&self) -> Revision;
 
     /// Reads the transactions of `request.from..=request.to`, in ascending order. A step may end early,
@@ -66,7 +65,7 @@ pub trait Replay: Send + Sync {
     /// # Errors
     /// [`ReplayError::Compacted`] if `request.from` was removed, and [`ReplayError::Failed`] if the
     /// source cannot be read. The watcher reports either as a [`Lagged`](crate::Lagged). It retries a
-    /// failed read first.
+    /// failed read first. For a passing error, return [`ReplayError::Unavailable`]: the watcher then waits.
     fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError>;
 
     /// Returns whether the source keeps both changes if a transaction changes a key twice. Default:
@@ -104,13 +103,14 @@ pub struct ReplayRequest<'a> {
     /// Whether the watcher wants previous values. Otherwise you may return
     /// [`PrevValue::Unavailable`](crate::PrevValue::Unavailable).
     pub prev_values: bool,
-    /// The keys that the watcher wants. You may omit changes to other keys.
+    /// The keys to read: those of one watcher, or all keys if many watchers replay. You may omit changes to
+    /// other keys.
     pub selector: &'a Selector,
 }
 
 impl<'a> ReplayRequest<'a> {
-    /// Creates a request like the engine's, for testing a source. It asks for previous values, and for
-    /// steps of 256 events or 256 KiB.
+    /// Creates a request like that of a single watcher, for testing a source. It asks for previous values,
+    /// and for steps of 256 events or 256 KiB.
     #[must_use]
     pub fn new(selector: &'a Selector, from: Revision, to: Revision) -> Self {
         Self {

@@ -108,7 +108,7 @@ impl Part {
     }
 
     /// The first key that it may match.
-    fn start(&self) -> &[u8] {
+    pub(crate) fn start(&self) -> &[u8] {
         match self {
             Self::Exact(key) => key,
             Self::Prefix(prefix) => prefix,

@@ -14,6 +14,7 @@ use crate::batch::Batch;
 use crate::bookmark::Bookmark;
 use crate::change::Revision;
 use crate::end::EndReason;
+use crate::engine::log_reads::ReplayJob;
 use crate::engine::receiver::Receiver;
 use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
 use crate::event::Event;
@@ -241,7 +242,7 @@ impl Watcher {
     /// # }).unwrap();
     /// ```
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, RecvError>> {
-        match self.receiver.poll_fill(cx) {
+        match self.receiver.poll_fill(cx, None) {
             Poll::Ready(Ok(())) => Poll::Ready(Ok(self.receiver.pop())),
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Pending => Poll::Pending,
@@ -251,7 +252,7 @@ impl Watcher {
     /// Polls for all available events: see [`recv_batch`](Self::recv_batch) and
     /// [`poll_recv`](Self::poll_recv).
     pub fn poll_recv_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Batch<'_>, RecvError>> {
-        match self.receiver.poll_fill(cx) {
+        match self.receiver.poll_fill(cx, None) {
             Poll::Ready(Ok(())) => Poll::Ready(Ok(self.pop_all())),
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Pending => Poll::Pending,
@@ -280,7 +281,18 @@ impl Watcher {
     /// # Errors
     /// As [`recv`](Self::recv). A lag that this call reports is not reported again.
     pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
-        self.receiver.poll_fill(cx)
+        self.receiver.poll_fill(cx, None)
+    }
+
+    /// Like [`poll_ready`](Self::poll_ready), but never reads the store's log. `spawn` must run its job on a
+    /// thread that may block.
+    #[doc(hidden)]
+    pub fn poll_ready_with(
+        &mut self,
+        cx: &mut Context<'_>,
+        spawn: fn(ReplayJob),
+    ) -> Poll<Result<(), RecvError>> {
+        self.receiver.poll_fill(cx, Some(spawn))
     }
 
     /// Returns a blocking iterator over the events. A lag is an `Err` item in place of the missed

@@ -1,24 +1,28 @@
-//! How a watcher that is behind reads on: from the history, or from the store's own log.
+//! How a watcher that is behind catches up: from the history, or from the store's own log.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use crate::change::Revision;
 use crate::engine::Engine;
-use crate::engine::shared_steps::{ReplayStep, SharedSteps};
-use crate::error::ReplayError;
-use crate::lagged::{LagReason, Lagged};
+use crate::engine::log_reads::{Answer, Background, LogReader};
+use crate::lagged::Lagged;
 use crate::log::history::Step;
-use crate::log::records::Records;
 use crate::log::runs::Runs;
-use crate::log::segment::{Picking, Run, Segment};
-use crate::options::Filter;
+use crate::log::segment::Run;
 use crate::registry::queue::Queue;
-use crate::replay::{Replay, ReplayRequest, Replayed};
 use crate::selector::Selector;
 use crate::sync::trace::emit;
 
-/// The number of times in a row that a failed read of the store is tried before it becomes a lag.
-const MAX_ATTEMPTS: u32 = 3;
+/// The outcome of one step.
+pub(crate) enum CatchUp {
+    Advanced,
+    Lagged(Lagged),
+    /// Another thread reads the store, and wakes the task.
+    Waiting,
+    /// The store cannot be read right now.
+    Unavailable,
+}
 
 /// A watcher's position in the history, kept from step to step.
 #[derive(Debug, Default)]
@@ -34,7 +38,7 @@ pub(crate) struct HistoryCursor {
 #[derive(Debug, Default)]
 struct Rare {
     /// Held while the watcher reads from the store.
-    shared_steps: Option<Arc<SharedSteps>>,
+    log_reader: Option<LogReader>,
     /// The last lag that heals.
     healing: Option<Lagged>,
 }
@@ -53,31 +57,33 @@ impl HistoryCursor {
     }
 
     /// Called when the watcher does not read from the store any more.
-    fn give_back_shared_steps(&mut self) {
+    fn leave_log(&mut self) {
         if let Some(rare) = &mut self.rare {
-            rare.shared_steps = None;
+            rare.log_reader = None;
             if rare.healing.is_none() {
                 self.rare = None;
             }
         }
     }
 
-    /// Reads one bounded step at `next`, and adds what matches to `ready`. Returns the revisions
-    /// missed, if there is a lag at `next`.
+    /// Reads one bounded step at `next`, and adds what matches to `ready`.
     ///
-    /// Runs on the receiver's thread. The history is locked only while its segments' reference
-    /// counts are raised; matching, and reading from the store, happen without a lock.
+    /// The history is locked only while its segments' reference counts are raised. Matching, and reading
+    /// from the store, happen without a lock.
     pub(crate) fn read_on(
         &mut self,
-        engine: &Engine,
+        (engine, queue): (&Arc<Engine>, &Queue),
         selector: &Selector,
-        queue: &Queue,
         next: Revision,
         ready: &mut Runs,
-    ) -> Option<Lagged> {
+        background: Option<Background<'_>>,
+    ) -> CatchUp {
+        let mut deliver = |run: Option<Run>| {
+            run.map(|it| ready.push_back(it.detach_if_sparse(queue.capacity_bytes)))
+        };
         let step = engine.history.read().read(next, &mut self.entry);
         if !matches!(step, Step::Lagged(_)) {
-            self.give_back_shared_steps();
+            self.leave_log();
         }
         let (lagged, upto) = match step {
             Step::Head(head) => (None, head),
@@ -85,7 +91,7 @@ impl HistoryCursor {
                 let upto = segments[segments.len() - 1].last();
                 let skips = std::iter::once(skip).chain(std::iter::repeat(0));
                 for (segment, skip) in segments.iter().zip(skips) {
-                    select(queue.filter, selector, segment, skip, ready);
+                    deliver(segment.select(queue.filter, selector, skip));
                 }
                 (None, upto)
             }
@@ -93,7 +99,7 @@ impl HistoryCursor {
                 let lagged = if next <= resync.gap.first {
                     // Delivered by the receives after the one that reports the lag.
                     if let Some(difference) = &resync.difference {
-                        select(queue.filter, selector, difference, 0, ready);
+                        deliver(difference.select(queue.filter, selector, 0));
                     }
                     resync.gap
                 } else {
@@ -102,13 +108,17 @@ impl HistoryCursor {
                 (Some(lagged), resync.revision())
             }
             Step::Lagged(missing) => {
+                let join = || LogReader::join(&engine.log_reads, selector);
                 let rare = self.rare.get_or_insert_default();
-                let shared = rare
-                    .shared_steps
-                    .get_or_insert_with(|| SharedSteps::of(&engine.shared_steps));
-                match replay(engine, shared, selector, queue, missing, ready) {
-                    Ok(upto) => (None, upto),
-                    Err(lagged) => (Some(lagged), lagged.last),
+                let log = rare.log_reader.get_or_insert_with(join);
+                match log.poll_step(engine, missing, queue.with_prev, background) {
+                    Poll::Pending => return CatchUp::Waiting,
+                    Poll::Ready(Answer::Unavailable) => return CatchUp::Unavailable,
+                    Poll::Ready(Answer::Lost(lagged)) => (Some(lagged), lagged.last),
+                    Poll::Ready(Answer::Step(step)) => {
+                        deliver(step.select(queue.filter, selector, missing.first));
+                        (None, step.upto())
+                    }
                 }
             }
         };
@@ -134,123 +144,6 @@ impl HistoryCursor {
             engine.counters.lagged.add(1);
             emit!(warn, watcher = %queue.id, first, last, %reason, "watcher lagged");
         }
-        lagged
-    }
-}
-
-/// Reads revisions from the store that the history does not hold. Returns the revision up to which
-/// they were read, or those that are lost.
-fn replay(
-    engine: &Engine,
-    shared_steps: &SharedSteps,
-    selector: &Selector,
-    queue: &Queue,
-    missing: Lagged,
-    ready: &mut Runs,
-) -> Result<Revision, Lagged> {
-    let Lagged { first, last, .. } = missing;
-    let request = ReplayRequest {
-        prev_values: queue.with_prev,
-        ..ReplayRequest::new(selector, first, last)
-    };
-    let mut deliver = |step: &ReplayStep| {
-        if let Some(segment) = &step.segment {
-            let skip = segment.records.partition_point(|it| it.revision < first);
-            select(queue.filter, selector, segment, skip, ready);
-        }
-        Ok(step.upto)
-    };
-    if let Some(step) = shared_steps.find(&request) {
-        return deliver(&step);
-    }
-    for attempt in 1..=MAX_ATTEMPTS {
-        let read = engine
-            .call_replay(|source| read_checked(source, request, engine.config.epochs.current()));
-        let read = read.ok_or(missing)?;
-        engine.counters.replay_reads.add(1);
-        match read {
-            Ok(step) => {
-                // Another watcher may have read the same step meanwhile.
-                let step = shared_steps.find(&request).unwrap_or_else(|| {
-                    shared_steps.insert(&request, &step);
-                    step
-                });
-                return deliver(&step);
-            }
-            Err(ReplayError::Compacted { oldest }) => {
-                return Err(Lagged {
-                    last: (oldest - 1).min(last),
-                    ..missing
-                });
-            }
-            Err(ReplayError::Failed(error)) => {
-                engine.counters.replay_failures.add(1);
-                emit!(error, %error, first, last, attempt, "replay source failed");
-            }
-        }
-    }
-    Err(Lagged {
-        reason: LagReason::ReplayFailed,
-        ..missing
-    })
-}
-
-/// Reads one step, and checks that the source returns what [`Replay::read`] demands.
-fn read_checked(
-    source: &dyn Replay,
-    request: ReplayRequest<'_>,
-    epoch: u64,
-) -> Result<ReplayStep, ReplayError> {
-    let ReplayRequest { from, to, .. } = request;
-    let broken = |what: String| Err(ReplayError::Failed(what.into()));
-    let Replayed { transactions, upto } = match source.read(request) {
-        Ok(replayed) => replayed,
-        Err(ReplayError::Compacted { oldest }) if oldest <= from => {
-            return broken(format!(
-                "the replay source refused revision {from} as compacted, and names {oldest} as the \
-                 oldest; it must be above {from}"
-            ));
-        }
-        Err(error) => return Err(error),
-    };
-    let mut records = Records::default();
-    let mut last = from - 1;
-    for (revision, changes) in transactions {
-        if revision <= last || revision > to {
-            return broken(format!(
-                "the replay source returned revision {revision}; it must be in {}..={to}",
-                last + 1
-            ));
-        }
-        last = revision;
-        for change in &changes {
-            records.push(revision, change);
-        }
-    }
-    if upto < last.max(from) || upto > to {
-        return broken(format!(
-            "the replay source reports that it read up to revision {upto}; it must be in {}..={to}",
-            last.max(from)
-        ));
-    }
-    records.find_spans();
-    let segment = Segment::non_empty(epoch, records);
-    Ok(ReplayStep { segment, upto })
-}
-
-/// Adds the records of a segment that a watcher wants, from `skip` on, to `ready`.
-fn select(filter: Filter, selector: &Selector, segment: &Segment, skip: usize, ready: &mut Runs) {
-    let mut picking: Option<Picking> = None;
-    for span in segment.records.spans(skip) {
-        let first = &segment.records[span.start as usize];
-        if filter.passes(first.kind()) && selector.matches(segment.records.key(first)) {
-            match &mut picking {
-                Some(picking) => picking.add(span),
-                None => picking = Some(Picking::new(span)),
-            }
-        }
-    }
-    if let Some(picking) = picking {
-        ready.push_back(Run::new(segment, picking).detach_if_sparse());
+        lagged.map_or(CatchUp::Advanced, CatchUp::Lagged)
     }
 }

@@ -100,10 +100,12 @@ impl Engine {
         let (mut queued, mut runs, mut awaited) = (0, 0, 0);
         let mut is_urgent = !self.config.history_absorbs_bursts();
         let mut cancelled = Vec::new();
+        // Beyond the size of the segment, sharing it takes less memory than further copies.
+        let mut copies = segment.bytes();
         for (watcher, picking) in state.matched.drain(..) {
             state.slot_marks[watcher as usize] = 0;
             let queue = registry.queue(watcher);
-            let enqueued = queue.enqueue(Run::new(segment, picking));
+            let enqueued = queue.enqueue(Run::new(segment, picking), &mut copies);
             if enqueued.was_behind {
                 state.stragglers.add(&mut state.slot_marks, watcher);
             }

@@ -3,13 +3,15 @@
 use std::mem;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::blocking::Awaited;
-use crate::engine::catch_up::HistoryCursor;
+use crate::engine::catch_up::{CatchUp, HistoryCursor};
+use crate::engine::log_reads::{Background, RETRY_PAUSE, ReplayJob};
 use crate::engine::spinners::SpinCredit;
+use crate::engine::tuning::STALL;
 use crate::error::{RecvError, TryRecvError};
 use crate::event::Event;
 use crate::log::runs::Runs;
@@ -18,6 +20,7 @@ use crate::options::Writer;
 use crate::registry::queue::{Queue, Taken};
 use crate::registry::slab::Slot;
 use crate::selector::Selector;
+use crate::sync;
 use crate::sync::wait::{Waiter, Wakes};
 
 /// A watcher's name in the registry, with which it is closed.
@@ -86,6 +89,8 @@ enum Filled {
     },
     /// One step of reading on brought nothing, and there is more to read.
     Again,
+    /// The store's log cannot be read right now.
+    Unavailable,
 }
 
 impl Receiver {
@@ -110,7 +115,11 @@ impl Receiver {
     }
 
     /// Fills `ready` if it is empty, without waiting.
-    fn fill(&mut self, waker: Option<&Waker>) -> Result<Filled, RecvError> {
+    fn fill(
+        &mut self,
+        waker: Option<&Waker>,
+        spawn: Option<fn(ReplayJob)>,
+    ) -> Result<Filled, RecvError> {
         if !self.ready.is_empty() {
             return Ok(Filled::Ready);
         }
@@ -125,11 +134,18 @@ impl Receiver {
             Taken::Empty { registered } => return Ok(Filled::Empty { registered }),
             Taken::Ended(reason) => return Err(RecvError::Closed(reason)),
             Taken::Behind(next) => {
-                let lagged =
-                    self.cursor
-                        .read_on(engine, &self.selector, queue, next, &mut self.ready);
-                if let Some(lagged) = lagged {
-                    return Err(RecvError::Lagged(lagged));
+                let background =
+                    (waker.zip(spawn)).map(|(waker, spawn)| Background { waker, spawn });
+                let (cursor, ready) = (&mut self.cursor, &mut self.ready);
+                match cursor.read_on((engine, queue), &self.selector, next, ready, background) {
+                    CatchUp::Advanced => {}
+                    CatchUp::Lagged(lagged) => return Err(RecvError::Lagged(lagged)),
+                    CatchUp::Waiting => return Ok(Filled::Empty { registered: true }),
+                    // The background reader has paused already.
+                    CatchUp::Unavailable if queue.fail_if_ended() || background.is_some() => {
+                        return Ok(Filled::Again);
+                    }
+                    CatchUp::Unavailable => return Ok(Filled::Unavailable),
                 }
             }
         }
@@ -166,9 +182,9 @@ impl Receiver {
     /// Fills `ready` without waiting for events.
     pub(crate) fn try_fill(&mut self) -> Result<(), TryRecvError> {
         loop {
-            match self.fill(None)? {
+            match self.fill(None, None)? {
                 Filled::Ready => return Ok(()),
-                Filled::Empty { .. } => return Err(TryRecvError::Empty),
+                Filled::Empty { .. } | Filled::Unavailable => return Err(TryRecvError::Empty),
                 Filled::Again => {}
             }
         }
@@ -176,13 +192,19 @@ impl Receiver {
 
     /// Waits until `ready` is filled. Returns whether it is: without a deadline, always.
     pub(crate) fn fill_until(&mut self, deadline: Option<Instant>) -> Result<bool, RecvError> {
+        let until = |end: Instant| end.saturating_duration_since(Instant::now());
+        let left = || deadline.map_or(Duration::MAX, until);
         loop {
-            match self.fill(None)? {
+            match self.fill(None, None)? {
                 Filled::Ready => return Ok(true),
-                Filled::Again if deadline.is_some_and(|end| Instant::now() >= end) => {
+                Filled::Again | Filled::Unavailable if left().is_zero() => {
                     return Ok(false);
                 }
                 Filled::Again => continue,
+                Filled::Unavailable => {
+                    sync::park_timeout(left().min(RETRY_PAUSE));
+                    continue;
+                }
                 Filled::Empty { .. } => {}
             }
             let QueueHandle { engine, queue, .. } = &self.handle;
@@ -193,18 +215,28 @@ impl Receiver {
             let has_news = || (!queue.wait(Waiter::this_thread())).then_some(());
             if engine.block(Awaited::Event, deadline, has_news).is_none() {
                 queue.stop_waiting();
-                return Ok(matches!(self.fill(None)?, Filled::Ready));
+                return Ok(matches!(self.fill(None, None)?, Filled::Ready));
             }
         }
     }
 
-    /// Polls until `ready` is filled.
-    pub(crate) fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
+    /// Polls until `ready` is filled. With `spawn`, another thread reads the store's log.
+    pub(crate) fn poll_fill(
+        &mut self,
+        cx: &mut Context<'_>,
+        spawn: Option<fn(ReplayJob)>,
+    ) -> Poll<Result<(), RecvError>> {
         loop {
-            match self.fill(Some(cx.waker())) {
+            match self.fill(Some(cx.waker()), spawn) {
                 Err(error) => return Poll::Ready(Err(error)),
                 Ok(Filled::Ready) => return Poll::Ready(Ok(())),
                 Ok(Filled::Again) => {
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                Ok(Filled::Unavailable) => {
+                    // The engine has no timer. A read that succeeds holds the thread for about as long.
+                    sync::park_timeout(STALL);
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }

@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 use crate::change::Revision;
 use crate::log::records::{Record, Records};
+use crate::options::Filter;
+use crate::selector::Selector;
 
 /// The number of events gathered into one segment, unless one transaction is larger.
 pub(crate) const SEGMENT_EVENTS: usize = 256;
@@ -63,6 +65,22 @@ impl Segment {
 
     pub(crate) fn last(&self) -> Revision {
         self.records[self.records.len() - 1].revision
+    }
+
+    /// The records that a watcher wants, from index `skip` on.
+    pub(crate) fn select(&self, filter: Filter, selector: &Selector, skip: usize) -> Option<Run> {
+        let records = &*self.records;
+        self.pick(records.spans(skip).filter(|span| {
+            let (key, kind) = records.head(&records[span.start as usize]);
+            filter.passes(kind) && selector.matches(key)
+        }))
+    }
+
+    /// The records of these spans, which ascend.
+    pub(crate) fn pick(&self, mut spans: impl Iterator<Item = Range<u32>>) -> Option<Run> {
+        let mut picking = Picking::new(spans.next()?);
+        spans.for_each(|span| picking.add(span));
+        Some(Run::new(self, picking))
     }
 }
 
@@ -133,14 +151,14 @@ impl Run {
         }
     }
 
-    /// Copies a sparse run out of its segment, so that it does not keep the whole segment in
-    /// memory.
-    pub(crate) fn detach_if_sparse(self) -> Self {
+    /// Copies a sparse run of at most `max_bytes` out of its segment, so that it does not keep the whole segment
+    /// in memory.
+    pub(crate) fn detach_if_sparse(self, max_bytes: usize) -> Self {
         if self.bytes() < MIN_DETACH_BYTES || self.len() * SPARSE_FACTOR > self.records.len() {
             return self;
         }
         let own: usize = (0..self.len()).map(|nth| self.bytes_of(nth)).sum();
-        if own * SPARSE_FACTOR > self.bytes() {
+        if own * SPARSE_FACTOR > self.bytes() || own > max_bytes {
             return self;
         }
         self.detach()
@@ -148,14 +166,18 @@ impl Run {
 
     /// Copies the run into a segment of its own, unless its records are half of the segment or more.
     /// A large transaction that many watchers match is so shared by all of them.
-    pub(crate) fn detach_unless_dense(self) -> Self {
+    ///
+    /// A copy above `max_bytes` is charged to the `budget` of all watchers, and is made only while that lasts.
+    pub(crate) fn detach_unless_dense(self, max_bytes: usize, budget: &mut usize) -> Self {
         if self.len() == self.records.len() {
             return self;
         }
         let own: usize = (0..self.len()).map(|nth| self.bytes_of(nth)).sum();
-        if own >= self.bytes() / 2 {
+        let charge = if own > max_bytes { own } else { 0 };
+        if own >= self.bytes() / 2 || charge > *budget {
             return self;
         }
+        *budget -= charge;
         self.detach()
     }
 
@@ -365,11 +387,11 @@ mod tests {
     #[test]
     fn sparse_run_of_a_large_segment_is_detached() {
         let segment = segment(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10], 8 * 1024);
-        let few = Run::new(&segment, Picking::new(3..4)).detach_if_sparse();
+        let few = Run::new(&segment, Picking::new(3..4)).detach_if_sparse(usize::MAX);
         assert!(!Arc::ptr_eq(&few.records, &segment.records));
         assert_eq!(revisions(&few), [4]);
         assert!(few.bytes() < segment.bytes() / 8);
-        let many = Run::new(&segment, Picking::new(3..6)).detach_if_sparse();
+        let many = Run::new(&segment, Picking::new(3..6)).detach_if_sparse(usize::MAX);
         assert!(Arc::ptr_eq(&many.records, &segment.records));
         assert_eq!(many.bytes(), segment.bytes());
     }
@@ -396,7 +418,8 @@ mod tests {
     fn run_of_half_its_segment_or_more_is_shared_and_a_smaller_one_detached() {
         let segment = segment(&[1, 1, 1, 1, 1, 1, 1, 1], 1024);
         for (count, shared) in [(8, true), (4, true), (3, false)] {
-            let run = Run::new(&segment, Picking::new(0..count)).detach_unless_dense();
+            let run =
+                Run::new(&segment, Picking::new(0..count)).detach_unless_dense(usize::MAX, &mut 0);
             assert_eq!(
                 Arc::ptr_eq(&run.records, &segment.records),
                 shared,
@@ -404,5 +427,18 @@ mod tests {
             );
             assert_eq!(run.len(), count as usize);
         }
+    }
+
+    #[test]
+    fn large_copies_stop_at_the_size_of_their_segment() {
+        let segment = segment(&[1; 100], 8 * 1024);
+        let is_copied = |run: Run| !Arc::ptr_eq(&run.records, &segment.records);
+        let run = |count| Run::new(&segment, Picking::new(0..count));
+        let (capacity, mut budget) = (64 * 1024, segment.bytes());
+        let mut queue = |count| is_copied(run(count).detach_unless_dense(capacity, &mut budget));
+        assert_eq!((0..50).filter(|_| queue(10)).count(), 10);
+        assert!(queue(7), "this fits into the queue");
+        assert!(is_copied(run(7).detach_if_sparse(capacity)));
+        assert!(!is_copied(run(10).detach_if_sparse(capacity)));
     }
 }

@@ -77,7 +77,7 @@ impl Shared {
             .append(Some(&segment), last, &mut Vec::new());
         self.appended.store(last, SeqCst);
         let picking = Picking::new(0..revisions.len() as u32);
-        let enqueued = self.queue.enqueue(Run::new(&segment, picking));
+        let enqueued = self.queue.enqueue(Run::new(&segment, picking), &mut 0);
         self.dispatched.store(last, SeqCst);
         if let Some(waiter) = enqueued.waiter {
             waiter.wake();

@@ -179,8 +179,9 @@ impl Queue {
         usize::from(self.state.is_locked()) ^ self.capacity_bytes
     }
 
-    /// Queues what this watcher matched of a segment. Called by the dispatcher.
-    pub(crate) fn enqueue(&self, run: Run) -> Enqueued {
+    /// Queues what this watcher matched of a segment. Called by the dispatcher. `copies` is the number
+    /// of bytes that all queues may still copy out of the segment beyond their capacity.
+    pub(crate) fn enqueue(&self, run: Run, copies: &mut usize) -> Enqueued {
         let mut state = self.state.lock();
         if state.behind || state.end != End::NONE {
             return Enqueued {
@@ -201,12 +202,12 @@ impl Queue {
             if held > self.capacity_bytes {
                 // What fits in an empty queue may be much larger than its bytes.
                 run = if state.runs.is_empty() {
-                    run.detach_unless_dense()
+                    run.detach_unless_dense(self.capacity_bytes, copies)
                 } else {
                     run.detach()
                 };
             } else if held > self.capacity_bytes / SHARED_FRACTION {
-                run = run.detach_if_sparse();
+                run = run.detach_if_sparse(self.capacity_bytes);
             }
             state.events += run.len() as u32;
             state.bytes += run.bytes();
@@ -325,6 +326,20 @@ impl Queue {
         (state.waiter.take(), mem::take(&mut state.runs))
     }
 
+    /// Gives up catching up if the watcher has ended, and then reports a failure. Returns whether it did.
+    pub(crate) fn fail_if_ended(&self) -> bool {
+        let mut state = self.state.lock();
+        let Some(reason) = state.end.reason() else {
+            return false;
+        };
+        // After a reset, the missed events are void anyway.
+        if state.behind && reason != EndReason::SourceReset {
+            state.end = End::of(EndReason::Failed);
+        }
+        (state.behind, state.cut_off) = (false, true);
+        true
+    }
+
     /// Moves all queued runs into `ready`, which must be empty. Called by the watcher.
     pub(crate) fn take(&self, ready: &mut Runs, waker: Option<&Waker>) -> Taken {
         let mut state = self.state.lock();
@@ -441,7 +456,7 @@ mod tests {
                 let revisions = nth * events..(nth + 1) * events;
                 let changes = revisions.map(|it| (it, Change::put("sym/12345", "12345678")));
                 let run = Run::new(&Segment::new(0, changes.collect()), Picking::new(0..1));
-                assert_eq!(queue.enqueue(run).queued, 1, "{nth} of {events}");
+                assert_eq!(queue.enqueue(run, &mut 0).queued, 1, "{nth} of {events}");
             }
         }
     }
@@ -458,7 +473,7 @@ mod tests {
         for is_closed in [true, false] {
             let (filter, overflow) = (Filter::All, Overflow::CatchUp);
             let queue = Queue::new(WatcherId(1), filter, false, overflow, 9, usize::MAX);
-            assert_eq!(queue.enqueue(run(1..3)).queued, 2);
+            assert_eq!(queue.enqueue(run(1..3), &mut 0).queued, 2);
             let (reason, left, progress) = if is_closed {
                 drop(queue.close(|| 2, None));
                 (EndReason::Closed, 0, 0)
@@ -466,7 +481,7 @@ mod tests {
                 drop(queue.end(EndReason::ShutDown));
                 (EndReason::ShutDown, 2, 2)
             };
-            assert_eq!(queue.enqueue(run(3..4)).queued, 0);
+            assert_eq!(queue.enqueue(run(3..4), &mut 0).queued, 0);
             assert!(!queue.fall_behind(gap, &mut Wakes::default()));
             drop(queue.end(EndReason::Failed));
             assert_eq!((queue.len(), queue.end_reason()), (left, Some(reason)));

@@ -31,6 +31,7 @@ mod progress;
 mod promises;
 mod receivers;
 mod replay;
+mod resuming;
 mod runtimes;
 mod state_watcher;
 mod subscription;

@@ -1,0 +1,183 @@
+//! One checked read of the store's log, and the events that a watcher wants of it.
+
+use std::sync::Arc;
+
+use crate::change::Revision;
+use crate::engine::config::Config;
+use crate::error::ReplayError;
+use crate::lagged::{LagReason, Lagged};
+use crate::log::history::STEP_BYTES;
+use crate::log::key_order::KeyOrder;
+use crate::log::records::Records;
+use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
+use crate::options::Filter;
+use crate::replay::{Replay, ReplayRequest, Replayed};
+use crate::selector::Selector;
+
+/// The most events of a step for all keys. Every watcher of a crowd pays a lookup and a wakeup per step.
+pub(super) const SHARED_EVENTS: usize = 16 * SEGMENT_EVENTS;
+
+/// The step that a watcher needs next.
+#[derive(Debug)]
+pub(super) struct Wanted {
+    pub(super) selector: Arc<Selector>,
+    pub(super) prev_values: bool,
+    /// The revisions that the history lacks. The step starts them.
+    pub(super) missing: Lagged,
+}
+
+/// The keys whose changes a step holds.
+#[derive(Clone, Debug)]
+pub(super) enum Keys {
+    Own(Arc<Selector>),
+    All,
+}
+
+/// The revisions, keys and values that a step covers.
+#[derive(Clone, Debug)]
+pub(super) struct Extent {
+    pub(super) from: Revision,
+    pub(super) upto: Revision,
+    pub(super) keys: Keys,
+    pub(super) prev_values: bool,
+}
+
+impl Extent {
+    /// Whether this has the wanted keys and values, at any revision.
+    pub(super) fn suits(&self, wanted: &Wanted) -> bool {
+        let has_keys = || match &self.keys {
+            Keys::Own(selector) => *selector == wanted.selector,
+            Keys::All => true,
+        };
+        self.upto <= wanted.missing.last && self.prev_values >= wanted.prev_values && has_keys()
+    }
+
+    /// Whether this is the wanted step. It may begin earlier.
+    pub(super) fn answers(&self, wanted: &Wanted) -> bool {
+        (self.from..=self.upto).contains(&wanted.missing.first) && self.suits(wanted)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(super) extent: Extent,
+    pub(super) segment: Option<Segment>,
+    /// Spares each watcher of a crowd a pass over all records.
+    pub(super) order: Option<KeyOrder>,
+}
+
+/// The outcome of reading a step.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    Step(Step),
+    Lost(Lagged),
+    /// The source may have the step later.
+    Unavailable,
+}
+
+impl Answer {
+    pub(super) fn failed(wanted: &Wanted) -> Self {
+        Self::Lost(Lagged {
+            reason: LagReason::ReplayFailed,
+            ..wanted.missing
+        })
+    }
+}
+
+impl Step {
+    /// Reads these keys from the first wanted revision, at most up to `to`.
+    pub(super) fn read(
+        source: &dyn Replay,
+        config: &Config,
+        wanted: &Wanted,
+        keys: &Keys,
+        to: Revision,
+    ) -> Result<Self, ReplayError> {
+        let (from, prev_values) = (wanted.missing.first, wanted.prev_values);
+        let (selector, max_events) = match keys {
+            Keys::Own(selector) => (&**selector, SEGMENT_EVENTS),
+            Keys::All => (&config.keys, SHARED_EVENTS),
+        };
+        let request = ReplayRequest {
+            prev_values,
+            max_events,
+            ..ReplayRequest::new(selector, from, to)
+        };
+        let (records, upto) = read_checked(source, request)?;
+        Ok(Self {
+            order: matches!(keys, Keys::All).then(|| KeyOrder::of(&records)),
+            segment: Segment::non_empty(config.epochs.current(), records),
+            extent: Extent {
+                from,
+                upto,
+                keys: keys.clone(),
+                prev_values,
+            },
+        })
+    }
+
+    /// The last revision that the step covers.
+    pub(crate) fn upto(&self) -> Revision {
+        self.extent.upto
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.segment.as_ref().map_or(0, Segment::bytes)
+    }
+
+    /// Whether a transaction has made the step much larger than requested.
+    pub(super) fn is_large(&self) -> bool {
+        self.bytes() > 2 * STEP_BYTES
+    }
+
+    /// The events that a watcher wants, from revision `first` on.
+    pub(crate) fn select(&self, filter: Filter, keys: &Selector, first: Revision) -> Option<Run> {
+        let segment = self.segment.as_ref()?;
+        let skip = segment.records.partition_point(|it| it.revision < first);
+        match &self.order {
+            Some(order) => order.select(segment, filter, keys, skip),
+            None => segment.select(filter, keys, skip),
+        }
+    }
+}
+
+/// Reads one step, and checks that the source returns what [`Replay::read`] demands.
+fn read_checked(
+    source: &dyn Replay,
+    request: ReplayRequest<'_>,
+) -> Result<(Records, Revision), ReplayError> {
+    let ReplayRequest { from, to, .. } = request;
+    let broken = |what: String| Err(ReplayError::Failed(what.into()));
+    let Replayed { transactions, upto } = match source.read(request) {
+        Ok(replayed) => replayed,
+        Err(ReplayError::Compacted { oldest }) if oldest <= from => {
+            return broken(format!(
+                "the replay source refused revision {from} as compacted, and names {oldest} as the \
+                 oldest; it must be above {from}"
+            ));
+        }
+        Err(error) => return Err(error),
+    };
+    let mut records = Records::default();
+    let mut last = from - 1;
+    for (revision, changes) in transactions {
+        if revision <= last || revision > to {
+            return broken(format!(
+                "the replay source returned revision {revision}; it must be in {}..={to}",
+                last + 1
+            ));
+        }
+        last = revision;
+        for change in &changes {
+            records.push(revision, change);
+        }
+    }
+    if upto < last.max(from) || upto > to {
+        return broken(format!(
+            "the replay source reports that it read up to revision {upto}; it must be in {}..={to}",
+            last.max(from)
+        ));
+    }
+    records.find_spans();
+    Ok((records, upto))
+}

@@ -1,0 +1,94 @@
+//! An index of a segment by key, for a segment that many watchers search.
+
+use std::sync::Arc;
+
+use crate::log::records::Records;
+use crate::log::segment::{Run, Segment};
+use crate::options::Filter;
+use crate::selector::Selector;
+
+/// Searching for one part of a selector costs about as much as matching this many records.
+const SEARCH_COST: usize = 16;
+
+/// The indexes of a segment's records, sorted by key.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyOrder(Arc<[u32]>);
+
+impl KeyOrder {
+    pub(crate) fn of(records: &Records) -> Self {
+        let mut order: Vec<u32> = (0..records.len() as u32).collect();
+        order.sort_unstable_by_key(|&index| records.key(&records[index as usize]));
+        Self(order.into())
+    }
+
+    /// Like [`Segment::select`], in time that grows with the matches instead of the records.
+    pub(crate) fn select(
+        &self,
+        segment: &Segment,
+        filter: Filter,
+        selector: &Selector,
+        skip: usize,
+    ) -> Option<Run> {
+        let (records, parts) = (&*segment.records, selector.as_parts());
+        if parts.len() * SEARCH_COST > records.len() {
+            return segment.select(filter, selector, skip);
+        }
+        let key = |index: &u32| records.key(&records[*index as usize]);
+        let mut matches = Vec::new();
+        for part in parts {
+            let rest = &self.0[self.0.partition_point(|it| key(it) < part.start())..];
+            matches.extend_from_slice(&rest[..rest.partition_point(|it| part.matches(key(it)))]);
+        }
+        matches.retain(|&it| it as usize >= skip && filter.passes(records[it as usize].kind()));
+        matches.sort_unstable();
+        segment.pick(
+            matches
+                .chunk_by(|one, next| one + 1 == *next)
+                .map(|adjacent| {
+                    let start = adjacent[0];
+                    start..start + adjacent.len() as u32
+                }),
+        )
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::change::Change;
+
+    #[test]
+    fn selects_the_same_records_as_a_scan() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let key = |random: &mut fastrand::Rng| -> Vec<u8> {
+            (0..random.usize(0..4))
+                .map(|_| [0, 1, 255][random.usize(..3)])
+                .collect()
+        };
+        let positions = |run: Run| Vec::from_iter((0..run.len()).map(|nth| run.position(nth)));
+        for _ in 0..2_000 {
+            let changes = (1..=random.u64(1..200)).map(|revision| match random.bool() {
+                true => (revision, Change::put(key(&mut random), "v")),
+                false => (revision, Change::delete(key(&mut random))),
+            });
+            let segment = Segment::new(0, changes.collect());
+            let selector = Selector::any((0..random.usize(1..4)).map(|_| {
+                let start = key(&mut random);
+                match random.u8(..4) {
+                    0 => Selector::exact(start),
+                    1 => Selector::prefix(start),
+                    2 => Selector::from_key(start),
+                    _ => {
+                        Selector::range(start.clone()..[start, key(&mut random), vec![1]].concat())
+                    }
+                }
+            }));
+            let filter = [Filter::All, Filter::Puts, Filter::Deletes][random.usize(..3)];
+            let skip = random.usize(..=segment.records.len());
+            let found = KeyOrder::of(&segment.records).select(&segment, filter, &selector, skip);
+            let scanned = segment.select(filter, &selector, skip);
+            assert_eq!(found.map(positions), scanned.map(positions), "{selector:?}");
+        }
+    }
+}
