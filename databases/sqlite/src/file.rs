@@ -41,6 +41,24 @@ pub(crate) fn is_locked(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
 }
 
+/// Whether an error comes from locks or the system's resources. It then says nothing about the content.
+pub(crate) fn is_passing(error: &rusqlite::Error) -> bool {
+    use ErrorCode::*;
+    matches!(
+        error.sqlite_error_code(),
+        Some(
+            DatabaseBusy
+                | DatabaseLocked
+                | FileLockingProtocolFailed
+                | CannotOpen
+                | SystemIoFailure
+                | DiskFull
+                | OutOfMemory
+                | SchemaChanged
+        )
+    )
+}
+
 /// Runs something that takes a lock, and tries again in short intervals for this long.
 pub(crate) fn retry<T>(
     connection: &Connection,

@@ -24,6 +24,8 @@ use crate::triggers::{DELETE, INSERT, MOVE, SHAPE};
 const START: usize = 3;
 /// With a rollback journal, commits wait for readers. A read therefore lets them in after so many rows or bytes.
 const PIECE: (u64, u64) = (4_096, 4 << 20);
+/// A replay of rare keys ends its step after so many rows, so that other watchers get their turn.
+const STEP_ROWS: i64 = 16 * 1024;
 
 /// What one read of the log may take.
 pub(crate) struct Limits<'a> {
@@ -130,7 +132,8 @@ impl LogReader {
                 transactions.push((end.unsigned_abs(), changes));
             }
             upto = end;
-            if events >= limits.events || bytes >= limits.bytes {
+            let is_long = limits.selector.is_some() && upto - span.after >= STEP_ROWS;
+            if events >= limits.events || bytes >= limits.bytes || is_long {
                 return Ok(Read::Changes(transactions, upto));
             }
         }

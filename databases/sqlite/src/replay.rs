@@ -79,8 +79,8 @@ impl Replay for LogReplay {
             let floor = Position::read(&reader.connection)?.floor;
             reader.ends.at_or_after(floor)
         });
-        // Without an answer, nothing older than the history can be promised.
-        removed.map_or(Revision::MAX, |removed| removed.unsigned_abs() + 1)
+        // Without an answer, the read decides.
+        removed.map_or(1, |removed| removed.unsigned_abs() + 1)
     }
 
     fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
@@ -101,7 +101,13 @@ impl Replay for LogReplay {
             }
             reader.read(&span, position.floor, &limits)
         });
-        match read.map_err(|error| ReplayError::Failed(error.into()))? {
+        let read = read.map_err(|error| match &error {
+            Error::Sqlite { source, .. } if file::is_passing(source) => {
+                ReplayError::Unavailable(error.into())
+            }
+            _ => ReplayError::Failed(error.into()),
+        });
+        match read? {
             Read::Changes(transactions, upto) => {
                 let upto = upto.unsigned_abs();
                 Ok(Replayed { transactions, upto })
@@ -111,5 +117,22 @@ impl Replay for LogReplay {
                 Err(ReplayError::Compacted { oldest })
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvwatch::Selector;
+
+    use super::*;
+
+    /// SQLite reports the same error if the process has no free descriptor.
+    #[test]
+    fn a_file_that_cannot_be_opened_loses_no_revision() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = LogReplay::new(directory.path().join("app.db"));
+        assert_eq!(log.oldest(), 1);
+        let read = log.read(ReplayRequest::new(&Selector::all(), 1, 3));
+        assert!(matches!(read, Err(ReplayError::Unavailable(_))), "{read:?}");
     }
 }

@@ -78,8 +78,11 @@ impl Settings {
             let columns = chosen_in(&row.get::<_, String>(1)?);
             row.get(0).map(|table| Choice { table, columns })
         })?;
-        // Format 1 has another list, so any error counts as none.
-        let stored = Self::load(connection).unwrap_or_default().tables;
+        let stored = match Self::load(connection) {
+            Err(error) if crate::file::is_passing(&error) => return Err(error),
+            // Format 1 has another list, so any other error counts as none.
+            stored => stored.unwrap_or_default().tables,
+        };
         // The triggers come last, because only they follow renamed columns.
         for choice in stored.into_iter().chain(logged) {
             known.watch(choice);

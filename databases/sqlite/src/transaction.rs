@@ -55,8 +55,8 @@ impl<'a> Transaction<'a> {
         let transaction = connection
             .transaction_with_behavior(behavior)
             .doing(doing)?;
-        // A database without a log has no such table.
-        let epoch = state::get::<i64>(&transaction, "epoch").unwrap_or_default();
+        let epoch = state::unless_dropped(state::get::<i64>(&transaction, "epoch"));
+        let epoch = epoch.doing(doing)?.flatten();
         if epoch.map(i64::cast_unsigned) != Some(driver.hub().epoch()) {
             return Err(Error::OtherDatabase);
         }

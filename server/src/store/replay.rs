@@ -47,7 +47,10 @@ impl Replay for ReplayLog {
             }
             replayed(&transaction, request).map(Ok)
         });
-        read.unwrap_or_else(|error| Err(ReplayError::Failed(error.into())))
+        read.unwrap_or_else(|error| match error {
+            StoreError::Closed => Err(ReplayError::Unavailable(error.into())),
+            _ => Err(ReplayError::Failed(error.into())),
+        })
     }
 
     /// The log names each key once for a revision.
@@ -60,8 +63,8 @@ fn compacted(transaction: &ReadTransaction) -> Result<Revision, StoreError> {
     number(&transaction.open_table(STATE).map_err(failed)?, COMPACTED)
 }
 
-/// The most rows of the log that one step looks at, so that a watcher of a rare key does not keep
-/// the thread that polls it.
+/// The most rows of the log that one step looks at, so that a watcher of a rare key does not hold up
+/// the reads of others.
 const STEP_ROWS: usize = 16 * 1024;
 
 /// The transactions that the request asks for, less the keys that its selector does not match.
