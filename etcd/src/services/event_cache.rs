@@ -16,7 +16,7 @@ use bytes::Bytes;
 use kvwatch::{Batch, EventRef, Filter, Revision};
 use parking_lot::Mutex;
 
-use super::large_events::{LargeEvents, is_large, size};
+use super::large_events::{LargeEvents, blocks};
 use super::response_part::Part;
 use crate::keys::KeyRange;
 
@@ -37,7 +37,7 @@ pub(crate) struct EventCache {
     large: Arc<LargeEvents>,
 }
 
-/// One encoded event.
+/// One encoded event, or a block of events of one revision.
 #[derive(Debug)]
 pub(crate) enum EncodedEvent<'a> {
     /// To be copied.
@@ -159,8 +159,10 @@ impl CacheHandle {
         mut take: impl FnMut(Revision, EncodedEvent<'_>),
     ) {
         let mut events = batch.iter().take(part.events);
-        // The log has all events of a revision or none, and no large ones.
-        let shared = self.state.watches.load(Ordering::Relaxed) >= MIN_WATCHES && !part.has_large;
+        if let Some(block_bytes) = part.block_bytes {
+            return self.encoded_in_blocks(events, block_bytes, encode, take);
+        }
+        let shared = self.state.watches.load(Ordering::Relaxed) >= MIN_WATCHES;
         let mut next = events.next();
         let log = &self.cache.logs[self.state.number % LOGS];
         if shared {
@@ -183,19 +185,35 @@ impl CacheHandle {
         let mut bytes = Vec::new();
         let mut ends = Vec::new();
         while let Some(event) = next {
-            if part.has_large && is_large(size(&event)) {
-                let encoded = self.cache.large.get(event, &encode);
-                take(event.revision(), EncodedEvent::Large(encoded));
-            } else {
-                let start = bytes.len();
-                encode(event, &mut bytes);
-                ends.push((event.revision(), bytes.len()));
-                take(event.revision(), EncodedEvent::Small(&bytes[start..]));
-            }
+            let start = bytes.len();
+            encode(event, &mut bytes);
+            ends.push((event.revision(), bytes.len()));
+            take(event.revision(), EncodedEvent::Small(&bytes[start..]));
             next = events.next();
         }
         if shared {
             log.lock().append(self.state.number, &ends, &bytes);
+        }
+    }
+
+    fn encoded_in_blocks<'a>(
+        &self,
+        events: impl Iterator<Item = EventRef<'a>> + Clone,
+        block_bytes: usize,
+        encode: impl Fn(EventRef<'_>, &mut Vec<u8>),
+        mut take: impl FnMut(Revision, EncodedEvent<'_>),
+    ) {
+        let mut bytes = Vec::new();
+        for block in blocks(events, block_bytes) {
+            let revision = block.revision();
+            if block.is_worth_sharing() {
+                let shared = self.cache.large.get(block, &encode);
+                take(revision, EncodedEvent::Large(shared));
+            } else {
+                bytes.clear();
+                block.encode(&encode, &mut bytes);
+                take(revision, EncodedEvent::Small(&bytes));
+            }
         }
     }
 }
@@ -313,7 +331,7 @@ mod tests {
             let whole = Part {
                 end: None,
                 events: 1,
-                has_large: false,
+                block_bytes: None,
             };
             let encode = |_: EventRef<'_>, bytes: &mut Vec<u8>| bytes.extend_from_slice(encoded);
             handle.encoded(&batch, whole, encode, |_, event| {
@@ -361,7 +379,7 @@ mod tests {
                 let whole = Part {
                     end: None,
                     events: batch.len(),
-                    has_large: batch.iter().any(|event| is_large(size(&event))),
+                    block_bytes: None,
                 };
                 handle.encoded(&batch, whole, encode, |revision, event| match event {
                     EncodedEvent::Small(bytes) => seen.push((revision, bytes.to_vec())),

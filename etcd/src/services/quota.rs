@@ -4,10 +4,8 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::thread;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::partial_requests::PartialRequests;
 use crate::error::RequestError;
@@ -21,22 +19,8 @@ pub(crate) struct Quota {
     streams: Mutex<Streams>,
     pub(crate) partial_requests: Arc<PartialRequests>,
     pub(crate) answers: Arc<AnswerQuota>,
-    pub(crate) store_turns: StoreTurns,
     /// The least disk space that the quota has seen since the start, or since its last alarm. 0: unknown.
     pub(super) store_allocated: AtomicU64,
-}
-
-/// The watches that may read from the store at a time.
-#[derive(Debug)]
-pub(crate) struct StoreTurns(pub(crate) Arc<Semaphore>);
-
-impl Default for StoreTurns {
-    /// One for each core: with more, the threads that serve clients would get theirs later. At least four,
-    /// because a read may wait for a disk.
-    fn default() -> Self {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        Self(Arc::new(Semaphore::new(cores.max(4))))
-    }
 }
 
 #[derive(Debug, Default)]

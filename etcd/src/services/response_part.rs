@@ -8,6 +8,9 @@ use super::large_events;
 /// each stream whose client does not read.
 const ENOUGH: usize = 32 * 1024;
 
+/// The most bytes of small events that a stream copies.
+const MAX_COPIED: usize = 4 * ENOUGH;
+
 /// The most bytes that the wire adds to the keys and values of an event.
 const EVENT_FRAME: usize = 128;
 
@@ -18,8 +21,8 @@ pub(crate) struct Part {
     pub(crate) end: Option<Revision>,
     /// How many events it has.
     pub(crate) events: usize,
-    /// Whether it has a [large](large_events::is_large) event.
-    pub(crate) has_large: bool,
+    /// The usual size of the blocks in which streams share it. `None` if each stream can afford a copy.
+    pub(crate) block_bytes: Option<usize>,
 }
 
 impl Part {
@@ -30,7 +33,7 @@ impl Part {
         let mut part = Self {
             end: None,
             events: 0,
-            has_large: false,
+            block_bytes: None,
         };
         // The part and its bytes, without the current revision.
         let mut earlier = (part, 0);
@@ -47,7 +50,9 @@ impl Part {
             let size = large_events::size(&event);
             bytes += size + EVENT_FRAME;
             part.events += 1;
-            part.has_large |= large_events::is_large(size);
+            if large_events::is_large(size) || bytes > MAX_COPIED {
+                part.block_bytes = Some(large_events::block_bytes(max_bytes));
+            }
             if bytes > max_bytes && earlier.1 > 0 {
                 earlier.0.end = Some(revision);
                 return earlier.0;

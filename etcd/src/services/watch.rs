@@ -8,8 +8,7 @@
 //!     requests     what its client requests
 //!     host         what it needs of the server behind it
 //!     single       one watch: where its events come from
-//!       store_read   turns on threads that may block, for watches that read from the store
-//!         receive      the events of one response
+//!       receive      the events of one response
 //!       options      what its create request asks for
 //!     ready        which watches may have something to send
 //!     progress     rounds of progress notifications
@@ -27,7 +26,6 @@ mod requests;
 mod response;
 mod server;
 mod single;
-mod store_read;
 mod stream;
 #[cfg(test)]
 mod tests;

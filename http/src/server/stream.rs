@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body::{Body, Frame};
 use kvwatch::mirror::{Applied, MirrorEnd, MirrorWaitError};
+use kvwatch::tokio::poll_ready_without_blocking;
 use kvwatch::{Bookmark, EndReason, Hub, LagReason, Lagged, Mirror, RecvError, Revision, Watcher};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -158,7 +159,7 @@ impl Stream {
     }
 
     fn poll_changes(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        match ready!(self.changes.watcher.poll_ready(cx)) {
+        match ready!(poll_ready_without_blocking(&mut self.changes.watcher, cx)) {
             Ok(()) => {
                 let epoch = self.epoch();
                 if self.out.len() > 0 {

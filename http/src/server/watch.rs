@@ -11,6 +11,7 @@ use http::StatusCode;
 use http::request::Parts;
 use kvwatch::{Bookmark, Hub, Lineage, Mirror, Selector, WatchError, WatchOptions, Watcher};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task;
 use tokio::time::{Instant, timeout};
 
 use super::frames::Frames;
@@ -29,9 +30,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a client tries to get hold of the oldest events, before it starts with the newest.
 const RESUME_ATTEMPTS: usize = 3;
 
-/// The most revisions that a client with `state=true` replays from the store's log. Beyond that it gets a new state,
-/// because each replay blocks a thread that serves other clients.
-const LONGEST_REPLAY: u64 = 10_000;
+/// Checking a position that only the store's log has may wait for a disk or a lock, and needs a connection.
+static LOG_CHECKS: Semaphore = Semaphore::const_new(2);
 
 pub(super) type Source = Box<dyn Fn() -> (Hub, Option<Mirror>) + Send + Sync>;
 pub(super) type Authorize =
@@ -125,7 +125,7 @@ impl Shared {
         if reached.await.is_err() {
             return Ok(only_end("behind", query.after));
         }
-        let started = match start(&hub, keys, query) {
+        let started = match start_without_blocking(&hub, keys, query).await? {
             Ok(started) => started,
             Err(WatchError::Closed(reason)) => return Ok(only_end(name_of(reason), query.after)),
             Err(error @ WatchError::TooManyWatchers { .. }) => return Err(Refusal::busy(error)),
@@ -205,6 +205,25 @@ fn permitted_keys<'a>(
     }
 }
 
+async fn start_without_blocking(
+    hub: &Hub,
+    keys: &Selector,
+    query: &Query,
+) -> Result<Result<(Watcher, Start), WatchError>, Refusal> {
+    let needs_log = |after: Bookmark| after.revision < hub.stats().history.oldest - 1;
+    if !query.after.is_some_and(needs_log) {
+        return Ok(start(hub, keys, query));
+    }
+    let permit = LOG_CHECKS.acquire().await;
+    let (hub, keys, query) = (hub.clone(), keys.clone(), query.clone());
+    let started = task::spawn_blocking(move || {
+        let _permit = permit;
+        start(&hub, &keys, &query)
+    });
+    let failed = |_| Refusal::busy("the server could not read its log: retry later");
+    started.await.map_err(failed)
+}
+
 /// Registers a watcher as close to the client's position as the hub allows.
 fn start(hub: &Hub, keys: &Selector, query: &Query) -> Result<(Watcher, Start), WatchError> {
     let from_now = WatchOptions::new().prev_value(query.prev);
@@ -214,9 +233,6 @@ fn start(hub: &Hub, keys: &Selector, query: &Query) -> Result<(Watcher, Start), 
     let (mut next, mut start) = (after, Start::Resumed);
     for _ in 0..RESUME_ATTEMPTS {
         match hub.watch_with(keys, from_now.clone().after(next)) {
-            Ok(_) if query.state && in_log(hub, next) > LONGEST_REPLAY => {
-                start = Start::Compacted(after.revision);
-            }
             Ok(watcher) => return Ok((watcher, start)),
             Err(WatchError::Compacted { oldest, .. }) => {
                 start = Start::Compacted(after.revision);
@@ -232,9 +248,4 @@ fn start(hub: &Hub, keys: &Selector, query: &Query) -> Result<(Watcher, Start), 
         break;
     }
     Ok((hub.watch_with(keys, from_now)?, start))
-}
-
-/// The number of revisions after a bookmark that only the store's log has.
-fn in_log(hub: &Hub, after: Bookmark) -> u64 {
-    (hub.stats().history.oldest - 1).saturating_sub(after.revision)
 }

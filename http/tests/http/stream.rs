@@ -1,12 +1,14 @@
 //! The events that the router sends.
 
 use std::convert::Infallible;
+use std::sync::mpsc;
 
 use kvwatch::mirror::Snapshot;
 use kvwatch::{
     Builder, Change, Mirror, PrevValue, Replay, ReplayError, ReplayRequest, Replayed, Revision,
 };
 use kvwatch_http::Feed;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::server::{Events, HANG, SOON, Store, get};
@@ -16,32 +18,42 @@ fn forgetful() -> Store {
     Store::start(builder, Snapshot::at(0))
 }
 
-/// A log that has every revision, and no change.
-struct EmptyLog;
+/// A log that has every revision and no change. Each call waits until the test lets it pass.
+struct LockedLog(Mutex<mpsc::Receiver<()>>);
 
-impl Replay for EmptyLog {
+impl Replay for LockedLog {
     fn oldest(&self) -> Revision {
+        self.0.lock().recv_timeout(HANG).unwrap();
         1
     }
 
     fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+        self.0.lock().recv_timeout(HANG).unwrap();
         let (transactions, upto) = (Vec::new(), request.to);
         Ok(Replayed { transactions, upto })
     }
 }
 
+/// The runtime has one thread.
 #[tokio::test]
-async fn a_state_replaces_a_long_replay() {
-    let builder = Builder::new().epoch(1).replay(EmptyLog);
-    let store = Store::start(builder, Snapshot::at(20_000));
-    let router = store.feed().heartbeat(SOON).public();
-    for (query, hello) in [
-        ("after=1-5&state=true", "hello"),
-        ("after=1-19000&state=true", "hello#1-19000"),
-        ("after=1-5", "hello#1-5"),
-    ] {
-        Events::open(&router, query).await.expect(&[hello]).await;
+async fn a_locked_log_delays_no_live_client() {
+    let (pass, passes) = mpsc::channel();
+    let builder = Builder::new().epoch(1).replay(LockedLog(passes.into()));
+    let mut store = Store::start(builder, Snapshot::at(20_000));
+    let router = store.feed().public();
+    let mut live = Events::open(&router, "").await;
+    live.expect(&["hello#1-20000"]).await;
+    let resuming = tokio::spawn(async move {
+        let mut events = Events::open(&router, "after=1-5&state=true").await;
+        events.expect(&["hello#1-5", "changes#1-20001"]).await;
+    });
+    for expected in ["changes#1-20001", "changes#1-20002"] {
+        tokio::time::sleep(SOON).await;
+        store.put("a", "1");
+        live.expect(&[expected]).await;
+        pass.send(()).unwrap();
     }
+    resuming.await.unwrap();
 }
 
 #[tokio::test]

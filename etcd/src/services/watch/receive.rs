@@ -2,6 +2,7 @@
 
 use std::task::{Context, Poll, ready};
 
+use kvwatch::tokio::poll_ready_without_blocking;
 use kvwatch::{EndReason, LagReason, RecvError, Revision, Watcher};
 
 use super::host::Host;
@@ -36,12 +37,6 @@ pub(crate) struct Events {
     pub(crate) complete: bool,
 }
 
-impl WatchPoll {
-    pub(super) fn read_failed() -> Self {
-        Self::Failed("the store failed to read the events of this watch".to_owned())
-    }
-}
-
 impl Events {
     pub(crate) fn of(fragments: Fragments, complete: bool) -> Self {
         let (responses, last) = fragments.finish();
@@ -50,10 +45,6 @@ impl Events {
             last,
             complete,
         }
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.responses.iter().map(WatchStreamResponse::bytes).sum()
     }
 }
 
@@ -65,6 +56,9 @@ pub(super) fn receive<H: Host>(
     host: &H,
     cx: &mut Context<'_>,
 ) -> Poll<WatchPoll> {
+    if let Err(error) = ready!(poll_ready_without_blocking(watcher, cx)) {
+        return Poll::Ready(end(&error));
+    }
     let batch = match ready!(watcher.poll_recv_batch(cx)) {
         Ok(batch) => batch,
         Err(error) => return Poll::Ready(end(&error)),
@@ -92,7 +86,9 @@ pub(super) fn receive<H: Host>(
 fn end(error: &RecvError) -> WatchPoll {
     match error {
         RecvError::Lagged(lagged) => match lagged.reason {
-            LagReason::ReplayFailed => WatchPoll::read_failed(),
+            LagReason::ReplayFailed => {
+                WatchPoll::Failed("the store failed to read the events of this watch".to_owned())
+            }
             LagReason::Removed => WatchPoll::Behind {
                 first: lagged.first,
                 oldest: lagged.last + 1,

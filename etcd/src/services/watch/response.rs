@@ -29,11 +29,6 @@ impl From<WatchResponse> for WatchStreamResponse {
 }
 
 impl WatchStreamResponse {
-    /// The bytes of the events.
-    pub(crate) fn bytes(&self) -> usize {
-        self.events.len()
-    }
-
     /// Appends the response as a message of gRPC: a flag, the length, the head, and the events,
     /// which are the message's last field.
     pub(crate) fn append_to(self, chunks: &mut Chunks) {

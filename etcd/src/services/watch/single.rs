@@ -12,15 +12,12 @@ use super::options::WatchSettings;
 use super::ready::WatchHandle;
 use super::receive::{Events, WatchPoll, receive};
 use super::response::{Fragments, frame_event};
-use super::store_read::{StorePoll, StoreRead, reads_store};
 use crate::services::event_cache::EncodedEvent;
 use crate::wire::etcdserverpb::WatchCreateRequest;
 
 /// Where a watch gets its events.
 pub(crate) enum Feed {
     Hub(Watcher),
-    /// The store, which has what the hub's history no longer holds.
-    Store(StoreRead),
     /// Elsewhere, until the hub has what follows.
     Earlier(Earlier),
 }
@@ -29,7 +26,7 @@ pub(crate) enum Feed {
 pub(crate) struct Watch {
     hub: Hub,
     feed: Feed,
-    settings: Arc<WatchSettings>,
+    settings: WatchSettings,
     handle: Arc<WatchHandle>,
     /// The handle as a waker.
     waker: Waker,
@@ -50,7 +47,7 @@ impl Watch {
         Self {
             hub,
             feed,
-            settings: Arc::new(settings),
+            settings,
             handle,
             waker,
             sent_revision: 0,
@@ -66,25 +63,11 @@ impl Watch {
     /// Takes the events of one response.
     pub(crate) fn poll<H: Host>(&mut self, host: &H) -> WatchPoll {
         let mut cx = Context::from_waker(&self.waker);
-        let polled = loop {
-            match &mut self.feed {
-                Feed::Hub(watcher) if reads_store(&self.hub, watcher, self.sent_revision) => {
-                    let taken = mem::replace(&mut self.feed, Feed::Store(StoreRead::Failed));
-                    if let Feed::Hub(watcher) = taken {
-                        let read = StoreRead::begin(&self.hub, watcher, &self.settings, host);
-                        self.feed = Feed::Store(read);
-                    }
-                }
-                Feed::Hub(watcher) => break receive(watcher, &self.settings, host, &mut cx),
-                Feed::Store(read) => match read.poll(&mut cx) {
-                    Poll::Pending => break Poll::Pending,
-                    Poll::Ready(StorePoll::Read(read)) => break Poll::Ready(read),
-                    Poll::Ready(StorePoll::Over(watcher)) => self.feed = Feed::Hub(watcher),
-                },
-                Feed::Earlier(steps) => match steps.as_mut().poll_next(&mut cx) {
-                    Poll::Pending => break Poll::Pending,
-                    Poll::Ready(step) => break Poll::Ready(self.take_earlier(step, host)),
-                },
+        let polled = match &mut self.feed {
+            Feed::Hub(watcher) => receive(watcher, &self.settings, host, &mut cx),
+            Feed::Earlier(steps) => {
+                let step = steps.as_mut().poll_next(&mut cx);
+                step.map(|step| self.take_earlier(step, host))
             }
         };
         let Poll::Ready(polled) = polled else {
@@ -115,7 +98,7 @@ impl Watch {
             waiting_bytes,
             cache,
             ..
-        } = &*self.settings;
+        } = &self.settings;
         let watched = options
             .watch_options(*waiting_bytes)
             .start_revision(upto + 1);
