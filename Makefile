@@ -279,6 +279,12 @@ bench-snapshot: CONTENT = --keys $(or $(KEYS),1000000) --value-bytes $(or $(VALU
 $(BENCHES): bench-%: etcd-and-server
 	$(BENCH_ETCD) --$* $(ROUNDS:%=--rounds %) $(CONTENT)
 
+.PHONY: bench-crowd
+bench-crowd: ## clients that all return at once after a restart (W=serve, server, memory or restarts for a part); needs Node
+	@$(MAKE) -s packages DEBIAN_PACKAGES=etcd-server
+	$(CARGO) build --release -p kvwatch-server -p kvwatch-cli -p kvwatch-bench-etcd
+	ulimit -n 16384 && target/release/kvwatch-bench-etcd --crowd $(W) $(ROUNDS:%=--rounds %)
+
 .PHONY: bench-http
 bench-http: ## the HTTP router beside axum's broadcast and nginx with Nchan (W=peers, latency, slow or state for a part)
 	@$(MAKE) -s packages DEBIAN_PACKAGES='nginx-light libnginx-mod-nchan'

@@ -12,9 +12,9 @@ use kvwatch_etcd::wire::etcdserverpb::compare::{CompareResult, CompareTarget, Ta
 use kvwatch_etcd::wire::etcdserverpb::request_op::Request as Operation;
 use kvwatch_etcd::wire::etcdserverpb::watch_request::RequestUnion;
 use kvwatch_etcd::wire::etcdserverpb::{
-    CompactionRequest, Compare, DefragmentRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
-    PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
-    WatchRequest,
+    CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest,
+    WatchCreateRequest, WatchRequest,
 };
 use prost::Message;
 use tokio::net::TcpStream;
@@ -36,10 +36,15 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) async fn connect(address: SocketAddr) -> Result<Self, AnyError> {
+        Self::with_window(address, STREAM_WINDOW).await
+    }
+
+    /// A connection whose streams each take this many bytes that are not read.
+    pub(crate) async fn with_window(address: SocketAddr, window: u32) -> Result<Self, AnyError> {
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
         let (requests, connection) = h2::client::Builder::new()
-            .initial_window_size(STREAM_WINDOW)
+            .initial_window_size(window)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(tcp)
             .await?;
@@ -143,6 +148,16 @@ impl Connection {
         self.call("/etcdserverpb.KV/Range", &request).await
     }
 
+    /// Deletes the keys from `start` on and before `end`.
+    pub(crate) async fn delete(&self, start: String, end: String) -> Result<(), AnyError> {
+        let request = DeleteRangeRequest {
+            key: start.into(),
+            range_end: end.into(),
+            ..DeleteRangeRequest::default()
+        };
+        self.call("/etcdserverpb.KV/DeleteRange", &request).await
+    }
+
     /// Grants a lease for an hour.
     pub(crate) async fn grant(&self, id: i64) -> Result<(), AnyError> {
         let request = LeaseGrantRequest { ttl: 3600, id };
@@ -204,9 +219,22 @@ impl Connection {
     ) -> Result<Watch, AnyError> {
         let mut range_end = prefix.as_bytes().to_vec();
         *range_end.last_mut().ok_or("no prefix")? += 1;
+        let (key, range_end) = (prefix.to_owned(), String::from_utf8(range_end)?);
+        self.watch_range(key, range_end, watches, start_revision)
+            .await
+    }
+
+    /// Like [`watch`](Self::watch), for a range. Without an end, it is one key.
+    pub(crate) async fn watch_range(
+        &self,
+        key: String,
+        range_end: String,
+        watches: usize,
+        start_revision: i64,
+    ) -> Result<Watch, AnyError> {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-                key: prefix.to_owned().into(),
+                key: key.into(),
                 range_end: range_end.into(),
                 start_revision,
                 ..WatchCreateRequest::default()

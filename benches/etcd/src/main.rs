@@ -14,7 +14,7 @@
 //! `make bench-source` measures a source at etcd instead (`source`), `make bench-proxy` a watch proxy (`proxy`),
 //! and `make bench-compaction` and `make bench-defragment` the waits of puts (`waits`) while our server compacts
 //! its store (`compaction`) and defragments it (`defragment`). `make bench-snapshot` measures the CPU time of a
-//! snapshot (`snapshot`).
+//! snapshot (`snapshot`), and `make bench-crowd` clients that all return at once (`crowd`).
 //!
 //! Keys have 16 bytes and values 64, except for Kubernetes' objects. Client and server share the machine. In
 //! each round the servers alternate, and each is started again for each workload. A figure is the
@@ -26,6 +26,7 @@
 mod beside;
 mod client;
 mod compaction;
+mod crowd;
 mod defragment;
 mod error;
 mod kubernetes;
@@ -89,6 +90,9 @@ struct Args {
     /// Measure the CPU time of a snapshot
     #[arg(long)]
     snapshot: bool,
+    /// Measure clients that all return at once after a restart. Default: all parts
+    #[arg(long, value_enum, num_args = 0.., value_name = "PART")]
+    crowd: Option<Vec<crowd::Part>>,
     #[command(flatten)]
     content: snapshot::Content,
     /// Measure only in this folder
@@ -115,6 +119,9 @@ async fn measure(args: &Args) -> Result<(), AnyError> {
         Some(program) => program.clone(),
         None => beside_this_program()?,
     };
+    if let Some(parts) = &args.crowd {
+        return crowd::measure(parts, args.rounds, &program).await;
+    }
     if args.proxy {
         return proxy::measure(args.rounds, &program).await;
     }

@@ -40,7 +40,7 @@ pub(crate) enum Folder {
 impl Folder {
     pub(crate) const ALL: [Self; 2] = [Self::Disk, Self::Memory];
 
-    fn make(self, out: &Path) -> Result<TempDir, AnyError> {
+    pub(crate) fn make(self, out: &Path) -> Result<TempDir, AnyError> {
         Ok(match self {
             Self::Disk => tempfile::tempdir_in(out)?,
             Self::Memory => tempfile::tempdir_in("/dev/shm")?,
@@ -74,10 +74,15 @@ impl Server {
         Ok(server)
     }
 
-    /// Kills the process, and starts another one on the same files.
-    pub(crate) async fn restart(&mut self) -> Result<(), AnyError> {
+    pub(crate) fn kill(&mut self) -> Result<(), AnyError> {
         self.child.kill()?;
         self.child.wait()?;
+        Ok(())
+    }
+
+    /// Kills the process, and starts another one on the same files.
+    pub(crate) async fn restart(&mut self) -> Result<(), AnyError> {
+        self.kill()?;
         self.child = spawn(&mut self.command)?;
         self.accepts().await
     }
@@ -108,6 +113,12 @@ impl Server {
     pub(crate) fn resident(&self) -> Result<f64, AnyError> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         figure(&status, "VmRSS:")
+    }
+
+    /// The most resident memory that the process has had, in MiB.
+    pub(crate) fn peak_mib(&self) -> Result<f64, AnyError> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
+        Ok(figure(&status, "VmHWM:")? / 1024.0 / 1024.0)
     }
 }
 
@@ -233,6 +244,18 @@ pub(crate) async fn start_with(
     arguments: &[&str],
 ) -> Result<Server, AnyError> {
     start_ours(Folder::Disk.make(out)?, program, arguments).await
+}
+
+/// Starts `kvwatch serve` on table `t` of a database in this folder.
+pub(crate) async fn start_serve(
+    folder: TempDir,
+    program: &Path,
+    database: &Path,
+) -> Result<Server, AnyError> {
+    let (address, mut command) = (free_address()?, Command::new(program));
+    command.arg("serve").arg(database).stdout(Stdio::null());
+    command.args(["--table", "t", "--listen", &address.to_string()]);
+    Server::run(folder, address, command).await
 }
 
 fn listening(program: &Path, address: SocketAddr) -> Command {
