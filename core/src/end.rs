@@ -26,8 +26,8 @@ pub enum EndReason {
     Overflow,
     /// The publisher was shut down or dropped. Everything published was delivered first.
     ShutDown,
-    /// The dispatcher panicked, or was dropped before the publisher. Or the engine ended while the watcher
-    /// needed an [unavailable](crate::ReplayError::Unavailable) log. The last published events may be missing.
+    /// The dispatcher panicked, or was dropped before the publisher. The last published events may be
+    /// missing.
     Failed,
     /// A panicking thread dropped the publisher. Everything published was delivered first, but the store may
     /// have committed more.
@@ -70,7 +70,7 @@ impl fmt::Display for EndReason {
             Self::Closed => "the watcher was closed",
             Self::Overflow => "the watcher was cancelled because its queue was full",
             Self::ShutDown => "the publisher was shut down",
-            Self::Failed => "the replay source or the dispatcher failed",
+            Self::Failed => "the dispatcher failed",
             Self::PublisherPanicked => "the publisher's thread panicked",
             Self::SourceReset => "the store was put back to another state",
         })

@@ -598,8 +598,10 @@ pub enum ReplayError {
     /// with `tracing`.
     Failed(Box<dyn Error + Send + Sync>),
     /// The source cannot be read right now: it is locked, for example, or the process has no free file
-    /// descriptor. The watcher keeps its position and tries again, so `try_recv` finds no event meanwhile. If
-    /// the engine has ended, the watcher ends with [`Failed`](crate::EndReason::Failed).
+    /// descriptor. Watchers keep their position and wait, so `try_recv` finds no event meanwhile.
+    ///
+    /// The engine tries again every 20 milliseconds. After 3,000 attempts in a row, or 50 once it has ended, the
+    /// error counts as [`Failed`](Self::Failed).
     Unavailable(Box<dyn Error + Send + Sync>),
 }
 

@@ -14,7 +14,7 @@ use crate::batch::Batch;
 use crate::bookmark::Bookmark;
 use crate::change::Revision;
 use crate::end::EndReason;
-use crate::engine::log_reads::ReplayJob;
+use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::receiver::Receiver;
 use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
 use crate::event::Event;
@@ -112,7 +112,8 @@ impl Watcher {
     /// ```
     ///
     /// # Errors
-    /// [`Empty`](TryRecvError::Empty) if no event is available, and the errors of [`recv`](Self::recv).
+    /// [`Empty`](TryRecvError::Empty) if no event is available, also while the store's log is
+    /// [unavailable](crate::ReplayError::Unavailable), and the errors of [`recv`](Self::recv).
     pub fn try_recv(&mut self) -> Result<Event, TryRecvError> {
         self.receiver.try_fill()?;
         Ok(self.receiver.pop())

@@ -5,7 +5,8 @@ use std::task::Poll;
 
 use crate::change::Revision;
 use crate::engine::Engine;
-use crate::engine::log_reads::{Answer, Background, LogReader};
+use crate::engine::log_reads::reader::{Background, LogReader};
+use crate::engine::log_reads::step::Answer;
 use crate::lagged::Lagged;
 use crate::log::history::Step;
 use crate::log::runs::Runs;
@@ -82,7 +83,8 @@ impl HistoryCursor {
             run.map(|it| ready.push_back(it.detach_if_sparse(queue.capacity_bytes)))
         };
         let step = engine.history.read().read(next, &mut self.entry);
-        if !matches!(step, Step::Lagged(_)) {
+        let reads_log = matches!(step, Step::Lagged(_));
+        if !reads_log {
             self.leave_log();
         }
         let (lagged, upto) = match step {
@@ -123,7 +125,11 @@ impl HistoryCursor {
             }
         };
         let (next, unsent) = ((upto + 1).max(next), self.unsent_up_to);
-        let appended = || engine.revisions.appended_before_return(next).max(unsent);
+        let appended = || match reads_log {
+            // It goes live from the history, once it has delivered this step and left the log.
+            true => Revision::MAX,
+            false => engine.revisions.appended_before_return(next).max(unsent),
+        };
         if queue.advance(next, appended) {
             engine.counters.caught_up.add(1);
             emit!(debug, watcher = %queue.id, revision = upto, "watcher caught up");
@@ -131,19 +137,23 @@ impl HistoryCursor {
             // the publisher has checked the interest without it.
             engine.request_dispatch(engine.revisions.claimed());
         }
-        if let Some(lagged) = lagged {
-            let Lagged {
-                first,
-                last,
-                reason,
-                heals,
-            } = lagged;
-            if heals {
-                self.rare.get_or_insert_default().healing = Some(lagged);
-            }
-            engine.counters.lagged.add(1);
-            emit!(warn, watcher = %queue.id, first, last, %reason, "watcher lagged");
+        lagged.map_or(CatchUp::Advanced, |lagged| {
+            self.report(engine, queue, lagged)
+        })
+    }
+
+    fn report(&mut self, engine: &Engine, queue: &Queue, lagged: Lagged) -> CatchUp {
+        let Lagged {
+            first,
+            last,
+            reason,
+            heals,
+        } = lagged;
+        if heals {
+            self.rare.get_or_insert_default().healing = Some(lagged);
         }
-        lagged.map_or(CatchUp::Advanced, CatchUp::Lagged)
+        engine.counters.lagged.add(1);
+        emit!(warn, watcher = %queue.id, first, last, %reason, "watcher lagged");
+        CatchUp::Lagged(lagged)
     }
 }

@@ -6,6 +6,7 @@
 //!       read           one read, and what its errors mean
 //!         shared         the state that these watchers share
 //!           tickets        the tasks that wait for a step
+//!           outage         the pace of reads while the log is unavailable
 //!           recent         the steps that were read last
 //!           crowd          whether the next read is for one selector or for all keys
 //!             step           one checked step, and a watcher's events in it
@@ -15,16 +16,11 @@
 //! pass over the log. The memory is freed once the last of them has caught up.
 
 mod crowd;
-mod job;
+pub(crate) mod job;
+pub(crate) mod outage;
 mod read;
-mod reader;
+pub(crate) mod reader;
 mod recent;
-mod shared;
-mod step;
+pub(crate) mod shared;
+pub(crate) mod step;
 mod tickets;
-
-pub use self::job::ReplayJob;
-pub(crate) use self::read::RETRY_PAUSE;
-pub(crate) use self::reader::{Background, LogReader};
-pub(crate) use self::shared::LogReads;
-pub(crate) use self::step::Answer;

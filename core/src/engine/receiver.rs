@@ -9,9 +9,10 @@ use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::blocking::Awaited;
 use crate::engine::catch_up::{CatchUp, HistoryCursor};
-use crate::engine::log_reads::{Background, RETRY_PAUSE, ReplayJob};
+use crate::engine::log_reads::job::ReplayJob;
+use crate::engine::log_reads::outage::RETRY_PAUSE;
+use crate::engine::log_reads::reader::Background;
 use crate::engine::spinners::SpinCredit;
-use crate::engine::tuning::STALL;
 use crate::error::{RecvError, TryRecvError};
 use crate::event::Event;
 use crate::log::runs::Runs;
@@ -142,9 +143,7 @@ impl Receiver {
                     CatchUp::Lagged(lagged) => return Err(RecvError::Lagged(lagged)),
                     CatchUp::Waiting => return Ok(Filled::Empty { registered: true }),
                     // The background reader has paused already.
-                    CatchUp::Unavailable if queue.fail_if_ended() || background.is_some() => {
-                        return Ok(Filled::Again);
-                    }
+                    CatchUp::Unavailable if background.is_some() => return Ok(Filled::Again),
                     CatchUp::Unavailable => return Ok(Filled::Unavailable),
                 }
             }
@@ -235,9 +234,7 @@ impl Receiver {
                     return Poll::Pending;
                 }
                 Ok(Filled::Unavailable) => {
-                    // The engine has no timer. A read that succeeds holds the thread for about as long.
-                    sync::park_timeout(STALL);
-                    cx.waker().wake_by_ref();
+                    self.handle.engine.wake_after_pause(cx.waker());
                     return Poll::Pending;
                 }
                 Ok(Filled::Empty { registered: true }) => return Poll::Pending,

@@ -326,20 +326,6 @@ impl Queue {
         (state.waiter.take(), mem::take(&mut state.runs))
     }
 
-    /// Gives up catching up if the watcher has ended, and then reports a failure. Returns whether it did.
-    pub(crate) fn fail_if_ended(&self) -> bool {
-        let mut state = self.state.lock();
-        let Some(reason) = state.end.reason() else {
-            return false;
-        };
-        // After a reset, the missed events are void anyway.
-        if state.behind && reason != EndReason::SourceReset {
-            state.end = End::of(EndReason::Failed);
-        }
-        (state.behind, state.cut_off) = (false, true);
-        true
-    }
-
     /// Moves all queued runs into `ready`, which must be empty. Called by the watcher.
     pub(crate) fn take(&self, ready: &mut Runs, waker: Option<&Waker>) -> Taken {
         let mut state = self.state.lock();

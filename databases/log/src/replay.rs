@@ -54,7 +54,7 @@ impl<D: LogDatabase> Replay for Source<D> {
             Some(Ok(step)) => step,
             Some(Err(ReadError::Database(error))) => Err(ReplayError::Failed(error.into())),
             Some(Err(ReadError::Record(error))) => Err(ReplayError::Failed(error.into())),
-            None => Err(ReplayError::Unavailable(Closed.into())),
+            None => Err(ReplayError::Failed(Closed.into())),
         }
     }
 }

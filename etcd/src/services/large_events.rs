@@ -46,14 +46,14 @@ pub(crate) struct Block<'a, I> {
 struct Sums {
     events: usize,
     bytes: usize,
-    /// A hash of the values and previous values. An application's own hub may change a key twice in a revision.
-    values: u64,
+    /// A hash of the keys, values and previous values. An application's own hub may change a key twice in a revision.
+    content: u64,
 }
 
 impl Sums {
     fn hash(&mut self, value: Option<&[u8]>) {
-        let mixed = self.values.rotate_left(5) ^ value.map_or(1, rapidhash_v3);
-        self.values = mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mixed = self.content.rotate_left(5) ^ value.map_or(1, rapidhash_v3);
+        self.content = mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }
 
@@ -136,6 +136,7 @@ impl<'a, I: Iterator<Item = EventRef<'a>>> Block<'a, I> {
         let size = size(&event);
         self.last = event;
         self.sums.events += 1;
+        self.sums.hash(Some(event.key()));
         self.sums.hash(event.value().map(|value| &**value));
         self.sums.hash(match event.prev_value() {
             PrevValue::Value(prev) => Some(prev),

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use super::grant::Grant;
 use super::guard::{Guard, guard};
 use super::timers::Shutdown;
-use super::watch::{Authorize, OnWatch, Shared, Source, watch};
+use super::watch::{Authorize, LOG_CHECKS, OnWatch, Shared, Source, watch};
 use crate::protocol::PATH;
 
 const MODULE_HEADERS: [(&str, &str); 3] = [
@@ -204,6 +204,7 @@ impl Feed {
             heartbeat: self.heartbeat,
             shutdown: self.shutdown,
             slots: Arc::new(Semaphore::new(self.max_streams)),
+            log_checks: Arc::new(Semaphore::new(LOG_CHECKS)),
             frames: Arc::default(),
             on_watch: self.on_watch,
         };

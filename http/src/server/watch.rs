@@ -30,8 +30,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a client tries to get hold of the oldest events, before it starts with the newest.
 const RESUME_ATTEMPTS: usize = 3;
 
-/// Checking a position that only the store's log has may wait for a disk or a lock, and needs a connection.
-static LOG_CHECKS: Semaphore = Semaphore::const_new(2);
+/// How many requests may ask the store's log at a time whether it has their position, and how long they wait for
+/// that. Each takes a connection, and may wait for a disk or a lock.
+pub(super) const LOG_CHECKS: usize = 2;
+const LOG_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) type Source = Box<dyn Fn() -> (Hub, Option<Mirror>) + Send + Sync>;
 pub(super) type Authorize =
@@ -45,6 +47,7 @@ pub(super) struct Shared {
     pub(super) heartbeat: Duration,
     pub(super) shutdown: Option<Shutdown>,
     pub(super) slots: Arc<Semaphore>,
+    pub(super) log_checks: Arc<Semaphore>,
     pub(super) frames: Arc<Frames>,
     pub(super) on_watch: Option<OnWatch>,
 }
@@ -125,7 +128,11 @@ impl Shared {
         if reached.await.is_err() {
             return Ok(only_end("behind", query.after));
         }
-        let started = match start_without_blocking(&hub, keys, query).await? {
+        let started = start_without_blocking(&self.log_checks, &hub, keys, query);
+        let Ok(Some(started)) = timeout(LOG_CHECK_TIMEOUT, started).await else {
+            return Ok(only_end("behind", query.after));
+        };
+        let started = match started {
             Ok(started) => started,
             Err(WatchError::Closed(reason)) => return Ok(only_end(name_of(reason), query.after)),
             Err(error @ WatchError::TooManyWatchers { .. }) => return Err(Refusal::busy(error)),
@@ -205,23 +212,24 @@ fn permitted_keys<'a>(
     }
 }
 
+/// Runs [`start`] on another thread if it needs the store's log. `None` if that thread fails.
 async fn start_without_blocking(
+    log_checks: &Arc<Semaphore>,
     hub: &Hub,
     keys: &Selector,
     query: &Query,
-) -> Result<Result<(Watcher, Start), WatchError>, Refusal> {
+) -> Option<Result<(Watcher, Start), WatchError>> {
     let needs_log = |after: Bookmark| after.revision < hub.stats().history.oldest - 1;
     if !query.after.is_some_and(needs_log) {
-        return Ok(start(hub, keys, query));
+        return Some(start(hub, keys, query));
     }
-    let permit = LOG_CHECKS.acquire().await;
+    let permit = Arc::clone(log_checks).acquire_owned().await.ok()?;
     let (hub, keys, query) = (hub.clone(), keys.clone(), query.clone());
     let started = task::spawn_blocking(move || {
         let _permit = permit;
         start(&hub, &keys, &query)
     });
-    let failed = |_| Refusal::busy("the server could not read its log: retry later");
-    started.await.map_err(failed)
+    started.await.ok()
 }
 
 /// Registers a watcher as close to the client's position as the hub allows.

@@ -47,10 +47,7 @@ impl Replay for ReplayLog {
             }
             replayed(&transaction, request).map(Ok)
         });
-        read.unwrap_or_else(|error| match error {
-            StoreError::Closed => Err(ReplayError::Unavailable(error.into())),
-            _ => Err(ReplayError::Failed(error.into())),
-        })
+        read.unwrap_or_else(|error| Err(ReplayError::Failed(error.into())))
     }
 
     /// The log names each key once for a revision.

@@ -53,7 +53,7 @@ fn receive_errors_say_what_happened_and_what_to_do() {
         [
             "the watcher was closed",
             "the publisher was shut down",
-            "the replay source or the dispatcher failed",
+            "the dispatcher failed",
             "the publisher's thread panicked"
         ]
     );

@@ -149,6 +149,8 @@ fn watchers_that_replay_the_same_keys_read_the_store_once() {
     let (_publisher, hub) = builder.spawn().unwrap();
     // One is ahead, and the others follow from within its steps.
     let watch = |start| hub.watch_with("k", from(start)).unwrap();
+    let mut still_replaying = watch(1);
+    still_replaying.try_recv().unwrap();
     let mut first = watch(1);
     let revisions = ready_revisions(&mut first);
     assert_eq!(revisions.len(), 800);

@@ -4,18 +4,17 @@ use std::future::poll_fn;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, ThreadId};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use futures::future::join_all;
 use kvwatch::tokio::poll_ready_without_blocking;
 use kvwatch::{
-    Builder, Change, EndReason, Hub, PrevValue, Publisher, RecvError, RecvTimeoutError, Replay,
-    ReplayError, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WatchOptions, Watcher,
+    Builder, Change, Hub, PrevValue, Publisher, RecvError, RecvTimeoutError, Replay, ReplayError,
+    ReplayJob, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WatchOptions, Watcher,
 };
-use kvwatch_tests::{HANG, eventually, in_time, ready_revisions, removed};
+use kvwatch_tests::{HANG, eventually, in_time, ready_revisions, removed, replay_failed};
 
 const KEYS: u64 = 1_000;
 
@@ -176,28 +175,54 @@ fn damage_to_other_keys_causes_no_lag() {
     assert_eq!(ready_revisions(&mut other), [6, 1_006]);
 }
 
-/// The log is larger than the steps that are kept, and has fewer steps than the crowd has watchers.
-#[tokio::test]
-async fn tasks_move_through_a_long_log_together() {
+/// Runs the jobs of a crowd by hand, so that no scheduler decides what they read. The log is larger than the steps
+/// that are kept, and the watchers start all over it.
+#[test]
+fn scattered_tasks_move_through_a_long_log_together() {
+    static JOBS: Mutex<Vec<ReplayJob>> = Mutex::new(Vec::new());
+    /// Lets a watcher ask for its next step as soon as it has the last.
+    struct Eager(Mutex<Vec<Watcher>>, AtomicUsize);
+    impl Wake for Eager {
+        fn wake(self: Arc<Self>) {
+            self.1.fetch_add(1, SeqCst);
+            // A watcher also wakes itself, in the middle of its poll.
+            let Ok(mut crowd) = self.0.try_lock() else {
+                return;
+            };
+            let waker = Waker::from(Arc::clone(&self));
+            let mut cx = Context::from_waker(&waker);
+            for watcher in &mut *crowd {
+                let mut wakes = 0;
+                while wakes != self.1.load(SeqCst) {
+                    wakes = self.1.load(SeqCst);
+                    let spawn = |job| JOBS.lock().unwrap().push(job);
+                    while watcher.poll_ready_with(&mut cx, spawn).is_ready() {
+                        watcher.try_recv().unwrap();
+                    }
+                }
+            }
+        }
+    }
     let long = Log {
-        value_bytes: 20_000,
+        value_bytes: 100_000,
         ..narrow()
     };
-    let (_publisher, hub, log) = start(long, 5_000);
-    let mut crowd = Vec::from_iter((0..KEYS).map(|number| resume(&hub, key(number))));
-    // All arrive before the log can be read, whatever the scheduler does.
-    log.is_unavailable.store(true, SeqCst);
-    for watcher in &mut crowd {
-        let mut cx = Context::from_waker(Waker::noop());
-        assert!(poll_ready_without_blocking(watcher, &mut cx).is_pending());
-    }
-    log.is_unavailable.store(false, SeqCst);
-    let served = join_all(crowd.iter_mut().map(|it| serve(it, 5_000))).await;
-    assert!(served.iter().all(|events| events.len() == 5));
+    let (_publisher, hub, log) = start(long, 10_000);
+    let watch = |number| {
+        let options = WatchOptions::new().start_revision(1 + number * 7_919 % 10_000);
+        hub.watch_with(Selector::prefix(&key(10 * number)[..2]), options)
+    };
+    let crowd = Arc::new(Eager(
+        Mutex::new((0..100).flat_map(watch).collect()),
+        0.into(),
+    ));
+    Arc::clone(&crowd).wake();
+    let job = JOBS.lock().unwrap().pop().unwrap();
+    drop(job.run());
+    let crowd = std::mem::take(&mut *crowd.0.lock().unwrap());
+    assert!(crowd.iter().all(|watcher| watcher.progress() == 10_000));
     let events = log.events.load(SeqCst);
-    assert!(events < 2 * 5_000, "{events}");
-    let here = thread::current().id();
-    assert!(!log.threads.lock().unwrap().contains(&here));
+    assert!(events < 2 * 10_000, "{events}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,12 +258,18 @@ async fn each_task_gets_its_own_events_and_values() {
 }
 
 #[tokio::test]
-async fn a_dropped_job_is_started_again() {
-    let (_publisher, hub, _log) = start(narrow(), 1_000);
+async fn another_thread_reads_after_a_dropped_job() {
+    let (_publisher, hub, log) = start(narrow(), 1_000);
     let mut watcher = resume(&hub, "001");
     let mut cx = Context::from_waker(Waker::noop());
     assert!(watcher.poll_ready_with(&mut cx, drop).is_pending());
     assert_eq!(serve(&mut watcher, 1_000).await, [(1, false)]);
+    assert!(
+        !log.threads
+            .lock()
+            .unwrap()
+            .contains(&thread::current().id())
+    );
 }
 
 #[test]
@@ -266,11 +297,27 @@ fn reliable_watchers_wait_for_an_unavailable_log() {
 }
 
 #[test]
-fn an_unavailable_log_fails_watchers_after_the_end() {
+fn waiting_tasks_do_not_poll_an_unavailable_log() {
+    let (_publisher, hub, log) = start(narrow(), 1_000);
+    log.is_unavailable.store(true, SeqCst);
+    let (mut watcher, mut polls, start) = (resume(&hub, "001"), 0, Instant::now());
+    block_on(poll_fn(|cx| {
+        polls += 1;
+        log.is_unavailable.store(log.reads.load(SeqCst) < 5, SeqCst);
+        watcher.poll_ready(cx)
+    }))
+    .unwrap();
+    assert!(polls <= 2 + start.elapsed().as_millis() / 20, "{polls}");
+}
+
+#[test]
+fn clean_shutdown_waits_briefly_for_an_unavailable_log() {
     let (publisher, hub, log) = start(narrow(), 1_000);
     log.is_unavailable.store(true, SeqCst);
-    let mut watcher = resume(&hub, "001");
+    let [mut early, mut late] = ["001", "002"].map(|key| resume(&hub, key));
     publisher.shutdown(HANG).unwrap();
-    assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
-    assert_eq!(watcher.bookmark().revision, 0);
+    assert_eq!(early.try_recv(), Err(TryRecvError::Empty));
+    assert_eq!(late.recv(), Err(RecvError::Lagged(replay_failed(1, 1_000))));
+    log.is_unavailable.store(false, SeqCst);
+    assert_eq!(early.recv().unwrap().revision(), 1);
 }

@@ -1,20 +1,30 @@
 //! Reads for tasks that must not block, such as those of a server.
 //!
-//! A task queues a ticket and sleeps. One job per engine serves the tickets in order, and gives each step to every
-//! ticket that it answers. A crowd therefore moves through the log together, however long the log is.
+//! A task queues a ticket and sleeps. One job per engine serves the tickets, and gives each step to every ticket
+//! that it answers. It serves the rearmost ticket first, which then picks up the others on its way. A crowd thus
+//! moves through the log together, wherever its watchers start.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use std::{fmt, thread};
 
-use super::read::{RETRY_PAUSE, read};
+use super::outage::RETRY_PAUSE;
+use super::read::read;
 use super::shared::LogReads;
 use super::step::Answer;
 use super::tickets::Ticket;
+use crate::change::Revision;
 use crate::engine::Engine;
-use crate::sync;
 use crate::sync::unwind::catch_panic;
 use crate::sync::wait::Wakes;
+
+/// Every so many turns, the oldest ticket is served instead of the rearmost, so that none starves.
+const FAIR_TURN: u32 = 8;
+
+/// How often, and how long each time, the job waits for the watchers of its last step to ask for the next one.
+/// If it served others meanwhile, those would stay ahead for ever.
+const GRACE: (u32, Duration) = (10, Duration::from_micros(100));
 
 /// The reads of the store's log that tasks wait for. It is no part of the public API.
 pub struct ReplayJob {
@@ -36,27 +46,43 @@ impl ReplayJob {
     #[must_use]
     pub fn run(mut self) -> Option<impl Send + 'static> {
         let reads = self.reads.take()?;
-        while let Some(ticket) = reads.tickets.next() {
-            if let Some(ticket) = ticket.upgrade() {
-                serve(&reads, &self.engine, &ticket);
+        let mut rear = None;
+        for turn in (1..=FAIR_TURN).cycle() {
+            let is_fair = turn == FAIR_TURN;
+            if !is_fair && let Some(next) = rear.take() {
+                let waits = (0..GRACE.0).take_while(|_| reads.tickets.all_start_after(next));
+                waits.for_each(|_| thread::sleep(GRACE.1));
             }
+            let Some(ticket) = reads.tickets.next(is_fair) else {
+                break;
+            };
+            let next = ticket
+                .upgrade()
+                .and_then(|it| serve(&reads, &self.engine, &it));
+            rear = if is_fair { rear } else { next };
         }
         (!reads.lingers.swap(true, Relaxed)).then_some(reads)
     }
 }
 
-fn serve(reads: &LogReads, engine: &Engine, ticket: &Ticket) {
+/// Answers a ticket. Returns the start of the step that its watcher needs next, if it needs one.
+fn serve(reads: &LogReads, engine: &Engine, ticket: &Ticket) -> Option<Revision> {
     let (mut answer, mut wakes) = (Answer::failed(&ticket.wanted), Wakes::default());
     match reads.find(&ticket.wanted) {
         Some(step) => answer = Answer::Step(step),
         None => _ = catch_panic(|| answer = read(reads, engine, &ticket.wanted)),
     }
+    let mut next = None;
     match &answer {
-        Answer::Step(step) => reads.tickets.hand_out(step, &mut wakes),
-        Answer::Unavailable if engine.ended().is_none() => sync::park_timeout(RETRY_PAUSE),
-        _ => {}
+        Answer::Step(step) => {
+            reads.tickets.hand_out(step, &mut wakes);
+            next = Some(step.upto() + 1);
+        }
+        Answer::Unavailable => thread::sleep(RETRY_PAUSE),
+        Answer::Lost(_) => {}
     }
     ticket.answer(answer, &mut wakes);
+    next.filter(|next| *next <= ticket.wanted.missing.last)
 }
 
 impl Drop for ReplayJob {

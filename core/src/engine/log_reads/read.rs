@@ -1,9 +1,8 @@
 //! One read of the store's log, and what its errors mean for the watcher.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
+use super::outage::Outage;
 use super::shared::LogReads;
 use super::step::{Answer, Keys, Step, Wanted};
 use crate::engine::Engine;
@@ -15,11 +14,11 @@ use crate::sync::trace::emit;
 /// The number of failed reads in a row that become a lag.
 const MAX_ATTEMPTS: u32 = 3;
 
-/// How long a thread waits before it reads an unavailable source again.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
-
 /// Reads the wanted step from the source, and keeps it for others.
 pub(super) fn read(reads: &LogReads, engine: &Engine, wanted: &Wanted) -> Answer {
+    if reads.outage.lock().pauses(sync::now()) {
+        return Answer::Unavailable;
+    }
     let Lagged { first, last, .. } = wanted.missing;
     // Overlapping steps would hold a large transaction twice.
     let to = reads.recent.lock().end_of_gap(wanted);
@@ -37,14 +36,22 @@ pub(super) fn read(reads: &LogReads, engine: &Engine, wanted: &Wanted) -> Answer
         let Some(read) = read else {
             return Answer::Lost(wanted.missing);
         };
-        let is_unavailable = matches!(read, Err(ReplayError::Unavailable(_)));
-        let was_unavailable = reads.is_unavailable.swap(is_unavailable, Relaxed);
+        if !matches!(read, Err(ReplayError::Unavailable(_))) {
+            *reads.outage.lock() = Outage::default();
+        }
         match read {
             Ok(step) => return Answer::Step(reads.keep(wanted, step, to)),
             Err(ReplayError::Unavailable(error)) => {
                 engine.counters.replay_failures.add(1);
-                if !was_unavailable {
-                    emit!(warn, %error, "replay source is unavailable; watchers wait for it");
+                let has_ended = engine.ended().is_some();
+                let attempt = reads.outage.lock().count(sync::now(), has_ended);
+                match attempt {
+                    Some(1) => emit!(warn, %error, "replay source is unavailable; watchers wait"),
+                    Some(_) => {}
+                    None => {
+                        emit!(error, %error, first, last, "replay source stays unavailable");
+                        return Answer::failed(wanted);
+                    }
                 }
                 return Answer::Unavailable;
             }

@@ -19,6 +19,8 @@ pub(super) struct RecentSteps {
     /// Oldest first.
     steps: VecDeque<Step>,
     bytes: usize,
+    /// The last step for all keys that exceeded the capacity by itself. Reading it again would cost the most.
+    oversized: Option<Step>,
     /// Large steps that are not kept. Each is shared while a watcher holds it.
     held: Vec<(Extent, Weak<Records>)>,
 }
@@ -36,7 +38,7 @@ impl RecentSteps {
                 })
             })
         };
-        let mut kept = self.steps.iter().rev();
+        let mut kept = self.steps.iter().rev().chain(&self.oversized);
         kept.find(|it| it.extent.answers(wanted))
             .cloned()
             .or_else(held)
@@ -58,7 +60,8 @@ impl RecentSteps {
         let is_for_one = matches!(step.extent.keys, Keys::Own(_));
         if step.bytes() > capacity || step.is_large() && is_for_one {
             self.share_while_held(step);
-            return Vec::new();
+            let replaced = (!is_for_one).then(|| self.oversized.replace(step.clone()));
+            return Vec::from_iter(replaced.flatten());
         }
         self.bytes += step.bytes();
         self.steps.push_back(step.clone());
@@ -154,6 +157,8 @@ mod tests {
             }
             assert!(recent.find(&wanted("k", 1, 1)).is_some());
             drop(large);
+            recent.insert(&step(Keys::All, 5_000, 5_000, BYTES), 1);
+            assert!(recent.find(&wanted("k", 5_000, 5_000)).is_some());
             assert!(recent.find(&wanted("k", 1, 1)).is_none());
         }
     }

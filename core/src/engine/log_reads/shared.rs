@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 
 use super::crowd::Crowd;
+use super::outage::Outage;
 use super::recent::RecentSteps;
 use super::step::{Step, Wanted};
 use super::tickets::Tickets;
@@ -14,8 +15,7 @@ pub(crate) struct LogReads {
     pub(super) recent: Mutex<RecentSteps>,
     pub(super) crowd: Mutex<Crowd>,
     pub(super) tickets: Tickets,
-    /// Whether the last read found the source unavailable. An outage is logged once.
-    pub(super) is_unavailable: AtomicBool,
+    pub(super) outage: Mutex<Outage>,
     /// Whether a job has returned this state to its caller.
     pub(super) lingers: AtomicBool,
 }

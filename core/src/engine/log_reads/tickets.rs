@@ -39,7 +39,8 @@ pub(super) struct Tickets(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    queue: VecDeque<Weak<Ticket>>,
+    /// Oldest first, each with the start of its step.
+    queue: VecDeque<(Revision, Weak<Ticket>)>,
     /// Whether a job exists that will serve the queue.
     has_job: bool,
 }
@@ -51,7 +52,7 @@ impl Tickets {
             answer: Mutex::default(),
             task: WaitCell::default(),
         });
-        let queued = Arc::downgrade(&ticket);
+        let queued = (ticket.wanted.missing.first, Arc::downgrade(&ticket));
         self.0.lock().queue.push_back(queued);
         ticket
     }
@@ -61,10 +62,18 @@ impl Tickets {
         !mem::replace(&mut self.0.lock().has_job, true)
     }
 
-    /// Takes the oldest ticket. Without one, the job must end.
-    pub(super) fn next(&self) -> Option<Weak<Ticket>> {
+    /// Whether tickets wait, and all of them start after this revision.
+    pub(super) fn all_start_after(&self, revision: Revision) -> bool {
+        let queue = &self.0.lock().queue;
+        !queue.is_empty() && queue.iter().all(|(first, _)| *first > revision)
+    }
+
+    /// Takes the oldest ticket, or else the rearmost. Without one, the job must end.
+    pub(super) fn next(&self, oldest: bool) -> Option<Weak<Ticket>> {
         let mut state = self.0.lock();
-        let next = state.queue.pop_front();
+        let rearmost = || (0..state.queue.len()).min_by_key(|&index| state.queue[index].0);
+        let index = if oldest { Some(0) } else { rearmost() };
+        let next = index.and_then(|it| state.queue.remove(it)).map(|it| it.1);
         state.has_job = next.is_some();
         next
     }
@@ -73,7 +82,7 @@ impl Tickets {
     pub(super) fn hand_out(&self, step: &Step, wakes: &mut Wakes) {
         // This may drop a ticket and its waker, which must not happen under the lock.
         let mut queue = mem::take(&mut self.0.lock().queue);
-        queue.retain(|ticket| match ticket.upgrade() {
+        queue.retain(|(_, ticket)| match ticket.upgrade() {
             Some(ticket) if step.extent.answers(&ticket.wanted) => {
                 ticket.answer(Answer::Step(step.clone()), wakes);
                 false
@@ -89,7 +98,7 @@ impl Tickets {
     pub(super) fn abandon_job(&self) {
         let mut state = self.0.lock();
         state.has_job = false;
-        let tickets = Vec::from_iter(state.queue.iter().filter_map(Weak::upgrade));
+        let tickets = Vec::from_iter(state.queue.iter().filter_map(|it| it.1.upgrade()));
         drop(state);
         let mut wakes = Wakes::default();
         tickets.iter().for_each(|it| wakes.push(it.task.take()));

@@ -211,7 +211,7 @@ impl Replay for Log {
 
     fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
         self.0.lock().insert(thread::current().id());
-        let upto = request.to.min(request.from + 9);
+        let upto = request.to.min(request.from + 249);
         let put = |revision| (revision, vec![Change::put("a", vec![7; 1000])]);
         Ok(Replayed {
             transactions: (request.from..=upto).map(put).collect(),
