@@ -7,6 +7,7 @@ use std::future::ready;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
@@ -14,7 +15,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
 use kvwatch_http::page::Labels;
-use kvwatch_http::{Feed, Grant, Listener};
+use kvwatch_http::{Feed, Grant, Listener, raise_open_file_limit};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::watch;
 use tower::ServiceExt as _;
@@ -26,6 +27,9 @@ use crate::error::Error;
 use crate::source::{Mirrored, Retry, Source, Start};
 use crate::stop::Stop;
 use crate::terminal::say;
+
+/// Every stream has a heartbeat well within this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Server {
     args: Serve,
@@ -45,7 +49,14 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     }
     args.origins.iter().try_for_each(|it| check_origin(it))?;
     let token = args.token_file.as_deref().map(Token::read).transpose()?;
+    if let Err(error) = raise_open_file_limit() {
+        say(format_args!(
+            "cannot raise the limit of open files: {error}"
+        ));
+    }
     let (listener, address) = bind(&args.listen, token.is_some()).await?;
+    // Returning clients wait in its accept queue while the source opens.
+    let listener = Listener::new(listener).idle_timeout(IDLE_TIMEOUT);
     let open = async {
         let source = Source::open(&args.keys, Start::default()).await?;
         Ok::<_, Error>((source.mirror(Retry::Never).await?, source))
@@ -63,7 +74,7 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     let first = server.publish(source, mirrored);
     let app = Router::new().fallback(move |request| respond(current.clone(), request));
     // `tap_io` makes axum pass the client's address on.
-    let listener = Listener::new(listener).tap_io(|_| ());
+    let listener = listener.tap_io(|_| ());
     let app = app.into_make_service_with_connect_info::<SocketAddr>();
     let serving = axum::serve(listener, app).with_graceful_shutdown(stop.clone().requested());
     let serving = tokio::spawn(serving.into_future());

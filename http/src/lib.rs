@@ -10,6 +10,9 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod admission;
 #[cfg(feature = "client")]
 mod client;
 #[cfg(feature = "page")]
@@ -20,6 +23,8 @@ mod protocol;
 #[cfg(feature = "server")]
 mod server;
 
+#[cfg(feature = "server")]
+pub use admission::raise_open_file_limit;
 #[cfg(feature = "client")]
 pub use client::{Client, ClientError, HttpSource, StateReader};
 #[cfg(feature = "server")]

@@ -1,25 +1,36 @@
-//! A listener for long streams. Only the socket can notice a client that stops reading, because nothing polls a
-//! response that is blocked.
+//! A listener for long streams, and for more clients than the process has files.
 
-use std::io::{self, IoSlice};
+mod connection;
+mod deadlines;
+mod first_request;
+
+use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Sleep, sleep};
+use tokio::task::JoinSet;
 
-/// Linux otherwise queues megabytes for each client that does not read. Bytes in flight do not count.
-#[cfg(target_os = "linux")]
-const MAX_UNSENT_BYTES: u32 = 128 * 1024;
+use self::connection::Connection;
+use self::deadlines::Timeouts;
+use crate::admission::{Admission, BACKLOG, limit_unsent_bytes};
 
-/// A TCP listener for [`axum::serve()`] that sends each event at once, and disconnects clients that stop reading.
+/// The silence after which TCP checks whether the client's host still exists.
+const PROBE_AFTER: Duration = Duration::from_secs(60);
+
+/// A TCP listener for [`axum::serve()`] that sends each event at once, and protects the process from its clients.
 ///
-/// With a plain listener, Nagle's algorithm delays events, and such clients keep their streams and block a graceful
-/// shutdown. For `ConnectInfo<SocketAddr>`, add axum's `tap_io(|_| {})`.
+/// - **Too many clients:** near the limit of open files, new clients get status 503 and a warning is logged. The rest
+///   of the process [can still open files](Self::reserve_files). Requests over HTTP/1.1 for `/livez`, `/readyz`,
+///   `/health`, `/healthz` and `/metrics` still reach the router. To serve more clients, call
+///   [`raise_open_file_limit`](crate::raise_open_file_limit).
+/// - **Silent clients** have 10 seconds to send the headers of their first request.
+/// - **Clients that stop reading** are [disconnected](Self::write_timeout). With a plain listener, they keep their
+///   streams and block a graceful shutdown.
+///
+/// For `ConnectInfo<SocketAddr>`, add axum's `tap_io(|_| {})`.
 ///
 /// ```
 /// use kvwatch_http::Listener;
@@ -29,7 +40,9 @@ const MAX_UNSENT_BYTES: u32 = 128 * 1024;
 /// # async fn main() -> std::io::Result<()> {
 /// # let app = axum::Router::new();
 /// let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-/// let listener = Listener::new(listener).write_timeout(Duration::from_secs(10));
+/// let listener = Listener::new(listener)
+///     .reserve_files(100)
+///     .idle_timeout(Duration::from_secs(60));
 /// tokio::spawn(axum::serve(listener, app).into_future());
 /// # Ok(())
 /// # }
@@ -38,21 +51,50 @@ const MAX_UNSENT_BYTES: u32 = 128 * 1024;
 #[must_use]
 pub struct Listener {
     listener: TcpListener,
-    write_timeout: Duration,
+    timeouts: Timeouts,
+    admission: Admission,
+    /// Each task refuses a client, or returns the connection of a probe.
+    overflow: JoinSet<Option<(Connection, SocketAddr)>>,
 }
 
 impl Listener {
-    /// Wraps a listener that is bound.
+    /// Wraps a listener that is bound, and extends its accept queue to the system's limit.
     pub fn new(listener: TcpListener) -> Self {
+        // If this fails, the old length stays.
+        let _ = SockRef::from(&listener).listen(BACKLOG);
         Self {
             listener,
-            write_timeout: Duration::from_secs(30),
+            timeouts: Timeouts::default(),
+            admission: Admission::default(),
+            overflow: JoinSet::new(),
         }
     }
 
-    /// Sets how long a write may be blocked before its connection is closed. Default: 30 seconds.
+    /// Sets how long a client may take for each 96 KiB that it was sent. Default: 30 seconds, or 3.3 kB per second.
+    ///
+    /// A connection is closed once a write has been blocked for this long and the client's time is used up, at the
+    /// latest after ten times the timeout. TCP reports a slow reader's progress only in steps of 100 kB or more.
     pub fn write_timeout(mut self, timeout: Duration) -> Self {
-        self.write_timeout = timeout;
+        self.timeouts.write = timeout;
+        self
+    }
+
+    /// Closes connections that carry no byte in either direction for this long, after the client has had
+    /// [time to read](Self::write_timeout) what it was sent. Default: never.
+    ///
+    /// The listener cannot tell an unused connection from a quiet response. Choose a timeout above the feed's
+    /// [heartbeat](crate::Feed::heartbeat), and above the longest silence of your other routes.
+    pub fn idle_timeout(mut self, timeout: Duration) -> Self {
+        self.timeouts.idle = Some(timeout);
+        self
+    }
+
+    /// Sets how many files the rest of the process can still open while clients are refused. Default: 64, or an
+    /// eighth of a limit below 512.
+    ///
+    /// Up to 128 further files serve to refuse clients. Windows has no limit of open files, so nobody is refused there.
+    pub fn reserve_files(mut self, files: u64) -> Self {
+        self.admission.reserve = Some(files);
         self
     }
 }
@@ -62,17 +104,23 @@ impl axum::serve::Listener for Listener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        let (socket, address) = axum::serve::Listener::accept(&mut self.listener).await;
-        // These fail only for a connection that is already closed.
-        let _ = socket.set_nodelay(true);
-        #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
-        let connection = Connection {
-            socket,
-            write_timeout: self.write_timeout,
-            blocked: None,
-        };
-        (connection, address)
+        let (listener, timeouts) = (&self.listener, self.timeouts);
+        loop {
+            let ((socket, address), overflow) = tokio::select! {
+                accepted = self.admission.accept(|cx| poll_accept(listener, cx)) => accepted,
+                Some(screened) = self.overflow.join_next() => match screened {
+                    Ok(Some(probe)) => return probe,
+                    _ => continue,
+                },
+            };
+            let Some(overflow) = overflow else {
+                return (Connection::new(socket, timeouts), address);
+            };
+            self.overflow.spawn(async move {
+                let probe = overflow.screen(socket).await?;
+                Some((Connection::new(probe, timeouts), address))
+            });
+        }
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -80,67 +128,18 @@ impl axum::serve::Listener for Listener {
     }
 }
 
-#[derive(Debug)]
-pub struct Connection {
-    socket: TcpStream,
-    write_timeout: Duration,
-    blocked: Option<Pin<Box<Sleep>>>,
-}
-
-impl Connection {
-    fn limit(
-        &mut self,
-        cx: &mut Context<'_>,
-        write: Poll<io::Result<usize>>,
-    ) -> Poll<io::Result<usize>> {
-        if write.is_ready() {
-            self.blocked = None;
-            return write;
-        }
-        let start = || Box::pin(sleep(self.write_timeout));
-        ready!(self.blocked.get_or_insert_with(start).poll_unpin(cx));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let write = Pin::new(&mut self.socket).poll_write(cx, bytes);
-        self.limit(cx, write)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let write = Pin::new(&mut self.socket).poll_write_vectored(cx, slices);
-        self.limit(cx, write)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
-    }
+fn poll_accept(
+    listener: &TcpListener,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<((TcpStream, SocketAddr), i32)>> {
+    let (socket, address) = ready!(listener.poll_accept(cx))?;
+    // These fail only for a connection that is already closed.
+    let _ = socket.set_nodelay(true);
+    let _ = SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_AFTER));
+    limit_unsent_bytes(&socket);
+    #[cfg(unix)]
+    let descriptor = std::os::fd::AsRawFd::as_raw_fd(&socket);
+    #[cfg(not(unix))]
+    let descriptor = 0;
+    Poll::Ready(Ok(((socket, address), descriptor)))
 }

@@ -3,5 +3,6 @@
 mod client;
 mod faults;
 mod guards;
+mod listener;
 mod server;
 mod stream;

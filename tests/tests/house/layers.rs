@@ -85,7 +85,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "error header identity keys leases limits random record refusal system transaction wire",
         ],
     ),
-    ("http", &["server client", "page protocol"]),
+    ("http", &["server client", "admission page protocol"]),
     (
         "cli",
         &[

@@ -1,0 +1,56 @@
+//! The requests that a full process still serves. A failed liveness probe would restart it, and end every stream.
+
+use std::io::{self, Cursor};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf, join};
+use tokio::time::{Sleep, sleep};
+
+use super::overflow::Overflow;
+
+const PATHS: [&str; 5] = ["/livez", "/readyz", "/health", "/healthz", "/metrics"];
+
+/// How long the response to a probe may take.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether this is the head of a probe.
+pub(super) fn is_probe(head: &[u8]) -> bool {
+    let mut words = head.split(|byte| b" ?".contains(byte));
+    matches!(words.next(), Some(b"GET" | b"HEAD"))
+        && words
+            .next()
+            .is_some_and(|path| PATHS.iter().any(|it| it.as_bytes() == path))
+}
+
+/// Returns a connection that carries only this request. `head` lacks its last line break and the empty line.
+pub(super) fn connection<T: AsyncWrite>(
+    head: &[u8],
+    socket: T,
+    slot: Overflow,
+) -> impl AsyncRead + AsyncWrite + use<T> {
+    let request = [head, b"\r\nconnection: close\r\n\r\n"].concat();
+    let rest = Expiry {
+        timer: Box::pin(sleep(TIMEOUT)),
+        _slot: slot,
+    };
+    join(Cursor::new(request).chain(rest), socket)
+}
+
+/// A reader that is silent until it fails. The server reads during a response, and then closes the connection.
+struct Expiry {
+    timer: Pin<Box<Sleep>>,
+    _slot: Overflow,
+}
+
+impl AsyncRead for Expiry {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        _: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let expired = self.timer.as_mut().poll(cx);
+        expired.map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
