@@ -13,6 +13,7 @@ use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 use redb5::StorageBackend;
@@ -50,6 +51,11 @@ pub(crate) trait Disk: Send + 'static {
     /// Makes the names of created files as durable as their contents.
     fn sync_names(&self) -> io::Result<()>;
 
+    /// Ensures that [`sync_names`](Self::sync_names) needs no free descriptor.
+    fn prepare_sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
@@ -71,6 +77,8 @@ pub(crate) struct Folder {
     path: PathBuf,
     /// The identities of the opened files. Their names may lead elsewhere before recovery has finished.
     opened: Mutex<BTreeMap<String, Stat>>,
+    /// Opened in advance by [`prepare_sync`](Disk::prepare_sync).
+    directory: OnceLock<File>,
 }
 
 impl Folder {
@@ -99,6 +107,7 @@ impl Folder {
         Self {
             path: path.to_owned(),
             opened: Mutex::default(),
+            directory: OnceLock::new(),
         }
     }
 }
@@ -176,7 +185,15 @@ impl Disk for Folder {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        File::open(&self.path)?.sync_all()
+        match self.directory.get() {
+            Some(directory) => directory.sync_all(),
+            None => File::open(&self.path)?.sync_all(),
+        }
+    }
+
+    fn prepare_sync(&self) -> io::Result<()> {
+        drop(self.directory.set(File::open(&self.path)?));
+        Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {

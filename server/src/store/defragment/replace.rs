@@ -39,6 +39,8 @@ pub(crate) fn defragment(
     rows: u64,
 ) -> Result<(), StoreError> {
     require_replaceable(&*lock(writer)?, folder)?;
+    // A sync that fails after the rename stops the store.
+    disk.prepare_sync().map_err(StoreError::failed)?;
     let data = folder.join(DATA);
     let before = disk_usage(&data);
     // The copy is larger than its rows by an unknown share, so each step checks the space again.

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Stat, statat};
+use rustix::fs::{AtFlags, Stat, stat, statat};
 use rustix::io::Errno;
 
 /// The identities of the files in a directory.
@@ -34,19 +34,19 @@ impl HeldFiles {
 
     /// The first name whose file was deleted or replaced.
     pub(crate) fn lost(&self) -> Option<&'static str> {
-        self.missing_from(&self.directory).next()
+        self.first_missing(|name| statat(&self.directory, name, AtFlags::empty()))
     }
 
-    /// Whether this path still leads to all files.
+    /// Whether this path still leads to all files. It opens nothing, so it also works without a free descriptor.
     pub(crate) fn are_in(&self, folder: &Path) -> bool {
-        File::open(folder).is_ok_and(|folder| self.missing_from(&folder).next().is_none())
+        self.first_missing(|name| stat(folder.join(name))).is_none()
     }
 
-    fn missing_from(&self, directory: &File) -> impl Iterator<Item = &'static str> {
-        self.files.iter().filter_map(move |(name, held)| {
-            let is_missing = match statat(directory, *name, AtFlags::empty()) {
+    fn first_missing(&self, find: impl Fn(&str) -> Result<Stat, Errno>) -> Option<&'static str> {
+        self.files.iter().find_map(|(name, held)| {
+            let is_missing = match find(name) {
                 Ok(found) => (found.st_dev, found.st_ino) != (held.st_dev, held.st_ino),
-                Err(error) => error == Errno::NOENT,
+                Err(error) => matches!(error, Errno::NOENT | Errno::NOTDIR),
             };
             is_missing.then_some(*name)
         })
