@@ -92,7 +92,6 @@ mod requests;
 mod slots;
 #[cfg(test)]
 mod tests;
-mod timer;
 mod writer;
 
 use std::convert::Infallible;
@@ -116,8 +115,7 @@ use self::line::LineBudget;
 use self::methods::{METHODS, Method};
 use self::requests::Requests;
 use self::slots::Slots;
-use self::timer::Timer;
-use crate::services::{Bounded, BoundsLayer, Deadline, Etcd, peer};
+use crate::services::{Bounded, BoundsLayer, Deadline, Etcd, Timer, peer};
 use crate::store::Store;
 
 /// The versions of the API that are served. They are the same.

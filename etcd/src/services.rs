@@ -50,11 +50,11 @@ pub use self::builder::EtcdBuilder;
 #[cfg(feature = "proxy")]
 pub(crate) use self::context::{Bounds, History};
 pub use self::etcd::Etcd;
-#[cfg(feature = "gateway")]
-pub(crate) use self::layer::Deadline;
 #[cfg(any(feature = "gateway", feature = "proxy"))]
 pub(crate) use self::layer::peer;
 pub use self::layer::{Bounded, BoundsLayer};
+#[cfg(feature = "gateway")]
+pub(crate) use self::layer::{Deadline, Timer};
 pub use self::lease::KeepAlive;
 #[cfg(feature = "gateway")]
 pub(crate) use self::partial_requests::PartialRequest;

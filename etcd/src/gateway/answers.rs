@@ -15,8 +15,8 @@ use super::error;
 use super::line::{Line, LineBudget};
 use super::methods::{Method, PREFIX};
 use super::slots::Slot;
-use super::timer::Timer;
 use super::writer::{Progress, Writer};
+use crate::services::Timer;
 
 /// About the bytes of text that are written at a time.
 const PIECE: usize = 16 * 1024;

@@ -9,13 +9,12 @@ mod operations;
 mod parts;
 mod receipt;
 mod request;
+mod timer;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::time;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Extensions, Request, Response};
 use tonic::codegen::{BoxFuture, Service};
@@ -24,11 +23,11 @@ use tower_layer::Layer;
 
 use self::answer::AnswerBody;
 pub(crate) use self::answer::LargeAnswer;
-#[cfg(feature = "gateway")]
 pub(crate) use self::deadline::Deadline;
 use self::kind::Kind;
 use self::receipt::Receipt;
 use self::request::RequestBody;
+pub(crate) use self::timer::Timer;
 use super::context::Bounds;
 use super::etcd::Etcd;
 use super::member_urls;
@@ -168,16 +167,14 @@ where
             // The gateway counts the text, and passes the messages through this layer.
             return Box::pin(self.inner.call(request));
         }
-        let timeout = deadline::grpc_timeout(request.headers());
+        // Set before tonic's `Server` starts its own timer, which would report CANCELLED.
+        let deadline = Deadline::of_grpc(request.headers());
         let (request, kept) = self.layer.bound(request);
         let response = self.inner.call(request);
         Box::pin(async move {
-            let response = match timeout {
-                None => response.await?,
-                Some(timeout) => match time::timeout(timeout, response).await {
-                    Ok(response) => response?,
-                    Err(_) => return Ok(Status::cancelled("Timeout expired").into_http()),
-                },
+            let response = match Timer::new(deadline).run(response).await {
+                Ok(response) => response?,
+                Err(expired) => return Ok(expired.into_http()),
             };
             if let Some(refusal) = kept.and_then(|receipt| receipt.take_refusal()) {
                 return Ok(refusal.into_http());

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-#[cfg(feature = "gateway")]
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
@@ -13,29 +12,29 @@ use tonic::codegen::http::header::CONTENT_TYPE;
 #[cfg(feature = "gateway")]
 const LEAD: Duration = Duration::from_millis(5);
 
-/// When a JSON request expires.
-#[cfg(feature = "gateway")]
+/// When a request expires.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline(pub(crate) Instant);
 
-#[cfg(feature = "gateway")]
 impl Deadline {
-    /// The deadline of a request that arrives now, if it has one.
+    /// The deadline of a JSON request that arrives now, if it has one.
+    #[cfg(feature = "gateway")]
     pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Status> {
         let early = timeout_of(headers)?.map(|timeout| timeout - LEAD.min(timeout / 2));
         Ok(early
             .and_then(|early| Instant::now().checked_add(early))
             .map(Self))
     }
-}
 
-/// The timeout of a gRPC request. An invalid one is ignored, as in tonic's `Server`.
-///
-/// Other requests have none: gRPC reports an expiry with HTTP status 200, which they would take for success.
-pub(super) fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let timeout = timeout_of(headers).ok()??;
-    let kind = headers.get(CONTENT_TYPE)?.as_bytes();
-    kind.starts_with(b"application/grpc").then_some(timeout)
+    /// The deadline of a gRPC request that arrives now. An invalid timeout is ignored, as in tonic's `Server`.
+    ///
+    /// Other requests have none: gRPC reports an expiry with HTTP status 200, which they would take for success.
+    pub(super) fn of_grpc(headers: &HeaderMap) -> Option<Self> {
+        let timeout = timeout_of(headers).ok()??;
+        let kind = headers.get(CONTENT_TYPE)?.as_bytes();
+        let end = Instant::now().checked_add(timeout)?;
+        kind.starts_with(b"application/grpc").then_some(Self(end))
+    }
 }
 
 /// The timeout of a request, if it has one.

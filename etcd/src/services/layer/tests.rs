@@ -208,7 +208,7 @@ async fn timeouts_end_requests_without_tonics_server() {
     let response = etcd.layer().layer(etcd.kv()).call(request);
     let response = time::timeout(std::time::Duration::from_secs(2), response).await;
     let status = Status::from_header_map(response.unwrap().unwrap().headers());
-    assert_eq!(status.unwrap().code(), Code::Cancelled);
+    assert_eq!(status.unwrap().code(), Code::DeadlineExceeded);
 }
 
 /// A body that never arrives.

@@ -7,18 +7,18 @@ use std::task::{Context, Poll};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 
-use crate::services::Deadline;
+use super::deadline::Deadline;
 
 /// The timer of a request. Without a deadline it never expires.
-pub(super) struct Timer(Option<Pin<Box<Sleep>>>);
+pub(crate) struct Timer(Option<Pin<Box<Sleep>>>);
 
 impl Timer {
-    pub(super) fn new(deadline: Option<Deadline>) -> Self {
+    pub(crate) fn new(deadline: Option<Deadline>) -> Self {
         Self(deadline.map(|Deadline(end)| Box::pin(sleep_until(end))))
     }
 
     /// Fails if the deadline has passed. Otherwise wakes the task when it does.
-    pub(super) fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+    pub(crate) fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         // The clock counts too: on a busy runtime a timer fires late.
         if let Some(sleep) = &mut self.0
             && (sleep.as_mut().poll(cx).is_ready() || sleep.deadline() <= Instant::now())
@@ -29,7 +29,7 @@ impl Timer {
     }
 
     /// Runs `work` until the deadline. A result that is ready wins, because its effects have happened.
-    pub(super) async fn run<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Status> {
+    pub(crate) async fn run<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Status> {
         let mut work = pin!(work);
         poll_fn(|cx| {
             if let Poll::Ready(done) = work.as_mut().poll(cx) {
