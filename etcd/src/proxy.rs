@@ -37,6 +37,7 @@ mod compaction;
 mod connection;
 mod driver;
 mod earlier;
+mod endless;
 mod host;
 mod members;
 mod options;

@@ -11,6 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 
+use super::endless;
 use super::host::{ProxyHost, Shared, State};
 use super::members::{self, AdvertisedMembers};
 use super::upstream::Upstream;
@@ -25,7 +26,8 @@ use crate::source::SourceHandle;
 ///   leader end with UNAVAILABLE, and so do other calls.
 /// - *If a member is silent:* it is given up after 11 seconds. Then its calls end with UNAVAILABLE, and later
 ///   ones go to the next member. Watches are created all the same.
-/// - *If the driver is dropped:* watches get what was published, and then UNAVAILABLE.
+/// - *If the driver ends or is dropped:* watches get what was published, and then UNAVAILABLE. Open keep-alive
+///   streams, observers, and calls that wait for a lock or an election get that status at once.
 ///
 /// ```no_run
 /// use kvwatch_etcd::proxy::Proxy;
@@ -191,6 +193,9 @@ impl Service<Request<Body>> for ProxyService {
                     shared.compaction.forget().await;
                     answer
                 })
+            }
+            path if endless::PATHS.contains(&path) => {
+                endless::until_end(proxy.shared.state.clone(), upstream.call(request))
             }
             _ => upstream.call(request),
         }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use kvwatch::Revision;
 use parking_lot::Mutex;
+use tokio::task::JoinSet;
 use tonic::codegen::BoxFuture;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -16,6 +18,7 @@ use super::authorize::write_permission;
 use super::etcd::{Etcd, unexpected_reply, with_permit};
 use super::space::LEASE_BYTES;
 use super::users::{Access, StreamLogin, Token};
+use crate::error::RequestError;
 use crate::keys::KeyRange;
 use crate::rules::{Operation, Query, Reply};
 use crate::store::Store;
@@ -72,7 +75,11 @@ impl<S: Store> Lease for Etcd<S> {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<KeepAlive<S>>, Status> {
         let login = self.users.log_in_stream(Token::of(request.metadata()))?;
+        let mut closed = JoinSet::new();
+        let end = self.history.hub.wait_for_async(Revision::MAX);
+        closed.spawn(async { _ = end.await });
         Ok(Response::new(KeepAlive {
+            closed,
             etcd: self.clone(),
             login,
             requests: request.into_inner(),
@@ -139,7 +146,7 @@ impl<S: Store> Lease for Etcd<S> {
 /// The responses of one stream of keep-alives. Each request is answered before the next is read,
 /// and the stream ends when the client closes its side, or asks for a lease that has a key which its
 /// user may not write. Each request checks and extends the stream's token, and fails once the token has expired or
-/// its user's password has changed.
+/// its user's password has changed. When the hub closes, the stream ends with UNAVAILABLE.
 ///
 /// A client that does not read its responses pauses only its own stream.
 ///
@@ -181,6 +188,8 @@ impl<S: Store> Lease for Etcd<S> {
 /// ```
 pub struct KeepAlive<S> {
     etcd: Etcd<S>,
+    /// One task, which ends with the hub. Polling the hub for each request would wake its dispatcher.
+    closed: JoinSet<()>,
     login: StreamLogin,
     requests: Streaming<LeaseKeepAliveRequest>,
     /// The lease of the last request, while the store looks whether the caller may write its keys. The
@@ -210,6 +219,9 @@ impl<S: Store> Stream for KeepAlive<S> {
     type Item = Result<LeaseKeepAliveResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if let Poll::Ready(closed) = self.closed.poll_join_next(cx) {
+            return Poll::Ready(closed.map(|_| Err(RequestError::Stopped.into())));
+        }
         loop {
             if let Some((_, forgotten)) = self.renewing.get_mut() {
                 if let Err(error) = ready!(forgotten.as_mut().poll(cx)) {
