@@ -15,6 +15,10 @@ use crate::keys::KeyRange;
 /// An idle connection is checked this often, and given up after as long without an answer.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
+/// Only the window of each stream limits what is buffered. h2 derives its limit on unread small frames from this
+/// window, and with its default closes the connection of a source that pauses during small responses.
+const CONNECTION_WINDOW: u32 = i32::MAX as u32;
+
 /// The members, in the order in which they are tried.
 pub(super) struct Members {
     endpoints: Vec<(String, Endpoint)>,
@@ -47,6 +51,7 @@ impl Members {
                 .http2_keep_alive_interval(KEEPALIVE)
                 .keep_alive_timeout(KEEPALIVE)
                 .keep_alive_while_idle(true)
+                .initial_connection_window_size(CONNECTION_WINDOW)
                 .tcp_nodelay(true);
             Ok((text.clone(), endpoint))
         };
@@ -115,5 +120,58 @@ impl Members {
             Err(_) => return Err(Status::unavailable("the member did not accept in time")),
         };
         Connection::start(channel, options, range).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use bytes::Bytes;
+    use tokio::net::TcpListener;
+    use tonic::body::Body;
+    use tonic::codegen::Service;
+    use tonic::codegen::http::{Request, Response};
+
+    use super::*;
+
+    /// Answers two requests. The first gets many small frames, like a watch of single puts.
+    async fn serve(listener: TcpListener) -> Option<()> {
+        let (socket, _) = listener.accept().await.ok()?;
+        let mut connection = h2::server::handshake(socket).await.ok()?;
+        let (_request, mut respond) = connection.accept().await?.ok()?;
+        let mut watch = respond.send_response(Response::new(()), false).ok()?;
+        for _ in 0..20_000 {
+            watch.send_data(Bytes::from_static(&[0; 50]), false).ok()?;
+        }
+        let (_request, mut respond) = connection.accept().await?.ok()?;
+        let mut read = respond.send_response(Response::new(()), false).ok()?;
+        // Streams take turns, so this response ends after the watch's frames.
+        for index in 0..=20_000 {
+            let part = Bytes::from_static(&[0; 256]);
+            read.send_data(part, index == 20_000).ok()?;
+        }
+        connection.accept().await.map(drop)
+    }
+
+    #[tokio::test]
+    async fn unread_small_responses_keep_the_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let options = EtcdSource::to([listener.local_addr().unwrap().to_string()]);
+        tokio::spawn(serve(listener));
+        let (_, endpoint) = Members::new(&options).unwrap().endpoints.remove(0);
+        let endpoint = endpoint.keep_alive_timeout(100 * KEEPALIVE);
+        let mut channel = endpoint.connect().await.unwrap();
+        let mut call = async || {
+            poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
+            channel.call(Request::new(Body::empty())).await.unwrap()
+        };
+        let _unread = call().await;
+        let mut read = std::pin::pin!(call().await.into_body());
+        while let Some(frame) =
+            poll_fn(|cx| tonic::codegen::Body::poll_frame(read.as_mut(), cx)).await
+        {
+            frame.unwrap();
+        }
     }
 }
