@@ -15,8 +15,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tracing::Level;
 
 use self::command_line::CommandLine;
+use self::log::LogOptions;
 use crate::config::{ListenAddress, ServerOptions};
 use crate::error::AnyError;
 
@@ -37,20 +39,21 @@ pub fn main() -> ExitCode {
     }
     let ended = match line.command {
         Some(command) => command.run(),
-        None => run(line.serve),
+        None => run(line.serve, &line.log),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let mut message = format!("kvwatch-server: {error}\n");
+            let mut message = format!("kvwatch-server: {error}");
             let mut source = error.source();
             while let Some(error) = source {
-                message += &format!("  because: {error}\n");
+                message += &format!("\n  because: {error}");
                 source = error.source();
             }
             if let Some(remedy) = remedy::of_folder(&*error) {
-                message += &format!("  {remedy}\n");
+                message += &format!("\n  {remedy}");
             }
+            let message = line.log.line(Level::ERROR, message);
             // `eprintln!` panics where nothing can be written.
             drop(io::stderr().write_all(message.as_bytes()));
             ExitCode::FAILURE
@@ -58,13 +61,16 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(options: ServerOptions) -> Result<(), AnyError> {
+fn run(options: ServerOptions, log: &LogOptions) -> Result<(), AnyError> {
+    if let Err(error) = kvwatch_http::raise_open_file_limit() {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
     let mut runtime = Builder::new_multi_thread();
     if let Some(threads) = options.args.threads {
         runtime.worker_threads(threads.get());
     }
     let runtime = runtime.enable_all().build()?;
-    run_to_end(runtime, serve_until_signal(options))
+    run_to_end(runtime, serve_until_signal(options, log))
 }
 
 /// Runs `program`, and leaves behind what does not end with it.
@@ -74,7 +80,7 @@ fn run_to_end<T>(runtime: Runtime, program: impl Future<Output = T>) -> T {
     ended
 }
 
-async fn serve_until_signal(options: ServerOptions) -> Result<(), AnyError> {
+async fn serve_until_signal(options: ServerOptions, log: &LogOptions) -> Result<(), AnyError> {
     let mut terminate = signal(SignalKind::terminate())?;
     let stop = async {
         tokio::select! {
@@ -86,8 +92,9 @@ async fn serve_until_signal(options: ServerOptions) -> Result<(), AnyError> {
     let (is_ready, ready) = oneshot::channel();
     let listening = |addresses: &[ListenAddress]| {
         for address in addresses {
+            let line = log.line(Level::INFO, format!("listening on {address}"));
             // The caller may have closed the output.
-            drop(writeln!(io::stdout(), "listening on {address}"));
+            drop(io::stdout().write_all(line.as_bytes()));
         }
         systemd::notify("READY=1");
         // The other end may be gone.

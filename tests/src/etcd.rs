@@ -17,6 +17,7 @@ mod link;
 mod local;
 mod process;
 mod raw;
+mod throttle;
 mod unread;
 mod writer;
 
@@ -31,6 +32,7 @@ pub use link::Link;
 pub use local::Local;
 pub use process::{EtcdProcess, Etcdctl, ServerProcess, free_port};
 pub use raw::{Answer, PREFACE, RawConnection};
+pub use throttle::Throttle;
 pub use unread::UnreadWatch;
 pub use writer::Writer;
 

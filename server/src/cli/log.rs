@@ -3,8 +3,12 @@
 use std::io;
 
 use clap::ValueEnum;
+use serde_json::json;
+use tracing::Level;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 /// What the program logs, and how.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -48,6 +52,21 @@ fn level(text: &str) -> Result<LevelFilter, &'static str> {
 }
 
 impl LogOptions {
+    /// Formats a line that the program prints at every log level.
+    pub(crate) fn line(&self, level: Level, message: String) -> String {
+        match self.log_format {
+            LogFormat::Text => message + "\n",
+            LogFormat::Json => {
+                let mut timestamp = String::new();
+                // Writing to a string cannot fail.
+                let _ = SystemTime.format_time(&mut Writer::new(&mut timestamp));
+                let level = level.as_str();
+                let line = json!({"timestamp": timestamp, "level": level, "message": message});
+                format!("{line}\n")
+            }
+        }
+    }
+
     /// Logs to standard error.
     pub(crate) fn start(&self) {
         let filter = match self.log_level {

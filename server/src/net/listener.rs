@@ -7,18 +7,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
 use tokio::sync::watch;
-use tonic::body::Body;
-use tonic::codegen::{Service, http};
-use tonic::transport::server::Connected as _;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use super::connection::{self, Connection, Handshake, Incoming, Serves, Traffic};
 use super::http::{Gate, Rules};
+use super::session::{Served, http_server, serve_connection};
 use super::sockets::Socket;
 use super::tls::Tls;
 use crate::config::{Args, ListenAddress};
@@ -27,46 +22,8 @@ use crate::error::AnyError;
 /// How long clients may take to read the rest of their streams when the server stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// A client that is quiet for this long is sent an HTTP/2 ping, to see whether it still answers.
-const PING_AFTER: Duration = Duration::from_secs(30);
-
-/// How long a client may take to answer a ping. The answer waits for every byte that is already on
-/// its way to the client: several megabytes of window and socket buffers. So this bounds how slowly
-/// a client may read, not how fast it must answer, and it is generous.
-const PING_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-
-/// The bytes of requests that a connection may have under way. The HTTP/2 library closes a
-/// connection with too many small frames that are not read yet, and derives that limit from this
-/// one: 16,000 requests on watch streams whose client does not read.
-const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
-
 /// The connections that wait until the HTTP/2 server takes them.
 const READY_CONNECTIONS: usize = 128;
-
-/// A service that a listener can serve.
-pub(crate) trait Served:
-    Service<
-        http::Request<Body>,
-        Response = http::Response<Body>,
-        Error = Infallible,
-        Future: Send + 'static,
-    > + Clone
-    + Send
-    + 'static
-{
-}
-
-impl<S> Served for S where
-    S: Service<
-            http::Request<Body>,
-            Response = http::Response<Body>,
-            Error = Infallible,
-            Future: Send + 'static,
-        > + Clone
-        + Send
-        + 'static
-{
-}
 
 /// The protection that all addresses of a server share.
 #[derive(Clone)]
@@ -197,54 +154,6 @@ impl Listener {
             stopping.closed().await;
         };
         (serving, accepting)
-    }
-}
-
-/// The settings of HTTP/1.1 and HTTP/2.
-///
-/// tonic's `Server` would enforce `Grpc-Timeout` on every request with status 200, which a JSON client takes for
-/// success: for a lock that it does not hold, for example.
-fn http_server(max_concurrent_streams: u32) -> Builder<TokioExecutor> {
-    let mut http = Builder::new(TokioExecutor::new());
-    // With a timer, a client has 30 seconds for the headers of a request, and between two requests.
-    http.http1().timer(TokioTimer::new());
-    http.http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(max_concurrent_streams)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        // One client's failed requests must not close a connection that a proxy shares among many.
-        .max_local_error_reset_streams(None)
-        .keep_alive_interval(PING_AFTER)
-        .keep_alive_timeout(PING_TIMEOUT);
-    http
-}
-
-/// Serves a connection. Once `stopping` changes or closes, the connection closes after its open requests.
-async fn serve_connection(
-    http: Builder<TokioExecutor>,
-    connection: Connection,
-    service: impl Served,
-    mut stopping: watch::Receiver<()>,
-) {
-    let peer = connection.connect_info();
-    let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
-        request.extensions_mut().insert(peer.clone());
-        let mut service = service.clone();
-        async move {
-            poll_fn(|cx| service.poll_ready(cx)).await?;
-            service.call(request.map(Body::new)).await
-        }
-    });
-    let mut serving = pin!(http.serve_connection(TokioIo::new(connection), service));
-    let served = tokio::select! {
-        served = &mut serving => served,
-        _ = stopping.changed() => {
-            serving.as_mut().graceful_shutdown();
-            serving.await
-        }
-    };
-    if let Err(error) = served {
-        tracing::debug!(%error, "a connection failed");
     }
 }
 

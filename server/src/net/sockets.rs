@@ -7,15 +7,13 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use kvwatch_http::admission::BACKLOG;
 use tokio::net::{TcpSocket, UnixSocket, lookup_host};
 
 use super::connection::Incoming;
 use super::socket_file::SocketFile;
 use crate::config::{ListenAddress, Place};
 use crate::error::AnyError;
-
-/// The connections that wait in the system until they are accepted.
-const BACKLOG: u32 = 1024;
 
 /// A socket that is bound.
 pub(crate) struct Socket {
@@ -101,9 +99,10 @@ fn tcp(place: SocketAddr, address: &ListenAddress) -> io::Result<Socket> {
 impl Socket {
     /// From now on clients can connect. They wait until they are accepted.
     pub(crate) fn listen(self) -> Result<Incoming, AnyError> {
+        let backlog = BACKLOG.cast_unsigned();
         let listening = match self.kind {
-            Kind::Tcp(socket) => socket.listen(BACKLOG).map(Incoming::tcp),
-            Kind::Unix(file, socket) => socket.listen(BACKLOG).map(|listener| Incoming::Unix {
+            Kind::Tcp(socket) => socket.listen(backlog).map(Incoming::tcp),
+            Kind::Unix(file, socket) => socket.listen(backlog).map(|listener| Incoming::Unix {
                 _file: file,
                 listener,
             }),

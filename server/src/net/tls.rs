@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvwatch_etcd::ClientInfo;
+use kvwatch_http::admission::LogPause;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
@@ -28,7 +29,6 @@ use tonic::transport::server::TcpConnectInfo;
 use self::client_verifier::ClientVerifier;
 use self::pem::PemFile;
 use self::revocation::Revocations;
-use super::log_pause::LogPause;
 use crate::auth::common_name;
 use crate::config::ServerOptions;
 use crate::error::AnyError;

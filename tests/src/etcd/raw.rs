@@ -1,7 +1,7 @@
 //! HTTP/2 frames written by hand, for what no client library sends.
 
 use std::fmt;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
@@ -125,6 +125,18 @@ impl RawConnection {
         payload.extend(length.to_be_bytes());
         payload.extend(message);
         self.send(DATA, u8::from(is_last) * END_STREAM, stream, &payload);
+    }
+
+    /// Cancels a call, as a client does at its deadline.
+    pub fn cancel(&mut self, stream: u32) {
+        const CANCEL: u32 = 8;
+        self.send(RESET, 0, stream, &CANCEL.to_be_bytes());
+    }
+
+    /// Reads until the server closes the connection. Returns false if it does not do so in time.
+    pub fn is_closed(&mut self) -> bool {
+        let read = self.reader.read_to_end(&mut Vec::new());
+        !read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 
     fn frame(&mut self) -> std::io::Result<(u8, u32, Vec<u8>)> {

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod answers;
+mod cancelled;
 mod clients;
 mod compare;
 mod connections;
@@ -20,6 +21,7 @@ mod input;
 mod leases;
 mod linearizable;
 mod logins;
+mod open_files;
 mod permissions;
 mod plain_store;
 mod proxy;
@@ -31,6 +33,7 @@ mod replay;
 mod settings;
 mod snapshots;
 mod source;
+mod stalls;
 mod txn;
 mod ui;
 mod users;

@@ -1,22 +1,16 @@
 //! Takes connections from a listener.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::io::ErrorKind;
-use std::time::Duration;
 
 use flume::Sender;
+use kvwatch_http::admission::{Admission, LogPause};
 use tokio::task::JoinSet;
 use tracing::field;
 
 use super::handshake::Handshake;
 use super::incoming::Incoming;
 use super::stream::Connection;
-use crate::net::log_pause::LogPause;
-
-/// How long the server waits before it accepts again, when it has no descriptor or memory for a
-/// connection. Both come back when other connections end.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts connections and hands over those whose clients have begun to speak HTTP.
 ///
@@ -29,11 +23,10 @@ pub(crate) async fn accept(
 ) -> Infallible {
     // Each handshake has a task of its own, so that a silent client delays no other.
     let mut handshakes = JoinSet::new();
-    let (mut refused_pause, mut error_pause) = (LogPause::default(), LogPause::default());
+    let (mut admission, mut refused_pause) = (Admission::default(), LogPause::default());
     loop {
-        let next = poll_fn(|cx| incoming.poll_accept(cx));
-        let accepted = tokio::select! {
-            accepted = next => accepted,
+        let ((stream, peer), overflow) = tokio::select! {
+            accepted = admission.accept(|cx| incoming.poll_accept(cx)) => accepted,
             Some(ended) = handshakes.join_next() => {
                 if let Ok(Err((peer, reason))) = ended && refused_pause.is_over() {
                     tracing::warn!(peer, %reason, "a client was refused");
@@ -41,30 +34,23 @@ pub(crate) async fn accept(
                 continue;
             }
         };
-        match accepted {
-            Ok((stream, peer)) => {
-                let (handshake, ready) = (handshake.clone(), ready.clone());
-                handshakes.spawn(async move {
-                    let address = peer.remote_addr.map(field::display);
-                    match handshake.run(stream, peer).await {
-                        Ok(connection) => drop(ready.send_async(connection).await),
-                        Err(error) if error.kind() == ErrorKind::InvalidData => {
-                            return Err((address, error));
-                        }
-                        // It left, or was silent: load balancers probe a server so.
-                        Err(_) => {}
+        let (handshake, ready) = (handshake.clone(), ready.clone());
+        handshakes.spawn(async move {
+            let address = peer.remote_addr.map(field::display);
+            let connection = match overflow {
+                Some(overflow) => handshake.screen(stream, peer, overflow).await,
+                None => match handshake.run(stream, peer).await {
+                    Err(error) if error.kind() == ErrorKind::InvalidData => {
+                        return Err((address, error));
                     }
-                    Ok(())
-                });
+                    // Otherwise it left, or was silent, like the check of a load balancer.
+                    begun => begun.ok(),
+                },
+            };
+            if let Some(connection) = connection {
+                drop(ready.send_async(connection).await);
             }
-            // The client gave up before its connection was accepted.
-            Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
-            Err(error) => {
-                if error_pause.is_over() {
-                    tracing::warn!(%error, "a connection was not accepted");
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-        }
+            Ok(())
+        });
     }
 }

@@ -7,15 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvwatch_etcd::ClientInfo;
+use kvwatch_http::admission::Overflow;
 use tokio::io::AsyncReadExt;
 use tonic::transport::server::TcpConnectInfo;
 
 use super::entrance::{Entrance, Peer, Serves};
-use super::stream::{Begun, Connection, Io, Traffic};
+use super::stream::{Begun, Connection, Io, PREFACE, Traffic};
 use crate::net::tls::Tls;
-
-/// The first bytes of every HTTP/2 connection.
-const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// How clients begin their connections.
 #[derive(Clone)]
@@ -36,23 +34,49 @@ impl Handshake {
         peer: TcpConnectInfo,
     ) -> io::Result<Connection> {
         let handshake = async {
-            let entrance = Entrance {
-                serves: self.serves,
-                has_tls: self.tls.is_some(),
-            };
-            let (mut io, client): (Box<dyn Io>, _) = match self.tls {
-                Some(tls) => {
-                    let stream = tls.accept(stream, self.serves.protocols()).await?;
-                    let client = tls.client(peer, stream.get_ref().1);
-                    (Box::new(stream), client)
-                }
-                None => (stream, ClientInfo::new(peer)),
-            };
-            let begin = read_begin(&mut io).await?;
-            let peer = Peer { client, entrance };
-            Ok(Connection::new(Begun::new(io, begin, peer, self.traffic)))
+            let (io, client) = self.secure(stream, peer, self.serves.protocols()).await?;
+            self.begin(io, client).await
         };
         tokio::time::timeout(self.timeout, handshake).await?
+    }
+
+    /// Refuses a client that arrived while the process was full, unless it sends a probe.
+    pub(super) async fn screen(
+        self,
+        stream: Box<dyn Io>,
+        peer: TcpConnectInfo,
+        overflow: Overflow,
+    ) -> Option<Connection> {
+        // Probes fall back on HTTP/1.1. gRPC clients cannot, so refusing them costs no key exchange.
+        let secured = overflow.limit(self.secure(stream, peer, &["http/1.1"]));
+        let (io, client) = secured.await?.ok()?;
+        let probe = overflow.screen(io).await?;
+        self.begin(Box::new(probe), client).await.ok()
+    }
+
+    /// Completes the TLS handshake, if the address has TLS.
+    async fn secure(
+        &self,
+        stream: Box<dyn Io>,
+        peer: TcpConnectInfo,
+        protocols: &[&str],
+    ) -> io::Result<(Box<dyn Io>, ClientInfo)> {
+        let Some(tls) = &self.tls else {
+            return Ok((stream, ClientInfo::new(peer)));
+        };
+        let stream = tls.accept(stream, protocols).await?;
+        let client = tls.client(peer, stream.get_ref().1);
+        Ok((Box::new(stream), client))
+    }
+
+    async fn begin(&self, mut io: Box<dyn Io>, client: ClientInfo) -> io::Result<Connection> {
+        let entrance = Entrance {
+            serves: self.serves,
+            has_tls: self.tls.is_some(),
+        };
+        let begin = read_begin(&mut io).await?;
+        let (peer, traffic) = (Peer { client, entrance }, Arc::clone(&self.traffic));
+        Ok(Connection::new(Begun::new(io, begin, peer, traffic)))
     }
 }
 

@@ -1,11 +1,13 @@
 //! Connections as the system accepts them, over TCP or a unix socket.
 
 use std::io;
+use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::Stream;
+use kvwatch_http::admission::limit_unsent_bytes;
 use tokio::net::{TcpListener, UnixListener};
 use tonic::transport::server::{Connected, TcpConnectInfo, TcpIncoming};
 
@@ -19,6 +21,9 @@ const PROBE_AFTER: Duration = Duration::from_secs(30);
 /// How often TCP repeats a probe, and after which pause. A host that is gone is noticed then.
 const PROBES: u32 = 2;
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A connection, with the addresses of its ends. Those of a unix socket have none.
+pub(super) type Accepted = (Box<dyn Io>, TcpConnectInfo);
 
 /// A listener of either kind.
 pub(crate) enum Incoming {
@@ -40,16 +45,17 @@ impl Incoming {
         Self::Tcp(incoming)
     }
 
-    /// The next connection, with the addresses of its ends. Those of a unix socket have none.
+    /// The next connection, and its descriptor.
     pub(super) fn poll_accept(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<io::Result<(Box<dyn Io>, TcpConnectInfo)>> {
+    ) -> Poll<io::Result<(Accepted, RawFd)>> {
         Poll::Ready(match self {
             Self::Tcp(incoming) => match ready!(Pin::new(incoming).poll_next(cx)) {
                 Some(accepted) => accepted.map(|stream| {
+                    limit_unsent_bytes(&stream);
                     let peer = stream.connect_info();
-                    (Box::new(stream) as Box<dyn Io>, peer)
+                    accepted_from(stream, peer)
                 }),
                 None => return Poll::Pending,
             },
@@ -58,8 +64,13 @@ impl Incoming {
                     local_addr: None,
                     remote_addr: None,
                 };
-                (Box::new(stream) as Box<dyn Io>, peer)
+                accepted_from(stream, peer)
             }),
         })
     }
+}
+
+fn accepted_from(stream: impl Io + AsRawFd + 'static, peer: TcpConnectInfo) -> (Accepted, RawFd) {
+    let descriptor = stream.as_raw_fd();
+    ((Box::new(stream), peer), descriptor)
 }

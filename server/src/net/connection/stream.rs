@@ -13,7 +13,11 @@ use kvwatch_etcd::AnyAuthority;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
+use super::activity::Activity;
 use super::entrance::Peer;
+
+/// The first bytes of every HTTP/2 connection.
+pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// A plain or a decrypted stream.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -30,6 +34,9 @@ pub(crate) struct Begun {
     begin: Bytes,
     peer: Peer,
     traffic: Arc<Traffic>,
+    pub(crate) is_http2: bool,
+    pub(crate) activity: Arc<Activity>,
+    is_blocked: bool,
 }
 
 /// The bytes of all connections, without those of TLS.
@@ -47,13 +54,6 @@ impl Traffic {
     pub(crate) fn sent(&self) -> u64 {
         self.sent.load(Relaxed)
     }
-
-    fn count_sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(Ok(bytes)) = &written {
-            self.sent.fetch_add(*bytes as u64, Relaxed);
-        }
-        written
-    }
 }
 
 impl Begun {
@@ -61,10 +61,25 @@ impl Begun {
         traffic.received.fetch_add(begin.len() as u64, Relaxed);
         Self {
             io,
+            is_http2: begin == PREFACE[..],
             begin,
             peer,
             traffic,
+            activity: Arc::new(Activity::new()),
+            is_blocked: false,
         }
+    }
+
+    fn after_write(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = &written {
+            self.traffic.sent.fetch_add(*bytes as u64, Relaxed);
+            // A socket with free space also takes bytes for a client that has stopped.
+            if self.is_blocked {
+                self.activity.note_progress();
+            }
+        }
+        self.is_blocked = written.is_pending();
+        written
     }
 }
 
@@ -87,6 +102,9 @@ impl AsyncRead for Begun {
             let read = Pin::new(&mut self.io).poll_read(cx, buf);
             let bytes = buf.filled().len() - before;
             self.traffic.received.fetch_add(bytes as u64, Relaxed);
+            if bytes > 0 {
+                self.activity.note_progress();
+            }
             return read;
         }
         let length = self.begin.len().min(buf.remaining());
@@ -102,7 +120,7 @@ impl AsyncWrite for Begun {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write(cx, buf);
-        self.traffic.count_sent(written)
+        self.after_write(written)
     }
 
     fn poll_write_vectored(
@@ -111,7 +129,7 @@ impl AsyncWrite for Begun {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
-        self.traffic.count_sent(written)
+        self.after_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {

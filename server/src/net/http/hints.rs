@@ -5,10 +5,9 @@
 use std::sync::LazyLock;
 
 use kvwatch_etcd::RequestError;
+use kvwatch_http::admission::LogPause;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
-
-use crate::net::log_pause::LogPause;
 
 /// Logs why a request was refused, if an older etcd would have served it.
 pub(crate) fn log_hint(path: &str, status: &Status) {

@@ -24,6 +24,8 @@ impl Program {
         let mut line = String::new();
         let output = child.stdout.take().unwrap();
         BufReader::new(output).read_line(&mut line).unwrap();
+        let is_json = command.get_args().any(|argument| argument == "JSON");
+        let line = if is_json { message(&line) } else { line };
         let address = line.trim().strip_prefix("listening on ");
         let address = address.unwrap_or_else(|| panic!("it printed {line:?}"));
         Self(child, address.to_owned())
@@ -35,6 +37,13 @@ impl Drop for Program {
         drop(self.0.kill());
         drop(self.0.wait());
     }
+}
+
+/// The message of a line in JSON.
+fn message(line: &str) -> String {
+    let line: serde_json::Value = serde_json::from_str(line).expect(line);
+    assert!(line["timestamp"].is_string() && line["level"].is_string());
+    line["message"].as_str().unwrap().to_owned()
 }
 
 fn server() -> Command {
@@ -128,4 +137,15 @@ fn logs_in_json_what_has_no_effect() {
         line.starts_with('{') && line.contains("--snapshot-count have no effect"),
         "{line}"
     );
+}
+
+#[test]
+fn reports_a_failed_start_in_json() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut command = server();
+    command.args(["--log-format=json", "--listen=127.0.0.1:0", "--data"]);
+    let failed = command.arg(file.path()).output().unwrap();
+    let log = String::from_utf8(failed.stderr).unwrap();
+    let last = log.lines().map(message).last().unwrap();
+    assert!(last.starts_with("kvwatch-server: "), "{log}");
 }
