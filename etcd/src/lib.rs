@@ -21,6 +21,7 @@
 //!     let etcd = Etcd::builder(hub, store).build();
 //!     tonic::transport::Server::builder()
 //!         .max_concurrent_streams(10_000)
+//!         .http2_max_pending_accept_reset_streams(Some(10_000))
 //!         .http2_keepalive_interval(Some(Duration::from_secs(30)))
 //!         .layer(etcd.layer())
 //!         .add_service(etcd.kv())
@@ -65,7 +66,7 @@
 //! | `Election` | Campaign, Proclaim, Leader, Observe, Resign |
 //!
 //! Calls that need several members, such as MemberAdd and MoveLeader, are refused. Errors have etcd's codes and messages: [`RequestError`] lists them.
-//! [The guide](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd.md#differences-from-etcd) lists the differences from
+//! [The reference](https://github.com/kvwatch/kvwatch/blob/main/docs/reference/etcd-api.md#differences-from-etcd) lists the differences from
 //! etcd.
 //!
 //! Each watch of a client is a [`Watcher`](kvwatch::Watcher) of the hub, and keeps its promises. If it misses events, it is

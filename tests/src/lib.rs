@@ -50,6 +50,9 @@ mod documents {
     #[doc = include_str!("../../docs/etcd.md")]
     mod etcd {}
 
+    #[doc = include_str!("../../docs/reference/etcd-api.md")]
+    mod etcd_api {}
+
     #[doc = include_str!("../../docs/etcd-source.md")]
     mod etcd_source {}
 

@@ -14,7 +14,7 @@ const MIN_EXAMPLES: usize = 60;
 /// The Markdown files that readers see.
 fn documents() -> Vec<(PathBuf, String)> {
     let mut documents = Vec::new();
-    for folder in ["", "docs"].into_iter().chain(packages()) {
+    for folder in ["", "docs", "docs/reference"].into_iter().chain(packages()) {
         for file in fs::read_dir(repository().join(folder)).unwrap() {
             let path = file.unwrap().path();
             // The README of `kvwatch` is a link to the one of the repository.
