@@ -62,6 +62,8 @@ mod driver;
 mod error;
 mod freshness;
 mod handle;
+#[cfg(test)]
+pub(crate) mod late_member;
 mod machine;
 mod members;
 #[cfg(feature = "metrics")]

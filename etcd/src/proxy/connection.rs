@@ -274,7 +274,7 @@ async fn handshake(
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        // h2 counts late responses to cancelled calls as errors, and by default ends the connection after 1,024.
+        // h2 counts very late responses to cancelled calls as errors, and by default closes after 1,024.
         .max_local_error_reset_streams(None)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
@@ -293,6 +293,20 @@ mod tests {
     use tonic::transport::server::TcpIncoming;
 
     use super::*;
+    use crate::source::late_member;
+
+    #[tokio::test]
+    async fn late_responses_keep_the_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(late_member::serve(listener));
+        let member = Member::new(&format!("http://{address}").parse().unwrap(), None).unwrap();
+        let connection = member.open(address).await.unwrap();
+        for call in 0..late_member::CALLS {
+            let request = member.health_check().unwrap().map(|_| Body::empty());
+            assert!(connection.clone().send(request).await.is_ok(), "{call}");
+        }
+    }
 
     #[tokio::test]
     async fn a_machine_that_is_silent_does_not_hide_the_others_of_its_name() {

@@ -52,6 +52,8 @@ impl Members {
                 .keep_alive_timeout(KEEPALIVE)
                 .keep_alive_while_idle(true)
                 .initial_connection_window_size(CONNECTION_WINDOW)
+                // h2 counts very late responses to cancelled reads as errors.
+                .http2_max_local_error_reset_streams(None)
                 .tcp_nodelay(true);
             Ok((text.clone(), endpoint))
         };
@@ -132,8 +134,27 @@ mod tests {
     use tonic::body::Body;
     use tonic::codegen::Service;
     use tonic::codegen::http::{Request, Response};
+    use tonic::transport::Channel;
 
     use super::*;
+    use crate::source::late_member;
+
+    async fn connect<F>(serve: impl FnOnce(TcpListener) -> F) -> Channel
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let options = EtcdSource::to([listener.local_addr().unwrap().to_string()]);
+        tokio::spawn(serve(listener));
+        let (_, endpoint) = Members::new(&options).unwrap().endpoints.remove(0);
+        let endpoint = endpoint.keep_alive_timeout(100 * KEEPALIVE);
+        endpoint.connect().await.unwrap()
+    }
+
+    async fn call(channel: &mut Channel) -> Response<Body> {
+        poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
+        channel.call(Request::new(Body::empty())).await.unwrap()
+    }
 
     /// Answers two requests. The first gets many small frames, like a watch of single puts.
     async fn serve(listener: TcpListener) -> Option<()> {
@@ -155,19 +176,18 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn late_responses_keep_the_connection() {
+        let mut channel = connect(late_member::serve).await;
+        for _ in 0..late_member::CALLS {
+            call(&mut channel).await;
+        }
+    }
+
+    #[tokio::test]
     async fn unread_small_responses_keep_the_connection() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let options = EtcdSource::to([listener.local_addr().unwrap().to_string()]);
-        tokio::spawn(serve(listener));
-        let (_, endpoint) = Members::new(&options).unwrap().endpoints.remove(0);
-        let endpoint = endpoint.keep_alive_timeout(100 * KEEPALIVE);
-        let mut channel = endpoint.connect().await.unwrap();
-        let mut call = async || {
-            poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
-            channel.call(Request::new(Body::empty())).await.unwrap()
-        };
-        let _unread = call().await;
-        let mut read = std::pin::pin!(call().await.into_body());
+        let mut channel = connect(serve).await;
+        let _unread = call(&mut channel).await;
+        let mut read = std::pin::pin!(call(&mut channel).await.into_body());
         while let Some(frame) =
             poll_fn(|cx| tonic::codegen::Body::poll_frame(read.as_mut(), cx)).await
         {

@@ -1,19 +1,16 @@
-//! A relay that slows down or holds back a server's responses, while requests pass freely.
+//! A relay that slows down a server's responses, while requests pass freely.
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::task::JoinSet;
 
 /// A relay to one server. Dropping it closes its connections.
 #[derive(Debug)]
 pub struct Throttle {
     address: String,
-    gate: Arc<RwLock<()>>,
     _relaying: JoinSet<()>,
 }
 
@@ -29,17 +26,15 @@ impl Throttle {
         let server = server.parse().expect("an address");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it is bound").to_string();
-        let (gate, mut relaying) = (Arc::default(), JoinSet::new());
-        let shared = Arc::clone(&gate);
+        let mut relaying = JoinSet::new();
         relaying.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                connections.spawn(relay(client, server, Arc::clone(&shared), delay));
+                connections.spawn(relay(client, server, delay));
             }
         });
         Self {
             address,
-            gate,
             _relaying: relaying,
         }
     }
@@ -49,17 +44,11 @@ impl Throttle {
     pub fn address(&self) -> &str {
         &self.address
     }
-
-    /// Holds all responses back until the result is dropped.
-    pub async fn pause(&self) -> OwnedRwLockWriteGuard<()> {
-        Arc::clone(&self.gate).write_owned().await
-    }
 }
 
 async fn relay<F: Future<Output = ()>>(
     mut client: TcpStream,
     server: SocketAddr,
-    gate: Arc<RwLock<()>>,
     delay: fn(usize) -> F,
 ) -> io::Result<()> {
     let socket = TcpSocket::new_v4()?;
@@ -71,7 +60,6 @@ async fn relay<F: Future<Output = ()>>(
     let respond = async {
         let mut piece = [0; 4_000];
         while let length @ 1.. = responses.read(&mut piece).await? {
-            drop(gate.read().await);
             to_client.write_all(&piece[..length]).await?;
             delay(length).await;
         }

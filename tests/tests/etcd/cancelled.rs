@@ -6,13 +6,11 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use kvwatch_etcd::RequestError;
 use kvwatch_etcd::wire::etcdserverpb::LeaseKeepAliveRequest;
-use kvwatch_etcd::wire::v3lockpb::{LockRequest, UnlockRequest};
+use kvwatch_etcd::wire::v3lockpb::LockRequest;
 use kvwatch_tests::HANG;
-use kvwatch_tests::etcd::{
-    Answer, Client, Local, RawConnection, ServerProcess, Throttle, until_answered,
-};
+use kvwatch_tests::etcd::{Answer, Client, Local, RawConnection, ServerProcess, until_answered};
 use tokio::net::TcpStream;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
@@ -76,39 +74,6 @@ fn flood_of_cancelled_calls_ends_the_connection() {
         let answer = cancel_in_a_pause(&server, &mut connection, 12_000);
         matches!(answer, Answer::Closed(_))
     });
-}
-
-#[tokio::test]
-async fn late_responses_keep_the_upstream_connection() {
-    const CALLS: i64 = 1_500;
-    let server = ServerProcess::start(SERVER, &[]);
-    let link = Throttle::to(server.address(), |_| async {}).await;
-    let proxy = ServerProcess::start_proxy(SERVER, &[format!("http://{}", link.address())], &[]);
-    let direct = Client::connect(server.address()).await;
-    let client = Client::connect(proxy.address()).await;
-    let held = direct.lock().lock(lock_request()).await.unwrap();
-    let mut locks = client.lock();
-    let waiting = tokio::spawn(async move { locks.lock(lock_request()).await });
-    until_revision(&direct, 3).await;
-
-    let paused = link.pause().await;
-    let mut calls = JoinSet::new();
-    let put = |client: Client| async move { client.put("a", "1").await };
-    for _ in 0..CALLS {
-        calls.spawn(put(client.clone()));
-    }
-    until_revision(&direct, 3 + CALLS).await;
-    calls.shutdown().await;
-    // This call follows the cancellations.
-    let last = tokio::spawn(put(client.clone()));
-    until_revision(&direct, 4 + CALLS).await;
-    drop(paused);
-
-    last.await.unwrap().unwrap();
-    let key = held.into_inner().key;
-    let unlock = UnlockRequest { key };
-    direct.lock().unlock(unlock).await.unwrap();
-    waiting.await.unwrap().unwrap();
 }
 
 /// Waits for the lock `l` with a deadline that only the server enforces.

@@ -150,17 +150,18 @@ async fn probes_pass_silent_clients_over_tls() {
 
 #[tokio::test]
 async fn defragmenting_without_descriptors_leaves_the_store_working() {
-    let server = ServerProcess::start(SERVER, &[]);
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("log");
+    let server = ServerProcess::start_with_log(SERVER, &log);
     let client = Client::connect(server.address()).await;
     client.put("a", "0").await.unwrap();
     let open = server.descriptors();
     for free in 0..=2 {
         limit(&server, &format!("{}:", open + free));
         let defragmented = client.maintenance().defragment(DefragmentRequest {}).await;
-        if let Err(status) = defragmented {
-            assert!(free < 2, "{status}");
-            assert!(!status.message().contains("no longer"), "{status}");
-        }
+        assert!(free < 2 || defragmented.is_ok(), "{defragmented:?}");
         client.put("a", "1").await.unwrap();
     }
+    let log = std::fs::read_to_string(log).unwrap();
+    assert!(!log.contains("are no longer in"), "{log}");
 }

@@ -9,6 +9,7 @@ use flate2::write::GzEncoder;
 use http_body::{Body as _, Frame};
 use kvwatch::{Builder, Revision};
 use prost::Message;
+use tokio::time;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
