@@ -24,6 +24,7 @@ mod protocol;
 mod server;
 
 #[cfg(feature = "server")]
+#[doc(inline)]
 pub use admission::raise_open_file_limit;
 #[cfg(feature = "client")]
 pub use client::{Client, ClientError, HttpSource, StateReader};

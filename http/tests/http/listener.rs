@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -58,6 +58,16 @@ fn pause() -> mpsc::Sender<()> {
     paused
 }
 
+/// Advances the paused clock until the server closes the connection.
+async fn rest_in_fast_time(socket: TcpStream) -> String {
+    let (rest, start) = (tokio::spawn(rest(socket)), Instant::now());
+    while !rest.is_finished() {
+        assert!(start.elapsed() < HANG, "the connection stays open");
+        advance(SECOND).await;
+    }
+    rest.await.unwrap()
+}
+
 /// Sends a whole request and reads the start of its response, so the server has accepted all earlier connections.
 async fn answered(address: SocketAddr, path: &str) -> TcpStream {
     let mut socket = send(address, &format!("GET {path} HTTP/1.1\r\n\r\n")).await;
@@ -67,16 +77,14 @@ async fn answered(address: SocketAddr, path: &str) -> TcpStream {
 
 #[tokio::test]
 async fn closes_connections_without_a_request() {
+    let _paused = pause();
     let address = serve(|listener| listener).await;
     for start in [
         "",
         "GET /livez HTTP/1.1\r\n",
         "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
     ] {
-        let socket = send(address, start).await;
-        tokio::time::pause();
-        timeout(HOUR, rest(socket)).await.expect(start);
-        tokio::time::resume();
+        rest_in_fast_time(send(address, start).await).await;
     }
 }
 
@@ -86,11 +94,7 @@ async fn keeps_quiet_responses_by_default() {
     let address = serve(|listener| listener).await;
     let late = send(address, "GET /late HTTP/1.0\r\n\r\n").await;
     answered(address, "/livez").await;
-    let late = tokio::spawn(rest(late));
-    while !late.is_finished() {
-        advance(SECOND).await;
-    }
-    assert!(late.await.unwrap().ends_with("late"));
+    assert!(rest_in_fast_time(late).await.ends_with("late"));
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use kvwatch_etcd::wire::etcdserverpb::{DefragmentRequest, WatchCreateRequest};
 use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::{
@@ -37,8 +38,9 @@ async fn watch(address: &str) -> Result<WatchStream, Status> {
 /// Returns the watches of the clients that are served, once all others are refused.
 async fn crowd(address: &str, clients: usize) -> Vec<WatchStream> {
     kvwatch_http::raise_open_file_limit().unwrap();
-    let watches = timeout(HANG, join_all((0..clients).map(|_| watch(address)))).await;
-    let watches = watches.expect("no client waits");
+    let watches = stream::iter(0..clients).map(|_| watch(address));
+    let watches = watches.buffer_unordered(300).collect::<Vec<_>>();
+    let watches = timeout(HANG, watches).await.expect("no client waits");
     watches.into_iter().flatten().collect()
 }
 
@@ -50,7 +52,7 @@ async fn assert_delivers(watches: &mut [WatchStream], revision: i64) {
 }
 
 /// On a busy machine, a request may come too late for its slot, and find its connection closed.
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let held = async {
         while !holds().await {
             sleep(Duration::from_millis(10)).await;
@@ -69,13 +71,14 @@ async fn assert_serves_only_probes(address: &str) {
     for probe in ["GET /livez", "GET /readyz", "GET /health", "GET /metrics"] {
         until(probe, async || status(probe).await == Some(200)).await;
     }
-    // These take the places that refused clients or the process itself have freed.
-    let _late = crowd(address, 100).await;
-    let range = async || status("POST /v3/kv/range").await == Some(503);
-    until("JSON is refused", range).await;
-    let is_unavailable = |status: Status| status.code() == Code::Unavailable;
-    let grpc = async || watch(address).await.is_err_and(is_unavailable);
-    until("gRPC is refused", grpc).await;
+    // A client that is served keeps its place, in case one has become free.
+    let mut late = Vec::new();
+    let are_refused = async || {
+        let is_json_refused = status("POST /v3/kv/range").await == Some(503);
+        let watched = watch(address).await.map(|watch| late.push(watch));
+        is_json_refused && watched.is_err_and(|status| status.code() == Code::Unavailable)
+    };
+    until("JSON and gRPC are refused", are_refused).await;
 }
 
 #[tokio::test]

@@ -146,6 +146,6 @@ fn reports_a_failed_start_in_json() {
     command.args(["--log-format=json", "--listen=127.0.0.1:0", "--data"]);
     let failed = command.arg(file.path()).output().unwrap();
     let log = String::from_utf8(failed.stderr).unwrap();
-    let last = log.lines().map(message).last().unwrap();
+    let last = message(log.lines().next_back().unwrap());
     assert!(last.starts_with("kvwatch-server: "), "{log}");
 }
