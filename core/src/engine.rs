@@ -26,7 +26,6 @@ pub(crate) mod pace;
 pub(crate) mod parker;
 pub(crate) mod receiver;
 pub(crate) mod replay_source;
-pub(crate) mod retries;
 pub(crate) mod revisions;
 pub(crate) mod scheduling;
 pub(crate) mod scratch;
@@ -49,7 +48,6 @@ use crate::engine::hints::Hints;
 use crate::engine::ingress::Ingress;
 use crate::engine::log_reads::shared::LogReads;
 use crate::engine::parker::DispatcherParker;
-use crate::engine::retries::Retries;
 use crate::engine::revisions::Revisions;
 use crate::engine::scratch::DispatchState;
 use crate::engine::spinners::Spinners;
@@ -87,7 +85,6 @@ pub(crate) struct Engine {
     pub(crate) hints: Hints,
     /// Wakes that other threads leave to the dispatcher.
     pub(crate) handed_over: Mutex<Wakes>,
-    pub(crate) retries: Retries,
     pub(crate) counters: OwnLines<Counters>,
     pub(crate) revisions: Revisions,
     next_watcher: AtomicU64,
@@ -125,7 +122,6 @@ impl Engine {
             spinners: OwnLines(Spinners::new()),
             hints: Hints::default(),
             handed_over: Mutex::default(),
-            retries: Retries::default(),
             counters: OwnLines::default(),
             revisions: Revisions::new(start),
             next_watcher: AtomicU64::new(0),

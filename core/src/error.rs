@@ -600,8 +600,8 @@ pub enum ReplayError {
     /// The source cannot be read right now: it is locked, for example, or the process has no free file
     /// descriptor. Watchers keep their position and wait, so `try_recv` finds no event meanwhile.
     ///
-    /// The engine tries again every 20 milliseconds. After 3,000 attempts in a row, or 50 once it has ended, the
-    /// error counts as [`Failed`](Self::Failed).
+    /// After a minute, or a second once the engine has ended, the error counts as [`Failed`](Self::Failed). While
+    /// tasks wait, a temporary thread retries for them.
     Unavailable(Box<dyn Error + Send + Sync>),
 }
 

@@ -15,7 +15,7 @@ use crate::selector::Selector;
 /// Write a transaction to the log before you publish it.
 ///
 /// The receiving thread or task calls the source without holding a lock, one bounded step at a time, so
-/// a slow source delays only that watcher. Watchers that replay at the same time share their reads.
+/// a slow source delays no live watcher. Watchers that replay at the same time share their reads.
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;

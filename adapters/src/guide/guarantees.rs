@@ -11,7 +11,7 @@
 //! | exact start | a new watch delivers exactly the events published after the call | commit a change before it publishes it |
 //! | isolated | a slow, stuck, leaked or panicking watcher delays nobody and holds a bounded amount of memory | – |
 //! | clean | a dropped watcher is removed immediately. A shutdown first delivers everything published | – |
-//! | no hidden resources | an engine has one thread: the one from [`spawn`](crate::Builder::spawn), or your own | – |
+//! | no hidden resources | an engine has one thread: the one from [`spawn`](crate::Builder::spawn), or your own. A second one exists only while tasks wait for an [unavailable](crate::ReplayError::Unavailable) log | – |
 //!
 //! # A task blocks, or a thread gets no CPU time
 //!

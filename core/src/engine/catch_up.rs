@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use crate::change::Revision;
 use crate::engine::Engine;
-use crate::engine::log_reads::reader::{Background, LogReader};
+use crate::engine::log_reads::reader::{LogReader, Task};
 use crate::engine::log_reads::step::Answer;
 use crate::lagged::Lagged;
 use crate::log::history::Step;
@@ -77,14 +77,14 @@ impl HistoryCursor {
         selector: &Selector,
         next: Revision,
         ready: &mut Runs,
-        background: Option<Background<'_>>,
+        task: Option<Task<'_>>,
     ) -> CatchUp {
         let mut deliver = |run: Option<Run>| {
             run.map(|it| ready.push_back(it.detach_if_sparse(queue.capacity_bytes)))
         };
         let step = engine.history.read().read(next, &mut self.entry);
-        let reads_log = matches!(step, Step::Lagged(_));
-        if !reads_log {
+        let mut shares_large_step = false;
+        if !matches!(step, Step::Lagged(_)) {
             self.leave_log();
         }
         let (lagged, upto) = match step {
@@ -113,24 +113,26 @@ impl HistoryCursor {
                 let join = || LogReader::join(&engine.log_reads, selector);
                 let rare = self.rare.get_or_insert_default();
                 let log = rare.log_reader.get_or_insert_with(join);
-                match log.poll_step(engine, missing, queue.with_prev, background) {
+                match log.poll_step(engine, missing, queue.with_prev, task) {
                     Poll::Pending => return CatchUp::Waiting,
                     Poll::Ready(Answer::Unavailable) => return CatchUp::Unavailable,
                     Poll::Ready(Answer::Lost(lagged)) => (Some(lagged), lagged.last),
                     Poll::Ready(Answer::Step(step)) => {
                         deliver(step.select(queue.filter, selector, missing.first));
+                        shares_large_step = step.is_large();
                         (None, step.upto())
                     }
                 }
             }
         };
         let (next, unsent) = ((upto + 1).max(next), self.unsent_up_to);
-        let appended = || match reads_log {
-            // It goes live from the history, once it has delivered this step and left the log.
+        let appended = || match shares_large_step {
+            // Others find the step only while some watcher reads the log, so this one delivers it first.
             true => Revision::MAX,
             false => engine.revisions.appended_before_return(next).max(unsent),
         };
         if queue.advance(next, appended) {
+            self.leave_log();
             engine.counters.caught_up.add(1);
             emit!(debug, watcher = %queue.id, revision = upto, "watcher caught up");
             // Events published before this watcher registered may still wait, or may be sent late:

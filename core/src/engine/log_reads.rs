@@ -6,7 +6,7 @@
 //!       read           one read, and what its errors mean
 //!         shared         the state that these watchers share
 //!           tickets        the tasks that wait for a step
-//!           outage         the pace of reads while the log is unavailable
+//!           outage         how long a watcher waits for an unavailable log
 //!           recent         the steps that were read last
 //!           crowd          whether the next read is for one selector or for all keys
 //!             step           one checked step, and a watcher's events in it

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::Waker;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::sync::wait::{WaitCell, Waiter};
 use crate::sync::{self, AtomicU8, Mutex, Thread};
@@ -103,16 +103,11 @@ impl DispatcherParker {
         self.state.load(SeqCst) == PARKED
     }
 
-    /// Sleeps until asked or notified, unless that has happened since [`begin`](Self::begin), or until `end`.
-    pub(crate) fn park(&self, end: Option<Instant>) {
-        if !self.try_park() {
-            return;
-        }
-        while self.is_parked() {
-            match end.map(|end| end.saturating_duration_since(Instant::now())) {
-                Some(Duration::ZERO) => return,
-                Some(left) => sync::park_timeout(left),
-                None => sync::park(),
+    /// Sleeps until asked or notified, unless that has happened since [`begin`](Self::begin).
+    pub(crate) fn park(&self) {
+        if self.try_park() {
+            while self.is_parked() {
+                sync::park();
             }
         }
     }

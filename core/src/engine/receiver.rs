@@ -11,7 +11,7 @@ use crate::engine::blocking::Awaited;
 use crate::engine::catch_up::{CatchUp, HistoryCursor};
 use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::log_reads::outage::RETRY_PAUSE;
-use crate::engine::log_reads::reader::Background;
+use crate::engine::log_reads::reader::Task;
 use crate::engine::spinners::SpinCredit;
 use crate::error::{RecvError, TryRecvError};
 use crate::event::Event;
@@ -92,6 +92,8 @@ enum Filled {
     Again,
     /// The store's log cannot be read right now.
     Unavailable,
+    /// Another thread reads the store's log, and wakes the task.
+    Waiting,
 }
 
 impl Receiver {
@@ -135,15 +137,12 @@ impl Receiver {
             Taken::Empty { registered } => return Ok(Filled::Empty { registered }),
             Taken::Ended(reason) => return Err(RecvError::Closed(reason)),
             Taken::Behind(next) => {
-                let background =
-                    (waker.zip(spawn)).map(|(waker, spawn)| Background { waker, spawn });
+                let task = waker.map(|waker| Task { waker, spawn });
                 let (cursor, ready) = (&mut self.cursor, &mut self.ready);
-                match cursor.read_on((engine, queue), &self.selector, next, ready, background) {
+                match cursor.read_on((engine, queue), &self.selector, next, ready, task) {
                     CatchUp::Advanced => {}
                     CatchUp::Lagged(lagged) => return Err(RecvError::Lagged(lagged)),
-                    CatchUp::Waiting => return Ok(Filled::Empty { registered: true }),
-                    // The background reader has paused already.
-                    CatchUp::Unavailable if background.is_some() => return Ok(Filled::Again),
+                    CatchUp::Waiting => return Ok(Filled::Waiting),
                     CatchUp::Unavailable => return Ok(Filled::Unavailable),
                 }
             }
@@ -183,7 +182,9 @@ impl Receiver {
         loop {
             match self.fill(None, None)? {
                 Filled::Ready => return Ok(()),
-                Filled::Empty { .. } | Filled::Unavailable => return Err(TryRecvError::Empty),
+                Filled::Empty { .. } | Filled::Unavailable | Filled::Waiting => {
+                    return Err(TryRecvError::Empty);
+                }
                 Filled::Again => {}
             }
         }
@@ -204,7 +205,7 @@ impl Receiver {
                     sync::park_timeout(left().min(RETRY_PAUSE));
                     continue;
                 }
-                Filled::Empty { .. } => {}
+                Filled::Empty { .. } | Filled::Waiting => {}
             }
             let QueueHandle { engine, queue, .. } = &self.handle;
             if engine.spin_for_events(queue, &mut self.spin, deadline) {
@@ -229,13 +230,16 @@ impl Receiver {
             match self.fill(Some(cx.waker()), spawn) {
                 Err(error) => return Poll::Ready(Err(error)),
                 Ok(Filled::Ready) => return Poll::Ready(Ok(())),
-                Ok(Filled::Again) => {
+                // A task waits for an unavailable log with its next poll.
+                Ok(Filled::Again | Filled::Unavailable) => {
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }
-                Ok(Filled::Unavailable) => {
-                    self.handle.engine.wake_after_pause(cx.waker());
-                    return Poll::Pending;
+                Ok(Filled::Waiting) => {
+                    let task = Waiter::Task(cx.waker().clone());
+                    if self.handle.queue.wait_for_close(task) {
+                        return Poll::Pending;
+                    }
                 }
                 Ok(Filled::Empty { registered: true }) => return Poll::Pending,
                 // The waker is cloned here, outside of the queue's lock.

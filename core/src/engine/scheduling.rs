@@ -40,7 +40,6 @@ impl Engine {
         let (mut deferred, mut dispatched) = (Deferred::default(), 0);
         loop {
             let is_asked = self.parker.begin();
-            let retry_at = self.retries.wake_due();
             let before = mem::replace(&mut dispatched, self.revisions.dispatched());
             if is_asked && dispatched > before {
                 // Other threads dispatch. With few cores, this one would take their time.
@@ -57,10 +56,9 @@ impl Engine {
                 // More is likely to be left, and waking this thread for it takes the publisher's time.
                 self.parker.poll_sleep(POLL_INTERVAL);
             } else {
-                self.parker.park(retry_at);
+                self.parker.park();
             }
         }
-        self.retries.wake_all();
         emit!(debug, "dispatcher stopped");
     }
 

@@ -8,9 +8,8 @@ use std::task::Waker;
 use std::thread;
 
 use crate::engine::Engine;
-use crate::engine::log_reads::outage::RETRY_PAUSE;
 use crate::engine::parker::Mode;
-use crate::engine::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS, STALL};
+use crate::engine::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS};
 use crate::sync;
 use crate::sync::wait::{Waiter, Wakes};
 
@@ -67,21 +66,6 @@ impl Engine {
             self.hand_over(&mut wakes);
         }
         wakes.wake_all();
-    }
-
-    /// Wakes a task once it may read an unavailable log again.
-    pub(crate) fn wake_after_pause(&self, task: &Waker) {
-        if self.parker.mode() != Mode::Thread || self.ended().is_some() {
-            // There is no timer. A read that succeeds holds this thread for about as long.
-            thread::sleep(STALL);
-            return task.wake_by_ref();
-        }
-        (self.retries).add(Waiter::Task(task.clone()), sync::now() + RETRY_PAUSE);
-        self.parker.notify();
-        if self.ended().is_some() {
-            // The dispatcher may be gone.
-            self.retries.wake_all();
-        }
     }
 
     /// Leaves these wakes to the dispatcher. They stay with the caller if the engine has ended.

@@ -255,7 +255,7 @@ fn reliable_dispatcher_never_parks_while_work_waits() {
                 if looking.load(SeqCst) == 2 {
                     return;
                 }
-                sleeping.park(None);
+                sleeping.park();
             }
         });
         for _ in 0..2 {

@@ -361,8 +361,17 @@ impl Queue {
 
     /// Registers a waiter if the queue is idle. Returns whether it was registered.
     pub(crate) fn wait(&self, waiter: Waiter) -> bool {
+        self.wait_while(waiter, State::is_idle)
+    }
+
+    /// Like [`wait`](Self::wait), for a watcher that is behind and waits for the store's log.
+    pub(crate) fn wait_for_close(&self, waiter: Waiter) -> bool {
+        self.wait_while(waiter, |state| state.behind)
+    }
+
+    fn wait_while(&self, waiter: Waiter, waits: impl Fn(&State) -> bool) -> bool {
         let mut state = self.state.lock();
-        if !state.is_idle() {
+        if !waits(&state) {
             drop(state);
             drop(waiter);
             return false;

@@ -177,7 +177,10 @@ fn watchers_that_replay_the_same_keys_read_the_store_once() {
 fn a_replay_from_behind_the_last_event_that_another_watcher_read_is_empty() {
     let store = Store::of(1..=5);
     let builder = Builder::new().start_revision(9).replay(store.clone());
-    let (_publisher, hub) = builder.spawn().unwrap();
+    let (mut publisher, hub) = builder.spawn().unwrap();
+    // The first watcher then stays behind after its step.
+    publisher.publish(put("other")).unwrap();
+    publisher.flush(HANG).unwrap();
     let mut first = hub.watch_with("k", from(1)).unwrap();
     let mut second = hub.watch_with("k", from(7)).unwrap();
     assert!(first.try_recv().is_ok());

@@ -14,7 +14,9 @@ use kvwatch::{
     Builder, Change, Hub, PrevValue, Publisher, RecvError, RecvTimeoutError, Replay, ReplayError,
     ReplayJob, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WatchOptions, Watcher,
 };
-use kvwatch_tests::{HANG, eventually, in_time, ready_revisions, removed, replay_failed};
+use kvwatch_tests::{
+    CountingWaker, HANG, eventually, in_time, ready_revisions, removed, replay_failed,
+};
 
 const KEYS: u64 = 1_000;
 
@@ -307,7 +309,31 @@ fn waiting_tasks_do_not_poll_an_unavailable_log() {
         watcher.poll_ready(cx)
     }))
     .unwrap();
-    assert!(polls <= 2 + start.elapsed().as_millis() / 20, "{polls}");
+    assert!(polls <= 3 + 2 * start.elapsed().as_millis() / 20, "{polls}");
+}
+
+#[test]
+fn clean_close_wakes_a_task_that_waits_for_the_log() {
+    let (_publisher, hub, _log) = start(narrow(), 1_000);
+    let (mut watcher, (calls, waker)) = (resume(&hub, "001"), CountingWaker::pair());
+    let mut cx = Context::from_waker(&waker);
+    assert!(
+        watcher
+            .poll_ready_with(&mut cx, std::mem::forget)
+            .is_pending()
+    );
+    watcher.closer().close();
+    assert_eq!(calls.calls(), 1);
+}
+
+#[test]
+fn a_watcher_goes_live_with_its_last_step() {
+    let (_publisher, hub, log) = start(narrow(), 1_000);
+    let mut watcher = resume(&hub, "001");
+    watcher.try_recv().unwrap();
+    assert!(!watcher.is_behind());
+    resume(&hub, "001").try_recv().unwrap();
+    assert_eq!(log.reads.load(SeqCst), 2, "the step is freed");
 }
 
 #[test]

@@ -48,7 +48,8 @@ impl ReplayJob {
         let reads = self.reads.take()?;
         let mut rear = None;
         for turn in (1..=FAIR_TURN).cycle() {
-            let is_fair = turn == FAIR_TURN;
+            // The log may be unavailable only for the rearmost.
+            let is_fair = turn == FAIR_TURN || reads.is_unavailable.load(Relaxed);
             if !is_fair && let Some(next) = rear.take() {
                 let waits = (0..GRACE.0).take_while(|_| reads.tickets.all_start_after(next));
                 waits.for_each(|_| thread::sleep(GRACE.1));
@@ -67,7 +68,7 @@ impl ReplayJob {
 
 /// Answers a ticket. Returns the start of the step that its watcher needs next, if it needs one.
 fn serve(reads: &LogReads, engine: &Engine, ticket: &Ticket) -> Option<Revision> {
-    let (mut answer, mut wakes) = (Answer::failed(&ticket.wanted), Wakes::default());
+    let (mut answer, mut wakes) = (Answer::failed(ticket.wanted.missing), Wakes::default());
     match reads.find(&ticket.wanted) {
         Some(step) => answer = Answer::Step(step),
         None => _ = catch_panic(|| answer = read(reads, engine, &ticket.wanted)),

@@ -1,32 +1,33 @@
-//! The pace and the limit of reads while the store's log is unavailable.
+//! How long one watcher waits for an unavailable log.
 
 use std::time::{Duration, Instant};
 
-/// The time between two reads of an unavailable log, for all watchers together.
+/// The time between two reads of an unavailable log.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// After this many attempts, a lag serves watchers better than silence. That is a minute if reads fail at once,
-/// and much longer if each waits for a lock.
-const ATTEMPTS: u32 = 3_000;
+/// After this long, a lag serves a watcher better than silence.
+const PATIENCE: Duration = Duration::from_secs(60);
 /// The same after the engine's end, when a program waits for its watchers to finish.
-const LAST_ATTEMPTS: u32 = 50;
+const LAST_PATIENCE: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Default)]
+/// The number of failed reads in a row that can become a lag.
+pub(super) const ATTEMPTS: u32 = 3;
+
+#[derive(Debug)]
 pub(super) struct Outage {
+    since: Instant,
     attempts: u32,
-    retry_at: Option<Instant>,
 }
 
 impl Outage {
-    pub(super) fn pauses(&self, now: Instant) -> bool {
-        self.retry_at.is_some_and(|retry_at| now < retry_at)
+    pub(super) fn new(since: Instant) -> Self {
+        Self { since, attempts: 0 }
     }
 
-    /// Counts a read that found the log unavailable. Returns its number, or `None` if watchers must give up.
-    pub(super) fn count(&mut self, now: Instant, has_ended: bool) -> Option<u32> {
+    /// Counts a read that found the log unavailable. Returns whether the watcher must give up.
+    pub(super) fn count(&mut self, now: Instant, has_ended: bool) -> bool {
         self.attempts = self.attempts.saturating_add(1);
-        let waits = self.attempts <= if has_ended { LAST_ATTEMPTS } else { ATTEMPTS };
-        self.retry_at = waits.then(|| now + RETRY_PAUSE);
-        waits.then_some(self.attempts)
+        let patience = if has_ended { LAST_PATIENCE } else { PATIENCE };
+        self.attempts >= ATTEMPTS && now.duration_since(self.since) >= patience
     }
 }

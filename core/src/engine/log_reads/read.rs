@@ -1,8 +1,9 @@
 //! One read of the store's log, and what its errors mean for the watcher.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
-use super::outage::Outage;
+use super::outage::ATTEMPTS;
 use super::shared::LogReads;
 use super::step::{Answer, Keys, Step, Wanted};
 use crate::engine::Engine;
@@ -11,14 +12,8 @@ use crate::lagged::Lagged;
 use crate::sync;
 use crate::sync::trace::emit;
 
-/// The number of failed reads in a row that become a lag.
-const MAX_ATTEMPTS: u32 = 3;
-
 /// Reads the wanted step from the source, and keeps it for others.
 pub(super) fn read(reads: &LogReads, engine: &Engine, wanted: &Wanted) -> Answer {
-    if reads.outage.lock().pauses(sync::now()) {
-        return Answer::Unavailable;
-    }
     let Lagged { first, last, .. } = wanted.missing;
     // Overlapping steps would hold a large transaction twice.
     let to = reads.recent.lock().end_of_gap(wanted);
@@ -36,22 +31,14 @@ pub(super) fn read(reads: &LogReads, engine: &Engine, wanted: &Wanted) -> Answer
         let Some(read) = read else {
             return Answer::Lost(wanted.missing);
         };
-        if !matches!(read, Err(ReplayError::Unavailable(_))) {
-            *reads.outage.lock() = Outage::default();
-        }
+        let is_unavailable = matches!(read, Err(ReplayError::Unavailable(_)));
+        let was_unavailable = reads.is_unavailable.swap(is_unavailable, Relaxed);
         match read {
             Ok(step) => return Answer::Step(reads.keep(wanted, step, to)),
             Err(ReplayError::Unavailable(error)) => {
                 engine.counters.replay_failures.add(1);
-                let has_ended = engine.ended().is_some();
-                let attempt = reads.outage.lock().count(sync::now(), has_ended);
-                match attempt {
-                    Some(1) => emit!(warn, %error, "replay source is unavailable; watchers wait"),
-                    Some(_) => {}
-                    None => {
-                        emit!(error, %error, first, last, "replay source stays unavailable");
-                        return Answer::failed(wanted);
-                    }
+                if !was_unavailable {
+                    emit!(warn, %error, "replay source is unavailable; watchers wait");
                 }
                 return Answer::Unavailable;
             }
@@ -67,8 +54,8 @@ pub(super) fn read(reads: &LogReads, engine: &Engine, wanted: &Wanted) -> Answer
                 attempt += 1;
                 engine.counters.replay_failures.add(1);
                 emit!(error, %error, first, last, attempt, "replay source failed");
-                if attempt == MAX_ATTEMPTS {
-                    return Answer::failed(wanted);
+                if attempt == ATTEMPTS {
+                    return Answer::failed(wanted.missing);
                 }
             }
         }

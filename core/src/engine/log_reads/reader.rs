@@ -2,9 +2,11 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Weak};
-use std::task::{Poll, Waker};
+use std::task::{Poll, Waker, ready};
+use std::thread;
 
 use super::job::ReplayJob;
+use super::outage::Outage;
 use super::read::read;
 use super::shared::LogReads;
 use super::step::{Answer, Wanted};
@@ -14,11 +16,18 @@ use crate::lagged::Lagged;
 use crate::selector::Selector;
 use crate::sync::{self, Mutex};
 
-/// A task that must not block, and the function that runs a job on another thread.
+/// A polling task. If it must never block, it has a function that runs a job on another thread.
 #[derive(Clone, Copy)]
-pub(crate) struct Background<'a> {
+pub(crate) struct Task<'a> {
     pub(crate) waker: &'a Waker,
-    pub(crate) spawn: fn(ReplayJob),
+    pub(crate) spawn: Option<fn(ReplayJob)>,
+}
+
+/// Runs the job of tasks that wait for an unavailable log. They have no timer, and must not sleep.
+fn spawn_thread(job: ReplayJob) {
+    let thread = thread::Builder::new().name("kvwatch-replay".into());
+    // If this fails, it drops the job, and the tasks try again.
+    drop(thread.spawn(|| drop(job.run())));
 }
 
 #[derive(Debug)]
@@ -28,6 +37,7 @@ pub(crate) struct LogReader {
     selector_hash: u64,
     /// The read that this watcher waits for.
     ticket: Option<Arc<Ticket>>,
+    outage: Option<Outage>,
 }
 
 impl LogReader {
@@ -43,16 +53,38 @@ impl LogReader {
             selector: Arc::new(selector.clone()),
             selector_hash,
             ticket: None,
+            outage: None,
         }
     }
 
-    /// Gets the step that starts the `missing` revisions. Without `background`, this thread reads it.
+    /// Gets the step that starts the `missing` revisions.
     pub(crate) fn poll_step(
         &mut self,
         engine: &Arc<Engine>,
         missing: Lagged,
         prev_values: bool,
-        background: Option<Background<'_>>,
+        task: Option<Task<'_>>,
+    ) -> Poll<Answer> {
+        let answer = ready!(self.poll_read(engine, missing, prev_values, task));
+        if !matches!(answer, Answer::Unavailable) {
+            self.outage = None;
+            return Poll::Ready(answer);
+        }
+        let now = sync::now();
+        let outage = self.outage.get_or_insert_with(|| Outage::new(now));
+        if outage.count(now, engine.ended().is_some()) {
+            self.outage = None;
+            return Poll::Ready(Answer::failed(missing));
+        }
+        Poll::Ready(answer)
+    }
+
+    fn poll_read(
+        &mut self,
+        engine: &Arc<Engine>,
+        missing: Lagged,
+        prev_values: bool,
+        task: Option<Task<'_>>,
     ) -> Poll<Answer> {
         let wanted = Wanted {
             selector: Arc::clone(&self.selector),
@@ -68,17 +100,19 @@ impl LogReader {
             let (hash, now) = (self.selector_hash, sync::now());
             self.reads.crowd.lock().note(hash, now);
         }
-        let Some(background) = background else {
+        let in_outage = self.outage.as_ref().map(|_| spawn_thread as fn(_));
+        let background = task.and_then(|task| Some((task.waker, task.spawn.or(in_outage)?)));
+        let Some((waker, spawn)) = background else {
             self.ticket = None;
             return Poll::Ready(read(&self.reads, engine, &wanted));
         };
         let tickets = &self.reads.tickets;
         let ticket = self.ticket.get_or_insert_with(|| tickets.queue(wanted));
-        let answer = ticket.poll(background.waker);
+        let answer = ticket.poll(waker);
         if answer.is_ready() {
             self.ticket = None;
         } else if tickets.claim_job() {
-            (background.spawn)(ReplayJob::new(engine, &self.reads));
+            spawn(ReplayJob::new(engine, &self.reads));
         }
         answer
     }

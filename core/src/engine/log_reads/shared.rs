@@ -3,7 +3,6 @@
 use std::sync::atomic::AtomicBool;
 
 use super::crowd::Crowd;
-use super::outage::Outage;
 use super::recent::RecentSteps;
 use super::step::{Step, Wanted};
 use super::tickets::Tickets;
@@ -15,7 +14,8 @@ pub(crate) struct LogReads {
     pub(super) recent: Mutex<RecentSteps>,
     pub(super) crowd: Mutex<Crowd>,
     pub(super) tickets: Tickets,
-    pub(super) outage: Mutex<Outage>,
+    /// Whether the last read found the log unavailable. An outage is logged once.
+    pub(super) is_unavailable: AtomicBool,
     /// Whether a job has returned this state to its caller.
     pub(super) lingers: AtomicBool,
 }

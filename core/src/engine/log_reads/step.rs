@@ -76,10 +76,10 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    pub(super) fn failed(wanted: &Wanted) -> Self {
+    pub(super) fn failed(missing: Lagged) -> Self {
         Self::Lost(Lagged {
             reason: LagReason::ReplayFailed,
-            ..wanted.missing
+            ..missing
         })
     }
 }
@@ -126,7 +126,7 @@ impl Step {
     }
 
     /// Whether a transaction has made the step much larger than requested.
-    pub(super) fn is_large(&self) -> bool {
+    pub(crate) fn is_large(&self) -> bool {
         self.bytes() > 2 * STEP_BYTES
     }
 
