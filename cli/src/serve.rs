@@ -28,8 +28,8 @@ use crate::source::{Mirrored, Retry, Source, Start};
 use crate::stop::Stop;
 use crate::terminal::say;
 
-/// Every stream has a heartbeat well within this time.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than load balancers keep idle connections. A request on one that the server is closing would fail.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 struct Server {
     args: Serve,

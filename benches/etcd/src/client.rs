@@ -295,6 +295,14 @@ impl Watch {
         responses.read(&chunk)
     }
 
+    /// Waits until this many events have arrived.
+    pub(crate) async fn until(&mut self, events: u64) -> Result<(), AnyError> {
+        while self.responses.events < events {
+            self.read().await?;
+        }
+        Ok(())
+    }
+
     /// Waits for events, and returns how many have arrived so far.
     pub(crate) async fn events(&mut self) -> Result<u64, AnyError> {
         let previous = self.responses.events;

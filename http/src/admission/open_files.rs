@@ -22,17 +22,11 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 pub fn raise_open_file_limit() -> io::Result<()> {
     #[cfg(unix)]
     {
-        /// macOS reports no hard limit, but may refuse more than its `OPEN_MAX`.
-        const FALLBACK: u64 = 10_240;
+        /// macOS reports no hard limit, but may allow no more than its `OPEN_MAX`.
+        const WITHOUT_HARD_LIMIT: u64 = 10_240;
         let mut limits = getrlimit(Resource::Nofile);
-        limits.current = limits.maximum;
-        if let Err(error) = setrlimit(Resource::Nofile, limits) {
-            if limit() >= FALLBACK {
-                return Err(error.into());
-            }
-            limits.current = Some(FALLBACK);
-            setrlimit(Resource::Nofile, limits)?;
-        }
+        limits.current = Some(limits.maximum.unwrap_or(WITHOUT_HARD_LIMIT).max(limit()));
+        setrlimit(Resource::Nofile, limits)?;
     }
     Ok(())
 }

@@ -18,7 +18,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Whether this is the head of a probe.
 pub(super) fn is_probe(head: &[u8]) -> bool {
     let mut words = head.split(|byte| b" ?".contains(byte));
-    matches!(words.next(), Some(b"GET" | b"HEAD"))
+    // After a bare line feed, the server would find a second request.
+    let is_one_request = head.windows(2).all(|it| it[1] != b'\n' || it[0] == b'\r');
+    is_one_request
+        && matches!(words.next(), Some(b"GET" | b"HEAD"))
         && words
             .next()
             .is_some_and(|path| PATHS.iter().any(|it| it.as_bytes() == path))
@@ -52,5 +55,16 @@ impl AsyncRead for Expiry {
     ) -> Poll<io::Result<()>> {
         let expired = self.timer.as_mut().poll(cx);
         expired.map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_carries_no_second_request() {
+        assert!(is_probe(b"GET /livez HTTP/1.1\r\nHost: a"));
+        assert!(!is_probe(b"GET /livez HTTP/1.1\n\nGET /v1/watch HTTP/1.1"));
     }
 }

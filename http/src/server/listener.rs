@@ -42,7 +42,7 @@ const PROBE_AFTER: Duration = Duration::from_secs(60);
 /// let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
 /// let listener = Listener::new(listener)
 ///     .reserve_files(100)
-///     .idle_timeout(Duration::from_secs(60));
+///     .idle_timeout(Duration::from_secs(900));
 /// tokio::spawn(axum::serve(listener, app).into_future());
 /// # Ok(())
 /// # }

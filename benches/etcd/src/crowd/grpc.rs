@@ -48,7 +48,7 @@ pub(super) async fn resume(server: &mut Server, clients: usize) -> Result<Readin
     let client = |number| async move {
         let connection = Connection::connect(address).await?;
         let mut watch = connection.watch_range(key(number), "".into(), 1, 1).await?;
-        while watch.events().await? < (CHANGES / KEYS) as u64 {}
+        watch.until((CHANGES / KEYS) as u64).await?;
         Ok(watch)
     };
     reading::measure(server, live, (0..clients).map(client)).await

@@ -86,7 +86,7 @@ impl Database {
     pub(super) async fn resume(&mut self, clients: usize) -> Result<Reading, AnyError> {
         self.server.restart().await?;
         let (address, path) = (self.server.address, self.path.clone());
-        Stream::open(address, "state=true&key=none")
+        Stream::open(address, "state=true&key=t/none")
             .await?
             .next("event: ready")
             .await?;
@@ -161,7 +161,7 @@ pub(super) async fn peak_memory(program: &Path, clients: usize) -> Result<f64, A
     // The first start publishes the revision. After the second, only the log has it.
     for _ in 0..2 {
         server.restart().await?;
-        Stream::open(server.address, "state=true&key=none")
+        Stream::open(server.address, "state=true&key=t/none")
             .await?
             .next("event: ready")
             .await?;

@@ -34,6 +34,8 @@ impl FirstRequest {
 
     fn after_byte(self, byte: u8) -> Option<Self> {
         Some(match (self, byte) {
+            // The server skips empty lines before a request.
+            (Self::Preface(0), b'\r' | b'\n') => self,
             (Self::Preface(read), _) if PREFACE[read..] == [byte] => Self::FRAME,
             (Self::Preface(read), _) if PREFACE[read] == byte => Self::Preface(read + 1),
             (Self::Head { is_line_empty }, b'\n') if is_line_empty => return None,
@@ -62,7 +64,7 @@ mod tests {
         let settings = b"\0\0\x06\x04\0\0\0\0\0\0\x01\0\x01\x01\x01";
         let http2 = [PREFACE, settings, b"\0\0\x09\x01"].concat();
         let post = b"POST / HTTP/1.1\r\nHost: a\r\n\r\n";
-        for request in [&http2[..], post, b"GET / HTTP/1.0\n\n"] {
+        for request in [&http2[..], post, b"\r\n\r\nGET / HTTP/1.0\n\n"] {
             let (start, last) = request.split_at(request.len() - 1);
             let waiting = FirstRequest::START.after_read(start).unwrap();
             assert!(waiting.after_read(last).is_none(), "{waiting:?}");

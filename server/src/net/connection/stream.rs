@@ -1,12 +1,12 @@
 //! The bytes between a client and the HTTP server.
 
-use std::fmt;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
+use std::{fmt, mem};
 
 use bytes::Bytes;
 use kvwatch_etcd::AnyAuthority;
@@ -37,6 +37,7 @@ pub(crate) struct Begun {
     pub(crate) is_http2: bool,
     pub(crate) activity: Arc<Activity>,
     is_blocked: bool,
+    is_flushing: bool,
 }
 
 /// The bytes of all connections, without those of TLS.
@@ -67,6 +68,7 @@ impl Begun {
             traffic,
             activity: Arc::new(Activity::new()),
             is_blocked: false,
+            is_flushing: false,
         }
     }
 
@@ -137,7 +139,12 @@ impl AsyncWrite for Begun {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
+        let flushed = Pin::new(&mut self.io).poll_flush(cx);
+        // TLS takes a write into its buffer, and waits for the client here.
+        if mem::replace(&mut self.is_flushing, flushed.is_pending()) && flushed.is_ready() {
+            self.activity.note_progress();
+        }
+        flushed
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
