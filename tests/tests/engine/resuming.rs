@@ -210,7 +210,7 @@ fn scattered_tasks_move_through_a_long_log_together() {
         ..narrow()
     };
     let (_publisher, hub, log) = start(long, 10_000);
-    let watch = |number| {
+    let watch = |number: u64| {
         let options = WatchOptions::new().start_revision(1 + number * 7_919 % 10_000);
         hub.watch_with(Selector::prefix(&key(10 * number)[..2]), options)
     };
