@@ -126,12 +126,11 @@ impl HistoryCursor {
             }
         };
         let (next, unsent) = ((upto + 1).max(next), self.unsent_up_to);
-        let appended = || match shares_large_step {
-            // Others find the step only while some watcher reads the log, so this one delivers it first.
-            true => Revision::MAX,
-            false => engine.revisions.appended_before_return(next).max(unsent),
-        };
-        if queue.advance(next, appended) {
+        let appended = || engine.revisions.appended_before_return(next).max(unsent);
+        // Others find a large step only while some watcher reads the log, so this one stays until it has delivered it.
+        if shares_large_step {
+            queue.advance(next, || Revision::MAX);
+        } else if queue.advance(next, appended) {
             self.leave_log();
             engine.counters.caught_up.add(1);
             emit!(debug, watcher = %queue.id, revision = upto, "watcher caught up");
@@ -139,9 +138,7 @@ impl HistoryCursor {
             // the publisher has checked the interest without it.
             engine.request_dispatch(engine.revisions.claimed());
         }
-        lagged.map_or(CatchUp::Advanced, |lagged| {
-            self.report(engine, queue, lagged)
-        })
+        lagged.map_or(CatchUp::Advanced, |it| self.report(engine, queue, it))
     }
 
     fn report(&mut self, engine: &Engine, queue: &Queue, lagged: Lagged) -> CatchUp {
