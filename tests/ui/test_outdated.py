@@ -5,6 +5,7 @@ import http.server
 import itertools
 import json
 import os
+import resource
 import socket
 import threading
 import time
@@ -66,7 +67,7 @@ class OutdatedTest(CommandTest):
 
         return until("", "event: hello"), until("&state=true", "event: ready")
 
-    @unittest.skipUnless(os.path.isdir("/proc/self/fd"), "it counts file descriptors in /proc")
+    @unittest.skipUnless(hasattr(resource, "prlimit"), "it sets the limits of another process")
     def test_serve_outlasts_a_lack_of_file_descriptors(self):
         self.kvwatch("install", self.file, "--table", "settings")
         port, line = free_port(), [KVWATCH, "serve", self.file, "--table", "settings"]
@@ -76,11 +77,10 @@ class OutdatedTest(CommandTest):
         kept = self.enterContext(httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=LIMIT, limits=limits))
         with kept.stream("GET", "/v1/watch") as events:
             kept.get("/page.js")
-            with contextlib.ExitStack() as idle:
-                for _ in range(64):
-                    idle.enter_context(socket.create_connection(("127.0.0.1", port)))
-                eventually(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) >= 64)
-                self.assertEqual(kept.get("/page.js").status_code, 200)
+            # Clients cannot take the last descriptors, so the limit drops below those in use.
+            resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, (3, 64))
+            self.assertEqual(kept.get("/page.js").status_code, 200)
+            resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, (64, 64))
             self.set("a", 1)
             self.assertTrue(any("settings/a" in line for line in events.iter_lines()), server.messages)
 
