@@ -1,8 +1,12 @@
 //! The command line.
 
+mod triggers;
+
 use std::path::PathBuf;
 
 use clap::{Args, Parser};
+
+pub(crate) use self::triggers::{Install, Remove};
 
 const CREDENTIALS: &str = "\
 Credentials of the source:
@@ -84,25 +88,4 @@ pub(crate) struct Serve {
     /// Let pages of this origin watch, such as http://localhost:3000. May be repeated
     #[arg(long = "allow-origin", value_name = "URL")]
     pub(crate) origins: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Install {
-    /// The database
-    pub(crate) file: PathBuf,
-    /// Log the changes of this table. May be repeated
-    #[arg(long = "table", value_name = "NAME")]
-    pub(crate) tables: Vec<String>,
-    /// Log only the primary key and these columns of one table, to keep secrets and blobs out
-    #[arg(long, value_name = "A,B", value_delimiter = ',', requires = "tables")]
-    pub(crate) columns: Option<Vec<String>>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Remove {
-    /// The database
-    pub(crate) file: PathBuf,
-    /// Remove only the triggers of this table. May be repeated
-    #[arg(long = "table", value_name = "NAME")]
-    pub(crate) tables: Vec<String>,
 }
