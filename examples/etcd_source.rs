@@ -17,18 +17,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let [endpoint, prefix] = &arguments[..] else {
         return Err("usage: etcd_source ENDPOINT PREFIX".into());
     };
-    follow(endpoint, prefix, usize::MAX, &mut std::io::stdout()).await
+    // All watchers and mirrors in this process share one watch on etcd.
+    let source = EtcdSource::to([endpoint]).prefix(prefix.clone());
+    follow(source, usize::MAX, &mut std::io::stdout()).await
 }
 
 /// Prints the state, and up to `count` events after it.
 pub(crate) async fn follow(
-    endpoint: &str,
-    prefix: &str,
+    source: EtcdSource,
     count: usize,
     out: &mut impl Write,
 ) -> Result<(), Box<dyn Error>> {
-    // All watchers and mirrors in this process share one watch on etcd.
-    let source = EtcdSource::to([endpoint]).prefix(prefix.to_owned());
     let (hub, source, driver) = source.connect().await?;
     tokio::spawn(driver.run());
 

@@ -130,6 +130,7 @@ async fn the_example_prints_the_state_and_what_changes() {
     for key in ["app/a", "other", "app/b"] {
         client.put(key, "1").await.unwrap();
     }
+    let source = patient_source([endpoint]).prefix("app/");
     let mut out = Vec::new();
     let changing = async {
         // What comes before the state is read is part of it.
@@ -139,7 +140,7 @@ async fn the_example_prints_the_state_and_what_changes() {
         }
     };
     tokio::select! {
-        followed = example::follow(&endpoint, "app/", 2, &mut out) => followed.unwrap(),
+        followed = example::follow(source, 2, &mut out) => followed.unwrap(),
         () = changing => {}
     }
     let out = String::from_utf8(out).unwrap();

@@ -24,6 +24,14 @@ async fn watch(client: &Client) -> WatchStream {
     watch
 }
 
+async fn read_up_to(watch: &mut WatchStream, revision: i64) {
+    let mut seen = 0;
+    while seen < revision {
+        let events = watch.next().await.unwrap().events;
+        seen = events.last().unwrap().kv.as_ref().unwrap().mod_revision;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn reliable_only_streams_that_ask_for_a_leader_end_without_one() {
     let mut cluster = Cluster::start(1);
@@ -64,14 +72,13 @@ async fn reliable_streams_that_ask_for_a_leader_have_every_event_when_the_proxy_
     let mut slow = watch(&client.with_leader()).await;
     let direct = Client::connect(address(&cluster.endpoints()[0])).await;
     let large = "x".repeat(100_000);
-    let mut last = 0;
     for _ in 0..10 {
-        last = direct.put("a", &large).await.unwrap();
+        direct.put("a", &large).await.unwrap();
     }
-    // Once another client has the last one, the proxy has them all.
+    // Once another client has the last one, the proxy has them all. It may get earlier ones first.
     let mut own = watch(&Client::connect(proxy.address()).await).await;
-    direct.put("a", "last").await.unwrap();
-    assert_eq!(own.next().await.unwrap().events.len(), 1);
+    let last = direct.put("a", "last").await.unwrap();
+    read_up_to(&mut own, last).await;
     drop(own);
 
     let proxy_address = proxy.address().to_owned();
@@ -79,10 +86,6 @@ async fn reliable_streams_that_ask_for_a_leader_have_every_event_when_the_proxy_
     eventually("the proxy ends", || {
         TcpStream::connect(&proxy_address).is_err()
     });
-    let mut seen = 0;
-    while seen < last + 1 {
-        let events = slow.next().await.unwrap().events;
-        seen = events.last().unwrap().kv.as_ref().unwrap().mod_revision;
-    }
+    read_up_to(&mut slow, last).await;
     assert!(ending.await.unwrap().success());
 }
