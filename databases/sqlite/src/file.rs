@@ -1,12 +1,18 @@
 //! The database file: connections to it, the files beside it, and who follows it.
+//!
+//! With a rollback journal, connections are read-only, so no read can roll a journal back. Only [`write`] opens
+//! another kind, under the [`dot_lock`].
+
+pub(crate) mod dot_lock;
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rusqlite::{Connection, ErrorCode, OpenFlags};
+use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, ffi};
 
+use self::dot_lock::DotLock;
 use crate::error::{Doing as _, Error};
 
 /// How long a connection waits for a lock.
@@ -19,16 +25,80 @@ const RETRY: Duration = Duration::from_micros(100);
 const FOR_READERS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(20));
 /// How long a commit then waits for readers. It keeps new ones out meanwhile, and they must not time out.
 const FOR_COMMIT: Duration = Duration::from_secs(1);
+/// How long a new connection waits for a lock.
+const FOR_OPEN: Duration = Duration::from_secs(1);
+/// The time without a commit after which the WAL is copied into the database. The application does that when it
+/// exits, unless a connection of this crate is open.
+pub(crate) const AT_REST: Duration = Duration::from_secs(1);
 /// The ending of the file that followers lock.
 pub(crate) const FOLLOWERS: &str = "-kvwatch";
 
-/// Opens a connection of this crate.
+/// Opens a connection for reading, and for [`write`] and [`in_transaction`].
 pub(crate) fn connect(path: &Path) -> Result<Connection, Error> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags(path, flags).doing("open the database")?;
+    let connection = open(path).doing("open the database")?;
     location(&connection).ok_or(Error::NotAFile)?;
-    wait_for_locks(&connection, PATIENCE).doing("set the connection up")?;
     Ok(connection)
+}
+
+/// As [`connect`], with the errors of SQLite.
+///
+/// A connection to a WAL may write, because the last one has to remove the WAL. It never looks for a journal.
+pub(crate) fn open(path: &Path) -> rusqlite::Result<Connection> {
+    let reader = open_as(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let path = location(&reader).unwrap_or(path);
+    while_locked(FOR_OPEN, || dot_lock::check(path))?;
+    run_cached(&reader, "BEGIN")?;
+    // The reader's lock keeps the journal mode as it is. If this read fails, the caller's first one tells why.
+    if retry(&reader, FOR_OPEN, || touch(&reader)).is_ok() && has_wal(&reader) {
+        let writer = open_as(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        return touch(&writer).map(|()| writer);
+    }
+    roll_back(&reader)?;
+    Ok(reader)
+}
+
+fn open_as(path: &Path, access: OpenFlags) -> rusqlite::Result<Connection> {
+    let connection = Connection::open_with_flags(path, access | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+    wait_for_locks(&connection, PATIENCE)?;
+    Ok(connection)
+}
+
+pub(crate) fn is_read_only(connection: &Connection) -> bool {
+    connection.is_readonly(MAIN_DB).unwrap_or(true)
+}
+
+/// Runs this with a connection to the same database that may write. Waits for `patience` while a program locks the
+/// database by directory. Calls do not nest.
+pub(crate) fn write<T>(
+    connection: &Connection,
+    patience: Duration,
+    run: impl FnOnce(&Connection) -> T,
+) -> rusqlite::Result<T> {
+    let Some(path) = location(connection) else {
+        return Ok(run(connection));
+    };
+    if !is_read_only(connection) {
+        while_locked(patience, || dot_lock::check(path))?;
+        return Ok(run(connection));
+    }
+    let _lock = while_locked(patience, || DotLock::take(path))?;
+    let writer = open_as(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    check_writable(&writer).map(|()| run(&writer))
+}
+
+/// SQLite opens a write-protected file read-only, and lets such a connection begin any transaction.
+fn check_writable(connection: &Connection) -> rusqlite::Result<()> {
+    let refusal =
+        || dot_lock::failure(ffi::SQLITE_READONLY, "attempt to write a readonly database");
+    (!is_read_only(connection))
+        .then_some(())
+        .ok_or_else(refusal)
+}
+
+/// Takes the read lock, and within a transaction its snapshot.
+fn touch(connection: &Connection) -> rusqlite::Result<()> {
+    let mut version = connection.prepare_cached("PRAGMA schema_version")?;
+    version.query_row([], |_| Ok(()))
 }
 
 /// Sets the busy timeout. The method of rusqlite needs a function that older libraries of SQLite lack.
@@ -59,19 +129,39 @@ pub(crate) fn is_passing(error: &rusqlite::Error) -> bool {
     )
 }
 
-/// Runs something that takes a lock, and tries again in short intervals for this long.
-pub(crate) fn retry<T>(
-    connection: &Connection,
+/// Runs this again in short intervals for as long as it meets a lock, up to `patience`.
+pub(crate) fn while_locked<T>(
     patience: Duration,
     mut run: impl FnMut() -> rusqlite::Result<T>,
 ) -> rusqlite::Result<T> {
-    wait_for_locks(connection, Duration::ZERO)?;
     let start = Instant::now();
     let mut result = run();
     while result.as_ref().is_err_and(is_locked) && start.elapsed() < patience {
         thread::sleep(RETRY);
         result = run();
     }
+    result
+}
+
+/// Runs something that takes a lock, and tries again in short intervals for this long. Rolls back the journal of a
+/// writer that is gone.
+pub(crate) fn retry<T>(
+    connection: &Connection,
+    patience: Duration,
+    mut run: impl FnMut() -> rusqlite::Result<T>,
+) -> rusqlite::Result<T> {
+    wait_for_locks(connection, Duration::ZERO)?;
+    let result = while_locked(patience, || match run() {
+        Err(rusqlite::Error::SqliteFailure(error, _))
+            if i32::from(error.extended_code) == ffi::SQLITE_READONLY_ROLLBACK =>
+        {
+            write(connection, Duration::ZERO, |writer| {
+                wait_for_locks(writer, Duration::ZERO).and_then(|()| touch(writer))
+            })??;
+            run()
+        }
+        result => result,
+    });
     wait_for_locks(connection, PATIENCE)?;
     result
 }
@@ -83,12 +173,8 @@ pub(crate) fn run_cached(connection: &Connection, sql: &str) -> rusqlite::Result
 
 /// Begins a read transaction, and takes its snapshot.
 pub(crate) fn begin_read(connection: &Connection) -> rusqlite::Result<()> {
-    let read = || {
-        let mut version = connection.prepare_cached("PRAGMA schema_version")?;
-        version.query_row([], |_| Ok(()))
-    };
     run_cached(connection, "BEGIN")?;
-    retry(connection, PATIENCE, read)
+    retry(connection, PATIENCE, || touch(connection))
 }
 
 /// Ends the transaction of a connection, if it has one, without a change.
@@ -99,13 +185,17 @@ pub(crate) fn roll_back(connection: &Connection) -> rusqlite::Result<()> {
     run_cached(connection, "ROLLBACK")
 }
 
-/// Runs this in a write transaction, which an error rolls back.
+/// Runs this in a write transaction, which an error rolls back. `run` may get another connection: see [`write`].
 pub(crate) fn in_transaction<T>(
     connection: &Connection,
     run: impl FnOnce(&Connection) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    begin_write(connection).doing("write to the database")?;
-    commit_soon(connection, run)
+    let doing = "write to the database";
+    let written = write(connection, PATIENCE, |writer| {
+        begin_write(writer).doing(doing)?;
+        commit_soon(writer, run)
+    });
+    written.doing(doing)?
 }
 
 /// As [`commit_after`], but it waits for readers only briefly.
@@ -149,7 +239,8 @@ pub(crate) fn commit_after<T>(
     run: impl FnOnce(&Connection) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let doing = "write to the database";
-    let result = run(connection).and_then(|value| {
+    let result = check_writable(connection).doing(doing).and_then(|()| {
+        let value = run(connection)?;
         connection.execute_batch("COMMIT").doing(doing)?;
         Ok(value)
     });
@@ -316,7 +407,7 @@ mod tests {
         let busy = Connection::open(&path).unwrap();
         let write = "CREATE TABLE t(v); BEGIN IMMEDIATE";
         busy.execute_batch(write).unwrap();
-        let (mut writer, mut tries) = (connect(&path).unwrap(), 0);
+        let (mut writer, mut tries) = (Connection::open(&path).unwrap(), 0);
         let slow_tries = FOR_READERS.0.as_millis() / FOR_READERS.1.as_millis();
         _ = writer.authorizer(Some(move |context: AuthContext<'_>| {
             tries += u128::from(matches!(context.action, AuthAction::Transaction { .. }));
@@ -337,7 +428,7 @@ mod tests {
         let reader = Connection::open(&path).unwrap();
         let read = "CREATE TABLE t(v); BEGIN; SELECT * FROM t";
         reader.execute_batch(read).unwrap();
-        let writer = connect(&path).unwrap();
+        let writer = Connection::open(&path).unwrap();
         let begin = "PRAGMA cache_size = 10; BEGIN IMMEDIATE";
         writer.execute_batch(begin).unwrap();
         let fill = "INSERT INTO t VALUES(zeroblob(100000));".repeat(20);

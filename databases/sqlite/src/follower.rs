@@ -3,11 +3,13 @@
 use std::time::{Duration, Instant};
 
 use kvwatch::{PublishErrorKind, Publisher};
+use rusqlite::ErrorCode;
+use rusqlite::config::DbConfig;
 
 use crate::choices::Choices;
 use crate::ends::{self, Begun};
 use crate::error::{Doing as _, Error};
-use crate::file::{self, PATIENCE, Place};
+use crate::file::{self, AT_REST, Identity, PATIENCE, Place, dot_lock};
 use crate::log::{Limits, LogReader, Read};
 use crate::repair::Repairer;
 use crate::replay::LogReplay;
@@ -32,6 +34,10 @@ pub(crate) struct Follower {
     publisher: Publisher,
     repairer: Repairer,
     place: Place,
+    /// The WAL that the connection has open.
+    wal: Option<Identity>,
+    /// When to copy the WAL into the database.
+    checkpoint: Option<Instant>,
     stamps: Stamps,
     epoch: i64,
     /// The choices of columns that the engine's history obeys.
@@ -69,6 +75,8 @@ impl Follower {
         let published = (publisher.revision().cast_signed(), mark);
         replay.reach(published);
         Self {
+            wal: wal_of(&log, &place),
+            checkpoint: None,
             log,
             replay,
             epoch: publisher.hub().epoch().cast_signed(),
@@ -95,14 +103,22 @@ impl Follower {
             if let Err(error) = self.log.connection.query_row(sql, [], |_| Ok(())) {
                 tracing::warn!(%error, "the WAL of the replaced database is left behind");
             }
+        } else if self.is_replaced() || dot_lock::check(self.place.path()).is_err() {
+            // The WAL belongs to a program that SQLite does not see, and would be deleted.
+            let keep_wal = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
+            _ = self.log.connection.set_db_config(keep_wal, true);
         }
         self.publisher
     }
 
     /// Publishes what was committed since the last step. `is_notified` tells that something was.
     pub(crate) fn step(&mut self, is_notified: bool) -> Result<Next, Error> {
-        if self.place.is_replaced() {
+        if self.is_replaced() {
             return Err(self.replaced());
+        }
+        if file::has_wal(&self.log.connection) && file::is_read_only(&self.log.connection) {
+            self.log.connection = file::connect(self.place.path())?;
+            (self.wal, self.version) = (wal_of(&self.log, &self.place), None);
         }
         let turn = match is_notified || self.version.is_none() {
             true => Turn::Now,
@@ -120,13 +136,50 @@ impl Follower {
         if self.stamps.has_unread() {
             self.committed = Instant::now();
         }
-        let (log, quiet) = (&self.log, self.committed.elapsed());
-        if self.repairer.step(&log.connection, &log.ends, quiet)? {
+        self.checkpoint().doing("copy the WAL into the database")?;
+        if self.repair()? {
             // SQLite does not count the commits of this connection.
             self.version = None;
             return Ok(Next::More);
         }
         Ok(next)
+    }
+
+    /// Whether the database or its WAL is another file by now. A program that locks by directory removes the WAL when
+    /// it exits, whoever has it open.
+    fn is_replaced(&self) -> bool {
+        self.place.is_replaced() || self.wal != wal_of(&self.log, &self.place)
+    }
+
+    /// Makes a plain copy of the file whole, once it is at rest. A passive checkpoint blocks no transaction.
+    fn checkpoint(&mut self) -> rusqlite::Result<()> {
+        let is_due = |at: &mut Instant| *at <= Instant::now();
+        if self.checkpoint.take_if(is_due).is_none() || file::is_read_only(&self.log.connection) {
+            return Ok(());
+        }
+        let (connection, sql) = (&self.log.connection, "PRAGMA wal_checkpoint(PASSIVE)");
+        let result = connection.query_row(sql, [], |row| <(bool, i64, i64)>::try_from(row));
+        if !matches!(result, Ok((false, frames, copied)) if frames == copied) {
+            self.checkpoint = Some(Instant::now() + AT_REST);
+        }
+        result.map(drop)
+    }
+
+    /// Returns whether it has repaired anything. Only a repair that is due gets a connection that may write.
+    fn repair(&mut self) -> Result<bool, Error> {
+        let (log, quiet) = (&self.log, self.committed.elapsed());
+        match self.repairer.step(&log.connection, &log.ends, quiet) {
+            Err(Error::Sqlite { source, .. })
+                if source.sqlite_error_code() == Some(ErrorCode::ReadOnly) => {}
+            repaired => return repaired,
+        }
+        let repaired = file::write(&log.connection, Duration::ZERO, |writer| {
+            Ok(!self.place.is_replaced() && self.repairer.step(writer, &log.ends, quiet)?)
+        });
+        match repaired {
+            Err(error) if file::is_locked(&error) => Ok(false),
+            repaired => repaired.doing("repair the triggers")?,
+        }
     }
 
     fn poll(&mut self, turn: Turn) -> Result<Next, Error> {
@@ -142,7 +195,8 @@ impl Follower {
             let mut version = connection.prepare_cached("PRAGMA data_version")?;
             version.query_row([], |row| row.get(0))
         };
-        let version = match file::retry(connection, patience, read) {
+        let is_free = dot_lock::check(self.place.path());
+        let version = match is_free.and_then(|()| file::retry(connection, patience, read)) {
             Err(error) if turn == Turn::IfFree && file::is_locked(&error) => {
                 self.stamps.note_write();
                 return Ok(Next::Active);
@@ -155,6 +209,7 @@ impl Follower {
         }
         // After an error, the next step tries again.
         (self.version, self.committed) = (None, Instant::now());
+        self.checkpoint = Some(self.committed + AT_REST);
         let next = self.follow();
         file::roll_back(&self.log.connection).doing(doing)?;
         if matches!(next, Ok(Next::Active)) {
@@ -233,6 +288,11 @@ impl Follower {
         let published = self.published.0.unsigned_abs();
         Error::Replaced { published }
     }
+}
+
+fn wal_of(log: &LogReader, place: &Place) -> Option<Identity> {
+    let has_wal = !file::is_read_only(&log.connection);
+    has_wal.then(|| Identity::of(&file::beside(place.path(), "-wal")))?
 }
 
 fn refused(kind: &PublishErrorKind) -> Error {

@@ -1,14 +1,14 @@
-//! Access to a database that leaves no trace: no write, no side file, and no lock or descriptor between reads.
+//! Access to a database that leaves no trace: no change, no side file, and no lock or descriptor between reads.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
-use rusqlite::{Connection, ErrorCode, OpenFlags};
+use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 
 use crate::error::{Doing as _, Error};
-use crate::file::Identity;
+use crate::file::{self, Identity, dot_lock};
 
 /// Reads without a lock that writers may spoil, before a read takes one.
 const UNLOCKED_READS: usize = 3;
@@ -33,12 +33,10 @@ impl Stamp {
         let written = |path: &Path| fs::metadata(path).map(|it| (it.len(), it.modified().ok()));
         let stamp = || -> io::Result<Self> {
             let path = fs::canonicalize(path)?;
-            let mut wal = path.clone().into_os_string();
-            wal.push("-wal");
             Ok(Self {
                 identity: Identity::of(&path),
                 database: written(&path)?,
-                wal: written(wal.as_ref()).ok(),
+                wal: written(&file::beside(&path, "-wal")).ok(),
                 path,
             })
         };
@@ -63,28 +61,57 @@ pub(super) fn read<T>(
     patience: Duration,
     read: impl Fn(&Connection) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let read_with = |path: &Path, parameters| {
-        read(&begin(path, parameters, patience).doing("read the database")?)
-    };
-    let mut stamp = Stamp::of(path)?;
-    for _ in 0..UNLOCKED_READS {
-        if stamp.has_wal() || !is_in_wal_mode(&stamp.path) {
+    let (doing, start) = ("read the database", Instant::now());
+    for reads in 0.. {
+        let left = patience.saturating_sub(start.elapsed());
+        if left.is_zero() && reads > UNLOCKED_READS {
             break;
         }
-        // Nobody has the database open. An ordinary read would create the side files, and leave them behind with
+        let mut stamp = Stamp::of(path)?;
+        file::while_locked(left, || dot_lock::check(&stamp.path)).doing(doing)?;
+        // Nobody has such a database open. An ordinary read would create the side files, and leave them behind with
         // this program as their owner.
-        let result = read_with(&stamp.path, "&immutable=1");
-        let before = std::mem::replace(&mut stamp, Stamp::of(path)?);
-        if before == stamp {
+        let is_closed = reads < UNLOCKED_READS && is_closed_wal(&stamp);
+        let parameters = if is_closed { "&immutable=1" } else { "" };
+        let connection = match begin(&stamp.path, parameters, left) {
+            Err(_) if !is_unchanged(&stamp, path)? => continue,
+            begun => begun.doing(doing)?,
+        };
+        if !is_closed {
+            stamp = Stamp::of(path)?;
+        }
+        let result = read(&connection);
+        // The read lock does not hold up a program that locks by directory.
+        if stamp.has_wal() || is_unchanged(&stamp, path)? {
             return result;
         }
     }
-    read_with(&stamp.path, "")
+    let text = "database is locked: it changed during each read";
+    Err(dot_lock::failure(ffi::SQLITE_BUSY, text)).doing(doing)
 }
 
-/// SQLite refuses to open a database in WAL mode without locks, before it creates any file.
-fn is_in_wal_mode(path: &Path) -> bool {
-    let opened = begin(path, "&nolock=1", Duration::ZERO);
+fn is_unchanged(stamp: &Stamp, path: &Path) -> Result<bool, Error> {
+    Ok(dot_lock::check(&stamp.path).is_ok() && *stamp == Stamp::of(path)?)
+}
+
+/// Closes the database as its application would have, had it not exited during a read.
+///
+/// The last connection copies the WAL into the database and removes it, but a read-only one cannot. While another
+/// program has the database open, this writes nothing.
+pub(super) fn close_wal(stamp: &Stamp) {
+    if stamp.has_wal() && !stamp.is_empty() {
+        drop(file::connect(&stamp.path));
+    }
+}
+
+/// Whether the database is in WAL mode and has no WAL.
+fn is_closed_wal(stamp: &Stamp) -> bool {
+    // Without locks, even a read-only connection deletes the journal of an empty database.
+    if stamp.has_wal() || stamp.is_empty() {
+        return false;
+    }
+    // SQLite refuses to open a database in WAL mode without locks, before it creates any file.
+    let opened = begin(&stamp.path, "&nolock=1", Duration::ZERO);
     opened.is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::CannotOpen))
 }
 
