@@ -3,6 +3,7 @@
 mod driver;
 mod file;
 mod poller;
+mod rowid;
 mod schedule;
 mod tables;
 
@@ -35,7 +36,7 @@ pub(crate) fn read<T>(
     file::read(path, PATIENCE, read)
 }
 
-/// Watches small tables of a database without writing to it.
+/// Watches tables of a database without changing it.
 ///
 /// It installs nothing and creates no file, so it suits the databases of other programs. It keeps the tables in
 /// memory, reads them again when the file changes, and publishes the difference as one revision. Keys and values are
@@ -58,6 +59,8 @@ pub(crate) fn read<T>(
 /// - It sees states, not each change. A row that is inserted and deleted between two reads causes no event.
 /// - A migration or a replaced file is a difference like any other. A dropped table has no rows.
 /// - It remembers nothing across restarts, and refuses the bookmarks of an earlier run.
+/// - If the application exits during a read, SQLite leaves its WAL behind. The driver then copies the WAL into the
+///   database, as the application would have, if it may write to the file.
 /// - Each read takes time in proportion to the tables, which [`max_bytes`](Self::max_bytes) limits.
 #[derive(Debug)]
 #[must_use = "nothing is watched until `spawn`"]
@@ -91,14 +94,18 @@ impl ReadOnly {
         })
     }
 
-    /// Watches this table. It must have a primary key.
+    /// Watches this table. If it has no key for [`Watched::table`](crate::Watched::table), the rowid is the key.
+    /// `VACUUM` may renumber such rows, which is a difference like any other.
     ///
     /// # Errors
     /// Those of [`Watched::table`](crate::Watched::table).
     pub fn table(mut self, name: &str) -> Result<Self, Error> {
-        let table = read(&self.tables.path, |it| Table::inspect(it, name))?;
-        if !self.tables.names.contains(&table.name) {
-            self.tables.names.push(table.name);
+        let name = read(&self.tables.path, |it| match Table::inspect(it, name) {
+            Err(Error::NoPrimaryKey { table }) => rowid::inspect(it, &table).map(|_| table),
+            table => Ok(table?.name),
+        })?;
+        if !self.tables.names.contains(&name) {
+            self.tables.names.push(name);
         }
         Ok(self)
     }

@@ -177,6 +177,18 @@ fn delivers_typed_rows_of_one_table() {
 }
 
 #[test]
+fn keys_other_tables_by_their_rowid() {
+    let database = Database::new("WAL");
+    database.write("CREATE TABLE Notes(rowid, text); INSERT INTO notes VALUES('a', 1), ('a', 1)");
+    let (hub, _driver) = database.open().table("notes").unwrap().spawn().unwrap();
+    let mut watcher = watch(&hub);
+    database.write("UPDATE notes SET text = 2 WHERE oid = 2");
+    assert_eq!(next(&mut watcher), [r#"Notes/2 {"rowid":"a","text":2}"#]);
+    database.write("DELETE FROM notes WHERE oid = 1");
+    assert_eq!(next(&mut watcher), ["Notes/1 deleted"]);
+}
+
+#[test]
 fn changes_and_creates_no_file() {
     for journal in JOURNALS {
         let database = Database::new(journal);
@@ -313,7 +325,8 @@ fn waits_for_an_exclusive_lock() {
 
 #[test]
 fn never_shows_half_a_transaction() {
-    for journal in JOURNALS {
+    let dotfile = cfg!(unix).then_some(("DELETE", "?vfs=unix-dotfile"));
+    for (journal, vfs) in JOURNALS.map(|it| (it, "")).into_iter().chain(dotfile) {
         let database = Database::new(journal);
         let fill = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 199) \
                     INSERT INTO t SELECT printf('%0200d', i), 1 FROM n";
@@ -325,7 +338,14 @@ fn never_shows_half_a_transaction() {
             .unwrap();
         let mut watcher = watch(&hub);
         thread::scope(|scope| {
-            let update = || database.write("PRAGMA synchronous = OFF; UPDATE t SET v = v + 1");
+            let path = database.path.to_str().unwrap();
+            let uri = format!("file:{}{vfs}", path.replace('%', "%25").replace('#', "%23"));
+            let update = move || {
+                let writer = Connection::open(&uri).unwrap();
+                writer.busy_timeout(HANG).unwrap();
+                let sql = "PRAGMA synchronous = OFF; UPDATE t SET v = v + 1";
+                writer.execute_batch(sql).unwrap();
+            };
             scope.spawn(move || (0..99).for_each(|_| update()));
             let mut values = BTreeMap::new();
             loop {
@@ -382,7 +402,7 @@ fn refuses_bookmarks_of_an_earlier_run() {
 #[test]
 fn names_what_it_cannot_watch() {
     let database = Database::new("WAL");
-    database.write("CREATE TABLE keyless(v)");
+    database.write("CREATE TABLE keyless(rowid, _rowid_, oid)");
     let open = |path: &Path| ReadOnly::open(path);
     assert!(matches!(open(":memory:".as_ref()), Err(Error::NotAFile)));
     assert!(matches!(

@@ -4,10 +4,12 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvwatch::{Change, PrevValue};
 use rusqlite::Connection;
 
 use super::file::{self, Stamp};
+use super::rowid;
 use crate::error::{Doing as _, Error};
 use crate::latest::RowMap;
 use crate::reader::scan;
@@ -57,11 +59,7 @@ impl Tables {
                 let table = name.clone();
                 return Err(Error::HasChosenColumns { table });
             }
-            let table = match Table::inspect(connection, name) {
-                Err(Error::NoSuchTable { .. }) => continue,
-                table => table?,
-            };
-            scan(connection, &table, |key, value| {
+            let keep = |key: Bytes, value: Bytes| {
                 bytes += key.len() + value.len() + ROW_OVERHEAD;
                 if bytes > self.max_bytes {
                     let (table, limit) = (name.clone(), self.max_bytes);
@@ -69,7 +67,12 @@ impl Tables {
                 }
                 rows.insert(key, value);
                 Ok(())
-            })?;
+            };
+            match Table::inspect(connection, name) {
+                Err(Error::NoSuchTable { .. }) => {}
+                Err(Error::NoPrimaryKey { table }) => rowid::scan(connection, &table, keep)?,
+                table => scan(connection, &table?, keep)?,
+            }
         }
         Ok(rows)
     }
