@@ -1,5 +1,6 @@
 //! The command line.
 
+mod size;
 mod triggers;
 
 use std::path::PathBuf;
@@ -46,6 +47,9 @@ pub(crate) struct Keys {
     /// Follow the keys that start with this text. May be repeated
     #[arg(long = "prefix", value_name = "TEXT")]
     pub(crate) prefixes: Vec<String>,
+    /// The most that the rows of a SQLite file without triggers may take as JSON, such as 500MB or 4GiB
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = size::parse)]
+    pub(crate) max_size: usize,
 }
 
 impl Keys {

@@ -3,9 +3,9 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use kvwatch_sqlite::Error as SqliteError;
-use kvwatch_sqlite::rusqlite::{self, Connection, ErrorCode, OpenFlags};
+use kvwatch_sqlite::rusqlite::ErrorCode;
 use kvwatch_sqlite::status::{Status, WatchedTable};
+use kvwatch_sqlite::{Error as SqliteError, Watched};
 
 use crate::error::Error;
 use crate::terminal::quote;
@@ -34,7 +34,8 @@ impl<'a> Database<'a> {
             Err(error) => return Err(format!("{name}: {error}").into()),
         }
         let status = Status::read(path).or_else(|error| match code(&error) {
-            Some(ErrorCode::ReadOnly) if roll_back_journal(path).is_ok() => Status::read(path),
+            // Opening rolls back the journal of a writer that is gone.
+            Some(ErrorCode::ReadOnly) => Watched::open(path).and_then(|_| Status::read(path)),
             _ => Err(error),
         });
         let status = status.map_err(|error| explain(path, &[], &error))?;
@@ -79,12 +80,6 @@ impl<'a> Database<'a> {
     }
 }
 
-/// Undoes the transaction of a killed writer, as every reader of SQLite does. A read-only connection cannot.
-fn roll_back_journal(path: &Path) -> rusqlite::Result<()> {
-    let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-    connection.query_row("PRAGMA schema_version", [], |_| Ok(()))
-}
-
 fn list(tables: &[String]) -> String {
     match tables.split_at(tables.len().min(LISTED)) {
         ([], _) => "the database has no tables yet".to_owned(),
@@ -112,6 +107,10 @@ pub(crate) fn is_denied(error: &SqliteError) -> bool {
     }
 }
 
+pub(crate) fn is_locked(error: &SqliteError) -> bool {
+    code(error) == Some(ErrorCode::DatabaseBusy)
+}
+
 fn code(error: &SqliteError) -> Option<ErrorCode> {
     match error {
         SqliteError::Sqlite { source, .. } => source.sqlite_error_code(),
@@ -124,8 +123,8 @@ fn explain(path: &Path, tables: &[String], error: &SqliteError) -> Error {
     let reason = match error {
         SqliteError::NoSuchTable { table } => format!("no table `{table}`: {}", list(tables)),
         SqliteError::TooLarge { table, limit } => format!(
-            "with table `{table}`, the rows exceed the {} MiB of the read-only mode: use `kvwatch install`",
-            limit >> 20
+            "with table `{table}`, the rows exceed the {limit} bytes that the read-only mode keeps in memory: raise \
+             --max-size, or use `kvwatch install`"
         ),
         SqliteError::TooManyColumns { table, columns } => format!(
             "table `{table}` has {columns} columns, too many for the log: choose some with `kvwatch install --columns`"
@@ -140,14 +139,12 @@ fn explain(path: &Path, tables: &[String], error: &SqliteError) -> Error {
         _ if code(error) == Some(ErrorCode::NotADatabase) => {
             "this is no SQLite database, or an encrypted one: check the path".to_owned()
         }
-        _ if code(error) == Some(ErrorCode::DatabaseBusy) => {
-            format!("{error}: try again when its writer has committed")
-        }
         _ if is_denied(error) => format!("{error}: check the permissions of the file and its directory"),
         _ => error.to_string(),
     };
     let text = format!("{}: {reason}", path.display());
     match error.is_retryable() {
+        true if is_locked(error) => Error::Locked(text),
         true => Error::Unavailable(text),
         false => Error::Failed(text),
     }

@@ -8,8 +8,10 @@ use std::io::{self, ErrorKind};
 pub(crate) enum Error {
     /// The user has to change something.
     Failed(String),
-    /// The source is unreachable or locked. Another attempt may succeed.
+    /// The source is unreachable. Another attempt may succeed.
     Unavailable(String),
+    /// Another program has locked the SQLite file. `tail` and `serve` wait for that even at their start.
+    Locked(String),
     /// The reader of the output has left, as `head` does. This is no failure.
     ClosedPipe,
 }
@@ -39,7 +41,7 @@ impl From<&str> for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Failed(text) | Self::Unavailable(text) => f.write_str(text),
+            Self::Failed(text) | Self::Unavailable(text) | Self::Locked(text) => f.write_str(text),
             Self::ClosedPipe => f.write_str("the output was closed"),
         }
     }

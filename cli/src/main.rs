@@ -49,6 +49,12 @@ fn main() -> ExitCode {
     };
     match result {
         Ok(()) | Err(Error::ClosedPipe) => ExitCode::SUCCESS,
+        Err(Error::Locked(reason)) => {
+            terminal::say(format_args!(
+                "{reason}: try again when its writer has committed"
+            ));
+            ExitCode::FAILURE
+        }
         Err(error) => {
             terminal::say(error);
             ExitCode::FAILURE

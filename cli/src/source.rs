@@ -60,7 +60,34 @@ enum Driver {
 }
 
 impl Source {
+    /// Opens a source. Waits while it is locked.
     pub(crate) async fn open(keys: &Keys, start: Start) -> Result<Self, Error> {
+        Self::open_waiting(keys, start, false).await
+    }
+
+    /// Opens a source again after its hub has ended. Also waits while it is unavailable, as during a restore.
+    pub(crate) async fn reopen(keys: &Keys, start: Start) -> Result<Self, Error> {
+        tokio::time::sleep(RETRY).await;
+        Self::open_waiting(keys, start, true).await
+    }
+
+    async fn open_waiting(keys: &Keys, start: Start, has_worked: bool) -> Result<Self, Error> {
+        let mut said = String::new();
+        loop {
+            let reason = match Self::try_open(keys, start).await {
+                Err(Error::Locked(reason)) => reason,
+                Err(Error::Unavailable(reason)) if has_worked => reason,
+                opened => return opened,
+            };
+            if reason != said {
+                say(format_args!("waiting, because {reason}"));
+                said = reason;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn try_open(keys: &Keys, start: Start) -> Result<Self, Error> {
         let url = keys.source.to_str().map(str::trim).unwrap_or_default();
         let Some((scheme, rest)) = url.split_once("://") else {
             return sqlite::open(keys, start);
@@ -73,22 +100,6 @@ impl Source {
                 "{scheme}:// is no kind of source: name the path of a SQLite file, etcd://HOST:PORT or http://HOST:PORT"
             )
             .into()),
-        }
-    }
-
-    /// Opens a source again after its hub has ended. Waits while it is unavailable, as during a restore.
-    pub(crate) async fn reopen(keys: &Keys, start: Start) -> Result<Self, Error> {
-        let mut said = String::new();
-        loop {
-            tokio::time::sleep(RETRY).await;
-            match Self::open(keys, start).await {
-                Err(Error::Unavailable(reason)) if reason == said => {}
-                Err(Error::Unavailable(reason)) => {
-                    say(format_args!("waiting, because {reason}"));
-                    said = reason;
-                }
-                opened => return opened,
-            }
         }
     }
 

@@ -1,9 +1,11 @@
 """The command `kvwatch`, as a user runs it."""
 
+import contextlib
 import json
 import os
 import pty
 import signal
+import sqlite3
 import subprocess
 
 import httpx
@@ -47,7 +49,7 @@ class SqliteTest(PositionTest):
             ("has notes, settings, users", "tail", self.file),
             ("has notes, settings, users", "install", self.file, "--table", "setting"),
             ("has notes, settings, users", "serve", self.file, "--table", "setting", "--listen", 0),
-            ("INTEGER PRIMARY KEY", "tail", self.file, "--table", "notes"),
+            ("INTEGER PRIMARY KEY", "install", self.file, "--table", "notes"),
             ("no column `nam`", "install", *settings, "--columns", "nam"),
             ("write TABLE/KEY", "tail", self.file, "--prefix", "set"),
             ("kvwatch install", "tail", *settings, "--position", position),
@@ -221,6 +223,37 @@ sqlite3.connect(sys.argv[1]).executescript("PRAGMA cache_size = 1; BEGIN; INSERT
         subprocess.run(["python3", "-c", crash, self.file], check=True)
         self.assertTrue(os.path.exists(f"{self.file}-journal"))
         self.assertIn("settings: logged", self.kvwatch("install", self.file, "--table", "settings"))
+
+    def test_a_start_waits_for_a_lock(self):
+        self.sql("PRAGMA journal_mode = DELETE")
+        other = self.directory / "other.db"
+        self.copy(self.file, other)
+        spill = "PRAGMA cache_size = 1; BEGIN; INSERT INTO settings VALUES('big', zeroblob(1000000))"
+        started = []
+        for file, vfs, reason in [(self.file, "unix", "database is locked"), (other, "unix-dotfile", "other.db.lock")]:
+            writer = sqlite3.connect(f"{file.as_uri()}?vfs={vfs}", uri=True, isolation_level=None)
+            self.enterContext(contextlib.closing(writer)).executescript(spill)
+            lines = [["tail", "--state"], ["serve", "--listen", 0]]
+            commands = [self.start(KVWATCH, *line, file, "--table", "settings") for line in lines]
+            started.append((writer, reason, *commands, self.start(KVWATCH, "install", file, "--table", "users")))
+        for writer, reason, tail, server, install in started:
+            for command in [tail, server]:
+                command.says(f"waiting, because .*{reason}")
+            self.assertEqual(install.wait(), 1)
+            install.says(f"{reason}.*try again")
+            writer.execute("COMMIT")
+            self.assertEqual([tail.json("key")[0] for _ in range(3)], [None, "settings/big", None])
+            self.assertIn("listening on", server.line())
+            self.assertEqual(writer.execute("PRAGMA integrity_check").fetchall(), [("ok",)])
+
+    def test_max_size_limits_the_read_only_mode(self):
+        # Above the library's default, and without a primary key.
+        self.sql("CREATE TABLE notes(text)")
+        self.sql("INSERT INTO notes VALUES(zeroblob(26000000))")
+        self.assertIn("raise --max-size", self.kvwatch("tail", self.file, "--table", "notes", "--max-size", "32MiB", status=1))
+        tail = self.tail(self.file, "--table", "notes")
+        self.sql("UPDATE notes SET text = 'short'")
+        self.assertEqual(tail.json("key", "row"), ("notes/1", {"text": "short"}))
 
     def test_a_choice_ends_the_read_only_mode(self):
         self.sql("INSERT INTO users VALUES(1, 'ann', 'secret')")

@@ -1,17 +1,20 @@
 //! A mirror with a thread of its own, because the readers of SQLite block.
 
+use std::any::Any;
 use std::thread;
 
-use kvwatch::mirror::{Mirror, MirrorCloser, SnapshotReader};
+use kvwatch::mirror::{Mirror, MirrorCloser, MirrorDriver, MirrorError, SnapshotReader};
 use kvwatch::{Backoff, Hub, Selector, WatchError};
 use tokio::sync::oneshot;
 
+use crate::database::is_locked;
 use crate::error::Error;
+use crate::terminal::say;
 
 /// What to do if the first read fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retry {
-    /// The command has just started, and the user waits for a message.
+    /// The command has just started, and the user waits for a message. Only a lock is waited for.
     Never,
     /// The source has worked before.
     Always,
@@ -45,7 +48,7 @@ impl Mirrored {
         let (closer, (report, end)) = (driver.closer(), oneshot::channel());
         let follow = move || {
             if retry == Retry::Never
-                && let Err(error) = driver.step()
+                && let Err(error) = first_step(&mut driver)
             {
                 return drop(report.send(error.to_string()));
             }
@@ -73,6 +76,26 @@ impl Mirrored {
     pub(crate) async fn ended(&mut self) {
         if !self.end.is_terminated() {
             let _closed = (&mut self.end).await;
+        }
+    }
+}
+
+/// Reads the state, and waits while a SQLite file is locked. Each of its reads waits for the lock by itself.
+fn first_step<R>(driver: &mut MirrorDriver<R>) -> Result<(), MirrorError<R::Error>>
+where
+    R: SnapshotReader<Error: std::error::Error> + 'static,
+{
+    let mut has_said = false;
+    loop {
+        match driver.step() {
+            Err(MirrorError::Read(error))
+                if (&error as &dyn Any).downcast_ref().is_some_and(is_locked) =>
+            {
+                if !std::mem::replace(&mut has_said, true) {
+                    say(format_args!("waiting, because {error}"));
+                }
+            }
+            step => return step.map(drop),
         }
     }
 }

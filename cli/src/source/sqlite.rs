@@ -27,12 +27,12 @@ pub(super) fn open(keys: &Keys, start: Start) -> Result<Source, Error> {
             Ok((hub, driver)) => (hub, Driver::Log(driver)),
             Err(error) if is_denied(&error) => {
                 let remedy = "get write access to the file and its directory";
-                read_only(&database, &tables, start, remedy)?
+                read_only(&database, keys, &tables, start, remedy)?
             }
             Err(error) => return Err(database.explain(&error)),
         }
     } else {
-        read_only(&database, &tables, start, &format!("run `{install}`"))?
+        read_only(&database, keys, &tables, start, &format!("run `{install}`"))?
     };
     Ok(Source {
         hub,
@@ -72,6 +72,7 @@ fn select(database: &Database<'_>, keys: &Keys) -> Result<(Vec<String>, Selector
 /// Opens the read-only mode, and says so. The `remedy` leads to the other mode.
 fn read_only(
     database: &Database<'_>,
+    keys: &Keys,
     tables: &[String],
     start: Start,
     remedy: &str,
@@ -79,7 +80,7 @@ fn read_only(
     let explain = |error| database.explain(&error);
     let opened = ReadOnly::open(database.path).map_err(explain)?;
     let opened = tables.iter().try_fold(opened, |it, name| it.table(name));
-    let opened = opened.map_err(explain)?;
+    let opened = opened.map_err(explain)?.max_bytes(keys.max_size);
     columns::refuse_renamed(database, tables)?;
     if start.is_durable {
         return Err(format!("--position needs the log of changes: {remedy}").into());
