@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use kvwatch_sqlite::rusqlite::ErrorCode;
+use kvwatch_sqlite::rusqlite::{ErrorCode, ffi};
 use kvwatch_sqlite::status::{Status, WatchedTable};
 use kvwatch_sqlite::{Error as SqliteError, Watched};
 
@@ -100,6 +100,7 @@ pub(crate) fn is_denied(error: &SqliteError) -> bool {
         SqliteError::File { source, .. } => {
             matches!(source.kind(), PermissionDenied | ReadOnlyFilesystem)
         }
+        _ if has_met_journal(error) => false,
         _ => matches!(
             code(error),
             Some(ErrorCode::ReadOnly | ErrorCode::CannotOpen)
@@ -108,7 +109,13 @@ pub(crate) fn is_denied(error: &SqliteError) -> bool {
 }
 
 pub(crate) fn is_locked(error: &SqliteError) -> bool {
-    code(error) == Some(ErrorCode::DatabaseBusy)
+    code(error) == Some(ErrorCode::DatabaseBusy) || has_met_journal(error)
+}
+
+/// Whether a read-only connection has found the journal of a writer that SQLite does not see.
+fn has_met_journal(error: &SqliteError) -> bool {
+    let rollback = ffi::Error::new(ffi::SQLITE_READONLY_ROLLBACK);
+    matches!(error, SqliteError::Sqlite { source, .. } if source.sqlite_error() == Some(&rollback))
 }
 
 fn code(error: &SqliteError) -> Option<ErrorCode> {
@@ -139,6 +146,9 @@ fn explain(path: &Path, tables: &[String], error: &SqliteError) -> Error {
         _ if code(error) == Some(ErrorCode::NotADatabase) => {
             "this is no SQLite database, or an encrypted one: check the path".to_owned()
         }
+        _ if has_met_journal(error) => "the journal has an unfinished transaction (if its writer was killed, open the \
+             database once with write access)"
+            .to_owned(),
         _ if is_denied(error) => format!("{error}: check the permissions of the file and its directory"),
         _ => error.to_string(),
     };
@@ -147,5 +157,22 @@ fn explain(path: &Path, tables: &[String], error: &SqliteError) -> Error {
         true if is_locked(error) => Error::Locked(text),
         true => Error::Unavailable(text),
         false => Error::Failed(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvwatch_sqlite::rusqlite;
+
+    use super::*;
+
+    #[test]
+    fn a_journal_is_no_lack_of_permission() {
+        let code = ffi::Error::new(ffi::SQLITE_READONLY_ROLLBACK);
+        let (doing, source) = ("read", rusqlite::Error::SqliteFailure(code, None));
+        let error = SqliteError::Sqlite { doing, source };
+        assert!(!is_denied(&error));
+        let explained = explain(Path::new("app.db"), &[], &error);
+        assert!(matches!(explained, Error::Locked(text) if text.contains("unfinished")));
     }
 }
