@@ -1,12 +1,21 @@
-//! The ends of revisions, in a small database beside the watched one.
+//! The side file: a small database beside the watched one, with the ends of revisions.
 //!
 //! A revision ends where a follower has polled, and all followers must agree on that. Noting it in the watched
 //! database would be a write, after which SQLite refuses to let any open transaction go from reading to writing.
+//!
+//! The file has its own table `kvwatch_state`:
+//!
+//! | row | meaning |
+//! | --- | --- |
+//! | `epoch`, `lineage` | what the last start wrote into the log. A restore of the log leaves this copy |
+//! | `floor` | the highest floor seen since that start. Ends below it may be missing or wrong |
+//! | `synced` | a random value, because only a commit with a change syncs |
+//! | `installed`, `catalog` | the [schema that was checked last](crate::catalog) |
+//! | `unconfirmed`, `survived` | only in files of earlier releases: another floor, and the limit that a failed start has left |
 
 use std::path::Path;
 
-use kvwatch::Hub;
-use rusqlite::{Connection, OpenFlags, OptionalExtension as _};
+use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Params};
 
 use crate::error::Error;
 use crate::file::{self, PATIENCE};
@@ -20,7 +29,29 @@ const ENDING: &str = "-kvwatch-ends";
 /// Whoever has the write lock decides where the next revision ends. `mark` is that of the last row.
 const CREATE: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; \
     CREATE TABLE IF NOT EXISTS revisions(revision INTEGER PRIMARY KEY, mark); \
-    CREATE TABLE IF NOT EXISTS kvwatch_state(name TEXT PRIMARY KEY, value) WITHOUT ROWID";
+    CREATE TABLE IF NOT EXISTS kvwatch_state(name TEXT PRIMARY KEY, value) WITHOUT ROWID; \
+    CREATE TABLE IF NOT EXISTS positions(name TEXT PRIMARY KEY, position TEXT NOT NULL, replaces TEXT) WITHOUT ROWID; \
+    CREATE TABLE IF NOT EXISTS partial_positions(name TEXT PRIMARY KEY, partial TEXT NOT NULL) WITHOUT ROWID";
+
+/// The last row of a revision. The default stands before the first row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct End {
+    pub(crate) seq: i64,
+    pub(crate) mark: i64,
+}
+
+impl End {
+    fn read(row: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
+        row.try_into().map(|(seq, mark)| Self { seq, mark })
+    }
+
+    /// Whether the log has this row, or has removed it as old.
+    pub(crate) fn is_in(self, log: &Connection) -> rusqlite::Result<bool> {
+        let Self { seq, mark } = self;
+        // The floor comes last: outside a transaction, a writer may remove the row at any time.
+        Ok(seq == 0 || state::mark(log, seq)? == Some(mark) || seq < Position::read(log)?.floor)
+    }
+}
 
 /// A connection to the ends of revisions.
 #[derive(Debug)]
@@ -65,6 +96,12 @@ impl Ends {
         &self.connection
     }
 
+    /// Runs a statement within a [`write`](Self::write).
+    pub(crate) fn execute(&self, sql: &str, values: impl Params) -> rusqlite::Result<()> {
+        let mut statement = self.connection.prepare_cached(sql)?;
+        statement.execute(values).map(drop)
+    }
+
     /// Runs this in a write transaction of the ends.
     pub(crate) fn write<T>(
         &self,
@@ -91,16 +128,14 @@ impl Ends {
                 Health::Missing => return Ok(Begun::Missing),
                 Health::OtherFormat(_) => return Ok(Begun::Diverged),
             }
-            let (position, last) = (Position::read(log)?, self.last()?);
-            if !is_in(log, last)? || position.floor < self.unconfirmed()? {
+            if !self.fit(log)? {
                 return Ok(Begun::Diverged);
             }
-            if last.0 < position.floor {
-                state::set(&self.connection, "unconfirmed", position.floor)?;
+            let position = Position::read(log)?;
+            if self.floor()? < position.floor {
+                state::set(&self.connection, "floor", position.floor)?;
             }
-            if last.0 < position.last {
-                self.extend(log, (last.0 + 1).max(position.floor), position.last)?;
-            }
+            self.extend(log, position.floor, position.last)?;
             Ok(Begun::At(position, self.span(from, position.last)?))
         };
         file::run_cached(log, "BEGIN")?;
@@ -108,16 +143,17 @@ impl Ends {
         file::retry(log, PATIENCE, || self.write(begin))
     }
 
-    /// Ends revisions in the rows from `first` on: where the log says so, and at `last`. It does not tell where other
-    /// transactions end.
-    fn extend(&self, log: &Connection, first: i64, last: i64) -> rusqlite::Result<()> {
-        let sql = "INSERT INTO revisions VALUES(?1, ?2)";
-        let mut insert = self.connection.prepare_cached(sql)?;
-        let sql =
-            "SELECT seq, mark FROM kvwatch_log WHERE seq >= ?1 AND (ends NOTNULL OR seq = ?2)";
-        let mut ends = log.prepare_cached(sql)?;
-        for end in ends.query_map([first, last], |row| <(i64, i64)>::try_from(row))? {
-            insert.execute(end?)?;
+    /// Ends revisions after the last one, within a [`write`](Self::write): where the log says so, and at `last`. The log
+    /// does not tell where other transactions end.
+    pub(crate) fn extend(&self, log: &Connection, floor: i64, last: i64) -> rusqlite::Result<()> {
+        let first = floor.max(self.last_end()?.seq + 1);
+        let sql = "SELECT seq, mark FROM kvwatch_log WHERE seq BETWEEN ?1 AND ?2 AND (ends NOTNULL OR seq = ?2)";
+        for end in log
+            .prepare_cached(sql)?
+            .query_map([first, last], End::read)?
+        {
+            let End { seq, mark } = end?;
+            self.execute("INSERT INTO revisions VALUES(?1, ?2)", [seq, mark])?;
         }
         Ok(())
     }
@@ -143,28 +179,48 @@ impl Ends {
         self.connection.query_row(sql, [seq], |row| row.get(0))
     }
 
-    /// The last end up to this row with its mark, or zeros.
-    pub(crate) fn at_or_before(&self, seq: i64) -> rusqlite::Result<(i64, i64)> {
+    /// The last end up to this row.
+    pub(crate) fn at_or_before(&self, seq: i64) -> rusqlite::Result<End> {
         let sql = "SELECT revision, mark FROM revisions WHERE revision <= ?1 ORDER BY revision DESC LIMIT 1";
         let mut last = self.connection.prepare_cached(sql)?;
-        let last = last.query_row([seq], |row| row.try_into()).optional()?;
+        let last = last.query_row([seq], End::read).optional()?;
         Ok(last.unwrap_or_default())
     }
 
-    /// The last end with its mark, or zeros.
-    pub(crate) fn last(&self) -> rusqlite::Result<(i64, i64)> {
+    pub(crate) fn last_end(&self) -> rusqlite::Result<End> {
         self.at_or_before(i64::MAX)
     }
 
-    /// Whether the log has the last revision that was ended.
-    pub(crate) fn fit(&self, log: &Connection) -> rusqlite::Result<bool> {
-        Ok(is_in(log, self.last()?)? && self.unconfirmed()? <= Position::read(log)?.floor)
+    /// The number and the mark of the last end.
+    pub(crate) fn last(&self) -> rusqlite::Result<(i64, i64)> {
+        self.last_end().map(|end| (end.seq, end.mark))
     }
 
-    /// The floor of the log when it had last removed the row of the last end. No mark could then tell whether the
-    /// earlier revisions belong to this log. That does no harm until a restore lowers the floor again.
-    fn unconfirmed(&self) -> rusqlite::Result<i64> {
-        Ok(state::get(&self.connection, "unconfirmed")?.unwrap_or(0))
+    /// The last end that the log still has, or 0.
+    pub(crate) fn last_in(&self, log: &Connection) -> rusqlite::Result<i64> {
+        let limit = state::get(&self.connection, "survived")?.unwrap_or(i64::MAX);
+        let sql =
+            "SELECT revision, mark FROM revisions WHERE revision <= ?1 ORDER BY revision DESC";
+        let mut ends = self.connection.prepare(sql)?;
+        for end in ends.query_map([limit], End::read)? {
+            let end = end?;
+            if end.is_in(log)? {
+                return Ok(end.seq);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Whether the log has lost nothing that this file knows of.
+    pub(crate) fn fit(&self, log: &Connection) -> rusqlite::Result<bool> {
+        Ok(self.last_end()?.is_in(log)? && self.floor()? <= Position::read(log)?.floor)
+    }
+
+    /// The highest floor that the log is known to have had.
+    pub(crate) fn floor(&self) -> rusqlite::Result<i64> {
+        let sql = "SELECT ifnull(max(value), 0) FROM kvwatch_state WHERE name IN ('floor', 'unconfirmed')";
+        let mut floor = self.connection.prepare_cached(sql)?;
+        floor.query_row([], |row| row.get(0))
     }
 
     /// Forgets the ends below the floor of the log, and syncs the others.
@@ -172,96 +228,30 @@ impl Ends {
         let connection = &self.connection;
         connection.execute_batch("PRAGMA synchronous = FULL")?;
         let synced = self.write(|| {
-            let forget = "DELETE FROM revisions WHERE revision < ?1";
-            // A slower follower may know an older floor, and then forgets nothing.
-            if connection.execute(forget, [floor])? > 0 {
-                state::set(connection, "floor", floor)?;
-            }
-            // Only a commit with a change syncs.
-            connection.execute_batch("REPLACE INTO kvwatch_state VALUES('synced', random())")
+            // The caller's floor may be from before a restore.
+            let floor = floor.min(self.floor()?);
+            self.execute("DELETE FROM revisions WHERE revision < ?1", [floor])?;
+            self.execute("REPLACE INTO kvwatch_state VALUES('synced', random())", [])
         });
         connection.execute_batch("PRAGMA synchronous = NORMAL")?;
         synced
     }
 
-    /// Ends below this row may have been forgotten.
-    pub(crate) fn floor(&self) -> rusqlite::Result<i64> {
-        Ok(state::get(&self.connection, "floor")?.unwrap_or(0))
+    /// Forgets the ends after this one and the doubts about them, within a [`write`](Self::write).
+    pub(crate) fn truncate(&self, last: i64) -> rusqlite::Result<()> {
+        state::unset(&self.connection, "unconfirmed")?;
+        state::unset(&self.connection, "survived")?;
+        self.execute("DELETE FROM revisions WHERE revision > ?1", [last])
     }
 
-    /// Notes that a start has committed what [`recover`](Self::recover) found, with this floor, which may be lower than
-    /// before.
-    pub(crate) fn end_recovery(&self, floor: i64) -> rusqlite::Result<()> {
-        self.write(|| {
-            state::unset(&self.connection, "survived")?;
-            state::set(&self.connection, "floor", self.floor()?.min(floor))
-        })
-    }
-
-    /// Notes an end that may have been lost, within a write transaction of the log.
-    pub(crate) fn restore(&self, log: &Connection, end: i64) -> rusqlite::Result<()> {
-        if end > self.last()?.0 {
-            // The next poll copies it, in order with the other ends in the log. Rows of format 1 have all of theirs.
-            let migrated = state::get(log, "migrated")?.unwrap_or(0);
-            let sql =
-                "UPDATE kvwatch_log SET ends = 1 WHERE seq = ?1 AND seq > ?2 AND ends IS NULL";
-            return log.execute(sql, [end, migrated]).map(drop);
-        }
-        if end >= self.floor()? {
-            // No end is missing here. A position within a revision must not split it, or its first rows are skipped.
-            return Ok(());
-        }
-        let sql = "INSERT OR IGNORE INTO revisions SELECT ?1, ?2 WHERE ?2 NOTNULL";
-        let end = (end, state::mark(log, end)?);
-        self.write(|| self.connection.execute(sql, end).map(drop))
-    }
-
-    /// The last end that the log still has, after a time without followers. A power cut, or a restored backup, has
-    /// taken those after it, and other rows may have their numbers now. Forgets these.
-    pub(crate) fn recover(&self, log: &Connection) -> rusqlite::Result<i64> {
-        let (mut kept, floor) = (0, Position::read(log)?.floor);
-        let is_usable = self.unconfirmed()? <= floor;
-        let sql = "SELECT revision, mark FROM revisions ORDER BY revision DESC";
-        let mut ends = self.connection.prepare(sql)?;
-        for end in ends.query_map([], |row| row.try_into())? {
-            let end = end?;
-            if is_usable && is_in(log, end)? {
-                kept = end.0;
-                break;
-            }
-        }
-        let sql = "DELETE FROM revisions WHERE revision > ?1";
-        self.write(|| {
-            // If an earlier start has failed, a follower that was unaware may have ended new rows since.
-            let survived =
-                state::get(&self.connection, "survived")?.map_or(kept, |it| kept.min(it));
-            if self.connection.execute(sql, [kept])? > 0 {
-                // The ends fit the log again, also if this start fails.
-                state::set(&self.connection, "survived", survived)?;
-                self.close_epoch()?;
-            }
-            if !is_usable {
-                state::unset(&self.connection, "unconfirmed")?;
-            }
-            Ok(survived)
-        })
-    }
-
-    /// The only epoch that may go on. The log cannot tell: a backup has an earlier one.
+    /// The only epoch that may continue. The log cannot tell: a backup has an earlier one.
     pub(crate) fn epoch(&self) -> rusqlite::Result<Option<i64>> {
         state::get(&self.connection, "epoch")
     }
 
-    pub(crate) fn open_epoch(&self, hub: &Hub) -> rusqlite::Result<()> {
-        self.write(|| {
-            state::set(&self.connection, "lineage", hub.lineage().to_string())?;
-            state::set(&self.connection, "epoch", hub.epoch().cast_signed())
-        })
-    }
-
-    /// Ends the epoch, within a [`write`](Self::write).
+    /// Ensures that no start joins the epoch.
     pub(crate) fn close_epoch(&self) -> rusqlite::Result<()> {
-        state::unset(&self.connection, "epoch")
+        self.write(|| state::unset(&self.connection, "epoch"))
     }
 
     /// Removes the file.
@@ -274,10 +264,8 @@ impl Ends {
 }
 
 /// Whether the log has the row with this number and this mark, or has removed it as old.
-pub(crate) fn is_in(log: &Connection, end: (i64, i64)) -> rusqlite::Result<bool> {
-    let (seq, mark) = end;
-    // The floor comes last: outside a transaction, a writer may remove the row at any time.
-    Ok(seq == 0 || state::mark(log, seq)? == Some(mark) || seq < Position::read(log)?.floor)
+pub(crate) fn is_in(log: &Connection, (seq, mark): (i64, i64)) -> rusqlite::Result<bool> {
+    End { seq, mark }.is_in(log)
 }
 
 #[cfg(test)]
@@ -329,15 +317,25 @@ mod tests {
         log.append(1);
         let path = log.folder.path().join("app.db");
         let (start, ends) = (file::connect(&path).unwrap(), Ends::open(&path).unwrap());
-        let reader = file::in_transaction(&start, |start| {
+        let reader = file::in_transaction(&start, |_| {
             let reader = thread::spawn(move || log.poll());
             for _ in 0..10 {
                 thread::sleep(Duration::from_millis(10));
-                ends.recover(start).unwrap();
+                ends.close_epoch().unwrap();
             }
             Ok(reader)
         });
         assert_eq!(reader.unwrap().join().unwrap().unwrap(), [1]);
+    }
+
+    #[test]
+    fn a_floor_from_before_a_restore_removes_no_end() {
+        let log = Log::new();
+        log.append(1);
+        log.poll();
+        log.append(1);
+        log.ends.sync(9).unwrap();
+        assert_eq!(log.poll().unwrap(), [1, 2]);
     }
 
     #[test]
@@ -352,7 +350,8 @@ mod tests {
         log.log.execute(forget, []).unwrap();
         log.append(5);
         assert_eq!(log.poll(), None);
-        assert_eq!(log.ends.recover(&log.log).unwrap(), 1);
+        assert_eq!(log.ends.last_in(&log.log).unwrap(), 1);
+        log.ends.truncate(1).unwrap();
         assert_eq!(log.poll().unwrap(), [1, 6]);
     }
 }

@@ -1,27 +1,27 @@
 //! Positions of subscriptions in a SQLite database, or beside a watched one.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvwatch::Bookmark;
 use kvwatch::subscription::Positions;
-use rusqlite::types::Type;
-use rusqlite::{Connection, OpenFlags, params};
+use rusqlite::types::FromSqlError;
+use rusqlite::{Connection, OpenFlags};
 
-use crate::ends::{self, Ends};
+use crate::ends::Ends;
 use crate::file;
 use crate::schema::query;
 use crate::state::{self, Health, Position, unless_dropped};
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS kvwatch_positions(\
     name TEXT PRIMARY KEY, epoch INTEGER NOT NULL, revision INTEGER NOT NULL) WITHOUT ROWID";
-/// Beside a watched database. `replaces` is the position that the database had when this one was stored.
-const CREATE_BESIDE: &str = "CREATE TABLE IF NOT EXISTS positions(\
-    name TEXT PRIMARY KEY, position TEXT NOT NULL, replaces TEXT) WITHOUT ROWID; \
-    CREATE TABLE IF NOT EXISTS partial_positions(name TEXT PRIMARY KEY, partial TEXT NOT NULL) WITHOUT ROWID";
 const BUSY: Duration = Duration::from_secs(60);
+/// A position must survive a power cut.
+const DURABLE: &str = "PRAGMA synchronous = FULL";
+
+/// Positions by the names of their subscriptions.
+type ByName = HashMap<String, Bookmark>;
 
 /// Keeps the positions of [subscriptions](kvwatch::Subscription) in the table `kvwatch_positions` of a SQLite
 /// database: that of the consumer, which may be the watched one.
@@ -62,6 +62,7 @@ const BUSY: Duration = Duration::from_secs(60);
 /// # assert_eq!(count, 2);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[derive(Debug)]
 pub struct SqlitePositions {
     path: PathBuf,
     /// Opened when it is needed.
@@ -70,6 +71,7 @@ pub struct SqlitePositions {
     loaded: HashMap<String, Option<Bookmark>>,
 }
 
+#[derive(Debug)]
 enum Store {
     Inside(Connection),
     Beside(Ends),
@@ -108,27 +110,16 @@ impl SqlitePositions {
         name: &str,
         position: Bookmark,
     ) -> rusqlite::Result<()> {
-        // First, because SQLite does not wait for the write lock in a transaction that has read.
-        let lock = transaction.execute("DELETE FROM kvwatch_positions WHERE 0", []);
-        if unless_dropped(lock)?.is_none() {
-            transaction.execute_batch(CREATE)?;
-        }
-        let is_watched = |path: &&Path| file::beside(path, file::FOLLOWERS).exists();
-        let position = match file::location(transaction).filter(is_watched) {
-            Some(path) => round_down(transaction, &Ends::open(path)?, position)?,
-            None => position,
-        };
         insert(transaction, "REPLACE", name, position)
     }
 
     /// Where positions are written now. The database may have become watched since the last call.
     fn connected(&mut self) -> rusqlite::Result<&Store> {
-        let is_watched = file::beside(&self.path, file::FOLLOWERS).exists();
+        let is_watched = is_watched(&self.path);
         let store = match self.store.take() {
             Some(store) if matches!(store, Store::Beside(_)) == is_watched => store,
             _ if is_watched => {
                 let ends = Ends::open(&self.path)?;
-                ends.write(|| ends.connection().execute_batch(CREATE_BESIDE))?;
                 ends.connection().execute_batch(DURABLE)?;
                 Store::Beside(ends)
             }
@@ -138,8 +129,9 @@ impl SqlitePositions {
     }
 }
 
-/// A position must survive a power cut.
-const DURABLE: &str = "PRAGMA synchronous = FULL";
+fn is_watched(path: &Path) -> bool {
+    file::beside(path, file::FOLLOWERS).exists()
+}
 
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
@@ -149,48 +141,42 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
-/// Stores a position in a database, with this conflict clause.
-fn insert(
-    connection: &Connection,
-    or: &str,
-    name: &str,
-    position: Bookmark,
-) -> rusqlite::Result<()> {
-    connection.execute_batch(CREATE)?;
+/// Stores a position in the database, with this conflict clause.
+fn insert(log: &Connection, or: &str, name: &str, position: Bookmark) -> rusqlite::Result<()> {
+    // First, because SQLite does not wait for the write lock in a transaction that has read.
+    if unless_dropped(log.execute("DELETE FROM kvwatch_positions WHERE 0", []))?.is_none() {
+        log.execute_batch(CREATE)?;
+    }
+    let Bookmark { epoch, revision } = round_down(log, position)?;
     let sql = format!("INSERT OR {or} INTO kvwatch_positions VALUES(?1, ?2, ?3)");
-    let (epoch, revision) = (
-        position.epoch.cast_signed(),
-        position.revision.cast_signed(),
-    );
-    let mut insert = connection.prepare_cached(&sql)?;
-    insert.execute(params![name, epoch, revision]).map(drop)
+    let values = (name, epoch.cast_signed(), revision.cast_signed());
+    log.prepare_cached(&sql)?.execute(values).map(drop)
 }
 
-/// Ensures that a watched database has a position of this name, and returns it. Otherwise a copy without the file
-/// beside it would take the subscription for a new one.
-fn store_first(
-    path: &Path,
-    ends: &Ends,
-    name: &str,
-    position: Bookmark,
-) -> rusqlite::Result<Option<Bookmark>> {
-    let log = connect(path)?;
-    insert(&log, "IGNORE", name, round_down(&log, ends, position)?)?;
-    Ok(inside(&log)?.remove(name))
+/// Returns the position in a watched database, and stores this one if there is none. Otherwise a copy without the side
+/// file would take the subscription for a new one.
+fn first(log: &Connection, name: &str, position: Bookmark) -> rusqlite::Result<Option<Bookmark>> {
+    if !inside(log)?.contains_key(name) {
+        insert(log, "IGNORE", name, position)?;
+    }
+    Ok(inside(log)?.remove(name))
 }
 
 /// Moves a position in this log back to the end of a revision. A start takes each position in the database for an
 /// end, but a bookmark may lie within the revision that its watcher receives next.
-fn round_down(log: &Connection, ends: &Ends, mut position: Bookmark) -> rusqlite::Result<Bookmark> {
+fn round_down(log: &Connection, mut position: Bookmark) -> rusqlite::Result<Bookmark> {
+    let Some(path) = file::location(log).filter(|path| is_watched(path)) else {
+        return Ok(position);
+    };
     if Health::glance(log)? != Health::Intact || !state::is_kept(log, position)? {
         return Ok(position);
     }
-    let end = ends.at_or_before(position.revision.cast_signed())?;
-    if ends.fit(log)? && ends::is_in(log, end)? {
+    let (ends, revision) = (Ends::open(path)?, position.revision.cast_signed());
+    let end = ends.at_or_before(revision)?;
+    if ends.fit(log)? && end.is_in(log)? {
         // Ends below the floor are forgotten, but a hub's history may have their revisions. No start looks there.
-        let floor = Position::read(log)?.floor;
-        let trimmed = position.revision.cast_signed().min(floor - 1);
-        position.revision = end.0.max(trimmed).unsigned_abs();
+        let trimmed = revision.min(Position::read(log)?.floor - 1);
+        position.revision = end.seq.max(trimmed).unsigned_abs();
     } else {
         // A restore has undone earlier effects, and other rows may get the revision's numbers. Every hub refuses
         // this epoch.
@@ -199,8 +185,8 @@ fn round_down(log: &Connection, ends: &Ends, mut position: Bookmark) -> rusqlite
     Ok(position)
 }
 
-/// The positions in a database, by their names.
-pub(crate) fn inside(connection: &Connection) -> rusqlite::Result<HashMap<String, Bookmark>> {
+/// The positions in a database.
+pub(crate) fn inside(connection: &Connection) -> rusqlite::Result<ByName> {
     let sql = "SELECT name, epoch, revision FROM kvwatch_positions";
     let positions = query(connection, sql, [], |row| {
         let epoch = row.get::<_, i64>(1)?.cast_unsigned();
@@ -210,18 +196,14 @@ pub(crate) fn inside(connection: &Connection) -> rusqlite::Result<HashMap<String
     Ok(unless_dropped(positions)?.into_iter().flatten().collect())
 }
 
-/// For each name, the position that was stored last: one of those `inside`, or one beside the database.
-fn latest(
-    mut inside: HashMap<String, Bookmark>,
-    ends: &Ends,
-) -> rusqlite::Result<HashMap<String, Bookmark>> {
+/// For each name, the position that was stored last: the one `inside` the database, or the one in the side file.
+fn latest(mut inside: ByName, ends: &Ends) -> rusqlite::Result<ByName> {
+    // `replaces` is the position that the database had when this one was stored.
     let sql = "SELECT name, position, ifnull(replaces, '') FROM positions";
-    let beside =
-        query::<(String, String, String)>(ends.connection(), sql, [], |row| row.try_into());
-    for (name, position, replaces) in unless_dropped(beside)?.into_iter().flatten() {
-        let position: Bookmark = position.parse().map_err(|error| {
-            rusqlite::Error::FromSqlConversionFailure(1, Type::Text, Box::new(error))
-        })?;
+    let beside: Vec<(_, String, String)> = query(ends.connection(), sql, [], |row| row.try_into())?;
+    for (name, position, replaces) in beside {
+        let position = position.parse::<Bookmark>();
+        let position = position.map_err(|error| FromSqlError::Other(error.into()))?;
         // If both have moved since a subscription was opened, they have moved forward.
         let is_later = inside.get(&name).is_none_or(|inside| {
             replaces.parse() == Ok(*inside)
@@ -247,56 +229,41 @@ impl Positions for SqlitePositions {
     type Error = rusqlite::Error;
 
     fn load(&mut self, name: &str) -> rusqlite::Result<Option<Bookmark>> {
-        let path = self.path.clone();
-        let (inside, latest) = match self.connected()? {
-            Store::Inside(connection) => {
-                inside(connection).map(|it| (it.get(name).copied(), it))?
-            }
-            Store::Beside(ends) => {
-                let inside = inside(&connect(&path)?)?;
-                (inside.get(name).copied(), latest(inside, ends)?)
-            }
+        let inside = match self.connected()? {
+            Store::Inside(connection) => inside(connection)?,
+            Store::Beside(_) => inside(&connect(&self.path)?)?,
         };
-        self.loaded.insert(name.to_owned(), inside);
-        Ok(latest.get(name).copied())
+        let position = inside.get(name).copied();
+        self.loaded.insert(name.to_owned(), position);
+        match &self.store {
+            Some(Store::Beside(ends)) => Ok(latest(inside, ends)?.remove(name)),
+            _ => Ok(position),
+        }
     }
 
     fn store(&mut self, name: &str, position: Bookmark) -> rusqlite::Result<()> {
-        if !self.loaded.contains_key(name) {
-            // A position that cannot be read is replaced all the same.
-            _ = self.load(name);
-        }
         let mut replaces = self.loaded.get(name).copied().flatten();
-        let path = self.path.clone();
-        if let (None, Store::Beside(ends)) = (replaces, self.connected()?) {
-            replaces = store_first(&path, ends, name, position)?;
+        if let (None, Store::Beside(_)) = (replaces, self.connected()?) {
+            replaces = first(&connect(&self.path)?, name, position)?;
             self.loaded.insert(name.to_owned(), replaces);
         }
         match self.connected()? {
             Store::Inside(connection) => Self::store_in(connection, name, position),
             Store::Beside(ends) => ends.write(|| {
-                let forget = "DELETE FROM partial_positions WHERE name = ?1";
-                ends.connection().prepare_cached(forget)?.execute([name])?;
-                let sql = "INSERT OR REPLACE INTO positions VALUES(?1, ?2, ?3)";
-                let values = (
-                    name,
-                    position.to_string(),
-                    replaces.map(|it| it.to_string()),
-                );
-                ends.connection()
-                    .prepare_cached(sql)?
-                    .execute(values)
-                    .map(drop)
+                ends.execute("DELETE FROM partial_positions WHERE name = ?1", [name])?;
+                let replaces = replaces.map(|it| it.to_string());
+                let sql = "REPLACE INTO positions VALUES(?1, ?2, ?3)";
+                ends.execute(sql, (name, position.to_string(), replaces))
             }),
         }
     }
 
     fn store_partial(&mut self, name: &str, partial: &str) -> rusqlite::Result<()> {
-        let Store::Beside(ends) = self.connected()? else {
-            return Ok(());
-        };
-        let sql = "INSERT OR REPLACE INTO partial_positions VALUES(?1, ?2)";
-        ends.write(|| ends.connection().execute(sql, [name, partial]).map(drop))
+        let sql = "REPLACE INTO partial_positions VALUES(?1, ?2)";
+        match self.connected()? {
+            Store::Inside(_) => Ok(()),
+            Store::Beside(ends) => ends.write(|| ends.execute(sql, [name, partial])),
+        }
     }
 
     fn load_partial(&mut self, name: &str) -> rusqlite::Result<Option<String>> {
@@ -305,13 +272,5 @@ impl Positions for SqlitePositions {
         };
         let sql = "SELECT partial FROM partial_positions WHERE name = ?1";
         Ok(query(ends.connection(), sql, [name], |row| row.get(0))?.pop())
-    }
-}
-
-impl fmt::Debug for SqlitePositions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SqlitePositions")
-            .field("path", &self.path)
-            .finish_non_exhaustive()
     }
 }

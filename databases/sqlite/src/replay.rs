@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kvwatch::{Replay, ReplayError, ReplayRequest, Replayed, Revision};
 use parking_lot::Mutex;
 
-use crate::ends::{self, Ends};
+use crate::ends::{End, Ends};
 use crate::error::{Doing as _, Error};
 use crate::file;
 use crate::log::{Limits, LogReader, Read, Turns};
@@ -20,26 +20,24 @@ pub(crate) struct LogReplay {
     path: PathBuf,
     /// `None` once the driver has stopped. Watchers may outlive it, and must not keep the file open.
     idle: Arc<Mutex<Option<Vec<LogReader>>>>,
-    /// The last published revision, and the mark of its row. A log without that row was restored.
-    published: Arc<Mutex<(i64, i64)>>,
+    /// The end of the last published revision. A log without that row was restored.
+    published: Arc<Mutex<End>>,
     pub(crate) turns: Turns,
 }
 
 impl LogReplay {
     pub(crate) fn new(path: PathBuf) -> Self {
-        let idle = Arc::new(Mutex::new(Some(Vec::new())));
-        let published = Arc::default();
         Self {
             path,
-            idle,
-            published,
+            idle: Arc::new(Mutex::new(Some(Vec::new()))),
+            published: Arc::default(),
             turns: Turns::default(),
         }
     }
 
     /// Notes a revision and its mark, before watchers can ask for it.
-    pub(crate) fn reach(&self, published: (i64, i64)) {
-        *self.published.lock() = published;
+    pub(crate) fn reach(&self, (seq, mark): (i64, i64)) {
+        *self.published.lock() = End { seq, mark };
     }
 
     /// Closes the idle connections, and keeps none from now on.
@@ -96,7 +94,7 @@ impl Replay for LogReplay {
             let span = reader.ends.span(from, to)?;
             file::begin_read(&reader.connection)?;
             let position = Position::read(&reader.connection)?;
-            if !ends::is_in(&reader.connection, published)? {
+            if !published.is_in(&reader.connection)? {
                 return Ok(Read::Missing(to));
             }
             reader.read(&span, position.floor, &limits)

@@ -8,8 +8,7 @@ use rusqlite::Connection;
 
 use crate::catalog::Catalog;
 use crate::choices::{self, Choices};
-use crate::ends::{Begun, Ends};
-use crate::epochs::{continue_log, is_epoch_open, recover};
+use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, Place};
 use crate::follower::Follower;
@@ -19,7 +18,7 @@ use crate::replay::LogReplay;
 use crate::schema::Table;
 use crate::settings::{Choice, Settings};
 use crate::state::{self, FORMAT, Health, Position};
-use crate::{install, migrate};
+use crate::{epochs, install, migrate};
 
 /// What a program asks for. Everything else stays as the file has it.
 #[derive(Debug, Default)]
@@ -63,34 +62,27 @@ pub(crate) fn start(
         let is_alone = followers.is_alone()?;
         if is_alone {
             // If this start fails, the next one may take its lock for that of a follower.
-            ends.write(|| ends.close_epoch()).doing(doing)?;
+            ends.close_epoch().doing(doing)?;
         }
         let (known, triggers) = open_log(log, &ends, request, is_alone)?;
-        // Before anything else ends a revision: rows after the last one may have taken the numbers of lost ones.
-        let survived = match is_epoch_open(log, &ends).doing(doing)? {
-            true => None,
-            false => Some(recover(log, &ends).doing(doing)?),
-        };
+        let evidence = epochs::evidence(log, &ends).doing(doing)?;
         let settings = apply(log, &known, request, triggers)?;
         state::seal(log).doing(doing)?;
         let last = Position::read(log).doing(doing)?.last;
         let engine = engine.start_revision(last.unsigned_abs());
-        let (publisher, hub) = continue_log(log, &ends, engine.replay(replay.clone()), survived)?;
-        let mark = state::mark(log, last).doing(doing)?;
+        let engine = engine.replay(replay.clone());
+        let (publisher, hub) = epochs::continue_log(log, &ends, engine, &evidence)?;
+        let mark = state::mark(log, last).doing(doing)?.unwrap_or_default();
         followers.join()?;
         // This comes last, so that earlier errors leave the copy unchanged.
         choices::copy(log, path, &settings, |table| request.chooses(table))?;
         Ok((publisher, hub, settings, mark))
     })?;
     // Replays need the ends of everything up to the start.
-    let begun = ends.begin(&connection, i64::MAX).doing(doing)?;
+    ends.begin(&connection, i64::MAX).doing(doing)?;
     file::roll_back(&connection).doing(doing)?;
-    if let Begun::At(position, _) = begun {
-        ends.end_recovery(position.floor).doing(doing)?;
-    }
     let repairer = Repairer::new(repair_delay, settings, &hub);
     let log = LogReader::new(connection, ends, replay.turns.clone());
-    let mark = mark.unwrap_or_default();
     let follower = Follower::new(log, replay, publisher, repairer, place, mark);
     Ok((follower, followers, hub))
 }
@@ -107,24 +99,24 @@ fn open_log(
     let triggers = match Health::check(log).doing(doing)? {
         Health::Intact if install::is_sound(log, ends)? => Triggers::Current,
         Health::Intact => Triggers::Doubtful,
-        Health::OtherFormat(1) if !is_alone => return Err(Error::InUse),
-        Health::OtherFormat(1) if has_rows().doing(doing)? => {
+        Health::OtherFormat(1..FORMAT) if !is_alone => return Err(Error::InUse),
+        Health::OtherFormat(1..FORMAT) if has_rows().doing(doing)? => {
             match migrate::from_format_1(log, ends, request.retention.unwrap_or_default())? {
                 true => Triggers::Outdated,
                 false => Triggers::Doubtful,
             }
         }
-        Health::OtherFormat(found) if found != 1 => {
-            let known = FORMAT;
-            return Err(Error::Format { found, known });
-        }
-        _ => {
+        Health::OtherFormat(1..FORMAT) | Health::Missing => {
             let copy = Choices::copy_of(log)?;
             let create = || match state::tables(log)?.len() + install::existing(log)?.len() {
                 0 => state::create(log, 0).map(|()| Settings::default()),
                 _ => install::rebuild(log, ends, Settings::default(), &copy),
             };
             return Ok((create().doing(doing)?, Triggers::Outdated));
+        }
+        Health::OtherFormat(found) => {
+            let known = FORMAT;
+            return Err(Error::Format { found, known });
         }
     };
     Ok((Settings::load(log).doing(doing)?, triggers))
@@ -140,17 +132,15 @@ fn apply(
     let doing = "install the triggers";
     let mut settings = known.clone();
     request.unwatch.iter().for_each(|it| settings.unwatch(it));
-    request
-        .watch
-        .iter()
-        .for_each(|it| settings.watch(it.clone()));
+    for choice in &request.watch {
+        settings.watch(choice.clone());
+    }
     settings.retention = request.retention.unwrap_or(known.retention);
     if settings.tables.is_empty() {
         return Err(Error::NothingWatched);
     }
     refuse_renamed(log, known, &settings)?;
-    let is_requested = |table: &str| request.chooses(table);
-    choices::settle(log, known, &mut settings, is_requested)?;
+    choices::settle(log, known, &mut settings, |table| request.chooses(table))?;
     if triggers == Triggers::Current && settings == *known {
         // A backup then has the checks of followers too.
         let stored = Catalog::read(log).and_then(|catalog| catalog.store(log));
@@ -168,19 +158,20 @@ fn apply(
     if triggers == Triggers::Doubtful || !known.tables.iter().all(is_kept) {
         install::add_gap(log).doing(doing)?;
     } else if install::was_followed(log).doing(doing)? {
-        let mut new = settings
-            .tables
-            .iter()
-            .filter(|it| known.find(&it.table).is_none());
-        new.try_for_each(|choice| install::announce_rows(log, choice))?;
+        added(known, &settings).try_for_each(|choice| install::announce_rows(log, choice))?;
     }
     Ok(settings)
 }
 
+/// The tables that were not watched before.
+fn added<'a>(known: &Settings, settings: &'a Settings) -> impl Iterator<Item = &'a Choice> {
+    let tables = settings.tables.iter();
+    tables.filter(|it| known.find(&it.table).is_none())
+}
+
 /// Refuses a new table with all its columns while a table with chosen columns is missing.
 fn refuse_renamed(log: &Connection, known: &Settings, settings: &Settings) -> Result<(), Error> {
-    let is_new = |it: &&Choice| it.columns.is_none() && known.find(&it.table).is_none();
-    let Some(new) = settings.tables.iter().find(is_new) else {
+    let Some(new) = added(known, settings).find(|it| it.columns.is_none()) else {
         return Ok(());
     };
     for choice in settings.tables.iter().filter(|it| it.columns.is_some()) {
@@ -252,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn no_start_joins_an_epoch_that_a_failed_one_has_ended() {
+    fn a_failed_start_hides_no_restore_from_starts() {
         let database = Database::new();
         let unaware = database.start(&Request::default()).unwrap();
         assert_eq!(database.epoch_of_a_start(), unaware.2.epoch());
@@ -261,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn no_follower_stays_in_an_epoch_that_a_failed_start_has_ended() {
+    fn a_failed_start_hides_no_restore_from_followers() {
         let database = Database::new();
         let mut unaware = database.start(&Request::default()).unwrap();
         database.fail_to_start_after_a_restore();

@@ -1,5 +1,7 @@
 //! Restarts, backups and retention.
 
+mod recovery;
+
 use std::fs;
 use std::time::Instant;
 
