@@ -148,10 +148,8 @@ impl Ends {
     pub(crate) fn extend(&self, log: &Connection, floor: i64, last: i64) -> rusqlite::Result<()> {
         let first = floor.max(self.last_end()?.seq + 1);
         let sql = "SELECT seq, mark FROM kvwatch_log WHERE seq BETWEEN ?1 AND ?2 AND (ends NOTNULL OR seq = ?2)";
-        for end in log
-            .prepare_cached(sql)?
-            .query_map([first, last], End::read)?
-        {
+        let mut ends = log.prepare_cached(sql)?;
+        for end in ends.query_map([first, last], End::read)? {
             let End { seq, mark } = end?;
             self.execute("INSERT INTO revisions VALUES(?1, ?2)", [seq, mark])?;
         }
@@ -199,16 +197,11 @@ impl Ends {
     /// The last end that the log still has, or 0.
     pub(crate) fn last_in(&self, log: &Connection) -> rusqlite::Result<i64> {
         let limit = state::get(&self.connection, "survived")?.unwrap_or(i64::MAX);
-        let sql =
-            "SELECT revision, mark FROM revisions WHERE revision <= ?1 ORDER BY revision DESC";
-        let mut ends = self.connection.prepare(sql)?;
-        for end in ends.query_map([limit], End::read)? {
-            let end = end?;
-            if end.is_in(log)? {
-                return Ok(end.seq);
-            }
+        let mut end = self.at_or_before(limit.min(Position::read(log)?.last))?;
+        while !end.is_in(log)? {
+            end = self.at_or_before(end.seq - 1)?;
         }
-        Ok(0)
+        Ok(end.seq)
     }
 
     /// Whether the log has lost nothing that this file knows of.

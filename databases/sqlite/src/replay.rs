@@ -99,21 +99,19 @@ impl Replay for LogReplay {
             }
             reader.read(&span, position.floor, &limits)
         });
-        let read = read.map_err(|error| match &error {
-            Error::Sqlite { source, .. } if file::is_passing(source) => {
-                ReplayError::Unavailable(error.into())
-            }
-            _ => ReplayError::Failed(error.into()),
-        });
-        match read? {
-            Read::Changes(transactions, upto) => {
+        let is_passing =
+            matches!(&read, Err(Error::Sqlite { source, .. }) if file::is_passing(source));
+        match read {
+            Ok(Read::Changes(transactions, upto)) => {
                 let upto = upto.unsigned_abs();
                 Ok(Replayed { transactions, upto })
             }
-            Read::Missing(upto) => {
+            Ok(Read::Missing(upto)) => {
                 let oldest = upto.unsigned_abs().max(request.from) + 1;
                 Err(ReplayError::Compacted { oldest })
             }
+            Err(error) if is_passing => Err(ReplayError::Unavailable(error.into())),
+            Err(error) => Err(ReplayError::Failed(error.into())),
         }
     }
 }

@@ -75,8 +75,8 @@ pub(crate) fn decide(evidence: &Evidence) -> Option<Recovery> {
     let proven = evidence.migrated.max(log.floor.saturating_sub(1));
     let proven = ends.last().map_or(proven, |end| proven.max(*end));
     let (last_end, floor) = match is_stale {
-        // Without their ends, the revisions before the first position would merge, and repeat changes.
-        true => (0, ends.first().copied().unwrap_or(log.floor)),
+        // Without their ends, revisions would merge. The log keeps only the rows that a position needs.
+        true => (0, ends.first().copied().unwrap_or(evidence.last_row)),
         false => (evidence.shared_end, log.floor),
     };
     let mut lineage = log.lineage.clone();
@@ -375,7 +375,7 @@ mod tests {
             evidence.side.floor = 4;
             outcome(&evidence)
         };
-        assert_eq!(stale(&[]), (0, 0, vec![]));
+        assert_eq!(stale(&[]), (0, 9, vec![]));
         assert_eq!(stale(&["1-2", "1-3"]), (3, 2, vec![2, 3]));
     }
 }

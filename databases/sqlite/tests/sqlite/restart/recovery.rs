@@ -80,6 +80,22 @@ fn only_positions_resume_in_a_less_trimmed_backup() {
 }
 
 #[test]
+fn replays_no_merged_revisions_from_the_beginning() {
+    let mut followed = Followed::new();
+    let beginning = followed.watcher.bookmark();
+    followed.receive(1);
+    followed.receive(2);
+    let backup = followed.back_up();
+    let trim = "DELETE FROM kvwatch_log WHERE seq < 2";
+    followed.writer.execute_batch(trim).unwrap();
+    followed.receive(3);
+    followed.driver = None;
+    copy(&backup, &mut followed.writer);
+    let refused = followed.resume(beginning);
+    assert!(matches!(refused, Err(WatchError::Compacted { .. })));
+}
+
+#[test]
 fn ends_without_a_lineage_vouch_for_nothing() {
     let mut followed = Followed::new();
     let [bookmark, _] = [1, 2].map(|id| followed.receive(id));
