@@ -136,9 +136,29 @@ fn is_watched(path: &Path) -> bool {
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let connection = Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
-    file::wait_for_locks(&connection, BUSY)?;
-    connection.execute_batch(DURABLE)?;
-    Ok(connection)
+    // This connection only creates the file: a read through it could roll a live journal back.
+    match file::location(&connection) {
+        Some(path) => file::open(path),
+        None => Ok(connection),
+    }
+}
+
+/// Runs this with a connection that may write, and that syncs its commits.
+fn write<T>(
+    connection: &Connection,
+    run: impl FnOnce(&Connection) -> rusqlite::Result<T>,
+) -> rusqlite::Result<T> {
+    file::write(connection, BUSY, |log| {
+        file::wait_for_locks(log, BUSY)?;
+        log.execute_batch(DURABLE)?;
+        run(log)
+    })?
+}
+
+/// Reads the positions in a transaction. Outside of one, a lock makes SQLite trust a schema that may lack their table.
+fn read(connection: &Connection) -> rusqlite::Result<ByName> {
+    let positions = file::begin_read(connection).and_then(|()| inside(connection));
+    file::roll_back(connection).and(positions)
 }
 
 /// Stores a position in the database, with this conflict clause.
@@ -230,8 +250,8 @@ impl Positions for SqlitePositions {
 
     fn load(&mut self, name: &str) -> rusqlite::Result<Option<Bookmark>> {
         let inside = match self.connected()? {
-            Store::Inside(connection) => inside(connection)?,
-            Store::Beside(_) => inside(&connect(&self.path)?)?,
+            Store::Inside(connection) => read(connection)?,
+            Store::Beside(_) => read(&connect(&self.path)?)?,
         };
         let position = inside.get(name).copied();
         self.loaded.insert(name.to_owned(), position);
@@ -244,11 +264,11 @@ impl Positions for SqlitePositions {
     fn store(&mut self, name: &str, position: Bookmark) -> rusqlite::Result<()> {
         let mut replaces = self.loaded.get(name).copied().flatten();
         if let (None, Store::Beside(_)) = (replaces, self.connected()?) {
-            replaces = first(&connect(&self.path)?, name, position)?;
+            replaces = write(&connect(&self.path)?, |log| first(log, name, position))?;
             self.loaded.insert(name.to_owned(), replaces);
         }
         match self.connected()? {
-            Store::Inside(connection) => Self::store_in(connection, name, position),
+            Store::Inside(connection) => write(connection, |it| Self::store_in(it, name, position)),
             Store::Beside(ends) => ends.write(|| {
                 ends.execute("DELETE FROM partial_positions WHERE name = ?1", [name])?;
                 let replaces = replaces.map(|it| it.to_string());

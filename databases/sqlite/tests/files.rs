@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvwatch::{EndReason, RecvTimeoutError, Selector, Watcher};
+use kvwatch::subscription::Positions as _;
+use kvwatch::{Bookmark, EndReason, RecvTimeoutError, Selector, Watcher};
 use kvwatch_sqlite::status::Status;
-use kvwatch_sqlite::{Driver, Error, ReadOnly, Row, Watched};
+use kvwatch_sqlite::{Driver, Error, ReadOnly, Row, SqlitePositions, Watched};
 use rusqlite::{Connection, OpenFlags};
 use tempfile::TempDir;
 
@@ -145,6 +146,25 @@ fn open_connections_leave_a_live_journal_alone() {
     });
     writer.execute_batch("COMMIT").unwrap();
     assert_eq!(watcher.recv_batch_timeout(HANG).unwrap().len(), 1000);
+    assert_eq!(database.count(), 1000);
+}
+
+#[test]
+fn positions_leave_a_live_journal_alone() {
+    let database = Database::new("DELETE");
+    let mut positions = SqlitePositions::open(&database.path).unwrap();
+    let (epoch, revision) = (1, 2);
+    let position = Bookmark { epoch, revision };
+    positions.store("worker", position).unwrap();
+    let writer = database.run_dotfile(SPILL);
+    let refused = SqlitePositions::open(&database.path).unwrap_err();
+    assert!(refused.to_string().contains("app.db.lock"), "{refused}");
+    thread::scope(|scope| {
+        let load = scope.spawn(|| positions.load("worker"));
+        assert!(SqlitePositions::open(&database.path).is_err());
+        writer.execute_batch("COMMIT").unwrap();
+        assert_eq!(load.join().unwrap(), Ok(Some(position)));
+    });
     assert_eq!(database.count(), 1000);
 }
 
