@@ -4,12 +4,12 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use kvwatch_sqlite::Watched;
-use kvwatch_sqlite::status::WatchedTable;
+use kvwatch_sqlite::status::{Status, WatchedTable};
 
 use crate::args::{Install, Remove};
 use crate::database::Database;
 use crate::error::Error;
-use crate::terminal::Escaped;
+use crate::terminal::{Escaped, quote};
 
 /// Installs the triggers of the named tables, and repairs those of the others.
 pub(crate) fn install(args: &Install) -> Result<(), Error> {
@@ -28,31 +28,40 @@ pub(crate) fn install(args: &Install) -> Result<(), Error> {
         }
         None => watched.table(table),
     };
+    let retention = args.retention(database.status.retention);
     let installed = Watched::open(&args.file)
         .and_then(|watched| args.tables.iter().try_fold(watched, add))
+        .map(|watched| retention.into_iter().fold(watched, Watched::retention))
         .and_then(Watched::spawn);
     drop(installed.map_err(|error| database.explain(&error))?);
     let installed = Database::inspect(&args.file)?;
     for table in &installed.status.watched {
         print(&format!("{}: {}", table.name, describe(&installed, table)))?;
     }
+    print(&format!(
+        "{}: installed, with {}",
+        args.file.display(),
+        describe_log(&installed.status)
+    ))?;
     print(
-        "SQLite refuses to drop a logged column. Before such a migration, leave it out with `kvwatch install --columns`.",
+        "Set the limits with --keep-changes, --keep-size or --keep-age. Whoever can read the file can read the logged \
+         rows: keep secrets out with `kvwatch install --columns`.",
     )
 }
 
 pub(crate) fn status(file: &Path) -> Result<(), Error> {
     let database = Database::inspect(file)?;
-    let status = &database.status;
-    let log = match status.log_rows {
+    let (status, install) = (&database.status, database.install_command(&[]));
+    let log = match status.log_size {
         _ if !status.is_installed => "not installed, so tail and serve only read it".to_owned(),
         _ if status.has_other_format => "installed by another release of kvwatch".to_owned(),
-        Some(1) => "installed, with 1 entry in the log".to_owned(),
-        Some(rows) => format!("installed, with {rows} entries in the log"),
-        None => format!(
-            "the log is damaged, and writes may fail: run `{}`",
-            database.install_command(&[])
+        Some(_) => format!("installed, with {}", describe_log(status)),
+        None if status.watched.is_empty() => format!(
+            "not installed, but it has leftover tables of kvwatch, as from a schema dump: run `{install} --table NAME` \
+             or `kvwatch remove {}`. In Rails, set `ActiveRecord::SchemaDumper.ignore_tables = [/^kvwatch_/]`",
+            quote(file.display())
         ),
+        None => format!("the log is damaged, and writes may fail: run `{install}`"),
     };
     print(&format!("{}: {log}", file.display()))?;
     for table in &status.watched {
@@ -63,13 +72,47 @@ pub(crate) fn status(file: &Path) -> Result<(), Error> {
     others.try_for_each(|table| print(&format!("  {table}: not logged")))
 }
 
+/// States the present size of the log and its limits.
+fn describe_log(status: &Status) -> String {
+    let ((rows, bytes), retention) = (status.log_size.unwrap_or_default(), status.retention);
+    let entries = |count| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
+    let limits = [
+        retention.max_events().map(entries),
+        retention.max_bytes().map(describe_size),
+        retention
+            .max_age()
+            .map(|age| format!("an age of {} s", age.as_secs_f64())),
+    ];
+    let bound = match Vec::from_iter(limits.into_iter().flatten()).join(" or ") {
+        limits if limits.is_empty() => "no limit".to_owned(),
+        limits => format!("writers trim it at {limits}"),
+    };
+    format!(
+        "{} in the log ({}); {bound}",
+        entries(rows),
+        describe_size(bytes)
+    )
+}
+
+#[expect(clippy::cast_precision_loss, reason = "it prints one decimal")]
+fn describe_size(bytes: u64) -> String {
+    let units = [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    match units.into_iter().find(|(_, size)| bytes >= *size) {
+        Some((unit, size)) => format!(
+            "{} {unit}",
+            (bytes as f64 / size as f64 * 10.0).round() / 10.0
+        ),
+        None => format!("{bytes} bytes"),
+    }
+}
+
 fn describe(database: &Database<'_>, table: &WatchedTable) -> String {
+    let install = database.install_command(&[]);
     match &table.columns {
         _ if !database.has_table(&table.name) => "the table is missing".to_owned(),
-        _ if table.triggers_on.is_none() => format!(
-            "its triggers are missing: run `{}`",
-            database.install_command(&[])
-        ),
+        _ if let Some(refusal) = &table.refusal => format!("cannot be logged: {refusal}"),
+        _ if table.triggers_on.is_none() => format!("its triggers are missing: run `{install}`"),
+        _ if table.is_outdated => format!("its triggers are outdated: run `{install}`"),
         Some(columns) => format!("logged, with the columns {}", columns.join(", ")),
         None => "logged, with all columns".to_owned(),
     }

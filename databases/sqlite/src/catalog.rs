@@ -39,8 +39,13 @@ impl Catalog {
         Ok(stored.map(|(version, objects)| Self { version, objects }))
     }
 
-    /// Stores the catalog in the database, where it outdates the one beside it.
+    /// Stores the catalog in the database, where it outdates the one beside it. Also records the row of each
+    /// unique index in `sqlite_master`, which triggers look at.
     pub(crate) fn store(&self, log: &Connection) -> rusqlite::Result<()> {
+        log.execute_batch(
+            "DELETE FROM kvwatch_state WHERE name GLOB 'index *'; \
+             INSERT INTO kvwatch_state SELECT 'index ' || name, rowid FROM sqlite_master WHERE sql GLOB 'CREATE UNIQUE *'",
+        )?;
         let random: i64 = log.query_row("SELECT random()", [], |row| row.get(0))?;
         self.store_after(log, random)
     }
@@ -49,6 +54,12 @@ impl Catalog {
     pub(crate) fn store_after(&self, to: &Connection, installed: i64) -> rusqlite::Result<()> {
         state::set(to, "installed", installed)?;
         state::set_json(to, "catalog", &(self.version, &self.objects))
+    }
+
+    /// The objects that were created, dropped or altered since `earlier`, by their type and name.
+    pub(crate) fn changes<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a String> {
+        let names = self.objects.keys().chain(earlier.objects.keys());
+        names.filter(|it| self.objects.get(*it) != earlier.objects.get(*it))
     }
 
     /// Whether every statement since `earlier` has left its trace.
@@ -70,7 +81,15 @@ impl Catalog {
             }
         }
         // A renamed table is one statement. One more is `VACUUM`: it takes two to do and undo something.
-        let explained = created.max(dropped) + others + 1;
+        // But a watched column that is dropped and added again loses its values, and looks like one statement.
+        let is_watched = |name: &str| {
+            self.objects
+                .contains_key(&name.replacen("table ", "table kvwatch_spare_", 1))
+        };
+        let is_altered = self
+            .changes(earlier)
+            .any(|it| is_table(it) && is_watched(it));
+        let explained = created.max(dropped) + others + i64::from(!is_altered);
         (0..=explained).contains(&(self.version - earlier.version))
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use crate::schema::{Column, ROWID_NAMES, Table, literal, query, quote};
+use crate::schema::{Column, ROWID_NAMES, Table, index_terms, key_index, literal, query, quote};
 use crate::tokens::{Token, list, print, tokenize};
 
 /// Functions that accept every value.
@@ -29,8 +29,10 @@ WITH RECURSIVE action(parent, child) AS (
 /// The conditions under which row `o` is in the way of the new row, for one unique index.
 #[derive(Debug)]
 pub(crate) struct Lookup {
-    pub(crate) on_insert: Vec<String>,
-    pub(crate) on_update: String,
+    /// An update needs only the first. A second one is for inserts with an automatic rowid.
+    pub(crate) conditions: Vec<String>,
+    /// See [`limit`].
+    pub(crate) limit: String,
     /// Only updates of these columns touch the index. Others must not need its functions and collations.
     pub(crate) columns: BTreeSet<String>,
 }
@@ -39,6 +41,8 @@ pub(crate) struct Lookup {
 #[derive(Debug)]
 pub(crate) struct Conflicts {
     pub(crate) lookups: Vec<Lookup>,
+    /// The [`limit`] of the index that finds a row by its key.
+    pub(crate) key_limit: String,
     /// The quoted names of the columns that lookups read, and that are not watched. Migrations may drop them.
     pub(crate) unwatched: Vec<String>,
     /// Triggers or foreign keys may change the table in the middle of a change of it.
@@ -55,26 +59,28 @@ impl Conflicts {
         let created: String = connection.query_row(sql, [&table.name], |row| row.get(0))?;
         let tokens = tokenize(&created);
         let new = NewRow::new(connection, table, &tokens)?;
-        let sql = "SELECT list.name, list.origin = 'pk', ifnull(stored.sql, '') FROM pragma_index_list(?1) AS list \
+        let sql = "SELECT list.name, ifnull(stored.sql, '') FROM pragma_index_list(?1) AS list \
                    LEFT JOIN sqlite_master AS stored ON stored.type = 'index' AND stored.name = list.name \
                    WHERE list.\"unique\" ORDER BY list.name";
-        let indexes: Vec<(String, bool, String)> =
+        let indexes: Vec<(String, String)> =
             query(connection, sql, [&table.name], |row| row.try_into())?;
-        let mut lookups = Vec::new();
-        for (index, is_key, sql) in indexes {
+        let key = key_index(connection, &table.name)?;
+        let (mut lookups, mut key_limit) = (Vec::new(), String::new());
+        for (index, sql) in indexes {
+            let is_key = key.as_ref() == Some(&index);
+            if is_key {
+                key_limit = limit(&index, &sql);
+            }
             // A row with the same key takes the place of the old one, unless equal keys may differ.
             if !is_key || !table.has_exact_key() {
-                let terms =
-                    "SELECT name, coll FROM pragma_index_xinfo(?1) WHERE key ORDER BY seqno";
-                let terms = query(connection, terms, [index], |row| row.try_into())?;
-                lookups.push(new.lookup(&terms, &tokenize(&sql)));
+                let terms = index_terms(connection, &index)?;
+                lookups.push(new.lookup(&terms, &tokenize(&sql), limit(&index, &sql)));
             }
         }
         if let Some(rowid) = table.rowid.filter(|_| !table.has_integer_key()) {
-            let on_update = format!("o.{rowid} = NEW.{rowid}");
             lookups.push(Lookup {
-                on_insert: vec![on_update.clone()],
-                on_update,
+                conditions: vec![format!("o.{rowid}=NEW.{rowid}")],
+                limit: String::new(),
                 columns: new.rowid_names(),
             });
         }
@@ -86,18 +92,36 @@ impl Conflicts {
             reaches_triggers |= !user_triggers(connection, &reached)?.is_empty();
         }
         let unwatched = new.columns.iter().filter(|it| !table.watches(&it.name));
+        let unwatched = unwatched.map(|it| quote(&it.name));
         let is_read = |name: &String| lookups.iter().any(|it| it.columns.contains(name));
         Ok(Self {
-            unwatched: unwatched
-                .map(|it| quote(&it.name))
-                .filter(is_read)
-                .collect(),
+            unwatched: unwatched.filter(is_read).collect(),
             cascade_may_fail: reaches_triggers && mentions_fail(connection)?,
             writes_before: !lookups.is_empty() && own.contains(&true),
             lookups,
+            key_limit,
             nests,
         })
     }
+}
+
+/// The clause that skips a lookup once its index is dropped, as it would scan the table for each written row. The
+/// index of a constraint has no SQL, and cannot be dropped.
+///
+/// `sqlite_master` has no index either, so the clause first tries the row that the last start has recorded.
+fn limit(index: &str, sql: &str) -> String {
+    if sql.is_empty() {
+        return String::new();
+    }
+    let (recorded, index, sql) = (
+        literal(&format!("index {index}")),
+        literal(index),
+        literal(sql),
+    );
+    format!(
+        " LIMIT EXISTS(SELECT 1 FROM sqlite_master WHERE rowid=(SELECT value FROM kvwatch_state WHERE name={recorded}) \
+         AND sql={sql} UNION ALL SELECT 1 FROM sqlite_master WHERE name={index} AND sql={sql})"
+    )
 }
 
 /// The SQL of the user's triggers on a table.
@@ -190,12 +214,30 @@ impl<'a> NewRow<'a> {
         self.table.has_integer_key() && self.columns[column].is_called(&key.name)
     }
 
-    fn lookup(&self, terms: &[(Option<String>, String)], created: &[Token<'_>]) -> Lookup {
+    /// An expression of the schema for row `o`. In a schema, a quoted name that no column has is a string. In a trigger,
+    /// it is an error for writers that have turned double-quoted strings off.
+    fn print(&self, expression: &[Token<'_>]) -> String {
+        print(expression, |token| {
+            let name = token.name().filter(|it| self.find(it).is_none())?;
+            let is_rowid = ROWID_NAMES.iter().any(|it| it.eq_ignore_ascii_case(&name));
+            match self.table.rowid.filter(|_| is_rowid) {
+                Some(rowid) => Some(format!("o.{rowid}")),
+                None => token.is_quoted().then(|| literal(&name)),
+            }
+        })
+    }
+
+    fn lookup(
+        &self,
+        terms: &[(Option<String>, String)],
+        created: &[Token<'_>],
+        limit: String,
+    ) -> Lookup {
         let (written, rest) = list(created);
         let partial = rest.get(1..).unwrap_or_default();
         let condition = |values: &mut Values<'_>| {
             // Only with its condition does SQLite use a partial index.
-            let mut equal = Vec::from_iter((!partial.is_empty()).then(|| print(partial)));
+            let mut equal = Vec::from_iter((!partial.is_empty()).then(|| self.print(partial)));
             for column in self.mentioned(partial) {
                 values.column(column);
             }
@@ -205,7 +247,7 @@ impl<'a> NewRow<'a> {
                     None => {
                         let term = without_direction(written.get(nth).copied().unwrap_or_default());
                         let guard = if may_fail(term) { partial } else { &[] };
-                        (print(term), values.expression(term, guard))
+                        (self.print(term), values.expression(term, guard))
                     }
                 };
                 equal.push(format!("({own}) COLLATE {} = {new}", quote(collation)));
@@ -213,18 +255,17 @@ impl<'a> NewRow<'a> {
             format!("({})", equal.join(") AND ("))
         };
         let mut values = Values::new(self, false);
-        let on_update = condition(&mut values);
-        let mut on_insert = vec![on_update.clone()];
+        let mut conditions = vec![condition(&mut values)];
         if values.read.iter().any(|column| self.is_rowid(*column)) {
             let automatic = condition(&mut Values::new(self, true));
-            on_insert.push(format!("NEW.{} = -1 AND {automatic}", self.key_name()));
+            conditions.push(format!("NEW.{} = -1 AND {automatic}", self.key_name()));
         }
         let mut columns = self.rowid_names();
         columns.extend(values.read.iter().map(|it| quote(&self.columns[*it].name)));
         columns.extend(self.table.has_integer_key().then(|| self.key_name()));
         Lookup {
-            on_insert,
-            on_update,
+            conditions,
+            limit,
             columns,
         }
     }
@@ -273,12 +314,7 @@ impl<'a> Values<'a> {
             self.open.pop();
             return value;
         }
-        let name = quote(&column.name);
-        let new = match row.table.watches(&column.name) {
-            true => format!("NEW.{name}"),
-            // Once the column is dropped, SQLite finds the name in the outer query.
-            false => format!("(SELECT (SELECT NEW.{name}) FROM (SELECT NULL AS {name}) AS NEW)"),
-        };
+        let new = format!("NEW.{}", quote(&column.name));
         match &column.default {
             _ if self.has_automatic_rowid && row.is_rowid(nth) => format!("({})", row.next_rowid),
             Some(default) => format!("ifnull({new}, {default})"),
@@ -298,15 +334,13 @@ impl<'a> Values<'a> {
             }
             columns.push(format!("{value} AS {name}"));
         }
-        let mut value = print(expression);
+        columns.extend(row.table.rowid.map(|it| format!("NEW.{it} AS {it}")));
+        let mut value = row.print(expression);
         if !guard.is_empty() {
-            let names = row.rowid_names().into_iter();
-            let rowid = row.table.rowid.map(|rowid| format!("NEW.{rowid}"));
-            columns.extend(names.filter_map(|name| Some(format!("{} AS {name}", rowid.as_ref()?))));
-            value = format!("CASE WHEN {} THEN {value} END", print(guard));
+            value = format!("CASE WHEN {} THEN {value} END", row.print(guard));
         }
         // The sign removes an affinity, which could keep SQLite from using the index.
-        format!("+(SELECT {value} FROM (SELECT {}))", columns.join(", "))
+        format!("+(SELECT {value} FROM (SELECT {}) o)", columns.join(", "))
     }
 }
 
@@ -338,7 +372,7 @@ fn compares(expression: &[Token<'_>]) -> bool {
 /// A default as an expression. `None` if it needs a function of the application, which other writers lack.
 fn default_value(connection: &Connection, sql: &str) -> Option<String> {
     let tokens = tokenize(sql);
-    let value = print(&tokens);
+    let value = print(&tokens, |_| None);
     let is_valid = || connection.prepare(&format!("SELECT {value}")).is_ok();
     match &tokens[..] {
         // SQLite takes a name here for a text.

@@ -54,10 +54,10 @@ pub enum Error {
         /// What it is.
         kind: &'static str,
     },
-    /// The table has no primary key, so its rows have no lasting name.
+    /// The table has neither a primary key nor a unique index on `NOT NULL` columns, so its rows have no lasting name.
     #[error(
         "table `{table}` has no primary key, which names its rows in events: declare one, such as `id INTEGER \
-         PRIMARY KEY`"
+         PRIMARY KEY`, or create a unique index on NOT NULL columns"
     )]
     NoPrimaryKey {
         /// The table.

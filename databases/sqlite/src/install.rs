@@ -15,32 +15,36 @@ use crate::error::{Doing as _, Error};
 use crate::log::Shape;
 use crate::positions;
 use crate::retention;
-use crate::schema::{Table, Trigger, query, quote};
+use crate::schema::{Object, Table, query, quote};
 use crate::settings::{Choice, Settings};
-use crate::state::{self, GAP, Position, unless_dropped};
-use crate::triggers::{self, INSERT, image};
+use crate::state::{self, GAP, Position, SPARE, unless_dropped};
+use crate::triggers::{self, INSERT, SHAPE, Triggers, image};
 
 /// A table that is watched from now on beside others gets its rows into the log, if it has no more than this.
 /// Otherwise every watcher is told that it lagged.
 const MAX_COPIED_ROWS: i64 = 10_000;
 
-/// SQLite runs a newer trigger first, and `RAISE(IGNORE)` or a failure in it skips the older ones.
-pub(crate) const IS_OVERTAKEN: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_master AS own, sqlite_master AS other \
+/// The tables that have a newer trigger than ours. SQLite runs it first, and `RAISE(IGNORE)` or a failure in it skips
+/// the older ones.
+const OVERTAKEN: &str = "SELECT own.tbl_name FROM sqlite_master AS own, sqlite_master AS other \
     WHERE own.type = 'trigger' AND own.name = 'kvwatch_insert_' || own.tbl_name AND other.type = 'trigger' \
     AND other.rowid > own.rowid AND other.tbl_name = own.tbl_name COLLATE NOCASE \
-    AND other.name NOT LIKE 'kvwatch\\_%' ESCAPE '\\')";
+    AND other.name NOT LIKE 'kvwatch\\_%' ESCAPE '\\'";
+/// The triggers of this crate, and the spare tables that they need.
+const OWN: &str = "FROM sqlite_master WHERE type = 'trigger' AND name LIKE 'kvwatch\\_%' ESCAPE '\\' \
+    OR type = 'table' AND name GLOB 'kvwatch_spare_*'";
 
-/// A watched table as the schema has it now.
-struct Found<'a> {
-    choice: &'a Choice,
-    /// `None` if the table is missing.
-    table: Option<Table>,
-}
+/// A watched table as the schema has it now. `None` if it is missing.
+type Found<'a> = (&'a Choice, Option<(Table, Conflicts)>);
 
 fn inspect<'a>(connection: &Connection, settings: &'a Settings) -> Result<Vec<Found<'a>>, Error> {
     let inspect = |choice: &'a Choice| {
         let table = Table::if_watchable(connection, &choice.table, choice.columns.as_deref())?;
-        Ok(Found { choice, table })
+        let conflicts = table.as_ref().map(|it| Conflicts::of(connection, it));
+        Ok((
+            choice,
+            table.zip(conflicts.transpose().doing("read the indexes")?),
+        ))
     };
     settings.tables.iter().map(inspect).collect()
 }
@@ -48,69 +52,87 @@ fn inspect<'a>(connection: &Connection, settings: &'a Settings) -> Result<Vec<Fo
 /// Whether the log has every change since the schema was last checked, and will get the next ones.
 pub(crate) fn is_sound(connection: &Connection, ends: &Ends) -> Result<bool, Error> {
     let doing = "check the triggers";
+    let checked = Catalog::checked(connection, ends.connection()).doing(doing)?;
+    let now = Catalog::read(connection).doing(doing)?;
+    Ok(checked.is_some_and(|checked| now.follows(&checked))
+        && outdated(connection, true)?.is_empty())
+}
+
+/// The tables whose triggers are overtaken, or log other columns than the table has. With `compares_sql`, also those
+/// whose triggers differ in any way from new ones.
+pub(crate) fn outdated(connection: &Connection, compares_sql: bool) -> Result<Vec<String>, Error> {
+    let doing = "check the triggers";
     let settings = Settings::load(connection).doing(doing)?;
     let found = inspect(connection, &settings)?;
     let check = || {
-        let (now, checked) = (
-            Catalog::read(connection)?,
-            Catalog::checked(connection, ends.connection())?,
-        );
-        Ok(checked.is_some_and(|checked| now.follows(&checked))
-            && !connection.query_row(IS_OVERTAKEN, [], |row| row.get(0))?
-            && has_shapes(connection, &found)?
-            && existing(connection)? == BTreeSet::from_iter(wanted(connection, &settings, &found)?))
+        let mut outdated = query(connection, OVERTAKEN, [], |row| row.get(0))?;
+        for (choice, table) in &found {
+            let sql = "SELECT shape FROM kvwatch_tables WHERE name = ?1";
+            let logged: Option<i64> =
+                connection.query_row(sql, [&choice.table], |row| row.get(0))?;
+            let now = table.as_ref().map(|(it, _)| Shape::find(connection, it));
+            if now.transpose()? != logged.map(Some) {
+                outdated.push(choice.table.clone());
+            }
+        }
+        if compares_sql {
+            let wanted = BTreeSet::from_iter(wanted(connection, &settings, &found)?);
+            outdated.extend(
+                (&wanted ^ &existing(connection)?)
+                    .into_iter()
+                    .map(|it| it.0),
+            );
+        }
+        Ok(outdated)
     };
     check().doing(doing)
 }
 
-/// Whether each watched table has the columns with which its changes are logged.
-pub(crate) fn has_logged_shapes(connection: &Connection) -> Result<bool, Error> {
-    let doing = "check the triggers";
-    let settings = Settings::load(connection).doing(doing)?;
-    has_shapes(connection, &inspect(connection, &settings)?).doing(doing)
+/// The most values that a trigger notes for a `REPLACE`.
+fn widest_note(found: &[Found<'_>]) -> usize {
+    let tables = found.iter().filter_map(|(_, table)| table.as_ref());
+    let noting = tables.filter(|(_, conflicts)| !conflicts.lookups.is_empty());
+    noting.map(|(it, _)| image(it).len()).max().unwrap_or(1)
 }
 
-fn has_shapes(connection: &Connection, found: &[Found<'_>]) -> rusqlite::Result<bool> {
-    for Found { choice, table } in found {
-        let sql = "SELECT shape FROM kvwatch_tables WHERE name = ?1";
-        let logged: Option<i64> = connection.query_row(sql, [&choice.table], |row| row.get(0))?;
-        let is_same = match table {
-            Some(table) => logged.is_some() && logged == Shape::find(connection, table)?,
-            None => logged.is_none(),
-        };
-        if !is_same {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// The triggers that the database should have. The shapes of its tables are stored.
+/// The triggers and spare tables that the database should have. The shapes of its tables are stored.
 fn wanted(
     connection: &Connection,
     settings: &Settings,
     found: &[Found<'_>],
-) -> rusqlite::Result<Vec<Trigger>> {
+) -> rusqlite::Result<Vec<Object>> {
+    let trim = &retention::trim_if_due(settings.retention);
     let mut wanted = Vec::from(retention::triggers(settings.retention));
-    let widths = state::widths(connection)?;
-    wanted.extend(widths.into_iter().flat_map(state::wide_triggers));
-    for Found { choice, table } in found {
-        if let Some(table) = table
+    wanted.push(triggers::settle_notes(widest_note(found), trim));
+    for width in state::widths(connection)? {
+        wanted.extend(triggers::wide(width, trim));
+    }
+    for (choice, table) in found {
+        if let Some((table, conflicts)) = table
             && let Some(shape) = Shape::find(connection, table)?
         {
-            let (conflicts, is_chosen) =
-                (Conflicts::of(connection, table)?, choice.columns.is_some());
-            wanted.extend(triggers::triggers(table, &conflicts, is_chosen, shape));
+            let triggers = Triggers {
+                table,
+                conflicts,
+                shape,
+                trim,
+            };
+            wanted.extend(triggers.objects(choice.columns.is_some()));
         }
     }
     Ok(wanted)
 }
 
-pub(crate) fn existing(connection: &Connection) -> rusqlite::Result<BTreeSet<Trigger>> {
-    let sql = "SELECT name, sql FROM sqlite_master \
-               WHERE type = 'trigger' AND name LIKE 'kvwatch\\_%' ESCAPE '\\'";
-    let triggers = query(connection, sql, [], |row| row.try_into())?;
-    Ok(triggers.into_iter().collect())
+pub(crate) fn existing(connection: &Connection) -> rusqlite::Result<BTreeSet<Object>> {
+    let sql = format!(
+        "SELECT CASE type WHEN 'table' THEN substr(name, length(?1) + 1) ELSE tbl_name END, sql {OWN}"
+    );
+    Ok(BTreeSet::from_iter(query(
+        connection,
+        &sql,
+        [SPARE],
+        |row| row.try_into(),
+    )?))
 }
 
 /// Stores the settings, and replaces all triggers.
@@ -120,8 +142,8 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
         drop_triggers(connection)?;
         retention::store(connection, settings.retention)?;
         connection.execute("DELETE FROM kvwatch_tables", [])?;
-        let mut widest = 0;
-        for Found { choice, table } in &found {
+        for (choice, table) in &found {
+            let table = table.as_ref().map(|(table, _)| table);
             let shape = match table {
                 Some(table) => {
                     let chosen = choice.columns.iter().flatten();
@@ -129,7 +151,6 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
                         tracing::warn!(table = table.name, column, "a chosen column is missing");
                     }
                     let width = image(table).len();
-                    widest = widest.max(width);
                     state::widen(connection, width)?;
                     state::widen(connection, 2 * width)?;
                     Some(Shape::store(connection, table)?)
@@ -139,7 +160,7 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
                     None
                 }
             };
-            let name = table.as_ref().map_or(&choice.table, |table| &table.name);
+            let name = table.map_or(&choice.table, |table| &table.name);
             let chosen = choice
                 .columns
                 .as_ref()
@@ -147,7 +168,7 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
             let insert = "INSERT INTO kvwatch_tables VALUES(?1, ?2, ?3)";
             connection.execute(insert, params![name, shape, chosen])?;
         }
-        state::create_notes(connection, widest)?;
+        state::create_helpers(connection, widest_note(&found))?;
         if suspended_for(connection)?.is_none() {
             for (_, sql) in wanted(connection, settings, &found)? {
                 connection.execute_batch(&sql)?;
@@ -224,8 +245,12 @@ pub(crate) fn announce_rows(connection: &Connection, choice: &Choice) -> Result<
             return add_gap(connection);
         }
         state::seal(connection)?;
-        let shape = Shape::store(connection, &table)?;
-        connection.execute_batch(&triggers::log(&table, shape, INSERT, &image(&table), &from))
+        let (tag, values) = (
+            Shape::store(connection, &table)? * SHAPE + INSERT,
+            image(&table),
+        );
+        let into = state::log_for(values.len());
+        connection.execute_batch(&triggers::insert(&table, &into, tag, &values, ("", &from)))
     };
     let note = |()| {
         state::set(
@@ -253,10 +278,11 @@ pub(crate) fn was_followed(connection: &Connection) -> rusqlite::Result<bool> {
     Ok(Position::read(connection)?.last > 0 || state::get::<i64>(connection, "epoch")?.is_some())
 }
 
-/// Removes every trigger of this crate.
+/// Removes every trigger of this crate, and the spare tables.
 pub(crate) fn drop_triggers(connection: &Connection) -> rusqlite::Result<()> {
-    for (trigger, _) in existing(connection)? {
-        connection.execute_batch(&format!("DROP TRIGGER {}", quote(&trigger)))?;
+    let sql = format!("SELECT type, name {OWN}");
+    for (kind, name) in query::<(String, String)>(connection, &sql, [], |row| row.try_into())? {
+        connection.execute_batch(&format!("DROP {kind} {}", quote(&name)))?;
     }
     Ok(())
 }

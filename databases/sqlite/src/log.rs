@@ -18,7 +18,7 @@ use crate::file;
 use crate::previous;
 use crate::retention;
 use crate::state::{self, BEGUN, FINISHED, GAP, log_for};
-use crate::triggers::{DELETE, INSERT, MOVE, SHAPE};
+use crate::triggers::{DELETE, INSERT, KEY_ONLY, MOVE, SHAPE};
 
 /// The values of a row come after its id, its tag and its size.
 const START: usize = 3;
@@ -219,7 +219,7 @@ impl Decoder<'_> {
         tag: i64,
         row: &rusqlite::Row<'_>,
     ) -> rusqlite::Result<()> {
-        let (id, operation, limits) = (tag / SHAPE, tag % SHAPE, self.limits);
+        let (id, operation, limits) = (tag % KEY_ONLY / SHAPE, tag % SHAPE, self.limits);
         let shape = match self.shapes.entry(id) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Shape::load(self.connection, id)?),
@@ -236,12 +236,18 @@ impl Decoder<'_> {
             _ => Some(shape.read_key(row, old)?),
         };
         let is_same = old_key.as_ref() == Some(&key);
-        if let Some(old_key) = old_key.filter(|it| operation == MOVE && !is_same && matches(it)) {
+        // The deletion of the old key has come without its values.
+        let lacks_values =
+            |it: &mut Change| it.value().is_none() && Some(it.key()) == old_key.as_ref();
+        let has_moved =
+            !is_same && (operation == MOVE || self.changes.pop_if(lacks_values).is_some());
+        if let Some(old_key) = old_key.filter(|it| has_moved && matches(it)) {
             let delete = Change::delete(old_key).with_prev_value(read_old(old)?);
             self.changes.push(delete);
         }
         if matches(&key) {
             self.changes.push(match operation {
+                DELETE if tag >= KEY_ONLY => Change::delete(key),
                 DELETE => Change::delete(key).with_prev_value(read_old(START)?),
                 _ if is_same => Change::put(key, read(START)?).with_prev_value(read_old(old)?),
                 _ => Change::put(key, read(START)?),

@@ -1,13 +1,14 @@
-//! The migration from format 1, within the transaction of a start: a crash leaves one format or the other.
+//! The migration from formats 1 and 2, within the transaction of a start: a crash leaves one format or the other.
 //!
 //! The log stays in its place, with its numbers.
 
 use kvwatch_log::Retention;
 use rusqlite::{Connection, params};
 
+use crate::catalog::Catalog;
 use crate::ends::Ends;
 use crate::error::{Doing as _, Error};
-use crate::install::{self, IS_OVERTAKEN};
+use crate::install;
 use crate::retention;
 use crate::schema::query;
 use crate::state::{self, COLUMNS, FORMAT, Position, log_columns, unless_dropped};
@@ -20,36 +21,67 @@ WITH last(at) AS (SELECT rowid FROM sqlite_master WHERE name = 'kvwatch_last')
 SELECT EXISTS (SELECT 1 FROM last)
     AND NOT EXISTS (SELECT 1 FROM sqlite_master AS newer, last WHERE newer.rowid > at
         AND (newer.type = 'trigger' AND newer.name GLOB 'kvwatch_*'
-            OR newer.sql LIKE 'CREATE UNIQUE%' AND newer.tbl_name COLLATE NOCASE IN (SELECT name FROM kvwatch_tables)))
-    AND NOT EXISTS (SELECT 1 FROM kvwatch_tables AS watched WHERE shape NOTNULL AND 3 <> (
-        SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND tbl_name = watched.name COLLATE NOCASE
-        AND name IN ('kvwatch_insert_' || tbl_name, 'kvwatch_update_' || tbl_name, 'kvwatch_delete_' || tbl_name)))";
+            OR newer.sql LIKE 'CREATE UNIQUE%' AND newer.tbl_name COLLATE NOCASE IN (SELECT name FROM kvwatch_tables)))";
+/// Whether a watched table lacks one of the triggers that both formats have.
+const LACKS_TRIGGERS: &str = "
+SELECT EXISTS (SELECT 1 FROM kvwatch_tables AS watched WHERE shape NOTNULL AND 3 <> (
+    SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND tbl_name = watched.name COLLATE NOCASE
+    AND name IN ('kvwatch_insert_' || tbl_name, 'kvwatch_update_' || tbl_name, 'kvwatch_delete_' || tbl_name)))";
+const UNIQUE_INDEXES: &str = "SELECT 'index ' || name FROM sqlite_master \
+    WHERE sql LIKE 'CREATE UNIQUE%' AND tbl_name COLLATE NOCASE IN (SELECT name FROM kvwatch_tables)";
 
-/// Converts the tables, and returns whether the log has every change. The caller installs new ones.
+/// Converts the tables of format 1 or a later one, and returns whether the log has every change. The caller replaces
+/// the triggers, which until then tell the names of renamed columns.
 pub(crate) fn from_format_1(
     connection: &Connection,
     ends: &Ends,
     retention: Retention,
 ) -> Result<bool, Error> {
     let convert = || {
-        let ask = |sql| connection.query_row(sql, [], |row| row.get::<_, bool>(0));
-        let has_triggers = ask(HAS_TRIGGERS)? && !ask(IS_OVERTAKEN)?;
-        install::drop_triggers(connection)?;
-        let columns = state::get::<u16>(connection, "columns")?.map_or(0, usize::from);
-        connection.execute_batch(
-            "ALTER TABLE kvwatch_tables ADD COLUMN chosen TEXT; ALTER TABLE kvwatch_log ADD COLUMN size",
-        )?;
-        for column in log_columns(COLUMNS).iter().skip(columns) {
-            connection.execute_batch(&format!("ALTER TABLE kvwatch_log ADD COLUMN {column}"))?;
-        }
-        state::end_at_floor(connection)?;
-        let last_end = save_ends(connection, ends)?;
-        measure(connection, columns, retention)?;
+        let is_complete = match state::format(connection)? {
+            Some(1) => convert_format_1(connection, ends, retention)?,
+            _ => has_checked_triggers(connection, ends)?,
+        };
         state::set(connection, "format", FORMAT)?;
-        Ok(has_triggers && last_read(connection)? <= last_end)
+        Ok(is_complete && !ask(connection, LACKS_TRIGGERS)?)
     };
-    let is_complete = convert().doing("migrate the log")?;
-    Ok(is_complete && install::has_logged_shapes(connection)?)
+    Ok(convert().doing("migrate the log")? && install::outdated(connection, false)?.is_empty())
+}
+
+fn ask(connection: &Connection, sql: &str) -> rusqlite::Result<bool> {
+    connection.query_row(sql, [], |row| row.get(0))
+}
+
+/// Whether the triggers and unique indexes are still those that a follower of format 2 has checked. The rows of that
+/// format need no conversion.
+fn has_checked_triggers(connection: &Connection, ends: &Ends) -> rusqlite::Result<bool> {
+    let Some(checked) = Catalog::checked(connection, ends.connection())? else {
+        return Ok(false);
+    };
+    let now = Catalog::read(connection)?;
+    let unique: Vec<String> = query(connection, UNIQUE_INDEXES, [], |row| row.get(0))?;
+    let matters = |object: &String| object.starts_with("trigger ") || unique.contains(object);
+    Ok(now.follows(&checked) && !now.changes(&checked).any(matters))
+}
+
+/// Returns whether the log has every change, as far as format 1 can tell.
+fn convert_format_1(
+    connection: &Connection,
+    ends: &Ends,
+    retention: Retention,
+) -> rusqlite::Result<bool> {
+    let has_triggers = ask(connection, HAS_TRIGGERS)?;
+    let columns = state::get::<u16>(connection, "columns")?.map_or(0, usize::from);
+    connection.execute_batch(
+        "ALTER TABLE kvwatch_tables ADD COLUMN chosen TEXT; ALTER TABLE kvwatch_log ADD COLUMN size",
+    )?;
+    for column in log_columns(COLUMNS).iter().skip(columns) {
+        connection.execute_batch(&format!("ALTER TABLE kvwatch_log ADD COLUMN {column}"))?;
+    }
+    state::end_at_floor(connection)?;
+    let last_end = save_ends(connection, ends)?;
+    measure(connection, columns, retention)?;
+    Ok(has_triggers && last_read(connection)? <= last_end)
 }
 
 /// Marks the ends in the log that a killed follower has left beside it. Returns the last end.

@@ -3,13 +3,16 @@
 //! Marks cut the log into segments. Each mark has its time, and the bytes of all changes up to it. The writer that
 //! completes a segment sets a mark, and removes the segments that the limits do not need. It writes anyway, so
 //! nobody else waits or fails, and the log is bounded without a follower.
+//!
+//! A trigger on inserts into the log would send each row through a temporary table. The trim therefore hangs on
+//! `kvwatch_due`, whose only row a writer tries to delete when a segment is complete.
 
 use std::time::Duration;
 
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
-use crate::schema::Trigger;
+use crate::schema::Object;
 use crate::state::{self, GAP};
 
 /// A segment has this part of each limit at most.
@@ -21,6 +24,7 @@ const MAX_REMOVED: u64 = 4_096;
 /// Milliseconds since 1970.
 const NOW: &str = "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)";
 const FLOOR: &str = "(SELECT value FROM kvwatch_state WHERE name = 'floor')";
+const LAST: &str = "(SELECT max(seq) FROM kvwatch_log)";
 
 /// The limits as they are stored: events, bytes and milliseconds.
 type Limits = [Option<u64>; 3];
@@ -64,13 +68,13 @@ pub(crate) fn segment(retention: Retention) -> (u64, u64) {
     (rows, bytes / rows)
 }
 
-pub(crate) fn triggers(retention: Retention) -> [Trigger; 3] {
+pub(crate) fn triggers(retention: Retention) -> [Object; 3] {
     [trim(retention), raise_floor(), keep_last()]
 }
 
 /// Turns a `DELETE` of somebody else into a trim. The last row comes back without its values: otherwise SQLite would
 /// use its number again, and consumers would skip the new row.
-fn raise_floor() -> Trigger {
+fn raise_floor() -> Object {
     let sql = format!(
         "CREATE TRIGGER kvwatch_floor AFTER DELETE ON kvwatch_log WHEN OLD.seq >= {FLOOR} BEGIN \
          INSERT INTO kvwatch_log(seq, ends, tag, mark) SELECT OLD.seq, OLD.ends, {GAP}, OLD.mark \
@@ -78,44 +82,63 @@ fn raise_floor() -> Trigger {
          UPDATE kvwatch_state SET value = (SELECT min(seq) FROM kvwatch_log WHERE seq >= OLD.seq) \
          WHERE name = 'floor'; END"
     );
-    ("kvwatch_floor".to_owned(), sql)
+    ("kvwatch_log".to_owned(), sql)
 }
 
 /// Skips that row from then on, so that a loop which deletes until nothing changes comes to an end.
-fn keep_last() -> Trigger {
+fn keep_last() -> Object {
     let sql = format!(
         "CREATE TRIGGER kvwatch_keep BEFORE DELETE ON kvwatch_log \
-         WHEN OLD.tag = {GAP} AND OLD.seq = (SELECT max(seq) FROM kvwatch_log) BEGIN SELECT RAISE(IGNORE); END"
+         WHEN OLD.tag = {GAP} AND OLD.seq = {LAST} BEGIN SELECT RAISE(IGNORE); END"
     );
-    ("kvwatch_keep".to_owned(), sql)
+    ("kvwatch_log".to_owned(), sql)
 }
 
-fn trim(retention: Retention) -> Trigger {
-    let last = |column: &str| {
-        format!("ifnull((SELECT {column} FROM kvwatch_marks ORDER BY revision DESC LIMIT 1), 0)")
-    };
-    let (marked, time, bytes) = (last("revision"), last("time"), last("bytes"));
-    let (rows, size) = segment(retention);
-    let mut is_due = format!("NEW.seq % {rows} = 0 OR NEW.size > {size}");
+/// A column of the last mark.
+fn marked(column: &str) -> String {
+    format!("ifnull((SELECT {column} FROM kvwatch_marks ORDER BY revision DESC), 0)")
+}
+
+/// The bytes of the changes above the floor, as the limit counts them.
+pub(crate) fn bytes(connection: &Connection) -> rusqlite::Result<u64> {
+    let sql = format!(
+        "SELECT CAST(ifnull(bytes, 0) + (SELECT total(size) FROM kvwatch_log WHERE seq > floor AND seq <= first) \
+             + (SELECT total(size) FROM kvwatch_log WHERE seq > ifnull(last, floor)) AS INTEGER) \
+         FROM (SELECT {FLOOR} AS floor, min(revision) AS first, max(revision) AS last, \
+             max(bytes) - min(bytes) AS bytes FROM kvwatch_marks WHERE revision >= {FLOOR})"
+    );
+    connection.query_row(&sql, [], |row| row.get(0).map(i64::unsigned_abs))
+}
+
+/// The statement that starts a trim if the last row of the log completes a segment.
+pub(crate) fn trim_if_due(retention: Retention) -> String {
+    let ((rows, size), [.., max_age]) = (segment(retention), limits(retention));
+    let is_old = max_age.map(|max| format!(" OR {NOW}-{}>{}", marked("time"), max / PARTS));
+    format!(
+        "DELETE FROM kvwatch_due WHERE id=(SELECT seq%{rows}=0 OR size>{size}{} FROM kvwatch_log ORDER BY seq DESC)",
+        is_old.unwrap_or_default()
+    )
+}
+
+fn trim(retention: Retention) -> Object {
+    let (bytes, marked) = (marked("bytes"), marked("revision"));
     let [max_events, max_bytes, max_age] = limits(retention);
     let mut is_needed = vec!["1".to_owned()];
-    is_needed.extend(max_events.map(|max| format!("NEW.seq - revision < {max}")));
+    is_needed.extend(max_events.map(|max| format!("{LAST} - revision < {max}")));
     is_needed.extend(max_bytes.map(|max| format!("{bytes} - bytes < {max}")));
-    if let Some(max) = max_age {
-        is_due += &format!(" OR {NOW} - {time} > {}", max / PARTS);
-        is_needed.push(format!("{NOW} - time <= {max}"));
-    }
+    is_needed.extend(max_age.map(|max| format!("{NOW} - time <= {max}")));
     let is_needed = is_needed.join(" AND ");
     // No statement may fail, whatever a tool has done to the rows of these tables.
     let sql = format!(
-        "CREATE TRIGGER kvwatch_trim AFTER INSERT ON kvwatch_log WHEN {is_due} BEGIN \
-         INSERT INTO kvwatch_marks SELECT NEW.seq, {NOW}, \
-         {bytes} + (SELECT total(size) FROM kvwatch_log WHERE seq > {marked}) WHERE NEW.seq > {marked}; \
+        "CREATE TRIGGER kvwatch_trim BEFORE DELETE ON kvwatch_due BEGIN \
+         INSERT INTO kvwatch_marks SELECT {LAST}, {NOW}, \
+         {bytes} + (SELECT total(size) FROM kvwatch_log WHERE seq > {marked}) WHERE {LAST} > {marked}; \
          UPDATE kvwatch_state SET value = max(value, ifnull((SELECT max(revision) FROM kvwatch_marks WHERE revision < \
-         ifnull((SELECT revision FROM kvwatch_marks WHERE {is_needed} ORDER BY revision LIMIT 1), NEW.seq)), 0)) \
+         ifnull((SELECT revision FROM kvwatch_marks WHERE {is_needed} ORDER BY revision LIMIT 1), {LAST})), 0)) \
          WHERE name = 'floor'; \
          DELETE FROM kvwatch_marks WHERE revision < {FLOOR}; \
-         DELETE FROM kvwatch_log WHERE seq < min({FLOOR}, (SELECT min(seq) FROM kvwatch_log) + {MAX_REMOVED}); END"
+         DELETE FROM kvwatch_log WHERE seq < min({FLOOR}, (SELECT min(seq) FROM kvwatch_log) + {MAX_REMOVED}); \
+         SELECT RAISE(IGNORE); END"
     );
-    ("kvwatch_trim".to_owned(), sql)
+    ("kvwatch_due".to_owned(), sql)
 }

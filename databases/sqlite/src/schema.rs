@@ -9,8 +9,8 @@ use crate::tokens::tokenize;
 pub(crate) const MAX_COLUMNS: usize = 990;
 pub(crate) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
-/// The name of a trigger, and the statement that creates it.
-pub(crate) type Trigger = (String, String);
+/// A trigger or a spare table: the table that it belongs to, and the statement that creates it.
+pub(crate) type Object = (String, String);
 
 /// A table that can be watched.
 #[derive(Debug)]
@@ -19,9 +19,9 @@ pub(crate) struct Table {
     pub(crate) name: String,
     /// The watched columns.
     pub(crate) columns: Vec<Column>,
-    /// The columns of the primary key in its order.
+    /// The columns of the key in its order: see [`key_index`].
     pub(crate) keys: Vec<usize>,
-    /// The collations of the primary key's index. Empty if the key is the rowid.
+    /// The collations of the key's index. Empty if the key is the rowid.
     pub(crate) key_collations: Vec<String>,
     /// The name of the rowid, if there is one and no column hides it.
     pub(crate) rowid: Option<&'static str>,
@@ -34,7 +34,7 @@ pub(crate) struct Column {
     has_one_form: bool,
     pub(crate) is_not_null: bool,
     pub(crate) default: Option<String>,
-    /// The place in the primary key, from 1. Otherwise 0.
+    /// The place in the key, from 1. Otherwise 0.
     key: i64,
 }
 
@@ -75,6 +75,17 @@ impl Table {
         let doing = "read the columns of a table";
         let mut columns = Column::all(connection, &name).doing(doing)?;
         let rowid = rowid(connection, &name, &columns).doing(doing)?;
+        let index = key_index(connection, &name).doing(doing)?;
+        let terms = index_terms(connection, &index.unwrap_or_default()).doing(doing)?;
+        for (place, (term, _)) in (1..).zip(&terms) {
+            let column = columns
+                .iter_mut()
+                .find(|it| Some(&it.name) == term.as_ref());
+            column
+                .into_iter()
+                .filter(|it| it.key == 0)
+                .for_each(|it| it.key = place);
+        }
         if let Some(chosen) = chosen {
             columns.retain(|column| column.key > 0 || chosen.iter().any(|it| column.is_called(it)));
         }
@@ -89,10 +100,8 @@ impl Table {
             let (table, columns) = (name, columns.len());
             return Err(Error::TooManyColumns { table, columns });
         }
-        let sql = "SELECT term.coll FROM pragma_index_list(?1) AS list, pragma_index_xinfo(list.name) AS term \
-                   WHERE list.origin = 'pk' AND term.key ORDER BY term.seqno";
         Ok(Self {
-            key_collations: query(connection, sql, [&name], |row| row.get(0)).doing(doing)?,
+            key_collations: terms.into_iter().map(|(_, collation)| collation).collect(),
             name,
             columns,
             keys,
@@ -141,6 +150,26 @@ impl Table {
             .map(|column| column.name.clone())
             .collect()
     }
+}
+
+/// The index of the primary key. For a table without one, it is the oldest unique index that covers every row, and
+/// whose terms are distinct, ordinary `NOT NULL` columns.
+pub(crate) fn key_index(connection: &Connection, table: &str) -> rusqlite::Result<Option<String>> {
+    let sql = "SELECT list.name FROM pragma_index_list(?1) AS list WHERE list.origin = 'pk' \
+        OR list.\"unique\" AND NOT list.partial AND NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(?1) WHERE pk) \
+            AND (SELECT count(*) = count(DISTINCT own.cid) FROM pragma_index_info(list.name) AS term \
+                LEFT JOIN pragma_table_xinfo(?1) AS own ON own.cid = term.cid AND own.\"notnull\" AND NOT own.hidden) \
+        ORDER BY (SELECT rowid FROM sqlite_master WHERE type = 'index' AND name = list.name) DESC";
+    Ok(query(connection, sql, [table], |row| row.get(0))?.pop())
+}
+
+/// The column and the collation of each term of an index. An expression has no column.
+pub(crate) fn index_terms(
+    connection: &Connection,
+    index: &str,
+) -> rusqlite::Result<Vec<(Option<String>, String)>> {
+    let sql = "SELECT name, coll FROM pragma_index_xinfo(?1) WHERE key ORDER BY seqno";
+    query(connection, sql, [index], |row| row.try_into())
 }
 
 /// The name of the table as it was created.

@@ -13,10 +13,10 @@ use rusqlite::{Connection, OptionalExtension as _, params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::schema::{MAX_COLUMNS, Trigger, query, quote};
+use crate::schema::{MAX_COLUMNS, query, quote};
 
 /// The number of today's tables and triggers. A later one comes with a migration.
-pub(crate) const FORMAT: i64 = 2;
+pub(crate) const FORMAT: i64 = 3;
 /// The columns for values in the log itself.
 pub(crate) const COLUMNS: usize = 16;
 /// The tag of a row that stands for changes that may be missing.
@@ -25,6 +25,9 @@ pub(crate) const GAP: i64 = 0;
 pub(crate) const BEGUN: i64 = 1;
 /// The tag that such a row gets then.
 pub(crate) const FINISHED: i64 = 2;
+
+/// The start of the names of [spare tables](crate::triggers).
+pub(crate) const SPARE: &str = "kvwatch_spare_";
 
 /// The column that [`mark`] reads.
 const MARK: &str = "mark DEFAULT (random() & 0x7FFFFFFF)";
@@ -75,25 +78,32 @@ pub(crate) enum Health {
     Intact,
     /// There never was a log, or a tool has dropped or emptied tables of it.
     Missing,
+    /// A later format, or 1 for each of those that [`migrate`](crate::migrate) converts.
     OtherFormat(i64),
 }
 
 impl Health {
-    /// A check that is quick enough for each commit. It overlooks tables that only writers need.
+    /// A check that is quick enough for each commit. It overlooks tables that only writers need, and so the
+    /// difference from format 2.
     pub(crate) fn glance(connection: &Connection) -> rusqlite::Result<Self> {
-        Ok(match unless_dropped(get(connection, "format"))?.flatten() {
-            Some(FORMAT) if is_filled(connection)? => Self::Intact,
-            Some(FORMAT) | None => Self::Missing,
+        Ok(match format(connection)? {
+            Some(2 | FORMAT) if is_filled(connection)? => Self::Intact,
+            Some(2 | FORMAT) | None => Self::Missing,
             Some(other) => Self::OtherFormat(other),
         })
     }
 
     pub(crate) fn check(connection: &Connection) -> rusqlite::Result<Self> {
         match Self::glance(connection)? {
+            _ if format(connection)? == Some(2) => Ok(Self::OtherFormat(1)),
             Self::Intact if !has_tables(connection)? => Ok(Self::Missing),
             health => Ok(health),
         }
     }
+}
+
+pub(crate) fn format(connection: &Connection) -> rusqlite::Result<Option<i64>> {
+    Ok(unless_dropped(get(connection, "format"))?.flatten())
 }
 
 /// Whether no table that readers need was emptied.
@@ -114,7 +124,9 @@ pub(crate) fn has_tables(connection: &Connection) -> rusqlite::Result<bool> {
 pub(crate) fn tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
     let sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND name GLOB 'kvwatch_*'";
     let mut tables: Vec<String> = query(connection, sql, [], |row| row.get(0))?;
-    tables.retain(|table| TABLES.contains(&&**table) || table.starts_with("kvwatch_wide_"));
+    let is_helper =
+        |it: &str| it == "kvwatch_due" || it.starts_with("kvwatch_wide_") || it.starts_with(SPARE);
+    tables.retain(|table| TABLES.contains(&&**table) || is_helper(table));
     Ok(tables)
 }
 
@@ -218,30 +230,13 @@ pub(crate) fn widen(connection: &Connection, values: usize) -> rusqlite::Result<
     set_json(connection, "widths", &widths)
 }
 
-/// The triggers that give each wide change its log row, and remove both together. Earlier changes go too, because
-/// their log rows may have been deleted while the triggers were gone.
-pub(crate) fn wide_triggers(width: usize) -> [Trigger; 2] {
-    let table = log_for(width);
-    let insert = format!(
-        "AFTER INSERT ON {table} BEGIN \
-         INSERT INTO kvwatch_log(tag, mark, size, c0, c1) VALUES(-NEW.tag, NEW.mark, NEW.size, NEW.id, {width}); END"
-    );
-    let delete = format!(
-        "AFTER DELETE ON kvwatch_log WHEN OLD.tag < 0 AND OLD.c1 = {width} BEGIN \
-         DELETE FROM {table} WHERE id <= (SELECT id FROM {table} WHERE id = OLD.c0 AND mark = OLD.mark); END"
-    );
-    [("insert", insert), ("delete", delete)].map(|(what, sql)| {
-        let name = format!("{table}_{what}");
-        let sql = format!("CREATE TRIGGER {name} {sql}");
-        (name, sql)
-    })
-}
-
-/// Replaces the table in which triggers note rows that a `REPLACE` may delete.
-pub(crate) fn create_notes(connection: &Connection, values: usize) -> rusqlite::Result<()> {
+/// Replaces the table in which triggers note rows that a `REPLACE` may delete, and the one that starts a trim.
+pub(crate) fn create_helpers(connection: &Connection, noted: usize) -> rusqlite::Result<()> {
     connection.execute_batch(&format!(
-        "DROP TABLE IF EXISTS kvwatch_notes; CREATE TABLE kvwatch_notes(tag, time, {})",
-        log_columns(values.max(1)).join(", ")
+        "DROP TABLE IF EXISTS kvwatch_notes; DROP TABLE IF EXISTS kvwatch_due; \
+         CREATE TABLE kvwatch_notes(tag, size, gone, time DEFAULT (julianday('now')), {}); \
+         CREATE TABLE kvwatch_due(id INTEGER PRIMARY KEY); INSERT INTO kvwatch_due VALUES(1)",
+        log_columns(noted).join(", ")
     ))
 }
 

@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use kvwatch_log::Retention;
 use rusqlite::Connection;
 
 use crate::choices::{self, Choices};
 use crate::error::{Doing as _, Error};
-use crate::schema::query;
-use crate::settings::Settings;
-use crate::state::{self, Health, Position};
-use crate::{install, read_only};
+use crate::schema::{Table, query};
+use crate::settings::{Choice, Settings};
+use crate::state::{self, FORMAT, Health, Position};
+use crate::{install, read_only, retention};
 
 /// The tables of a database, and the state of its log.
 #[derive(Debug)]
@@ -22,10 +23,12 @@ pub struct Status {
     pub chosen: Vec<String>,
     /// Whether the database has any table or trigger of this crate.
     pub is_installed: bool,
-    /// Whether another release has written the log, in another format.
+    /// Whether a follower would have to convert a log of format 1, or refuse a later one.
     pub has_other_format: bool,
-    /// The number of rows in the log. `None` if it is missing or damaged.
-    pub log_rows: Option<u64>,
+    /// The rows and the bytes in the log. `None` if it is missing or damaged.
+    pub log_size: Option<(u64, u64)>,
+    /// The limits of the log.
+    pub retention: Retention,
 }
 
 /// The file that each new choice of columns replaces.
@@ -43,6 +46,10 @@ pub struct WatchedTable {
     pub columns: Option<Vec<String>>,
     /// The table that has its triggers. They follow a rename, and a migration may drop them.
     pub triggers_on: Option<String>,
+    /// Whether the schema has changed so that the triggers must be replaced.
+    pub is_outdated: bool,
+    /// Why a migration has left the table unfit for triggers.
+    pub refusal: Option<String>,
 }
 
 impl Status {
@@ -51,39 +58,51 @@ impl Status {
     /// # Errors
     /// [`File`](Error::File) if there is no such file, and [`Sqlite`](Error::Sqlite) if SQLite cannot read it.
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let mut status = read_only::read(path, |it| Self::of(it).doing("read the database"))?;
+        let mut status = read_only::read(path, Self::of)?;
         let beside = Choices::beside(path)?;
         status.chosen.extend(beside.tables());
         Ok(status)
     }
 
-    fn of(connection: &Connection) -> rusqlite::Result<Self> {
-        let own = state::tables(connection)?;
+    fn of(connection: &Connection) -> Result<Self, Error> {
+        let doing = "read the database";
+        let own = state::tables(connection).doing(doing)?;
         let sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*' ORDER BY name";
-        let mut tables: Vec<String> = query(connection, sql, [], |row| row.get(0))?;
+        let mut tables: Vec<String> = query(connection, sql, [], |row| row.get(0)).doing(doing)?;
         tables.retain(|table| !own.contains(table));
-        let triggers = install::existing(connection)?;
-        let choices = Settings::salvage(connection, Settings::default())?.tables;
-        let chosen = choices.iter().filter(|it| it.columns.is_some());
+        let settings = Settings::salvage(connection, Settings::default()).doing(doing)?;
+        let chosen = settings.tables.iter().filter(|it| it.columns.is_some());
         let chosen = chosen.map(|it| it.table.to_ascii_lowercase()).collect();
-        let watched = choices.into_iter().map(|choice| {
+        let format = state::format(connection).doing(doing)?;
+        let health = Health::glance(connection).doing(doing)?;
+        let is_intact = health == Health::Intact && state::has_tables(connection).doing(doing)?;
+        let outdated = is_intact.then(|| install::outdated(connection, format == Some(FORMAT)));
+        let outdated = outdated.transpose()?.unwrap_or_default();
+        let watched = settings.tables.into_iter().map(|Choice { table: name, columns }| {
             let sql = "SELECT tbl_name FROM sqlite_master WHERE type = 'trigger' AND name = 'kvwatch_insert_' || ?1";
-            let triggers_on = query(connection, sql, [&choice.table], |row| row.get(0))?.pop();
+            let refusal = Table::inspect_columns(connection, &name, columns.as_deref()).err();
             Ok(WatchedTable {
-                name: choice.table,
-                columns: choice.columns,
-                triggers_on,
+                triggers_on: query(connection, sql, [&name], |row| row.get(0))?.pop(),
+                // All triggers need the second one.
+                is_outdated: outdated.iter().any(|it| *it == name || it == "kvwatch_due"),
+                refusal: refusal.map(|error| error.to_string()),
+                name,
+                columns,
             })
         });
-        let health = Health::check(connection)?;
-        let log = (health == Health::Intact).then(|| Position::read(connection));
+        let size = || {
+            let Position { floor, last } = Position::read(connection)?;
+            Ok((last.abs_diff(floor), retention::bytes(connection)?))
+        };
         Ok(Self {
             tables,
-            watched: watched.collect::<rusqlite::Result<_>>()?,
+            watched: watched.collect::<rusqlite::Result<_>>().doing(doing)?,
             chosen,
-            is_installed: !own.is_empty() || !triggers.is_empty(),
+            is_installed: !own.is_empty()
+                || !install::existing(connection).doing(doing)?.is_empty(),
             has_other_format: matches!(health, Health::OtherFormat(_)),
-            log_rows: log.transpose()?.map(|log| log.last.abs_diff(log.floor)),
+            log_size: is_intact.then(size).transpose().doing(doing)?,
+            retention: settings.retention,
         })
     }
 }

@@ -13,6 +13,10 @@ impl Token<'_> {
         self.text.eq_ignore_ascii_case(word)
     }
 
+    pub(crate) fn is_quoted(&self) -> bool {
+        self.text.starts_with('"')
+    }
+
     /// The name that a word or a quoted name stands for.
     pub(crate) fn name(&self) -> Option<String> {
         let first = self.text.chars().next()?;
@@ -87,23 +91,26 @@ pub(crate) fn list<'a, 't>(tokens: &'t [Token<'a>]) -> (Vec<&'t [Token<'a>]>, &'
     (items, &[])
 }
 
-/// An expression as SQL, without comments and without the names of tables before its columns.
-pub(crate) fn print(tokens: &[Token<'_>]) -> String {
+/// An expression as SQL, without comments and without the names of tables before its columns. `rewrite` may replace
+/// any token but the name of a function.
+pub(crate) fn print(
+    tokens: &[Token<'_>],
+    rewrite: impl Fn(&Token<'_>) -> Option<String>,
+) -> String {
     let mut sql = String::new();
     let mut rest = tokens;
     while let [token, after @ ..] = rest {
         if token.follows_space && !sql.is_empty() {
             sql.push(' ');
         }
-        rest = match after {
+        rest = after;
+        match after {
             [dot, next, ..] if dot.is(".") && token.name().and(next.name()).is_some() => {
-                &after[1..]
+                rest = &after[1..]
             }
-            _ => {
-                sql.push_str(token.text);
-                after
-            }
-        };
+            [next, ..] if next.is("(") => sql += token.text,
+            _ => sql += rewrite(token).as_deref().unwrap_or(token.text),
+        }
     }
     sql
 }
@@ -118,6 +125,7 @@ mod tests {
                    WHERE main.t.d <> x'00' -- end";
         let tokens = tokenize(sql);
         let (terms, rest) = list(&tokens);
+        let print = |tokens| print(tokens, |_| None);
         let terms: Vec<String> = terms.into_iter().map(print).collect();
         assert_eq!(terms, ["f(a, ')''') + 1.5", "\"b,\" DESC", "[c]"]);
         assert_eq!(print(rest), "WHERE d <> x'00'");

@@ -7,14 +7,18 @@
 //! connection has `recursive_triggers` on. A trigger before the change notes these rows, and one after it logs those
 //! that are gone.
 //!
-//! Every writer parses this SQL, so it uses nothing that old versions of SQLite lack.
+//! SQLite refuses to drop a column if a trigger would no longer compile. Each watched table therefore has an empty
+//! *spare* table with the same column names. Every name in a trigger finds the table's column first, so that a rename
+//! rewrites it, and finds the spare's NULL once the column is dropped: see [`Triggers::select`].
+//!
+//! Every connection parses this SQL. It uses nothing that SQLite 3.9 lacks, and all tables share the longer parts.
 
 use std::collections::BTreeSet;
 
-use crate::conflicts::{Conflicts, Lookup};
-use crate::schema::{ROWID_NAMES, Table, Trigger, quote};
-use crate::state::{BEGUN, FINISHED, log_columns, log_for};
-use crate::tokens::{Token, tokenize};
+use crate::conflicts::Conflicts;
+use crate::schema::{Object, ROWID_NAMES, Table, quote};
+use crate::state::{BEGUN, COLUMNS, FINISHED, SPARE, log_columns, log_for};
+use crate::tokens::tokenize;
 
 /// What a log row records, in the lowest bits of its tag. The other bits are the shape of the table.
 ///
@@ -25,67 +29,24 @@ pub(crate) const INSERT: i64 = 1;
 pub(crate) const MOVE: i64 = 2;
 pub(crate) const DELETE: i64 = 3;
 pub(crate) const SHAPE: i64 = 4;
+/// Added to the tag of a deletion that has only its key, because the update in the next row has the old values.
+pub(crate) const KEY_ONLY: i64 = 1 << 32;
 
 /// Notes that a table keeps beside those of its current change. A skipped row leaves its notes, as no trigger runs
 /// after it, and SQL cannot tell them from the notes of an outer change.
-const SPARE_NOTES: usize = 32;
-/// The same throughout one statement.
-const NOW: &str = "julianday('now')";
+const OLDER_NOTES: usize = 32;
+/// Each column of a spare table makes the join's condition deeper, and SQLite allows 1,000 levels.
+const MAX_DROPPABLE: usize = 900;
 /// Marks a trigger that logs only chosen columns. It outlasts a tool that drops the tables of this crate.
 const CHOSEN: &str = " /* kvwatch chosen columns */";
 
 /// Writes the triggers of one table.
-struct Triggers<'a> {
-    table: &'a Table,
-    conflicts: &'a Conflicts,
-    /// The table under the name `o`.
-    from: String,
-    shape: i64,
-}
-
-/// The triggers of a table, in the order of their creation. SQLite runs the newest first.
-pub(crate) fn triggers(
-    table: &Table,
-    conflicts: &Conflicts,
-    is_chosen: bool,
-    shape: i64,
-) -> Vec<Trigger> {
-    let writer = Triggers {
-        table,
-        conflicts,
-        from: format!("FROM {} AS o", quote(&table.name)),
-        shape,
-    };
-    let mut insert = writer.log_written(INSERT, &[]);
-    if is_chosen {
-        insert[0] += CHOSEN;
-    }
-    let old = writer.row("OLD");
-    let is_gone = format!("NOT {}", writer.exists(&old));
-    let delete = [log(table, shape, DELETE, &old, "")];
-    let keys = table
-        .keys
-        .iter()
-        .map(|key| quote(&table.columns[*key].name));
-    let mut unique = keys.chain(ROWID_NAMES.map(quote)).collect();
-    let rekey = update_of(&unique);
-    let update = writer.log_written(UPDATE, &old);
-    let mut triggers = vec![
-        writer.trigger("insert", "AFTER INSERT", "", &insert),
-        writer.trigger("update", "AFTER UPDATE", "", &update),
-        writer.trigger("rekey", &format!("AFTER {rekey}"), &is_gone, &delete),
-        writer.trigger("delete", "AFTER DELETE", &is_gone, &delete),
-    ];
-    if !conflicts.lookups.is_empty() {
-        triggers.extend(writer.note_conflicts());
-        triggers.extend(writer.log_replaced());
-    }
-    if conflicts.cascade_may_fail {
-        unique.extend(conflicts.lookups.iter().flat_map(|it| it.columns.clone()));
-        triggers.extend(writer.bracket("delete", "DELETE"));
-        triggers.extend(writer.bracket("update", &update_of(&unique)));
-    }
-    triggers
+pub(crate) struct Triggers<'a> {
+    pub(crate) table: &'a Table,
+    pub(crate) conflicts: &'a Conflicts,
+    pub(crate) shape: i64,
+    /// The statement that follows each new row of the log: see [`trim_if_due`](crate::retention::trim_if_due).
+    pub(crate) trim: &'a str,
 }
 
 /// The chosen columns of this trigger for inserts, under the names that they have now. `None` without a choice.
@@ -95,14 +56,15 @@ pub(crate) fn chosen_in(sql: &str) -> Option<Vec<String>> {
 
 /// The columns that this trigger for inserts logs, under the names that they have now.
 pub(crate) fn logged_in(sql: &str) -> Vec<String> {
-    let tokens = tokenize(sql);
-    let head = tokens.split(|it| it.is("FROM")).next().unwrap_or_default();
+    let mut tokens = tokenize(sql);
+    // A name may be qualified, or be in a subquery.
+    tokens.retain(|token| !["o", ".", "(", "SELECT"].iter().any(|it| token.is(it)));
+    let head = tokens.split(|it| it.is(";")).next().unwrap_or_default();
     // Only the rowid has no quotes.
-    let is_value = |it: &&[Token<'_>]| {
-        it[0].is(",") && it[1].is("o") && it[2].is(".") && it[3].text.starts_with('"')
-    };
-    let values = head.windows(4).filter(is_value);
-    values.filter_map(|it| it[3].name()).collect()
+    let listed = head
+        .windows(2)
+        .filter(|it| it[0].is(",") && it[1].is_quoted());
+    listed.filter_map(|it| it[1].name()).collect()
 }
 
 /// The columns of a row as the log has them: those of the table, and the rowid if only that tells rows with a
@@ -113,99 +75,245 @@ pub(crate) fn image(table: &Table) -> Vec<String> {
     columns.chain(rowid.map(str::to_owned)).collect()
 }
 
-/// The statement that logs these values for each row that the clauses in `from` select.
-pub(crate) fn log(
+/// The statement that inserts values into the log, or into a table whose own trigger adds their size and logs them.
+/// It skips empty values. `from` selects the rows, and `inner` has the clauses of a subquery for each value, if any.
+pub(crate) fn insert(
     table: &Table,
-    shape: i64,
-    operation: i64,
+    into: &str,
+    tag: i64,
     values: &[String],
-    from: &str,
+    (inner, from): (&str, &str),
 ) -> String {
     // An event has the name of its table, and the names of the columns with their punctuation.
     let names: usize = table.columns.iter().map(|it| it.name.len() + 4).sum();
-    let names = table.name.len() + names * (values.len() / table.columns.len()).max(1);
-    format!(
-        "INSERT INTO {}(tag, size, {}) SELECT {}, {names} + {}, {} {from}",
-        log_for(values.len()),
-        log_columns(values.len()).join(", "),
-        shape * SHAPE + operation,
-        size(values),
-        values.join(", ")
-    )
+    let mut bytes = table.name.len() + names * (values.len() / table.columns.len());
+    let (mut columns, mut list, mut measured) = (String::new(), String::new(), Vec::new());
+    for (nth, value) in values.iter().enumerate().filter(|it| !it.1.is_empty()) {
+        columns += &format!(",c{nth}");
+        list += &match value.starts_with("OLD.") {
+            true => format!(",(SELECT {value})"),
+            false if inner.is_empty() => format!(",{value}"),
+            false => format!(",(SELECT {value}{inner})"),
+        };
+        match table.has_integer_key() && nth % table.columns.len() == table.keys[0] {
+            true => bytes += size_of::<i64>(),
+            false => measured.push(value.clone()),
+        }
+    }
+    let size = match into == "kvwatch_log" && !measured.is_empty() {
+        true => format!("(SELECT {bytes}+{}{inner})", size(&measured)),
+        false => bytes.to_string(),
+    };
+    format!("INSERT INTO {into}(tag,size{columns}) SELECT {tag},{size}{list} {from}")
 }
 
-/// The bytes in these values, as SQL.
+/// The bytes in these values, as SQL. Concatenation is shorter than a sum, but each step copies the earlier values.
 pub(crate) fn size(values: &[String]) -> String {
-    let bytes = |value: &String| format!("ifnull(length(CAST({value} AS BLOB)), 0)");
-    // SQLite limits the depth of an expression.
-    let sum = |values: &[String]| values.iter().map(bytes).collect::<Vec<_>>().join(" + ");
-    let sums: Vec<String> = values.chunks(45).map(sum).collect();
-    format!("({})", sums.join(") + ("))
+    let part = |values: &[String]| {
+        let text = values.join(",'')||ifnull(");
+        format!("length(CAST(ifnull({text},'') AS BLOB))")
+    };
+    Vec::from_iter(values.chunks(4).map(part)).join("+")
+}
+
+/// The triggers that give each wide change its log row, and remove both together. Earlier changes go too, because
+/// their log rows may have been deleted while the triggers were gone.
+pub(crate) fn wide(width: usize, trim: &str) -> [Object; 2] {
+    let (table, size) = (log_for(width), size(&prefixed("NEW", &log_columns(width))));
+    let insert = format!(
+        "CREATE TRIGGER {table}_insert AFTER INSERT ON {table} BEGIN INSERT INTO kvwatch_log(tag,mark,size,c0,c1) \
+         VALUES(-NEW.tag,NEW.mark,NEW.size+{size},NEW.id,{width}); {trim}; END"
+    );
+    let delete = format!(
+        "CREATE TRIGGER {table}_delete AFTER DELETE ON kvwatch_log WHEN OLD.tag<0 AND OLD.c1={width} BEGIN \
+         DELETE FROM {table} WHERE id<=(SELECT id FROM {table} WHERE id=OLD.c0 AND mark=OLD.mark); END"
+    );
+    [(table, insert), ("kvwatch_log".to_owned(), delete)]
+}
+
+/// The trigger that removes a note once a table's trigger has set `gone`, and logs the deletion if that is true.
+pub(crate) fn settle_notes(width: usize, trim: &str) -> Object {
+    let (into, columns) = (log_for(width), log_columns(width));
+    let size = if width <= COLUMNS {
+        size(&columns)
+    } else {
+        "0".to_owned()
+    };
+    let (columns, note) = (
+        columns.join(","),
+        "FROM kvwatch_notes WHERE rowid=NEW.rowid",
+    );
+    let sql = format!(
+        "CREATE TRIGGER kvwatch_settle AFTER UPDATE OF gone ON kvwatch_notes BEGIN \
+         INSERT INTO {into}(tag,size,{columns}) SELECT tag,size+{size},{columns} {note} AND gone; \
+         DELETE {note}; {trim}; END"
+    );
+    ("kvwatch_notes".to_owned(), sql)
+}
+
+fn prefixed(row: &str, columns: &[String]) -> Vec<String> {
+    columns.iter().map(|it| format!("{row}.{it}")).collect()
 }
 
 fn update_of(columns: &BTreeSet<String>) -> String {
     let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
-    format!("UPDATE OF {}", columns.join(", "))
+    format!("UPDATE OF {}", columns.join(","))
 }
 
 impl Triggers<'_> {
-    fn trigger(&self, what: &str, event: &str, when: &str, body: &[String]) -> Trigger {
-        let name = format!("kvwatch_{what}_{}", self.table.name);
-        let keyword = if when.is_empty() { "" } else { " WHEN " };
+    /// The spare table and the triggers, in the order of their creation. SQLite runs the newest trigger first.
+    pub(crate) fn objects(&self, is_chosen: bool) -> Vec<Object> {
+        let (table, old, lookups) = (self.table, self.row("OLD"), &self.conflicts.lookups);
+        let insert = self.log_written(INSERT, &[]) + if is_chosen { CHOSEN } else { "" };
+        let is_gone = format!("WHEN NOT {}", self.exists(&old));
+        let delete = self.log(DELETE, &old, ("", &self.one_row("OLD")));
+        let (mut old_key, mut unique) = (old.clone(), BTreeSet::from(ROWID_NAMES.map(quote)));
+        for (nth, column) in table.columns.iter().enumerate() {
+            match table.keys.contains(&nth) {
+                true => _ = unique.insert(quote(&column.name)),
+                false => old_key[nth].clear(),
+            }
+        }
+        let rekey = format!("AFTER {}", update_of(&unique));
+        let mut objects = vec![
+            self.spare(),
+            self.trigger("insert", "AFTER INSERT", "", &insert),
+            self.trigger(
+                "update",
+                "AFTER UPDATE",
+                "",
+                &self.log_written(UPDATE, &old),
+            ),
+            self.trigger(
+                "rekey",
+                &rekey,
+                &is_gone,
+                &self.log(DELETE + KEY_ONLY, &old_key, ("", "")),
+            ),
+            self.trigger("delete", "AFTER DELETE", &is_gone, &delete),
+        ];
+        if !lookups.is_empty() {
+            objects.extend(self.note_conflicts());
+            objects.extend(self.log_replaced());
+        }
+        if self.conflicts.cascade_may_fail {
+            unique.extend(lookups.iter().flat_map(|it| it.columns.clone()));
+            objects.extend(self.bracket("delete", "DELETE"));
+            objects.extend(self.bracket("update", &update_of(&unique)));
+        }
+        objects
+    }
+
+    fn trigger(&self, what: &str, event: &str, when: &str, body: &str) -> Object {
+        let table = &self.table.name;
+        let (name, on) = (quote(&format!("kvwatch_{what}_{table}")), quote(table));
+        let sql = format!("CREATE TRIGGER {name} {event} ON {on} {when} BEGIN {body}; END");
+        (table.clone(), sql)
+    }
+
+    fn spare_name(&self) -> String {
+        quote(&format!("{SPARE}{}", self.table.name))
+    }
+
+    /// Its primary key lets SQLite omit the join while no column is dropped.
+    fn spare(&self) -> Object {
+        let (table, mut columns) = (self.table, image(self.table));
+        columns.truncate(table.columns.len());
+        let key = columns.remove(table.keys[0]);
+        let droppable = columns
+            .iter()
+            .chain(&self.conflicts.unwatched)
+            .rev()
+            .take(MAX_DROPPABLE);
+        let columns: String = droppable.map(|it| format!(",{it}")).collect();
         let sql = format!(
-            "CREATE TRIGGER {} {event} ON {}{keyword}{when} BEGIN {}; END",
-            quote(&name),
-            quote(&self.table.name),
-            body.join("; ")
+            "CREATE TABLE {}({key} INTEGER PRIMARY KEY{columns})",
+            self.spare_name()
         );
-        (name, sql)
+        (table.name.clone(), sql)
+    }
+
+    /// Selects one row. In a subquery, `OLD.name` or `NEW.name` finds the trigger's row, and otherwise this spare.
+    fn one_row(&self, row: &str) -> String {
+        format!("FROM (SELECT 1) LEFT JOIN {} AS {row}", self.spare_name())
+    }
+
+    /// The rowid, if the key cannot stand in for it.
+    fn rowid(&self) -> Option<&'static str> {
+        let table = self.table;
+        let is_plain = table.keys.len() == 1 && table.has_exact_key() && !table.has_nullable_key();
+        table
+            .rowid
+            .filter(|_| !table.has_integer_key() && !is_plain)
+    }
+
+    /// Selects the row at a [place](Self::is_at). Returns its values, and the `inner` and `from` of [`insert`].
+    ///
+    /// The table and its spare share the name `o`, and a natural join makes the table win. That join compares the spare
+    /// with the spare further left: SQLite refuses to rename a column that takes part in it. Old versions find no rowid
+    /// under a shared name, so a table that needs it reads each value in a subquery, with the spare outside.
+    fn select(&self, row: &str, place: &str) -> (Vec<String>, String, String) {
+        let (table, spare) = (quote(&self.table.name), self.spare_name());
+        let from = format!("{} CROSS JOIN {table} o", self.one_row(row));
+        match self.rowid() {
+            None => (
+                self.row("o"),
+                String::new(),
+                format!("{from} NATURAL LEFT JOIN {spare} o WHERE {place}"),
+            ),
+            Some(rowid) => (
+                image(self.table),
+                format!(" FROM {table} i WHERE {rowid}=o.{rowid}"),
+                format!("{from} WHERE {place}"),
+            ),
+        }
     }
 
     /// The columns of a row, each behind this prefix.
     fn row(&self, row: &str) -> Vec<String> {
-        let columns = image(self.table).into_iter();
-        columns.map(|column| format!("{row}.{column}")).collect()
+        prefixed(row, &image(self.table))
     }
 
-    /// The columns of a note.
-    fn noted(&self) -> Vec<String> {
-        let columns = log_columns(image(self.table).len()).into_iter();
-        columns.map(|it| format!("kvwatch_notes.{it}")).collect()
+    /// Whether the table no longer has the row of a note.
+    fn is_note_gone(&self) -> String {
+        let noted = prefixed("kvwatch_notes", &log_columns(image(self.table).len()));
+        format!("NOT {}", self.exists(&noted))
     }
 
     /// Joins a condition for each column of the key. It gets the column of `o`, the value in `row`, and the collation.
     fn each_key(&self, row: &[String], condition: impl Fn(&str, &str, &str) -> String) -> String {
         let (own, table) = (self.row("o"), self.table);
         let conditions = table.keys.iter().enumerate().map(|(nth, key)| {
-            let collation = table.key_collations.get(nth).map_or("BINARY", |it| it);
-            condition(&own[*key], &row[*key], &quote(collation))
+            let collation = table
+                .key_collations
+                .get(nth)
+                .map(|it| format!(" COLLATE {}", quote(it)));
+            condition(&own[*key], &row[*key], &collation.unwrap_or_default())
         });
         conditions.collect::<Vec<_>>().join(" AND ")
     }
 
-    /// Whether `o` is stored in the place of `NEW` or `OLD`.
-    fn is_at(&self, row: &str) -> String {
-        match self.table.rowid {
-            Some(rowid) => format!("o.{rowid} = {row}.{rowid}"),
-            None => self.each_key(&self.row(row), |own, key, collation| {
-                format!("{own} IS {key} COLLATE {collation}")
-            }),
+    /// Whether `o` is stored in the place of a row. `value` reads a column of that row.
+    fn is_at(&self, value: impl Fn(&str) -> String) -> String {
+        let row = Vec::from_iter(image(self.table).iter().map(|it| value(it)));
+        match self.rowid() {
+            Some(rowid) => format!("o.{rowid}={}", value(rowid)),
+            None => self.each_key(&row, |own, key, collate| format!("{own} IS {key}{collate}")),
         }
     }
 
     /// Whether the table has a row with exactly the key of this one.
     fn exists(&self, row: &[String]) -> String {
-        let exists = |condition: &str| format!("EXISTS (SELECT 1 {} WHERE {condition})", self.from);
+        let (table, limit) = (quote(&self.table.name), &self.conflicts.key_limit);
+        let exists =
+            |condition: &str| format!("EXISTS(SELECT 1 FROM {table} o WHERE {condition}{limit})");
         let is_exact = self.table.has_integer_key() || self.table.has_exact_key();
-        let has_key = self.each_key(row, |own, key, collation| {
-            let is_found = format!("{own} IS {key} COLLATE {collation}");
-            if is_exact {
-                return is_found;
-            }
+        let has_key = self.each_key(row, |own, key, collate| match is_exact {
+            true => format!("{own} IS {key}{collate}"),
             // The sign keeps SQLite from putting the value in the place of the column.
-            format!(
-                "{is_found} AND +{own} IS {key} COLLATE BINARY AND typeof({own}) = typeof({key})"
-            )
+            false => format!(
+                "{own} IS {key}{collate} AND +{own} IS {key} COLLATE BINARY AND typeof({own})=typeof({key})"
+            ),
         });
         let (Some(rowid), Some(at)) = (self.table.rowid, row.get(self.table.columns.len())) else {
             return exists(&has_key);
@@ -214,106 +322,106 @@ impl Triggers<'_> {
             "CASE WHEN {} THEN {} ELSE {} END",
             self.each_key(row, |_, key, _| format!("{key} NOTNULL")),
             exists(&has_key),
-            exists(&format!("o.{rowid} = {at} AND {has_key}"))
+            exists(&format!("o.{rowid}={at} AND {has_key}"))
         )
     }
 
-    /// Logs the row that was inserted or updated.
-    fn log_written(&self, operation: i64, old: &[String]) -> Vec<String> {
-        let (values, is_new) = ([&self.row("o"), old].concat(), self.is_at("NEW"));
-        let from = format!("{} WHERE {is_new}", self.from);
-        let mut body = vec![log(self.table, self.shape, operation, &values, &from)];
-        if self.conflicts.writes_before {
-            body.extend(self.note(&[is_new]));
+    /// Logs values, and applies the retention unless the trigger of a wide table does.
+    fn log(&self, operation: i64, values: &[String], source: (&str, &str)) -> String {
+        let (into, tag) = (log_for(values.len()), self.shape * SHAPE + operation);
+        let log = insert(self.table, &into, tag, values, source);
+        match values.len() <= COLUMNS {
+            true => format!("{log}; {}", self.trim),
+            false => log,
         }
-        body
+    }
+
+    /// Logs the row that was inserted or updated.
+    fn log_written(&self, operation: i64, old: &[String]) -> String {
+        let place = self.is_at(|it| format!("(SELECT NEW.{it})"));
+        let (own, inner, from) = self.select("OLD", &place);
+        let log = self.log(operation, &[&own, old].concat(), (&inner, &from));
+        match self.conflicts.writes_before {
+            true => format!("{log}; {}", self.note(&[place])),
+            false => log,
+        }
     }
 
     /// The triggers that leave a gap in the log if a change begins and never reaches its `AFTER` triggers.
-    fn bracket(&self, what: &str, event: &str) -> [Trigger; 2] {
-        let begin = format!("INSERT INTO kvwatch_log(tag) VALUES({BEGUN})");
+    fn bracket(&self, what: &str, event: &str) -> [Object; 2] {
+        let begin = format!(
+            "INSERT INTO kvwatch_log(tag) VALUES({BEGUN}); {}",
+            self.trim
+        );
         let finish = format!(
-            "UPDATE kvwatch_log SET tag = {FINISHED} \
-             WHERE seq = (SELECT seq FROM kvwatch_log WHERE tag = {BEGUN} ORDER BY seq DESC LIMIT 1)"
+            "UPDATE kvwatch_log SET tag={FINISHED} \
+             WHERE seq=(SELECT seq FROM kvwatch_log WHERE tag={BEGUN} ORDER BY seq DESC)"
         );
         [("begin", "BEFORE", begin), ("finish", "AFTER", finish)].map(|(step, time, sql)| {
             self.trigger(
                 &format!("{step}_{what}"),
                 &format!("{time} {event}"),
                 "",
-                &[sql],
+                &sql,
             )
         })
     }
 
-    /// Notes the rows that meet one of these conditions.
-    fn note(&self, conditions: &[String]) -> Vec<String> {
-        let (shape, row) = (self.shape, self.row("o"));
-        let forget = format!(
-            "DELETE FROM kvwatch_notes WHERE tag = {shape} AND rowid <= (SELECT rowid FROM kvwatch_notes \
-             WHERE tag = {shape} ORDER BY rowid DESC LIMIT 1 OFFSET {}) AND {}",
-            SPARE_NOTES + self.conflicts.lookups.len(),
-            self.exists(&self.noted())
-        );
-        let columns = log_columns(row.len());
-        let values = row.iter().zip(&columns);
-        let values: Vec<String> = values.map(|(it, name)| format!("{it} AS {name}")).collect();
-        let (columns, values) = (columns.join(", "), values.join(", "));
-        let notes = conditions.iter().map(|condition| {
-            format!(
-                "INSERT INTO kvwatch_notes(tag, time, {columns}) SELECT {shape}, {NOW}, {columns} FROM ({})",
-                self.look_up(&values, condition)
-            )
-        });
-        [forget].into_iter().chain(notes).collect()
-    }
-
-    /// Selects from the rows that meet a condition. Once an unwatched column is dropped, its name finds an alias.
-    fn look_up(&self, values: &str, condition: &str) -> String {
-        let alias = |name: &String| format!(", NULL AS {name}");
-        let aliases: String = self.conflicts.unwatched.iter().map(alias).collect();
-        format!("SELECT {values}{aliases} {} WHERE {condition}", self.from)
+    /// Notes the rows at these places. Old notes go last: after a read of the notes, each insert into them
+    /// would need a temporary table.
+    fn note(&self, places: &[String]) -> String {
+        let tag = self.shape * SHAPE + DELETE;
+        let note = |place: &String| {
+            let (own, inner, from) = self.select("NEW", place);
+            insert(self.table, "kvwatch_notes", tag, &own, (&inner, &from)) + "; "
+        };
+        format!(
+            "{}DELETE FROM kvwatch_notes WHERE tag={tag} AND rowid<=(SELECT rowid FROM kvwatch_notes \
+             WHERE tag={tag} ORDER BY rowid DESC LIMIT {},1) AND NOT {}",
+            String::from_iter(places.iter().map(note)),
+            OLDER_NOTES + 2 * self.conflicts.lookups.len(),
+            self.is_note_gone()
+        )
     }
 
     /// The triggers that note the rows in the way of a change.
-    fn note_conflicts(&self) -> Vec<Trigger> {
-        let trigger = |what: &str, event: &str, conditions: &[String]| {
-            let exists = |condition: &String| format!("EXISTS ({})", self.look_up("1", condition));
-            let any: Vec<String> = conditions.iter().map(exists).collect();
-            self.trigger(what, event, &any.join(" OR "), &self.note(conditions))
-        };
-        let lookups = self.conflicts.lookups.iter();
-        let on_insert: Vec<String> = lookups
-            .clone()
-            .flat_map(|it| it.on_insert.clone())
-            .collect();
-        let on_update = |(nth, lookup): (usize, &Lookup)| {
-            let other = format!("{} AND NOT ({})", lookup.on_update, self.is_at("OLD"));
+    fn note_conflicts(&self) -> Vec<Object> {
+        let (mut triggers, mut on_insert) = (Vec::new(), Vec::new());
+        let (table, is_old) = (
+            quote(&self.table.name),
+            self.is_at(|it| format!("OLD.{it}")),
+        );
+        for (nth, lookup) in self.conflicts.lookups.iter().enumerate() {
+            let limit = &lookup.limit;
+            let place = |found: &String| {
+                self.is_at(|it| format!("(SELECT {it} FROM {table} o WHERE {found}{limit})"))
+            };
+            on_insert.extend(lookup.conditions.iter().map(place));
+            let other = place(&format!("{} AND NOT ({is_old})", lookup.conditions[0]));
             let event = format!("BEFORE {}", update_of(&lookup.columns));
-            trigger(&format!("before_update{nth}"), &event, &[other])
-        };
-        let mut triggers = vec![trigger("before_insert", "BEFORE INSERT", &on_insert)];
-        triggers.extend(lookups.enumerate().map(on_update));
+            triggers.push(self.trigger(
+                &format!("before_update{nth}"),
+                &event,
+                "",
+                &self.note(&[other]),
+            ));
+        }
+        triggers.push(self.trigger("before_insert", "BEFORE INSERT", "", &self.note(&on_insert)));
         triggers
     }
 
     /// The triggers that log the noted rows that are gone. A row may be logged twice: readers drop the repetition.
-    fn log_replaced(&self) -> [Trigger; 3] {
-        let (shape, noted) = (self.shape, self.noted());
-        let notes = format!("FROM kvwatch_notes WHERE tag = {shape}");
-        let is_gone = format!("NOT {}", self.exists(&noted));
-        let gone = format!("{notes} AND {is_gone}");
-        let forget = if self.conflicts.nests {
-            // An outer change of this statement may still delete the others.
-            format!("DELETE {notes} AND (time <> {NOW} OR {is_gone})")
-        } else {
-            format!("DELETE {notes}")
-        };
-        let body = [log(self.table, shape, DELETE, &noted, &gone), forget];
-        let has_notes = format!("EXISTS (SELECT 1 {notes})");
+    fn log_replaced(&self) -> [Object; 3] {
+        let (tag, is_gone) = (self.shape * SHAPE + DELETE, self.is_note_gone());
+        let mut settle = format!("UPDATE kvwatch_notes SET gone={is_gone} WHERE tag={tag}");
+        if self.conflicts.nests {
+            // An outer change of this statement may still delete the others. Its time is the same throughout.
+            settle += &format!(" AND (time<>julianday('now') OR {is_gone})");
+        }
+        let has_notes = format!("WHEN (SELECT 1 FROM kvwatch_notes WHERE tag={tag})");
         ["insert", "update", "delete"].map(|event| {
             let after = format!("AFTER {}", event.to_uppercase());
-            self.trigger(&format!("after_{event}"), &after, &has_notes, &body)
+            self.trigger(&format!("after_{event}"), &after, &has_notes, &settle)
         })
     }
 }

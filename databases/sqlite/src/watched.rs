@@ -70,8 +70,8 @@ impl Watched {
         })
     }
 
-    /// Watches this table. It must have a primary key, whose values become the keys of the events: see
-    /// [`RowKey`](crate::RowKey).
+    /// Watches this table. The values of its primary key become the keys of the events: see
+    /// [`RowKey`](crate::RowKey). Without a primary key, its oldest unique index on `NOT NULL` columns serves.
     ///
     /// If others follow the database already, they get the rows of the new table as changes, or a lag if it has
     /// more than 10,000. If a program has [chosen columns](Self::table_columns) of it, that choice stays. A virtual
@@ -87,8 +87,8 @@ impl Watched {
         Ok(self)
     }
 
-    /// Watches only the primary key and these columns of a table. The others stay out of the log and the events, and
-    /// migrations can drop them. Every update of a row is still an event, so no column at all gives you keys only.
+    /// Watches only the primary key and these columns of a table. The others stay out of the log and the events.
+    /// Every update of a row is still an event, so no column at all gives you keys only.
     ///
     /// It replaces an earlier choice, and watchers get a lag then. Replays of earlier changes obey it too, but their
     /// rows stay in the file until the retention removes them. To return to all columns, call

@@ -35,7 +35,7 @@ fn keeps_the_log_and_the_positions() {
     let left = "CREATE TABLE ends(revision INTEGER PRIMARY KEY, mark); INSERT INTO ends VALUES(6, 1392447385)";
     ends.execute_batch(left).unwrap();
     let (hub, _driver) = database.watch(&[]);
-    assert_eq!(number(&writer, FORMAT), 2);
+    assert_eq!(number(&writer, FORMAT), 3);
     writer.execute("DELETE FROM members", []).unwrap();
     let all = [2, 2, 3, 5, 5, 6, 7, 7, 8];
     for (name, skipped) in [("start", 0), ("behind", 2), ("current", 5)] {

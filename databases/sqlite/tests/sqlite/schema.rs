@@ -121,8 +121,6 @@ fn suspends_the_triggers_for_a_migration() {
     let mut mirrored = Mirrored::new(&database, &["settings"]);
     let writer = database.connect();
     let drop_column = "ALTER TABLE settings DROP COLUMN old";
-    let refused = writer.execute_batch(drop_column).unwrap_err();
-    assert!(refused.to_string().contains("kvwatch_"), "{refused}");
     let suspended = mirrored.driver.suspend(HANG).unwrap();
     writer.execute_batch(drop_column).unwrap();
     writer
@@ -246,7 +244,7 @@ fn refuses_what_cannot_be_watched() {
     assert!(Watched::open(database.path.with_extension("none")).is_err());
     drop(database.watch(&["k"]));
     assert!(refuse("kvwatch_log").to_string().contains("kvwatch-sqlite"));
-    let later = "UPDATE kvwatch_state SET value = 3 WHERE name = 'format'";
+    let later = "UPDATE kvwatch_state SET value = 4 WHERE name = 'format'";
     database.connect().execute(later, []).unwrap();
     let error = Watched::open(&database.path).unwrap().spawn().unwrap_err();
     assert!(error.to_string().contains("later release"), "{error}");

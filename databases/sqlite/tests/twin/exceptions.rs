@@ -4,8 +4,6 @@ use crate::application::{Application, Outcome, execute};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exception {
-    /// `DROP COLUMN` fails while a trigger names the column.
-    DropColumn,
     /// `last_insert_rowid()` differs after a statement that a foreign key has refused, and after `VACUUM`.
     LastInsertRowid,
     /// A `STRICT` table checks the types of a row before its constraints, even one that would skip the row.
@@ -29,10 +27,7 @@ pub(crate) enum Exception {
 impl Exception {
     /// Whether it may leave other rows in the watched file than in the twin.
     pub(crate) fn diverges(self) -> bool {
-        !matches!(
-            self,
-            Self::DropColumn | Self::LastInsertRowid | Self::PassingKey
-        )
+        !matches!(self, Self::LastInsertRowid | Self::PassingKey)
     }
 }
 
@@ -41,11 +36,6 @@ fn fails_with(outcome: &Outcome, text: &str) -> bool {
         .result
         .as_ref()
         .is_err_and(|error| error.contains(text))
-}
-
-/// Whether the watched file has refused a statement that its twin may accept.
-pub(crate) fn is_refusal(sql: &str, watched: &Outcome) -> bool {
-    sql.contains("DROP COLUMN") && fails_with(watched, "error in trigger kvwatch_")
 }
 
 /// The exception that explains two different outcomes.

@@ -7,13 +7,13 @@ impl Generator {
     /// Adds a migration, with writes in its middle or right after it. All tables exist afterwards.
     pub(crate) fn migration(&mut self) {
         let table = self.table();
-        match self.rng.u8(..15) {
+        match self.rng.u8(..17) {
             0 | 1 => self.create_trigger(),
             2 | 3 => self.create_index(),
             4 => self.drop_index_or_trigger(),
             5 => self.add_column(table),
             6 => self.rename_column(table),
-            7 => self.drop_column(table),
+            7 | 14 | 15 => self.drop_column(table),
             8 | 9 => self.rebuild(table),
             10 => self.write_without_triggers(),
             11 => self.rename_and_back(table),
@@ -55,7 +55,7 @@ impl Generator {
     }
 
     fn rename_column(&mut self, table: &str) {
-        let (old, new) = (self.column(table), self.fresh("c"));
+        let (old, new) = (self.column(table), self.fresh("renamed"));
         let is_renamed = self.migrate(format!("ALTER TABLE {table} RENAME {old} TO {new}"));
         // Other statements name these columns.
         if is_renamed && ["k", "a", "b", "n"].contains(&old.as_str()) {
@@ -66,17 +66,29 @@ impl Generator {
     }
 
     fn drop_column(&mut self, table: &str) {
-        let columns = self.columns(table, "name NOT IN ('k', 'j', 'a', 'b', 'n')");
-        let Some(column) = self.rng.choice(columns) else {
+        // A column that was renamed since the last repair cannot be dropped, and the seed does not decide when that comes.
+        let condition = "name NOT IN ('k', 'j', 'n') AND name NOT GLOB 'renamed*'";
+        let Some(column) = self.rng.choice(self.columns(table, condition)) else {
             return self.add_column(table);
         };
-        self.transaction(|this| {
-            // The guide's recipe.
-            if this.chance(70) {
-                this.push(Step::DropTriggers("kvwatch%"));
+        let indexes = format!(
+            "SELECT 'DROP INDEX ' || name FROM sqlite_master WHERE type = 'index' AND tbl_name = '{table}' AND sql NOTNULL"
+        );
+        if self.chance(50) {
+            for drop in strings(&self.scratch, &indexes) {
+                self.migrate(drop);
             }
-            this.migrate(format!("ALTER TABLE {table} DROP COLUMN {column}"));
-        });
+        }
+        let is_dropped = self.migrate(format!("ALTER TABLE {table} DROP COLUMN {column}"));
+        // Other statements name these columns.
+        if is_dropped && ["a", "b"].contains(&column.as_str()) {
+            let (key, value) = (self.value(), self.value());
+            self.sql(format!("REPLACE INTO {table}(k, n) VALUES({key}, 1)"));
+            self.sql(format!(
+                "UPDATE OR REPLACE {table} SET k = {value} WHERE k = {key}"
+            ));
+            self.migrate(format!("ALTER TABLE {table} ADD COLUMN {column} DEFAULT 2"));
+        }
     }
 
     /// Copies the rows into a new table that takes the place of the old one.

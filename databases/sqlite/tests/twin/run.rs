@@ -264,11 +264,6 @@ fn compare(
     tally: &mut Tally,
 ) -> Result<(), Failure> {
     let found = watched.run(sql);
-    // Migrations drop no column that a history chooses.
-    if tally.with_chosen_columns == 0 && exceptions::is_refusal(sql, &found) {
-        tally.note(Exception::DropColumn);
-        return Ok(());
-    }
     let wanted = twin.run(sql);
     if tally.has_diverged() {
         return Ok(());

@@ -65,6 +65,12 @@ impl Generator {
             }
         }
         columns.push("n INTEGER DEFAULT 0".to_owned());
+        if self.chance(20) {
+            // Some of these tables are too wide for the log's own columns.
+            columns.extend(
+                (0..self.pick(&[5, 14])).map(|nth| format!("w{nth} TEXT DEFAULT 'w{nth}'")),
+            );
+        }
         if self.chance(30) {
             let (kind, expression) = (self.pick(types), self.pick(EXPRESSIONS));
             let (stored, unique) = (self.maybe(50, &[" STORED"]), self.maybe(60, &[" UNIQUE"]));
