@@ -38,11 +38,7 @@ pub(crate) fn install(args: &Install) -> Result<(), Error> {
     for table in &installed.status.watched {
         print(&format!("{}: {}", table.name, describe(&installed, table)))?;
     }
-    print(&format!(
-        "{}: installed, with {}",
-        args.file.display(),
-        describe_log(&installed.status)
-    ))?;
+    print(&summarize(&installed))?;
     print(
         "Set the limits with --keep-changes, --keep-size or --keep-age. Whoever can read the file can read the logged \
          rows: keep secrets out with `kvwatch install --columns`.",
@@ -51,7 +47,20 @@ pub(crate) fn install(args: &Install) -> Result<(), Error> {
 
 pub(crate) fn status(file: &Path) -> Result<(), Error> {
     let database = Database::inspect(file)?;
-    let (status, install) = (&database.status, database.install_command(&[]));
+    let status = &database.status;
+    print(&summarize(&database))?;
+    for table in &status.watched {
+        print(&format!("  {}: {}", table.name, describe(&database, table)))?;
+    }
+    let others = status.tables.iter();
+    let mut others = others.filter(|table| database.watched(table).is_none());
+    others.try_for_each(|table| print(&format!("  {table}: not logged")))
+}
+
+/// The first line of `status`.
+fn summarize(database: &Database<'_>) -> String {
+    let (status, file) = (&database.status, database.path.display());
+    let install = database.install_command(&[]);
     let log = match status.log_size {
         _ if !status.is_installed => "not installed, so tail and serve only read it".to_owned(),
         _ if status.has_other_format => "installed by another release of kvwatch".to_owned(),
@@ -59,17 +68,11 @@ pub(crate) fn status(file: &Path) -> Result<(), Error> {
         None if status.watched.is_empty() => format!(
             "not installed, but it has leftover tables of kvwatch, as from a schema dump: run `{install} --table NAME` \
              or `kvwatch remove {}`. In Rails, set `ActiveRecord::SchemaDumper.ignore_tables = [/^kvwatch_/]`",
-            quote(file.display())
+            quote(&file)
         ),
         None => format!("the log is damaged, and writes may fail: run `{install}`"),
     };
-    print(&format!("{}: {log}", file.display()))?;
-    for table in &status.watched {
-        print(&format!("  {}: {}", table.name, describe(&database, table)))?;
-    }
-    let others = status.tables.iter();
-    let mut others = others.filter(|table| database.watched(table).is_none());
-    others.try_for_each(|table| print(&format!("  {table}: not logged")))
+    format!("{file}: {log}")
 }
 
 /// States the present size of the log and its limits.
@@ -166,4 +169,129 @@ fn report_forgotten(database: &Database<'_>, kept: &[String]) -> Result<(), Erro
 
 fn print(line: &str) -> Result<(), Error> {
     writeln!(io::stdout(), "{}", Escaped(line.as_bytes())).map_err(Error::output)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+    use kvwatch_sqlite::rusqlite::Connection;
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::args::Command;
+
+    /// What Rails creates from the `schema.rb` of a watched database.
+    const DUMPED: &str = "
+        CREATE TABLE kvwatch_marks(revision integer PRIMARY KEY AUTOINCREMENT NOT NULL, time integer, bytes integer);
+        CREATE TABLE kvwatch_shapes(id integer PRIMARY KEY AUTOINCREMENT NOT NULL, name text, columns text, keys text,
+            rowid integer);
+        CREATE TABLE kvwatch_tables(name text NOT NULL PRIMARY KEY, shape integer, chosen text)";
+
+    struct File(TempDir);
+
+    impl File {
+        fn new(sql: &str) -> Self {
+            let file = Self(tempfile::tempdir().unwrap());
+            file.sql(&format!("CREATE TABLE t(id INTEGER PRIMARY KEY, v); {sql}"));
+            file
+        }
+
+        fn sql(&self, sql: &str) {
+            let connection = Connection::open(self.0.path().join("app.db")).unwrap();
+            connection.execute_batch(sql).unwrap();
+        }
+
+        /// Runs a command with the file as its last argument.
+        fn run(&self, line: &str) -> Result<(), clap::Error> {
+            let path = self.0.path().join("app.db");
+            let words = line.split(' ').chain(path.to_str());
+            match Command::try_parse_from(words)? {
+                Command::Install(args) => install(&args).unwrap(),
+                Command::Remove(args) => remove(&args).unwrap(),
+                other => panic!("{other:?}"),
+            }
+            Ok(())
+        }
+
+        #[track_caller]
+        fn reports(&self, text: &str) {
+            let path = self.0.path().join("app.db");
+            let database = Database::inspect(&path).unwrap();
+            let tables = database
+                .status
+                .watched
+                .iter()
+                .map(|it| describe(&database, it));
+            let status = summarize(&database) + "\n" + &String::from_iter(tables);
+            assert!(status.contains(text), "{status}");
+        }
+    }
+
+    #[test]
+    fn gives_working_advice_for_a_schema_dump() {
+        for (advice, result) in [
+            ("kvwatch install --table t", "logged, with all columns"),
+            ("kvwatch remove", "only read it"),
+        ] {
+            let file = File::new(DUMPED);
+            for part in [
+                "not installed",
+                "--table NAME",
+                "kvwatch remove",
+                "ignore_tables",
+            ] {
+                file.reports(part);
+            }
+            file.run(advice).unwrap();
+            file.reports(result);
+        }
+    }
+
+    #[test]
+    fn flags_change_only_their_own_limit() {
+        let file = File::new("");
+        file.run("kvwatch install --table t").unwrap();
+        file.reports(
+            "0 entries in the log (0 bytes); writers trim it at 1000000 entries or 256 MiB\n",
+        );
+        file.run("kvwatch install --keep-size 1536KiB --keep-age 2h")
+            .unwrap();
+        file.run("kvwatch install --keep-changes 500").unwrap();
+        file.sql("INSERT INTO t VALUES(1, zeroblob(2048))");
+        file.reports("1 entry in the log (2 KiB); writers trim it at 500 entries or 1.5 MiB or an age of 7200 s");
+        file.run(
+            "kvwatch install --keep-changes unlimited --keep-size unlimited --keep-age unlimited",
+        )
+        .unwrap();
+        file.reports("no limit");
+    }
+
+    #[test]
+    fn refuses_limits_that_it_cannot_read() {
+        let file = File::new("");
+        for flag in [
+            "size 0",
+            "size 1.5MB",
+            "size 99999999999999GiB",
+            "age 5",
+            "changes 5s",
+        ] {
+            let refused = file
+                .run(&format!("kvwatch install --keep-{flag}"))
+                .unwrap_err();
+            assert!(refused.to_string().contains("a whole number"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn reports_triggers_that_a_migration_has_outdated() {
+        let file = File::new("CREATE UNIQUE INDEX i ON t(v)");
+        file.run("kvwatch install --table t").unwrap();
+        file.sql("DROP INDEX i");
+        file.reports("its triggers are outdated: run `kvwatch install");
+        file.run("kvwatch install").unwrap();
+        file.reports("logged, with all columns");
+        file.sql("DROP TABLE t; CREATE TABLE t(v)");
+        file.reports("cannot be logged: table `t` has no primary key");
+    }
 }

@@ -1,4 +1,4 @@
-"""Real Django and Alembic migrations beside a follower: check.py FOLLOWER [django|alembic].
+"""Real migrations beside a follower: check.py FOLLOWER [django|alembic|peewee].
 
 Each migration must succeed. Afterwards the mirror must equal the table, and the subscription must get a new row.
 """
@@ -170,6 +170,34 @@ def alembic():
     return all(results)
 
 
+def peewee() -> bool:
+    def migrate(project: Path, step: str) -> None:
+        python(project, "migrations", step)
+
+    def run(is_running: bool) -> None:
+        with copy_of(PROJECTS / "peewee_project") as project:
+            migrate(project, "create")
+            fill(project)
+            for column in ("note", "code"):
+                with following(project) as follower:
+                    if is_running:
+                        migrate(project, column)
+                        follower.check()
+                if not is_running:
+                    migrate(project, column)
+                    insert(project)
+            # A rebuild of the table would have dropped the triggers.
+            if not query(project, "SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ?", TABLE):
+                raise Failure("the table has lost its triggers")
+            with following(project):
+                if query(project, f"SELECT * FROM {TABLE}")[0].keys() != {"id", "name"}:
+                    raise Failure("the columns are still there")
+
+    results = [passes(f"peewee, follower {'running' if it else 'stopped'}", run, it) for it in (True, False)]
+    print(f"peewee: {results.count(False)} of {len(results)} cases failed")
+    return all(results)
+
+
 def accepts_inserts(project):
     """Without the filter, Alembic drops the log. Inserts fail until a follower has restored it."""
     try:
@@ -179,7 +207,7 @@ def accepts_inserts(project):
             raise
 
 
-CHECKS = {"django": django, "alembic": alembic}
+CHECKS = {"django": django, "alembic": alembic, "peewee": peewee}
 chosen = [name.lower() for name in sys.argv[2:]] or CHECKS
 if not set(chosen) <= set(CHECKS):
     sys.exit(__doc__)

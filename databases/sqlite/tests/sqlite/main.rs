@@ -5,12 +5,15 @@ mod columns;
 mod deleted;
 mod doubts;
 mod format1;
+mod format2;
 mod limits;
 mod positions;
 mod processes;
 mod restart;
 mod schema;
 mod statements;
+mod status;
+mod triggers;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

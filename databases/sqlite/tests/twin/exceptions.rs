@@ -4,6 +4,8 @@ use crate::application::{Application, Outcome, execute};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exception {
+    /// `DROP COLUMN` fails for a column that was renamed since the triggers were last replaced.
+    DropRenamed,
     /// `last_insert_rowid()` differs after a statement that a foreign key has refused, and after `VACUUM`.
     LastInsertRowid,
     /// A `STRICT` table checks the types of a row before its constraints, even one that would skip the row.
@@ -27,7 +29,10 @@ pub(crate) enum Exception {
 impl Exception {
     /// Whether it may leave other rows in the watched file than in the twin.
     pub(crate) fn diverges(self) -> bool {
-        !matches!(self, Self::LastInsertRowid | Self::PassingKey)
+        !matches!(
+            self,
+            Self::DropRenamed | Self::LastInsertRowid | Self::PassingKey
+        )
     }
 }
 
@@ -36,6 +41,13 @@ fn fails_with(outcome: &Outcome, text: &str) -> bool {
         .result
         .as_ref()
         .is_err_and(|error| error.contains(text))
+}
+
+/// Whether the watched file has refused to drop a column that an earlier statement has renamed.
+pub(crate) fn is_refusal(sql: &str, watched: &Outcome, renames: &[String]) -> bool {
+    let column = sql.split_once(" DROP COLUMN ").map(|it| it.1);
+    column.is_some_and(|column| renames.iter().any(|it| it == column))
+        && fails_with(watched, "error in trigger kvwatch_")
 }
 
 /// The exception that explains two different outcomes.

@@ -55,7 +55,7 @@ impl Generator {
     }
 
     fn rename_column(&mut self, table: &str) {
-        let (old, new) = (self.column(table), self.fresh("renamed"));
+        let (old, new) = (self.column(table), self.fresh("c"));
         let is_renamed = self.migrate(format!("ALTER TABLE {table} RENAME {old} TO {new}"));
         // Other statements name these columns.
         if is_renamed && ["k", "a", "b", "n"].contains(&old.as_str()) {
@@ -66,8 +66,7 @@ impl Generator {
     }
 
     fn drop_column(&mut self, table: &str) {
-        // A column that was renamed since the last repair cannot be dropped, and the seed does not decide when that comes.
-        let condition = "name NOT IN ('k', 'j', 'n') AND name NOT GLOB 'renamed*'";
+        let condition = "name NOT IN ('k', 'j', 'n')";
         let Some(column) = self.rng.choice(self.columns(table, condition)) else {
             return self.add_column(table);
         };

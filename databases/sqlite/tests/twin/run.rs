@@ -57,6 +57,9 @@ pub(crate) struct Tally {
     pub(crate) events: u64,
     checks: u64,
     with_chosen_columns: u64,
+    dropped_columns: u64,
+    /// The new names of the renames in one history.
+    renames: Vec<String>,
     lags: usize,
     exceptions: BTreeMap<Exception, u64>,
 }
@@ -77,6 +80,7 @@ impl Tally {
         self.events += other.events;
         self.checks += other.checks;
         self.with_chosen_columns += other.with_chosen_columns;
+        self.dropped_columns += other.dropped_columns;
         self.lags += other.lags;
         for (exception, count) in other.exceptions {
             *self.exceptions.entry(exception).or_default() += count;
@@ -264,6 +268,14 @@ fn compare(
     tally: &mut Tally,
 ) -> Result<(), Failure> {
     let found = watched.run(sql);
+    if exceptions::is_refusal(sql, &found, &tally.renames) {
+        tally.note(Exception::DropRenamed);
+        return Ok(());
+    }
+    if let Some((_, name)) = sql.split_once(" TO ").filter(|_| sql.contains(" RENAME ")) {
+        tally.renames.push(name.to_owned());
+    }
+    tally.dropped_columns += u64::from(sql.contains(" DROP COLUMN ") && found.result.is_ok());
     let wanted = twin.run(sql);
     if tally.has_diverged() {
         return Ok(());

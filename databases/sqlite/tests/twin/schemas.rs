@@ -171,6 +171,7 @@ impl Generator {
         let partial = [
             " WHERE b IS NULL",
             " WHERE n = 0",
+            " WHERE b <> \"text\"",
             " WHERE a > 1 -- )\n",
             &qualified,
         ];
