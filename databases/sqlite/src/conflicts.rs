@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use crate::schema::{Column, ROWID_NAMES, Table, index_terms, key_index, literal, query, quote};
+use crate::schema::{
+    Column, ROWID_NAMES, Table, Term, index_terms, key_index, literal, query, quote,
+};
 use crate::tokens::{Token, list, print, tokenize};
 
 /// Functions that accept every value.
@@ -55,6 +57,7 @@ pub(crate) struct Conflicts {
 
 impl Conflicts {
     pub(crate) fn of(connection: &Connection, table: &Table) -> rusqlite::Result<Self> {
+        let name = &table.name;
         let sql = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?1";
         let created: String = connection.query_row(sql, [&table.name], |row| row.get(0))?;
         let tokens = tokenize(&created);
@@ -62,8 +65,7 @@ impl Conflicts {
         let sql = "SELECT list.name, ifnull(stored.sql, '') FROM pragma_index_list(?1) AS list \
                    LEFT JOIN sqlite_master AS stored ON stored.type = 'index' AND stored.name = list.name \
                    WHERE list.\"unique\" ORDER BY list.name";
-        let indexes: Vec<(String, String)> =
-            query(connection, sql, [&table.name], |row| row.try_into())?;
+        let indexes = query::<(String, String)>(connection, sql, [name], |row| row.try_into())?;
         let key = key_index(connection, &table.name)?;
         let (mut lookups, mut key_limit) = (Vec::new(), String::new());
         for (index, sql) in indexes {
@@ -86,8 +88,7 @@ impl Conflicts {
         }
         let own = writing_triggers(connection, &table.name)?;
         let (mut nests, mut reaches_triggers) = (!own.is_empty(), false);
-        for reached in query(connection, REACHED, [&table.name], |row| row.get(0))? {
-            let reached: String = reached;
+        for reached in query::<String>(connection, REACHED, [name], |row| row.get(0))? {
             nests |= reached == table.name || !writing_triggers(connection, &reached)?.is_empty();
             reaches_triggers |= !user_triggers(connection, &reached)?.is_empty();
         }
@@ -113,11 +114,8 @@ fn limit(index: &str, sql: &str) -> String {
     if sql.is_empty() {
         return String::new();
     }
-    let (recorded, index, sql) = (
-        literal(&format!("index {index}")),
-        literal(index),
-        literal(sql),
-    );
+    let recorded = literal(&format!("index {index}"));
+    let (index, sql) = (literal(index), literal(sql));
     format!(
         " LIMIT EXISTS(SELECT 1 FROM sqlite_master WHERE rowid=(SELECT value FROM kvwatch_state WHERE name={recorded}) \
          AND sql={sql} UNION ALL SELECT 1 FROM sqlite_master WHERE name={index} AND sql={sql})"
@@ -142,10 +140,7 @@ fn mentions_fail(connection: &Connection) -> rusqlite::Result<bool> {
 /// For each trigger of the user that writes, whether it runs before the change.
 fn writing_triggers(connection: &Connection, table: &str) -> rusqlite::Result<Vec<bool>> {
     let triggers = user_triggers(connection, table)?;
-    let writes = |word: &Token<'_>| {
-        let verbs = ["INSERT", "UPDATE", "DELETE", "REPLACE"];
-        verbs.iter().any(|verb| word.is(verb))
-    };
+    let writes = |word: &Token<'_>| word.is_any(&["INSERT", "UPDATE", "DELETE", "REPLACE"]);
     let is_before = |sql: &String| {
         let tokens = tokenize(sql);
         let event = tokens.iter().position(writes)?;
@@ -161,6 +156,8 @@ struct NewRow<'a> {
     columns: Vec<Column>,
     /// The definition of each column.
     definitions: Vec<&'a [Token<'a>]>,
+    /// The quoted name of the key, if it is the rowid.
+    integer_key: Option<String>,
     /// The rowid that an insert gets if it names none.
     next_rowid: String,
 }
@@ -187,6 +184,7 @@ impl<'a> NewRow<'a> {
             table,
             columns,
             definitions: list(created).0,
+            integer_key: table.has_integer_key().then_some(key),
             next_rowid: format!("{last} + 1"),
         })
     }
@@ -210,8 +208,7 @@ impl<'a> NewRow<'a> {
     }
 
     fn is_rowid(&self, column: usize) -> bool {
-        let key = &self.table.columns[self.table.keys[0]];
-        self.table.has_integer_key() && self.columns[column].is_called(&key.name)
+        self.integer_key == Some(quote(&self.columns[column].name))
     }
 
     /// An expression of the schema for row `o`. In a schema, a quoted name that no column has is a string. In a trigger,
@@ -227,12 +224,7 @@ impl<'a> NewRow<'a> {
         })
     }
 
-    fn lookup(
-        &self,
-        terms: &[(Option<String>, String)],
-        created: &[Token<'_>],
-        limit: String,
-    ) -> Lookup {
+    fn lookup(&self, terms: &[Term], created: &[Token<'_>], limit: String) -> Lookup {
         let (written, rest) = list(created);
         let partial = rest.get(1..).unwrap_or_default();
         let condition = |values: &mut Values<'_>| {
@@ -256,13 +248,14 @@ impl<'a> NewRow<'a> {
         };
         let mut values = Values::new(self, false);
         let mut conditions = vec![condition(&mut values)];
-        if values.read.iter().any(|column| self.is_rowid(*column)) {
+        if let Some(key) = values.read.iter().find(|it| self.is_rowid(**it)) {
+            let key = quote(&self.columns[*key].name);
             let automatic = condition(&mut Values::new(self, true));
-            conditions.push(format!("NEW.{} = -1 AND {automatic}", self.key_name()));
+            conditions.push(format!("NEW.{key} = -1 AND {automatic}"));
         }
         let mut columns = self.rowid_names();
         columns.extend(values.read.iter().map(|it| quote(&self.columns[*it].name)));
-        columns.extend(self.table.has_integer_key().then(|| self.key_name()));
+        columns.extend(self.integer_key.clone());
         Lookup {
             conditions,
             limit,
@@ -277,10 +270,6 @@ impl<'a> NewRow<'a> {
         let collation = self.definitions.get(nth).and_then(|it| collation(it));
         let collation = collation.unwrap_or("BINARY");
         format!("(SELECT {value} UNION ALL SELECT {name} FROM {table} WHERE 0) COLLATE {collation}")
-    }
-
-    fn key_name(&self) -> String {
-        quote(&self.table.columns[self.table.keys[0]].name)
     }
 }
 
@@ -365,8 +354,7 @@ fn collation<'a>(definition: &[Token<'a>]) -> Option<&'a str> {
 
 fn compares(expression: &[Token<'_>]) -> bool {
     let operators = ["=", "<", ">", "IS", "IN", "BETWEEN", "CASE"];
-    let is_operator = |token: &Token<'_>| operators.iter().any(|it| token.is(it));
-    expression.iter().any(is_operator)
+    expression.iter().any(|token| token.is_any(&operators))
 }
 
 /// A default as an expression. `None` if it needs a function of the application, which other writers lack.
@@ -385,7 +373,7 @@ fn default_value(connection: &Connection, sql: &str) -> Option<String> {
 
 fn without_direction<'a, 't>(term: &'t [Token<'a>]) -> &'t [Token<'a>] {
     match term {
-        [rest @ .., last] if last.is("ASC") || last.is("DESC") => rest,
+        [rest @ .., last] if last.is_any(&["ASC", "DESC"]) => rest,
         _ => term,
     }
 }
@@ -394,6 +382,6 @@ fn without_direction<'a, 't>(term: &'t [Token<'a>]) -> &'t [Token<'a>] {
 fn may_fail(expression: &[Token<'_>]) -> bool {
     expression.windows(2).any(|pair| {
         let is_call = pair[1].is("(") && pair[0].name().is_some();
-        is_call && !TOTAL.iter().any(|name| pair[0].is(name)) || pair[0].is("-") && pair[1].is(">")
+        is_call && !pair[0].is_any(&TOTAL) || pair[0].is("-") && pair[1].is(">")
     })
 }

@@ -3,9 +3,10 @@
 //! Callers of the functions that write have begun a write transaction.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use rusqlite::{Connection, params};
+use serde_json::json;
 
 use crate::catalog::Catalog;
 use crate::choices::Choices;
@@ -15,7 +16,7 @@ use crate::error::{Doing as _, Error};
 use crate::log::Shape;
 use crate::positions;
 use crate::retention;
-use crate::schema::{Object, Table, query, quote};
+use crate::schema::{Object, Table, query, quote, value};
 use crate::settings::{Choice, Settings};
 use crate::state::{self, GAP, Position, SPARE, unless_dropped};
 use crate::triggers::{self, INSERT, SHAPE, Triggers, image};
@@ -41,10 +42,8 @@ fn inspect<'a>(connection: &Connection, settings: &'a Settings) -> Result<Vec<Fo
     let inspect = |choice: &'a Choice| {
         let table = Table::if_watchable(connection, &choice.table, choice.columns.as_deref())?;
         let conflicts = table.as_ref().map(|it| Conflicts::of(connection, it));
-        Ok((
-            choice,
-            table.zip(conflicts.transpose().doing("read the indexes")?),
-        ))
+        let conflicts = conflicts.transpose().doing("read the indexes")?;
+        Ok((choice, table.zip(conflicts)))
     };
     settings.tables.iter().map(inspect).collect()
 }
@@ -54,8 +53,7 @@ pub(crate) fn is_sound(connection: &Connection, ends: &Ends) -> Result<bool, Err
     let doing = "check the triggers";
     let checked = Catalog::checked(connection, ends.connection()).doing(doing)?;
     let now = Catalog::read(connection).doing(doing)?;
-    Ok(checked.is_some_and(|checked| now.follows(&checked))
-        && outdated(connection, true)?.is_empty())
+    Ok(checked.is_some_and(|it| now.follows(&it)) && outdated(connection, true)?.is_empty())
 }
 
 /// The tables whose triggers are overtaken, or log other columns than the table has. With `compares_sql`, also those
@@ -68,8 +66,7 @@ pub(crate) fn outdated(connection: &Connection, compares_sql: bool) -> Result<Ve
         let mut outdated = query(connection, OVERTAKEN, [], |row| row.get(0))?;
         for (choice, table) in &found {
             let sql = "SELECT shape FROM kvwatch_tables WHERE name = ?1";
-            let logged: Option<i64> =
-                connection.query_row(sql, [&choice.table], |row| row.get(0))?;
+            let logged: Option<i64> = value(connection, sql, [&choice.table])?;
             let now = table.as_ref().map(|(it, _)| Shape::find(connection, it));
             if now.transpose()? != logged.map(Some) {
                 outdated.push(choice.table.clone());
@@ -77,11 +74,8 @@ pub(crate) fn outdated(connection: &Connection, compares_sql: bool) -> Result<Ve
         }
         if compares_sql {
             let wanted = BTreeSet::from_iter(wanted(connection, &settings, &found)?);
-            outdated.extend(
-                (&wanted ^ &existing(connection)?)
-                    .into_iter()
-                    .map(|it| it.0),
-            );
+            let differing = &wanted ^ &existing(connection)?;
+            outdated.extend(differing.into_iter().map(|(table, _)| table));
         }
         Ok(outdated)
     };
@@ -124,15 +118,9 @@ fn wanted(
 }
 
 pub(crate) fn existing(connection: &Connection) -> rusqlite::Result<BTreeSet<Object>> {
-    let sql = format!(
-        "SELECT CASE type WHEN 'table' THEN substr(name, length(?1) + 1) ELSE tbl_name END, sql {OWN}"
-    );
-    Ok(BTreeSet::from_iter(query(
-        connection,
-        &sql,
-        [SPARE],
-        |row| row.try_into(),
-    )?))
+    let owner = "CASE type WHEN 'table' THEN substr(name, length(?1) + 1) ELSE tbl_name END";
+    let sql = format!("SELECT {owner}, sql {OWN}");
+    query(connection, &sql, [SPARE], |row| row.try_into()).map(BTreeSet::from_iter)
 }
 
 /// Stores the settings, and replaces all triggers.
@@ -161,10 +149,7 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
                 }
             };
             let name = table.map_or(&choice.table, |table| &table.name);
-            let chosen = choice
-                .columns
-                .as_ref()
-                .map(|it| serde_json::json!(it).to_string());
+            let chosen = choice.columns.as_ref().map(|it| json!(it).to_string());
             let insert = "INSERT INTO kvwatch_tables VALUES(?1, ?2, ?3)";
             connection.execute(insert, params![name, shape, chosen])?;
         }
@@ -241,27 +226,17 @@ pub(crate) fn announce_rows(connection: &Connection, choice: &Choice) -> Result<
     let from = format!("FROM {}", quote(&table.name));
     let announce = || {
         let count = format!("SELECT count(*) FROM (SELECT 1 {from} LIMIT {MAX_COPIED_ROWS} + 1)");
-        if connection.query_row(&count, [], |row| row.get::<_, i64>(0))? > MAX_COPIED_ROWS {
+        if value::<i64>(connection, &count, [])? > MAX_COPIED_ROWS {
             return add_gap(connection);
         }
         state::seal(connection)?;
-        let (tag, values) = (
-            Shape::store(connection, &table)? * SHAPE + INSERT,
-            image(&table),
-        );
-        let into = state::log_for(values.len());
-        connection.execute_batch(&triggers::insert(&table, &into, tag, &values, ("", &from)))
+        let tag = Shape::store(connection, &table)? * SHAPE + INSERT;
+        let (to, row) = (state::log_for(image(&table).len()), image(&table));
+        connection.execute_batch(&triggers::copy(&table, &to, tag, &row, ["", &from]))
     };
-    let note = |()| {
-        state::set(
-            connection,
-            &since(&table.name),
-            Position::read(connection)?.last,
-        )
-    };
-    announce()
-        .and_then(note)
-        .doing("log the rows of a new table")
+    let last = announce().and_then(|()| Position::read(connection));
+    let noted = last.and_then(|it| state::set(connection, &since(&table.name), it.last));
+    noted.doing("log the rows of a new table")
 }
 
 /// The revision that announced the rows of a table. 0 if the log began with the table, or has a gap instead.
@@ -303,7 +278,5 @@ pub(crate) fn suspended_for(connection: &Connection) -> rusqlite::Result<Option<
 
 /// The time since 1970.
 pub(crate) fn now() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
+    UNIX_EPOCH.elapsed().unwrap_or_default()
 }

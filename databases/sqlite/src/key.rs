@@ -1,6 +1,6 @@
 //! The key of a row's events: the table and the primary key, readable and without loss.
 
-use std::fmt::Write as _;
+use std::io::Write as _;
 
 use bytes::Bytes;
 use kvwatch::Selector;
@@ -199,13 +199,11 @@ pub(crate) fn print_column(value: ValueRef<'_>, key: &mut Vec<u8>) {
             }
         }
         ValueRef::Blob(blob) => {
-            let mut hex = String::with_capacity(2 * blob.len() + 3);
-            hex.push_str("x'");
+            key.extend_from_slice(b"x'");
             for byte in blob {
-                write!(hex, "{byte:02X}").expect("a string takes everything");
+                write!(key, "{byte:02X}").expect("a vector takes everything");
             }
-            hex.push('\'');
-            key.extend_from_slice(hex.as_bytes());
+            key.push(b'\'');
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvwatch::{Change, PrevValue, Revision, Selector};
 use parking_lot::{Mutex, MutexGuard};
-use rusqlite::{Connection, OptionalExtension as _};
+use rusqlite::{Connection, OptionalExtension as _, Row};
 
 pub(crate) use self::shape::Shape;
 use crate::choices::Choices;
@@ -196,7 +196,7 @@ struct Decoder<'a> {
 
 impl Decoder<'_> {
     /// Adds the changes of a row. `false` for a gap, and if the shape or the values of the row were removed.
-    fn decode(&mut self, seq: i64, row: &rusqlite::Row<'_>) -> rusqlite::Result<bool> {
+    fn decode(&mut self, seq: i64, row: &Row<'_>) -> rusqlite::Result<bool> {
         let decoded = match row.get::<_, i64>(1)? {
             GAP | BEGUN => return Ok(false),
             FINISHED => return Ok(true),
@@ -213,19 +213,14 @@ impl Decoder<'_> {
         Ok(decoded.optional()?.is_some())
     }
 
-    fn decode_values(
-        &mut self,
-        seq: i64,
-        tag: i64,
-        row: &rusqlite::Row<'_>,
-    ) -> rusqlite::Result<()> {
+    fn decode_values(&mut self, seq: i64, tag: i64, row: &Row<'_>) -> rusqlite::Result<()> {
         let (id, operation, limits) = (tag % KEY_ONLY / SHAPE, tag % SHAPE, self.limits);
         let shape = match self.shapes.entry(id) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Shape::load(self.connection, id)?),
         };
         let matches = |key: &Bytes| limits.selector.is_none_or(|selector| selector.matches(key));
-        let read = |start| shape.read_logged(row, start, seq);
+        let read = |start| shape.logged(row, start, seq);
         let read_old = |start| match limits.prev_values {
             true => read(start).map(PrevValue::Value),
             false => Ok(PrevValue::Unavailable),
@@ -237,10 +232,8 @@ impl Decoder<'_> {
         };
         let is_same = old_key.as_ref() == Some(&key);
         // The deletion of the old key has come without its values.
-        let lacks_values =
-            |it: &mut Change| it.value().is_none() && Some(it.key()) == old_key.as_ref();
-        let has_moved =
-            !is_same && (operation == MOVE || self.changes.pop_if(lacks_values).is_some());
+        let is_old = |it: &mut Change| it.value().is_none() && Some(it.key()) == old_key.as_ref();
+        let has_moved = !is_same && (operation == MOVE || self.changes.pop_if(is_old).is_some());
         if let Some(old_key) = old_key.filter(|it| has_moved && matches(it)) {
             let delete = Change::delete(old_key).with_prev_value(read_old(old)?);
             self.changes.push(delete);

@@ -1,6 +1,7 @@
 //! The tables of the user, as SQLite describes them.
 
-use rusqlite::{Connection, OptionalExtension as _, Params, Row, params};
+use rusqlite::types::FromSql;
+use rusqlite::{Connection, Params, Row};
 
 use crate::error::{Doing as _, Error};
 use crate::tokens::tokenize;
@@ -8,6 +9,13 @@ use crate::tokens::tokenize;
 /// A log row holds the new and the old row, and SQLite allows 2,000 columns.
 pub(crate) const MAX_COLUMNS: usize = 990;
 pub(crate) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+/// How errors begin that a function or a collation of the application causes.
+const LACKS: [&str; 4] = [
+    "unknown function",
+    "no such function",
+    "no such collation",
+    "no query solution",
+];
 
 /// A trigger or a spare table: the table that it belongs to, and the statement that creates it.
 pub(crate) type Object = (String, String);
@@ -78,13 +86,10 @@ impl Table {
         let index = key_index(connection, &name).doing(doing)?;
         let terms = index_terms(connection, &index.unwrap_or_default()).doing(doing)?;
         for (place, (term, _)) in (1..).zip(&terms) {
-            let column = columns
-                .iter_mut()
-                .find(|it| Some(&it.name) == term.as_ref());
-            column
-                .into_iter()
-                .filter(|it| it.key == 0)
-                .for_each(|it| it.key = place);
+            let is_term = |it: &&mut Column| it.key == 0 && Some(&it.name) == term.as_ref();
+            if let Some(column) = columns.iter_mut().find(is_term) {
+                column.key = place;
+            }
         }
         if let Some(chosen) = chosen {
             columns.retain(|column| column.key > 0 || chosen.iter().any(|it| column.is_called(it)));
@@ -140,15 +145,12 @@ impl Table {
     /// Whether keys that are equal for SQLite are the same bytes.
     pub(crate) fn has_exact_key(&self) -> bool {
         let is_binary = |collation: &String| collation.eq_ignore_ascii_case("BINARY");
-        self.key_collations.iter().all(is_binary)
-            && self.keys.iter().all(|key| self.columns[*key].has_one_form)
+        let has_one_form = |key: &usize| self.columns[*key].has_one_form;
+        self.key_collations.iter().all(is_binary) && self.keys.iter().all(has_one_form)
     }
 
     pub(crate) fn column_names(&self) -> Vec<String> {
-        self.columns
-            .iter()
-            .map(|column| column.name.clone())
-            .collect()
+        self.columns.iter().map(|it| it.name.clone()).collect()
     }
 }
 
@@ -163,49 +165,31 @@ pub(crate) fn key_index(connection: &Connection, table: &str) -> rusqlite::Resul
     Ok(query(connection, sql, [table], |row| row.get(0))?.pop())
 }
 
-/// The column and the collation of each term of an index. An expression has no column.
-pub(crate) fn index_terms(
-    connection: &Connection,
-    index: &str,
-) -> rusqlite::Result<Vec<(Option<String>, String)>> {
+/// The column and the collation of a term of an index. An expression has no column.
+pub(crate) type Term = (Option<String>, String);
+
+pub(crate) fn index_terms(connection: &Connection, index: &str) -> rusqlite::Result<Vec<Term>> {
     let sql = "SELECT name, coll FROM pragma_index_xinfo(?1) WHERE key ORDER BY seqno";
     query(connection, sql, [index], |row| row.try_into())
 }
 
 /// The name of the table as it was created.
 fn find(connection: &Connection, name: &str) -> Result<String, Error> {
-    let found = connection
-        .query_row(
-            "SELECT name, type, sql FROM sqlite_master \
-             WHERE type IN ('table', 'view') AND name = ?1 COLLATE NOCASE",
-            params![name],
-            |row| Ok((row.get(0)?, row.get(1)?, row.get::<_, Option<String>>(2)?)),
-        )
-        .optional()
-        .doing("look a table up")?;
-    let Some((found, kind, sql)): Option<(String, String, _)> = found else {
-        if name.to_ascii_lowercase().starts_with("sqlite_") {
-            let (table, kind) = (name.to_owned(), "a table of SQLite");
-            return Err(Error::NotATable { table, kind });
-        }
-        let table = name.to_owned();
-        return Err(Error::NoSuchTable { table });
+    let sql = "SELECT name, type, ifnull(sql, '') FROM sqlite_master \
+               WHERE type IN ('table', 'view') AND name = ?1 COLLATE NOCASE";
+    let found = query(connection, sql, [name], |row| row.try_into());
+    let found: Option<(String, String, String)> = found.doing("look a table up")?.pop();
+    let (table, kind, sql) = found.unwrap_or((name.to_owned(), String::new(), String::new()));
+    let lower = table.to_ascii_lowercase();
+    let kind = match &*kind {
+        _ if lower.starts_with("sqlite_") => "a table of SQLite",
+        "" => return Err(Error::NoSuchTable { table }),
+        _ if lower.starts_with("kvwatch_") => "a table of kvwatch-sqlite",
+        "view" => "a view",
+        _ if tokenize(&sql).get(1).is_some_and(|it| it.is("VIRTUAL")) => "a virtual table",
+        _ => return Ok(table),
     };
-    let sql = sql.unwrap_or_default();
-    let lower = found.to_ascii_lowercase();
-    let is_virtual = || tokenize(&sql).get(1).is_some_and(|word| word.is("VIRTUAL"));
-    let kind = if lower.starts_with("kvwatch_") {
-        "a table of kvwatch-sqlite"
-    } else if lower.starts_with("sqlite_") {
-        "a table of SQLite"
-    } else if kind == "view" {
-        "a view"
-    } else if is_virtual() {
-        "a virtual table"
-    } else {
-        return Ok(found);
-    };
-    Err(Error::NotATable { table: found, kind })
+    Err(Error::NotATable { table, kind })
 }
 
 /// Leaves out the columns that only the application can read. Other writers would fail in a trigger that names them.
@@ -214,18 +198,11 @@ fn readable(
     table: &str,
     columns: Vec<Column>,
 ) -> Result<Vec<Column>, Error> {
-    let can_read = |what: &str| {
-        let lacks = [
-            "unknown function",
-            "no such function",
-            "no such collation",
-            "no query solution",
-        ];
-        match connection.prepare(&format!("SELECT {what} FROM {}", quote(table))) {
-            Err(error) if lacks.iter().any(|it| error.to_string().starts_with(it)) => Ok(false),
+    let can_read =
+        |what: &str| match connection.prepare(&format!("SELECT {what} FROM {}", quote(table))) {
+            Err(error) if LACKS.iter().any(|it| error.to_string().starts_with(it)) => Ok(false),
             prepared => prepared.map(|_| true).doing("read the columns of a table"),
-        }
-    };
+        };
     if can_read("*")? {
         return Ok(columns);
     }
@@ -267,6 +244,15 @@ pub(crate) fn quote(name: &str) -> String {
 /// A text as an SQL literal.
 pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
+}
+
+/// The first column of a query's only row.
+pub(crate) fn value<T: FromSql>(
+    db: &Connection,
+    sql: &str,
+    of: impl Params,
+) -> rusqlite::Result<T> {
+    db.prepare_cached(sql)?.query_row(of, |row| row.get(0))
 }
 
 /// Collects the rows of a query.

@@ -31,14 +31,10 @@ impl Choice {
         };
         let installed: Vec<String> = serde_json::from_str(&installed).unwrap_or_default();
         let logged = logged_in(&trigger);
-        for name in chosen
-            .iter_mut()
-            .filter(|_| logged.len() == installed.len())
-        {
-            if let Some(nth) = installed
-                .iter()
-                .position(|it| it.eq_ignore_ascii_case(name))
-            {
+        let is_whole = logged.len() == installed.len();
+        for name in chosen.iter_mut().filter(|_| is_whole) {
+            let is_it = |it: &String| it.eq_ignore_ascii_case(name);
+            if let Some(nth) = installed.iter().position(is_it) {
                 name.clone_from(&logged[nth]);
             }
         }

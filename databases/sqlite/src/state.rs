@@ -13,7 +13,7 @@ use rusqlite::{Connection, OptionalExtension as _, params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::schema::{MAX_COLUMNS, query, quote};
+use crate::schema::{MAX_COLUMNS, query, quote, value};
 
 /// The number of today's tables and triggers. A later one comes with a migration.
 pub(crate) const FORMAT: i64 = 3;
@@ -108,9 +108,7 @@ pub(crate) fn format(connection: &Connection) -> rusqlite::Result<Option<i64>> {
 
 /// Whether no table that readers need was emptied.
 pub(crate) fn is_filled(connection: &Connection) -> rusqlite::Result<bool> {
-    let is_filled = connection.prepare_cached(IS_FILLED);
-    let is_filled = is_filled.and_then(|mut it| it.query_row([], |row| row.get(0)));
-    Ok(unless_dropped(is_filled)?.unwrap_or(false))
+    Ok(unless_dropped(value(connection, IS_FILLED, []))?.unwrap_or(false))
 }
 
 /// Whether no table of the log was dropped.
@@ -124,9 +122,8 @@ pub(crate) fn has_tables(connection: &Connection) -> rusqlite::Result<bool> {
 pub(crate) fn tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
     let sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND name GLOB 'kvwatch_*'";
     let mut tables: Vec<String> = query(connection, sql, [], |row| row.get(0))?;
-    let is_helper =
-        |it: &str| it == "kvwatch_due" || it.starts_with("kvwatch_wide_") || it.starts_with(SPARE);
-    tables.retain(|table| TABLES.contains(&&**table) || is_helper(table));
+    let helpers = ["kvwatch_due", "kvwatch_wide_", SPARE];
+    tables.retain(|it| TABLES.contains(&&**it) || helpers.iter().any(|own| it.starts_with(own)));
     Ok(tables)
 }
 
@@ -141,18 +138,14 @@ pub(crate) fn unless_dropped<T>(result: rusqlite::Result<T>) -> rusqlite::Result
 /// The random number that tells a row from another one that gets its place after a power cut or a restore.
 pub(crate) fn mark(connection: &Connection, seq: i64) -> rusqlite::Result<Option<i64>> {
     let sql = "SELECT mark FROM kvwatch_log WHERE seq = ?1";
-    let mut mark = connection.prepare_cached(sql)?;
-    mark.query_row([seq], |row| row.get(0)).optional()
+    value(connection, sql, [seq]).optional()
 }
 
 /// The epochs of the log, each with the last revision that is left of it.
 pub(crate) fn kept_epochs(log: &Connection) -> rusqlite::Result<Vec<Bookmark>> {
     let lineage = unless_dropped(get::<String>(log, "lineage"))?;
-    let lineage = lineage.flatten().unwrap_or_default();
-    Ok(lineage
-        .split(' ')
-        .filter_map(|kept| kept.parse().ok())
-        .collect())
+    let epochs = lineage.iter().flatten().flat_map(|it| it.split(' '));
+    Ok(epochs.filter_map(|kept| kept.parse().ok()).collect())
 }
 
 /// Whether a position is in one of the epochs of the log, and not beyond what is left of it.
@@ -249,17 +242,13 @@ pub(crate) fn drop_all(connection: &Connection) -> rusqlite::Result<()> {
 }
 
 pub(crate) fn get<T: FromSql>(connection: &Connection, name: &str) -> rusqlite::Result<Option<T>> {
-    connection
-        .prepare_cached("SELECT value FROM kvwatch_state WHERE name = ?1")?
-        .query_row([name], |row| row.get(0))
-        .optional()
+    let sql = "SELECT value FROM kvwatch_state WHERE name = ?1";
+    value(connection, sql, [name]).optional()
 }
 
 pub(crate) fn set(connection: &Connection, name: &str, value: impl ToSql) -> rusqlite::Result<()> {
-    connection
-        .prepare_cached("INSERT OR REPLACE INTO kvwatch_state VALUES(?1, ?2)")?
-        .execute(params![name, value])?;
-    Ok(())
+    let mut set = connection.prepare_cached("REPLACE INTO kvwatch_state VALUES(?1, ?2)")?;
+    set.execute(params![name, value]).map(drop)
 }
 
 pub(crate) fn get_json<T: DeserializeOwned>(
@@ -285,8 +274,7 @@ pub(crate) fn unset(connection: &Connection, name: &str) -> rusqlite::Result<()>
 
 /// The number that SQLite raises with each statement that changes the schema.
 pub(crate) fn schema_version(connection: &Connection) -> rusqlite::Result<i64> {
-    let mut version = connection.prepare_cached("PRAGMA schema_version")?;
-    version.query_row([], |row| row.get(0))
+    value(connection, "PRAGMA schema_version", [])
 }
 
 #[cfg(test)]

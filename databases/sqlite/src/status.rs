@@ -76,6 +76,7 @@ impl Status {
         let format = state::format(connection).doing(doing)?;
         let health = Health::glance(connection).doing(doing)?;
         let is_intact = health == Health::Intact && state::has_tables(connection).doing(doing)?;
+        let triggers = install::existing(connection).doing(doing)?;
         let outdated = is_intact.then(|| install::outdated(connection, format == Some(FORMAT)));
         let outdated = outdated.transpose()?.unwrap_or_default();
         let watched = settings.tables.into_iter().map(|Choice { table: name, columns }| {
@@ -98,8 +99,7 @@ impl Status {
             tables,
             watched: watched.collect::<rusqlite::Result<_>>().doing(doing)?,
             chosen,
-            is_installed: !own.is_empty()
-                || !install::existing(connection).doing(doing)?.is_empty(),
+            is_installed: !own.is_empty() || !triggers.is_empty(),
             has_other_format: matches!(health, Health::OtherFormat(_)),
             log_size: is_intact.then(size).transpose().doing(doing)?,
             retention: settings.retention,

@@ -13,6 +13,10 @@ impl Token<'_> {
         self.text.eq_ignore_ascii_case(word)
     }
 
+    pub(crate) fn is_any(&self, words: &[&str]) -> bool {
+        words.iter().any(|word| self.is(word))
+    }
+
     pub(crate) fn is_quoted(&self) -> bool {
         self.text.starts_with('"')
     }
@@ -93,10 +97,7 @@ pub(crate) fn list<'a, 't>(tokens: &'t [Token<'a>]) -> (Vec<&'t [Token<'a>]>, &'
 
 /// An expression as SQL, without comments and without the names of tables before its columns. `rewrite` may replace
 /// any token but the name of a function.
-pub(crate) fn print(
-    tokens: &[Token<'_>],
-    rewrite: impl Fn(&Token<'_>) -> Option<String>,
-) -> String {
+pub(crate) fn print(tokens: &[Token<'_>], rewrite: impl Fn(Token<'_>) -> Option<String>) -> String {
     let mut sql = String::new();
     let mut rest = tokens;
     while let [token, after @ ..] = rest {
@@ -109,7 +110,7 @@ pub(crate) fn print(
                 rest = &after[1..]
             }
             [next, ..] if next.is("(") => sql += token.text,
-            _ => sql += rewrite(token).as_deref().unwrap_or(token.text),
+            _ => sql += rewrite(*token).as_deref().unwrap_or(token.text),
         }
     }
     sql

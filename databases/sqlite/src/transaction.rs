@@ -1,6 +1,5 @@
 //! A write transaction whose commit is one revision.
 
-use std::fmt;
 use std::ops::Deref;
 
 use kvwatch::Revision;
@@ -13,6 +12,7 @@ use crate::state::{self, Position};
 /// A write transaction that is published as one revision of its own: from [`Driver::begin`].
 ///
 /// It derefs to [`rusqlite::Transaction`]. Dropping it rolls it back.
+#[derive(Debug)]
 #[must_use = "dropping it rolls it back"]
 pub struct Transaction<'a> {
     driver: &'a Driver,
@@ -44,30 +44,24 @@ impl Driver {
     /// [`OtherDatabase`](Error::OtherDatabase) if the connection belongs to another one;
     /// [`Sqlite`](Error::Sqlite), also if the database stays locked for longer than the connection's busy timeout.
     pub fn begin<'a>(&'a self, connection: &'a mut Connection) -> Result<Transaction<'a>, Error> {
-        Transaction::begin(self, connection)
-    }
-}
-
-impl<'a> Transaction<'a> {
-    fn begin(driver: &'a Driver, connection: &'a mut Connection) -> Result<Self, Error> {
         let doing = "begin a transaction";
-        let behavior = TransactionBehavior::Immediate;
-        let transaction = connection
-            .transaction_with_behavior(behavior)
-            .doing(doing)?;
+        let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate);
+        let transaction = transaction.doing(doing)?;
         let epoch = state::unless_dropped(state::get::<i64>(&transaction, "epoch"));
         let epoch = epoch.doing(doing)?.flatten();
-        if epoch.map(i64::cast_unsigned) != Some(driver.hub().epoch()) {
+        if epoch.map(i64::cast_unsigned) != Some(self.hub().epoch()) {
             return Err(Error::OtherDatabase);
         }
         // What others have committed is a revision of its own.
         state::seal(&transaction).doing(doing)?;
-        Ok(Self {
-            driver,
+        Ok(Transaction {
+            driver: self,
             transaction,
         })
     }
+}
 
+impl Transaction<'_> {
     /// Commits, and wakes the driver. Returns the revision at which watchers get the changes, or the last one if
     /// no watched table was changed.
     ///
@@ -96,11 +90,5 @@ impl<'a> Deref for Transaction<'a> {
 
     fn deref(&self) -> &Self::Target {
         &self.transaction
-    }
-}
-
-impl fmt::Debug for Transaction<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Transaction").finish_non_exhaustive()
     }
 }

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use crate::conflicts::Conflicts;
 use crate::schema::{Object, ROWID_NAMES, Table, quote};
 use crate::state::{BEGUN, COLUMNS, FINISHED, SPARE, log_columns, log_for};
-use crate::tokens::tokenize;
+use crate::tokens::{Token, tokenize};
 
 /// What a log row records, in the lowest bits of its tag. The other bits are the shape of the table.
 ///
@@ -58,12 +58,11 @@ pub(crate) fn chosen_in(sql: &str) -> Option<Vec<String>> {
 pub(crate) fn logged_in(sql: &str) -> Vec<String> {
     let mut tokens = tokenize(sql);
     // A name may be qualified, or be in a subquery.
-    tokens.retain(|token| !["o", ".", "(", "SELECT"].iter().any(|it| token.is(it)));
+    tokens.retain(|token| !token.is_any(&["o", ".", "(", "SELECT"]));
     let head = tokens.split(|it| it.is(";")).next().unwrap_or_default();
     // Only the rowid has no quotes.
-    let listed = head
-        .windows(2)
-        .filter(|it| it[0].is(",") && it[1].is_quoted());
+    let is_listed = |it: &&[Token<'_>]| it[0].is(",") && it[1].is_quoted();
+    let listed = head.windows(2).filter(is_listed);
     listed.filter_map(|it| it[1].name()).collect()
 }
 
@@ -76,19 +75,14 @@ pub(crate) fn image(table: &Table) -> Vec<String> {
 }
 
 /// The statement that inserts values into the log, or into a table whose own trigger adds their size and logs them.
-/// It skips empty values. `from` selects the rows, and `inner` has the clauses of a subquery for each value, if any.
-pub(crate) fn insert(
-    table: &Table,
-    into: &str,
-    tag: i64,
-    values: &[String],
-    (inner, from): (&str, &str),
-) -> String {
+/// It skips empty values. `from` has the clauses of a subquery for each value, if any, and those of the statement.
+pub(crate) fn copy(table: &Table, to: &str, tag: i64, row: &[String], from: [&str; 2]) -> String {
+    let [inner, from] = from;
     // An event has the name of its table, and the names of the columns with their punctuation.
     let names: usize = table.columns.iter().map(|it| it.name.len() + 4).sum();
-    let mut bytes = table.name.len() + names * (values.len() / table.columns.len());
+    let mut bytes = table.name.len() + names * (row.len() / table.columns.len());
     let (mut columns, mut list, mut measured) = (String::new(), String::new(), Vec::new());
-    for (nth, value) in values.iter().enumerate().filter(|it| !it.1.is_empty()) {
+    for (nth, value) in row.iter().enumerate().filter(|it| !it.1.is_empty()) {
         columns += &format!(",c{nth}");
         list += &match value.starts_with("OLD.") {
             true => format!(",(SELECT {value})"),
@@ -100,11 +94,11 @@ pub(crate) fn insert(
             false => measured.push(value.clone()),
         }
     }
-    let size = match into == "kvwatch_log" && !measured.is_empty() {
+    let size = match to == "kvwatch_log" && !measured.is_empty() {
         true => format!("(SELECT {bytes}+{}{inner})", size(&measured)),
         false => bytes.to_string(),
     };
-    format!("INSERT INTO {into}(tag,size{columns}) SELECT {tag},{size}{list} {from}")
+    format!("INSERT INTO {to}(tag,size{columns}) SELECT {tag},{size}{list} {from}")
 }
 
 /// The bytes in these values, as SQL. Concatenation is shorter than a sum, but each step copies the earlier values.
@@ -134,19 +128,13 @@ pub(crate) fn wide(width: usize, trim: &str) -> [Object; 2] {
 /// The trigger that removes a note once a table's trigger has set `gone`, and logs the deletion if that is true.
 pub(crate) fn settle_notes(width: usize, trim: &str) -> Object {
     let (into, columns) = (log_for(width), log_columns(width));
-    let size = if width <= COLUMNS {
-        size(&columns)
-    } else {
-        "0".to_owned()
-    };
-    let (columns, note) = (
-        columns.join(","),
-        "FROM kvwatch_notes WHERE rowid=NEW.rowid",
-    );
+    let size = (width <= COLUMNS).then(|| format!("+{}", size(&columns)));
+    let (size, columns) = (size.unwrap_or_default(), columns.join(","));
     let sql = format!(
         "CREATE TRIGGER kvwatch_settle AFTER UPDATE OF gone ON kvwatch_notes BEGIN \
-         INSERT INTO {into}(tag,size,{columns}) SELECT tag,size+{size},{columns} {note} AND gone; \
-         DELETE {note}; {trim}; END"
+         INSERT INTO {into}(tag,size,{columns}) \
+         SELECT tag,size{size},{columns} FROM kvwatch_notes WHERE rowid=NEW.rowid AND gone; \
+         DELETE FROM kvwatch_notes WHERE rowid=NEW.rowid; {trim}; END"
     );
     ("kvwatch_notes".to_owned(), sql)
 }
@@ -156,41 +144,30 @@ fn prefixed(row: &str, columns: &[String]) -> Vec<String> {
 }
 
 fn update_of(columns: &BTreeSet<String>) -> String {
-    let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
-    format!("UPDATE OF {}", columns.join(","))
+    format!("UPDATE OF {}", Vec::from_iter(columns.clone()).join(","))
 }
 
 impl Triggers<'_> {
     /// The spare table and the triggers, in the order of their creation. SQLite runs the newest trigger first.
     pub(crate) fn objects(&self, is_chosen: bool) -> Vec<Object> {
-        let (table, old, lookups) = (self.table, self.row("OLD"), &self.conflicts.lookups);
-        let insert = self.log_written(INSERT, &[]) + if is_chosen { CHOSEN } else { "" };
-        let is_gone = format!("WHEN NOT {}", self.exists(&old));
-        let delete = self.log(DELETE, &old, ("", &self.one_row("OLD")));
+        let (old, lookups) = (self.row("OLD"), &self.conflicts.lookups);
         let (mut old_key, mut unique) = (old.clone(), BTreeSet::from(ROWID_NAMES.map(quote)));
-        for (nth, column) in table.columns.iter().enumerate() {
-            match table.keys.contains(&nth) {
+        for (nth, column) in self.table.columns.iter().enumerate() {
+            match self.table.keys.contains(&nth) {
                 true => _ = unique.insert(quote(&column.name)),
                 false => old_key[nth].clear(),
             }
         }
-        let rekey = format!("AFTER {}", update_of(&unique));
+        let insert = self.log_written(INSERT, &[]) + if is_chosen { CHOSEN } else { "" };
+        let rekey = self.log(DELETE + KEY_ONLY, &old_key, ["", ""]);
+        let delete = self.log(DELETE, &old, ["", &self.one_row("OLD")]);
+        let (is_gone, of_key) = (self.is_gone(&old), update_of(&unique));
         let mut objects = vec![
             self.spare(),
-            self.trigger("insert", "AFTER INSERT", "", &insert),
-            self.trigger(
-                "update",
-                "AFTER UPDATE",
-                "",
-                &self.log_written(UPDATE, &old),
-            ),
-            self.trigger(
-                "rekey",
-                &rekey,
-                &is_gone,
-                &self.log(DELETE + KEY_ONLY, &old_key, ("", "")),
-            ),
-            self.trigger("delete", "AFTER DELETE", &is_gone, &delete),
+            self.after("insert", "INSERT", "", &insert),
+            self.after("update", "UPDATE", "", &self.log_written(UPDATE, &old)),
+            self.after("rekey", &of_key, &is_gone, &rekey),
+            self.after("delete", "DELETE", &is_gone, &delete),
         ];
         if !lookups.is_empty() {
             objects.extend(self.note_conflicts());
@@ -204,33 +181,38 @@ impl Triggers<'_> {
         objects
     }
 
-    fn trigger(&self, what: &str, event: &str, when: &str, body: &str) -> Object {
-        let table = &self.table.name;
-        let (name, on) = (quote(&format!("kvwatch_{what}_{table}")), quote(table));
-        let sql = format!("CREATE TRIGGER {name} {event} ON {on} {when} BEGIN {body}; END");
-        (table.clone(), sql)
+    fn after(&self, what: &str, event: &str, when: &str, body: &str) -> Object {
+        let keyword = if when.is_empty() { "" } else { " WHEN " };
+        let event = format!("AFTER {event} ON {}{keyword}{when}", self.name());
+        self.trigger(what, &event, body)
+    }
+
+    fn before(&self, what: &str, event: &str, body: &str) -> Object {
+        self.trigger(what, &format!("BEFORE {event} ON {}", self.name()), body)
+    }
+
+    fn trigger(&self, what: &str, event: &str, body: &str) -> Object {
+        let name = quote(&format!("kvwatch_{what}_{}", self.table.name));
+        let sql = format!("CREATE TRIGGER {name} {event} BEGIN {body}; END");
+        (self.table.name.clone(), sql)
+    }
+
+    fn name(&self) -> String {
+        quote(&self.table.name)
     }
 
     fn spare_name(&self) -> String {
         quote(&format!("{SPARE}{}", self.table.name))
     }
 
-    /// Its primary key lets SQLite omit the join while no column is dropped.
+    /// Its primary key lets SQLite omit the natural join while no column is dropped.
     fn spare(&self) -> Object {
-        let (table, mut columns) = (self.table, image(self.table));
-        columns.truncate(table.columns.len());
-        let key = columns.remove(table.keys[0]);
-        let droppable = columns
-            .iter()
-            .chain(&self.conflicts.unwatched)
-            .rev()
-            .take(MAX_DROPPABLE);
-        let columns: String = droppable.map(|it| format!(",{it}")).collect();
-        let sql = format!(
-            "CREATE TABLE {}({key} INTEGER PRIMARY KEY{columns})",
-            self.spare_name()
-        );
-        (table.name.clone(), sql)
+        let mut columns = Vec::from_iter(self.table.columns.iter().map(|it| quote(&it.name)));
+        let key = columns.remove(self.table.keys[0]) + " INTEGER PRIMARY KEY";
+        columns.extend(self.conflicts.unwatched.clone());
+        columns.splice(..columns.len().saturating_sub(MAX_DROPPABLE), [key]);
+        let sql = format!("CREATE TABLE {}({})", self.spare_name(), columns.join(","));
+        (self.table.name.clone(), sql)
     }
 
     /// Selects one row. In a subquery, `OLD.name` or `NEW.name` finds the trigger's row, and otherwise this spare.
@@ -238,35 +220,28 @@ impl Triggers<'_> {
         format!("FROM (SELECT 1) LEFT JOIN {} AS {row}", self.spare_name())
     }
 
-    /// The rowid, if the key cannot stand in for it.
+    /// The rowid, unless the key is one column that finds exactly one row, through an index that cannot be dropped.
     fn rowid(&self) -> Option<&'static str> {
         let table = self.table;
         let is_plain = table.keys.len() == 1 && table.has_exact_key() && !table.has_nullable_key();
-        table
-            .rowid
-            .filter(|_| !table.has_integer_key() && !is_plain)
+        let is_safe = is_plain && self.conflicts.key_limit.is_empty();
+        table.rowid.filter(|_| !is_safe)
     }
 
-    /// Selects the row at a [place](Self::is_at). Returns its values, and the `inner` and `from` of [`insert`].
+    /// Selects the row at a [place](Self::is_at). Returns its values, and the clauses for [`copy`].
     ///
     /// The table and its spare share the name `o`, and a natural join makes the table win. That join compares the spare
-    /// with the spare further left: SQLite refuses to rename a column that takes part in it. Old versions find no rowid
-    /// under a shared name, so a table that needs it reads each value in a subquery, with the spare outside.
+    /// with the spare further left, because SQLite refuses to rename a column that a join compares. Old versions find
+    /// no rowid under a shared name, so a table that needs it reads each value in a subquery, with the spare outside.
     fn select(&self, row: &str, place: &str) -> (Vec<String>, String, String) {
-        let (table, spare) = (quote(&self.table.name), self.spare_name());
+        let (table, spare) = (self.name(), self.spare_name());
         let from = format!("{} CROSS JOIN {table} o", self.one_row(row));
-        match self.rowid() {
-            None => (
-                self.row("o"),
-                String::new(),
-                format!("{from} NATURAL LEFT JOIN {spare} o WHERE {place}"),
-            ),
-            Some(rowid) => (
-                image(self.table),
-                format!(" FROM {table} i WHERE {rowid}=o.{rowid}"),
-                format!("{from} WHERE {place}"),
-            ),
-        }
+        let Some(rowid) = self.rowid() else {
+            let from = format!("{from} NATURAL LEFT JOIN {spare} o WHERE {place}");
+            return (self.row("o"), String::new(), from);
+        };
+        let inner = format!(" FROM {table} i WHERE {rowid}=o.{rowid}");
+        (image(self.table), inner, format!("{from} WHERE {place}"))
     }
 
     /// The columns of a row, each behind this prefix.
@@ -274,21 +249,19 @@ impl Triggers<'_> {
         prefixed(row, &image(self.table))
     }
 
-    /// Whether the table no longer has the row of a note.
-    fn is_note_gone(&self) -> String {
-        let noted = prefixed("kvwatch_notes", &log_columns(image(self.table).len()));
-        format!("NOT {}", self.exists(&noted))
+    /// The columns of a note.
+    fn noted(&self) -> Vec<String> {
+        prefixed("kvwatch_notes", &log_columns(image(self.table).len()))
     }
 
-    /// Joins a condition for each column of the key. It gets the column of `o`, the value in `row`, and the collation.
-    fn each_key(&self, row: &[String], condition: impl Fn(&str, &str, &str) -> String) -> String {
+    /// Joins a condition for each column of the key. It gets `o`'s column, the value in `row`, and their equality.
+    fn each_key(&self, row: &[String], condition: impl Fn(&str, &str, String) -> String) -> String {
         let (own, table) = (self.row("o"), self.table);
         let conditions = table.keys.iter().enumerate().map(|(nth, key)| {
-            let collation = table
-                .key_collations
-                .get(nth)
-                .map(|it| format!(" COLLATE {}", quote(it)));
-            condition(&own[*key], &row[*key], &collation.unwrap_or_default())
+            let collation = table.key_collations.get(nth).map(|it| quote(it));
+            let collate = collation.map_or(String::new(), |it| format!(" COLLATE {it}"));
+            let (own, key) = (&own[*key], &row[*key]);
+            condition(own, key, format!("{own} IS {key}{collate}"))
         });
         conditions.collect::<Vec<_>>().join(" AND ")
     }
@@ -298,38 +271,36 @@ impl Triggers<'_> {
         let row = Vec::from_iter(image(self.table).iter().map(|it| value(it)));
         match self.rowid() {
             Some(rowid) => format!("o.{rowid}={}", value(rowid)),
-            None => self.each_key(&row, |own, key, collate| format!("{own} IS {key}{collate}")),
+            None => self.each_key(&row, |_, _, is_equal| is_equal),
         }
     }
 
-    /// Whether the table has a row with exactly the key of this one.
-    fn exists(&self, row: &[String]) -> String {
-        let (table, limit) = (quote(&self.table.name), &self.conflicts.key_limit);
-        let exists =
-            |condition: &str| format!("EXISTS(SELECT 1 FROM {table} o WHERE {condition}{limit})");
-        let is_exact = self.table.has_integer_key() || self.table.has_exact_key();
-        let has_key = self.each_key(row, |own, key, collate| match is_exact {
-            true => format!("{own} IS {key}{collate}"),
+    /// Whether the table has no row with exactly the key of this one.
+    fn is_gone(&self, row: &[String]) -> String {
+        let (table, limit) = (self.name(), &self.conflicts.key_limit);
+        let lacks = |row: &str| format!("NOT EXISTS(SELECT 1 FROM {table} o WHERE {row}{limit})");
+        let has_key = self.each_key(row, |own, key, is_equal| match self.table.has_exact_key() {
+            true => is_equal,
             // The sign keeps SQLite from putting the value in the place of the column.
             false => format!(
-                "{own} IS {key}{collate} AND +{own} IS {key} COLLATE BINARY AND typeof({own})=typeof({key})"
+                "{is_equal} AND +{own} IS {key} COLLATE BINARY AND typeof({own})=typeof({key})"
             ),
         });
         let (Some(rowid), Some(at)) = (self.table.rowid, row.get(self.table.columns.len())) else {
-            return exists(&has_key);
+            return lacks(&has_key);
         };
+        let is_set = self.each_key(row, |_, key, _| format!("{key} NOTNULL"));
+        let by_rowid = lacks(&format!("o.{rowid}={at} AND {has_key}"));
         format!(
-            "CASE WHEN {} THEN {} ELSE {} END",
-            self.each_key(row, |_, key, _| format!("{key} NOTNULL")),
-            exists(&has_key),
-            exists(&format!("o.{rowid}={at} AND {has_key}"))
+            "CASE WHEN {is_set} THEN {} ELSE {by_rowid} END",
+            lacks(&has_key)
         )
     }
 
     /// Logs values, and applies the retention unless the trigger of a wide table does.
-    fn log(&self, operation: i64, values: &[String], source: (&str, &str)) -> String {
-        let (into, tag) = (log_for(values.len()), self.shape * SHAPE + operation);
-        let log = insert(self.table, &into, tag, values, source);
+    fn log(&self, operation: i64, values: &[String], from: [&str; 2]) -> String {
+        let (to, tag) = (log_for(values.len()), self.shape * SHAPE + operation);
+        let log = copy(self.table, &to, tag, values, from);
         match values.len() <= COLUMNS {
             true => format!("{log}; {}", self.trim),
             false => log,
@@ -338,90 +309,72 @@ impl Triggers<'_> {
 
     /// Logs the row that was inserted or updated.
     fn log_written(&self, operation: i64, old: &[String]) -> String {
-        let place = self.is_at(|it| format!("(SELECT NEW.{it})"));
+        let place = self.is_at(|it| format!("NEW.{it}"));
         let (own, inner, from) = self.select("OLD", &place);
-        let log = self.log(operation, &[&own, old].concat(), (&inner, &from));
+        let log = self.log(operation, &[&own, old].concat(), [&inner, &from]);
         match self.conflicts.writes_before {
-            true => format!("{log}; {}", self.note(&[place])),
+            true => format!("{log}; {}", self.note("OLD", &[place])),
             false => log,
         }
     }
 
     /// The triggers that leave a gap in the log if a change begins and never reaches its `AFTER` triggers.
     fn bracket(&self, what: &str, event: &str) -> [Object; 2] {
-        let begin = format!(
-            "INSERT INTO kvwatch_log(tag) VALUES({BEGUN}); {}",
-            self.trim
-        );
+        let begin = format!("INSERT INTO kvwatch_log(tag) VALUES({BEGUN}); ") + self.trim;
         let finish = format!(
             "UPDATE kvwatch_log SET tag={FINISHED} \
              WHERE seq=(SELECT seq FROM kvwatch_log WHERE tag={BEGUN} ORDER BY seq DESC)"
         );
-        [("begin", "BEFORE", begin), ("finish", "AFTER", finish)].map(|(step, time, sql)| {
-            self.trigger(
-                &format!("{step}_{what}"),
-                &format!("{time} {event}"),
-                "",
-                &sql,
-            )
-        })
+        let finish = self.after(&format!("finish_{what}"), event, "", &finish);
+        [self.before(&format!("begin_{what}"), event, &begin), finish]
     }
 
-    /// Notes the rows at these places. Old notes go last: after a read of the notes, each insert into them
-    /// would need a temporary table.
-    fn note(&self, places: &[String]) -> String {
+    /// Notes the rows at these places, with the spare as `row`. Old notes go last: after a read of the notes, each
+    /// insert into them would need a temporary table.
+    fn note(&self, row: &str, places: &[String]) -> String {
         let tag = self.shape * SHAPE + DELETE;
         let note = |place: &String| {
-            let (own, inner, from) = self.select("NEW", place);
-            insert(self.table, "kvwatch_notes", tag, &own, (&inner, &from)) + "; "
+            let (own, inner, from) = self.select(row, place);
+            copy(self.table, "kvwatch_notes", tag, &own, [&inner, &from]) + "; "
         };
         format!(
             "{}DELETE FROM kvwatch_notes WHERE tag={tag} AND rowid<=(SELECT rowid FROM kvwatch_notes \
              WHERE tag={tag} ORDER BY rowid DESC LIMIT {},1) AND NOT {}",
             String::from_iter(places.iter().map(note)),
             OLDER_NOTES + 2 * self.conflicts.lookups.len(),
-            self.is_note_gone()
+            self.is_gone(&self.noted())
         )
     }
 
     /// The triggers that note the rows in the way of a change.
     fn note_conflicts(&self) -> Vec<Object> {
         let (mut triggers, mut on_insert) = (Vec::new(), Vec::new());
-        let (table, is_old) = (
-            quote(&self.table.name),
-            self.is_at(|it| format!("OLD.{it}")),
-        );
+        let (table, is_old) = (self.name(), self.is_at(|it| format!("OLD.{it}")));
         for (nth, lookup) in self.conflicts.lookups.iter().enumerate() {
-            let limit = &lookup.limit;
             let place = |found: &String| {
-                self.is_at(|it| format!("(SELECT {it} FROM {table} o WHERE {found}{limit})"))
+                self.is_at(|it| {
+                    format!("(SELECT {it} FROM {table} o WHERE {found}{})", lookup.limit)
+                })
             };
             on_insert.extend(lookup.conditions.iter().map(place));
             let other = place(&format!("{} AND NOT ({is_old})", lookup.conditions[0]));
-            let event = format!("BEFORE {}", update_of(&lookup.columns));
-            triggers.push(self.trigger(
-                &format!("before_update{nth}"),
-                &event,
-                "",
-                &self.note(&[other]),
-            ));
+            let (event, note) = (update_of(&lookup.columns), self.note("NEW", &[other]));
+            triggers.push(self.before(&format!("before_update{nth}"), &event, &note));
         }
-        triggers.push(self.trigger("before_insert", "BEFORE INSERT", "", &self.note(&on_insert)));
+        triggers.push(self.before("before_insert", "INSERT", &self.note("NEW", &on_insert)));
         triggers
     }
 
     /// The triggers that log the noted rows that are gone. A row may be logged twice: readers drop the repetition.
     fn log_replaced(&self) -> [Object; 3] {
-        let (tag, is_gone) = (self.shape * SHAPE + DELETE, self.is_note_gone());
+        let (tag, is_gone) = (self.shape * SHAPE + DELETE, self.is_gone(&self.noted()));
         let mut settle = format!("UPDATE kvwatch_notes SET gone={is_gone} WHERE tag={tag}");
         if self.conflicts.nests {
-            // An outer change of this statement may still delete the others. Its time is the same throughout.
+            // An outer change of this statement may still delete the others. The time is the same throughout.
             settle += &format!(" AND (time<>julianday('now') OR {is_gone})");
         }
-        let has_notes = format!("WHEN (SELECT 1 FROM kvwatch_notes WHERE tag={tag})");
-        ["insert", "update", "delete"].map(|event| {
-            let after = format!("AFTER {}", event.to_uppercase());
-            self.trigger(&format!("after_{event}"), &after, &has_notes, &settle)
-        })
+        let has_notes = format!("(SELECT 1 FROM kvwatch_notes WHERE tag={tag})");
+        let trigger = |event| self.after(&format!("after_{event}"), event, &has_notes, &settle);
+        ["insert", "update", "delete"].map(trigger)
     }
 }

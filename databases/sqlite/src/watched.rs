@@ -42,6 +42,7 @@ const REPAIR_DELAY: Duration = Duration::from_secs(1);
 /// The watched tables, their columns and the retention belong to the file. A table stays watched until
 /// [`unwatch_table`](Self::unwatch_table) or [`remove`](Self::remove), whoever named it, and each program that follows
 /// the file gets the changes of all of them.
+#[derive(Debug)]
 #[must_use = "nothing is watched until `spawn`"]
 pub struct Watched {
     connection: Connection,
@@ -233,17 +234,5 @@ impl Watched {
         Choices::default().store_beside(path)?;
         ends.remove(path)?;
         followers.remove()
-    }
-}
-
-impl std::fmt::Debug for Watched {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Watched")
-            .field("path", &self.place.path())
-            .field("request", &self.request)
-            .field("repair_delay", &self.repair_delay)
-            .field("poll_interval", &self.poll)
-            .field("engine", &self.engine)
-            .finish_non_exhaustive()
     }
 }

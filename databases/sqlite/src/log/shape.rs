@@ -1,13 +1,14 @@
 //! The columns with which a row was logged, and its key and value.
 
 use bytes::Bytes;
-use rusqlite::types::ValueRef;
-use rusqlite::{Connection, OptionalExtension as _, params};
+use rusqlite::types::{Type, ValueRef};
+use rusqlite::{Connection, OptionalExtension as _, Row};
+use serde_json::json;
 
 use crate::choices::{self, Choices};
 use crate::key::{print_column, table_prefix};
 use crate::row::RowWriter;
-use crate::schema::Table;
+use crate::schema::{Table, value};
 
 /// The columns of a table at some time. Log rows name theirs, so they stay readable after a migration.
 #[derive(Debug)]
@@ -33,13 +34,8 @@ struct Narrowed {
 impl Shape {
     /// The number of the shape that this table has now, if it was stored.
     pub(crate) fn find(connection: &Connection, table: &Table) -> rusqlite::Result<Option<i64>> {
-        let (columns, keys) = Self::as_json(table);
-        let sql =
-            "SELECT id FROM kvwatch_shapes WHERE (name, columns, keys, rowid) = (?1, ?2, ?3, ?4)";
-        let values = params![table.name, columns, keys, table.has_nullable_key()];
-        connection
-            .query_row(sql, values, |row| row.get(0))
-            .optional()
+        let sql = "SELECT id FROM kvwatch_shapes WHERE (name, columns, keys, rowid) = (?, ?, ?, ?)";
+        value(connection, sql, Self::stored(table)).optional()
     }
 
     /// The number of the shape that this table has now. Stores it if it is new.
@@ -47,31 +43,21 @@ impl Shape {
         if let Some(id) = Self::find(connection, table)? {
             return Ok(id);
         }
-        let (columns, keys) = Self::as_json(table);
-        let sql = "INSERT INTO kvwatch_shapes(name, columns, keys, rowid) VALUES(?1, ?2, ?3, ?4)";
-        let values = params![table.name, columns, keys, table.has_nullable_key()];
-        connection.execute(sql, values)?;
-        Ok(connection.last_insert_rowid())
+        let sql = "INSERT INTO kvwatch_shapes(name, columns, keys, rowid) VALUES(?, ?, ?, ?)";
+        connection.prepare(sql)?.insert(Self::stored(table))
     }
 
-    fn as_json(table: &Table) -> (String, String) {
-        let columns = serde_json::to_string(&table.column_names());
-        let keys = serde_json::to_string(&table.keys);
-        (
-            columns.expect("names have a JSON form"),
-            keys.expect("numbers have a JSON form"),
-        )
+    fn stored(table: &Table) -> (&str, String, String, bool) {
+        let [columns, keys] =
+            [json!(table.column_names()), json!(table.keys)].map(|it| it.to_string());
+        (&table.name, columns, keys, table.has_nullable_key())
     }
 
     pub(super) fn load(connection: &Connection, id: i64) -> rusqlite::Result<Self> {
         let sql = "SELECT name, columns, keys, rowid FROM kvwatch_shapes WHERE id = ?1";
         connection.query_row(sql, [id], |row| {
-            let (name, columns, keys): (String, String, String) =
-                (row.get(0)?, row.get(1)?, row.get(2)?);
-            let wrong = |error| {
-                let kind = rusqlite::types::Type::Text;
-                rusqlite::Error::FromSqlConversionFailure(1, kind, Box::new(error))
-            };
+            let (name, columns, keys): (String, String, String) = row.try_into()?;
+            let wrong = |it| rusqlite::Error::FromSqlConversionFailure(1, Type::Text, Box::new(it));
             let columns: Vec<String> = serde_json::from_str(&columns).map_err(wrong)?;
             let keys = serde_json::from_str(&keys).map_err(wrong)?;
             let mut shape = Self::new(&name, &columns, keys, row.get(3)?);
@@ -107,13 +93,8 @@ impl Shape {
     }
 
     pub(crate) fn of(table: &Table) -> Self {
-        let columns = table.column_names();
-        Self::new(
-            &table.name,
-            &columns,
-            table.keys.clone(),
-            table.has_nullable_key(),
-        )
+        let (columns, keys) = (table.column_names(), table.keys.clone());
+        Self::new(&table.name, &columns, keys, table.has_nullable_key())
     }
 
     /// The number of columns that an image of a row has in the log.
@@ -122,37 +103,21 @@ impl Shape {
     }
 
     /// The key and the value of the row whose image begins at this column.
-    pub(crate) fn read(
-        &self,
-        row: &rusqlite::Row<'_>,
-        start: usize,
-    ) -> rusqlite::Result<(Bytes, Bytes)> {
-        Ok((
-            self.read_key(row, start)?,
-            self.writer.write(|nth| row.get_ref(start + nth))?,
-        ))
+    pub(crate) fn read(&self, row: &Row<'_>, start: usize) -> rusqlite::Result<(Bytes, Bytes)> {
+        let value = self.writer.write(|nth| row.get_ref(start + nth))?;
+        Ok((self.read_key(row, start)?, value))
     }
 
     /// The value of the image that begins at this column, in the log's row `seq`.
-    pub(super) fn read_logged(
-        &self,
-        row: &rusqlite::Row<'_>,
-        start: usize,
-        seq: i64,
-    ) -> rusqlite::Result<Bytes> {
+    pub(super) fn logged(&self, row: &Row<'_>, start: usize, seq: i64) -> rusqlite::Result<Bytes> {
+        let value = |nth: usize| row.get_ref(start + nth);
         match self.narrowed.as_ref().filter(|it| seq <= it.upto) {
-            Some(left) => left
-                .writer
-                .write(|nth| row.get_ref(start + left.columns[nth])),
-            None => self.writer.write(|nth| row.get_ref(start + nth)),
+            Some(left) => left.writer.write(|nth| value(left.columns[nth])),
+            None => self.writer.write(value),
         }
     }
 
-    pub(super) fn read_key(
-        &self,
-        row: &rusqlite::Row<'_>,
-        start: usize,
-    ) -> rusqlite::Result<Bytes> {
+    pub(super) fn read_key(&self, row: &Row<'_>, start: usize) -> rusqlite::Result<Bytes> {
         let mut key = Vec::with_capacity(self.prefix.len() + 24);
         key.extend_from_slice(&self.prefix);
         let mut has_null = false;

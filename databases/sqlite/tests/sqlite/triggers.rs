@@ -197,17 +197,12 @@ fn narrow_writes_need_no_temporary_table() {
         "DELETE FROM t WHERE id = 1",
     ] {
         let mut program = writer.prepare(&format!("EXPLAIN {sql}")).unwrap();
-        let opcodes = program
-            .query_map([], |row| row.get::<_, String>(1))
-            .unwrap();
-        // Only the trim has one, for its mark.
-        assert_eq!(
-            opcodes
-                .filter(|it| it.as_deref() == Ok("OpenEphemeral"))
-                .count(),
-            1,
-            "{sql}"
-        );
+        let opcodes = program.query_map([], |row| row.get::<_, String>(1));
+        let opcodes: Vec<String> = opcodes.unwrap().map(Result::unwrap).collect();
+        // The statement comes first, and then the table's trigger. Later programs run once per segment.
+        let trigger = opcodes.split(|it| it == "Init").nth(2).unwrap();
+        let has = |opcode: &str| trigger.iter().any(|it| it == opcode);
+        assert!(has("Insert") && !has("OpenEphemeral"), "{sql}");
     }
 }
 
