@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use rusqlite::Connection;
 
-use crate::schema::query;
+use crate::schema::{query, value};
 use crate::state;
 
 /// The version of a schema, and its objects.
@@ -46,8 +46,7 @@ impl Catalog {
             "DELETE FROM kvwatch_state WHERE name GLOB 'index *'; \
              INSERT INTO kvwatch_state SELECT 'index ' || name, rowid FROM sqlite_master WHERE sql GLOB 'CREATE UNIQUE *'",
         )?;
-        let random: i64 = log.query_row("SELECT random()", [], |row| row.get(0))?;
-        self.store_after(log, random)
+        self.store_after(log, value(log, "SELECT random()", [])?)
     }
 
     /// Stores the catalog as a successor of the one that the database has under this number.
@@ -82,13 +81,9 @@ impl Catalog {
         }
         // A renamed table is one statement. One more is `VACUUM`: it takes two to do and undo something.
         // But a watched column that is dropped and added again loses its values, and looks like one statement.
-        let is_watched = |name: &str| {
-            self.objects
-                .contains_key(&name.replacen("table ", "table kvwatch_spare_", 1))
-        };
-        let is_altered = self
-            .changes(earlier)
-            .any(|it| is_table(it) && is_watched(it));
+        let spare = |table: &str| table.replacen("table ", "table kvwatch_spare_", 1);
+        let is_watched = |it: &String| is_table(it) && self.objects.contains_key(&spare(it));
+        let is_altered = self.changes(earlier).any(is_watched);
         let explained = created.max(dropped) + others + i64::from(!is_altered);
         (0..=explained).contains(&(self.version - earlier.version))
     }

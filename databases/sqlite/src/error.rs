@@ -197,18 +197,15 @@ pub struct KeyError {
 
 impl KeyError {
     pub(crate) fn new(key: &[u8]) -> Self {
-        Self {
-            key: String::from_utf8_lossy(key).into_owned(),
-        }
+        let key = String::from_utf8_lossy(key).into_owned();
+        Self { key }
     }
 }
 
 /// A row or one of its columns cannot be read as asked for.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct ReadError {
-    reason: Reason,
-}
+pub struct ReadError(Reason);
 
 #[derive(Debug, thiserror::Error)]
 enum Reason {
@@ -222,17 +219,14 @@ enum Reason {
 
 impl ReadError {
     pub(crate) fn not_a_row(error: serde_json::Error) -> Self {
-        let reason = Reason::NotARow(error);
-        Self { reason }
+        Self(Reason::NotARow(error))
     }
 
     pub(crate) fn missing(column: String) -> Self {
-        let reason = Reason::Missing(column);
-        Self { reason }
+        Self(Reason::Missing(column))
     }
 
     pub(crate) fn wrong_type(column: String, error: FromSqlError) -> Self {
-        let reason = Reason::WrongType(column, error);
-        Self { reason }
+        Self(Reason::WrongType(column, error))
     }
 }

@@ -98,9 +98,8 @@ fn wanted(
     let trim = &retention::trim_if_due(settings.retention);
     let mut wanted = Vec::from(retention::triggers(settings.retention));
     wanted.push(triggers::settle_notes(widest_note(found), trim));
-    for width in state::widths(connection)? {
-        wanted.extend(triggers::wide(width, trim));
-    }
+    let widths = state::widths(connection)?;
+    wanted.extend(widths.into_iter().flat_map(|it| triggers::wide(it, trim)));
     for (choice, table) in found {
         if let Some((table, conflicts)) = table
             && let Some(shape) = Shape::find(connection, table)?

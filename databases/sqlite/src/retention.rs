@@ -54,10 +54,8 @@ pub(crate) fn load(connection: &Connection) -> rusqlite::Result<Option<Retention
 pub(crate) fn largest_revision(connection: &Connection) -> rusqlite::Result<(u64, u64)> {
     let (set, default) = (load(connection)?.unwrap_or_default(), Retention::new());
     let larger = |limit: fn(&Retention) -> Option<u64>| limit(&set).max(limit(&default));
-    Ok((
-        larger(Retention::max_events).unwrap_or(u64::MAX),
-        larger(Retention::max_bytes).unwrap_or(u64::MAX),
-    ))
+    let [rows, bytes] = [Retention::max_events, Retention::max_bytes].map(larger);
+    Ok((rows.unwrap_or(u64::MAX), bytes.unwrap_or(u64::MAX)))
 }
 
 /// The rows after which a segment is complete, and the size of a row that completes it at once.

@@ -59,8 +59,7 @@ impl Status {
     /// [`File`](Error::File) if there is no such file, and [`Sqlite`](Error::Sqlite) if SQLite cannot read it.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let mut status = read_only::read(path, Self::of)?;
-        let beside = Choices::beside(path)?;
-        status.chosen.extend(beside.tables());
+        status.chosen.extend(Choices::beside(path)?.tables());
         Ok(status)
     }
 

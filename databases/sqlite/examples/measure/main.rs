@@ -4,6 +4,7 @@
 //! | topic | measures |
 //! | --- | --- |
 //! | `commits` | commits per second, with and without triggers |
+//! | `connections` | opening a connection, with and without triggers |
 //! | `indexes` | an insert at 10,000 and at a million rows, with each kind of index |
 //! | `latency` | the time from a commit to its event |
 //! | `idle` | the CPU time of an idle follower |
@@ -17,6 +18,7 @@
 //! Without a topic it measures all. Its files are in a temporary directory within DIRECTORY, or within the current one.
 
 mod commits;
+mod connections;
 mod database;
 mod follower;
 mod indexes;
@@ -33,8 +35,9 @@ use database::Result;
 
 type Topic = (&'static str, fn(&Path) -> Result<()>);
 
-const TOPICS: [Topic; 10] = [
+const TOPICS: [Topic; 11] = [
     ("commits", commits::commits),
+    ("connections", connections::connections),
     ("indexes", indexes::indexes),
     ("latency", latency::latency),
     ("idle", follower::idle),
