@@ -107,7 +107,7 @@ pub(crate) fn print(tokens: &[Token<'_>], rewrite: impl Fn(Token<'_>) -> Option<
         rest = after;
         match after {
             [dot, next, ..] if dot.is(".") && token.name().and(next.name()).is_some() => {
-                rest = &after[1..]
+                rest = &after[1..];
             }
             [next, ..] if next.is("(") => sql += token.text,
             _ => sql += rewrite(*token).as_deref().unwrap_or(token.text),
