@@ -54,10 +54,10 @@ pub enum Error {
         /// What it is.
         kind: &'static str,
     },
-    /// The table has no primary key, so its rows have no lasting name.
+    /// The table has neither a primary key nor a unique index on `NOT NULL` columns, so its rows have no lasting name.
     #[error(
         "table `{table}` has no primary key, which names its rows in events: declare one, such as `id INTEGER \
-         PRIMARY KEY`"
+         PRIMARY KEY`, or create a unique index on NOT NULL columns"
     )]
     NoPrimaryKey {
         /// The table.
@@ -197,18 +197,15 @@ pub struct KeyError {
 
 impl KeyError {
     pub(crate) fn new(key: &[u8]) -> Self {
-        Self {
-            key: String::from_utf8_lossy(key).into_owned(),
-        }
+        let key = String::from_utf8_lossy(key).into_owned();
+        Self { key }
     }
 }
 
 /// A row or one of its columns cannot be read as asked for.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct ReadError {
-    reason: Reason,
-}
+pub struct ReadError(Reason);
 
 #[derive(Debug, thiserror::Error)]
 enum Reason {
@@ -222,17 +219,14 @@ enum Reason {
 
 impl ReadError {
     pub(crate) fn not_a_row(error: serde_json::Error) -> Self {
-        let reason = Reason::NotARow(error);
-        Self { reason }
+        Self(Reason::NotARow(error))
     }
 
     pub(crate) fn missing(column: String) -> Self {
-        let reason = Reason::Missing(column);
-        Self { reason }
+        Self(Reason::Missing(column))
     }
 
     pub(crate) fn wrong_type(column: String, error: FromSqlError) -> Self {
-        let reason = Reason::WrongType(column, error);
-        Self { reason }
+        Self(Reason::WrongType(column, error))
     }
 }

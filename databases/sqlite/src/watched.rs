@@ -42,6 +42,7 @@ const REPAIR_DELAY: Duration = Duration::from_secs(1);
 /// The watched tables, their columns and the retention belong to the file. A table stays watched until
 /// [`unwatch_table`](Self::unwatch_table) or [`remove`](Self::remove), whoever named it, and each program that follows
 /// the file gets the changes of all of them.
+#[derive(Debug)]
 #[must_use = "nothing is watched until `spawn`"]
 pub struct Watched {
     connection: Connection,
@@ -70,8 +71,8 @@ impl Watched {
         })
     }
 
-    /// Watches this table. It must have a primary key, whose values become the keys of the events: see
-    /// [`RowKey`](crate::RowKey).
+    /// Watches this table. The values of its primary key become the keys of the events: see
+    /// [`RowKey`](crate::RowKey). Without a primary key, its oldest unique index on `NOT NULL` columns serves.
     ///
     /// If others follow the database already, they get the rows of the new table as changes, or a lag if it has
     /// more than 10,000. If a program has [chosen columns](Self::table_columns) of it, that choice stays. A virtual
@@ -87,8 +88,8 @@ impl Watched {
         Ok(self)
     }
 
-    /// Watches only the primary key and these columns of a table. The others stay out of the log and the events, and
-    /// migrations can drop them. Every update of a row is still an event, so no column at all gives you keys only.
+    /// Watches only the primary key and these columns of a table. The others stay out of the log and the events.
+    /// Every update of a row is still an event, so no column at all gives you keys only.
     ///
     /// It replaces an earlier choice, and watchers get a lag then. Replays of earlier changes obey it too, but their
     /// rows stay in the file until the retention removes them. To return to all columns, call
@@ -233,17 +234,5 @@ impl Watched {
         Choices::default().store_beside(path)?;
         ends.remove(path)?;
         followers.remove()
-    }
-}
-
-impl std::fmt::Debug for Watched {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Watched")
-            .field("path", &self.place.path())
-            .field("request", &self.request)
-            .field("repair_delay", &self.repair_delay)
-            .field("poll_interval", &self.poll)
-            .field("engine", &self.engine)
-            .finish_non_exhaustive()
     }
 }
