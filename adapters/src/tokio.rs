@@ -36,6 +36,7 @@
 mod budget;
 mod publisher;
 mod replay;
+mod turn;
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -50,7 +51,7 @@ use crate::timed::{in_turn, timed};
 use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher, stream};
 pub use publisher::AsyncPublisher;
 #[doc(hidden)]
-pub use replay::poll_ready_without_blocking;
+pub use {replay::Paced, turn::Turn};
 
 timed! {
     /// A stream over a watcher that consumes tokio's budget. In new code, prefer the [`Watcher`]

@@ -22,6 +22,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
+use tokio::task::{self, JoinHandle};
 use tokio::time::sleep;
 
 pub use self::log_pause::LogPause;
@@ -37,6 +38,10 @@ const OVERFLOW: u64 = 128;
 
 /// The pause after the system had no descriptor or memory for a connection.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
+
+/// The clients that are admitted before the connected ones get their turn. The rest of a crowd waits in the system's
+/// queue, and not in the runtime's, where it would delay every event.
+const AT_ONCE: usize = 32;
 
 /// Limits the unsent bytes in a socket on Linux, which otherwise queues megabytes for a slow client and hides its
 /// progress. Bytes in flight do not count.
@@ -56,6 +61,10 @@ pub struct Admission {
     is_full: bool,
     full_log: LogPause,
     error_log: LogPause,
+    /// The clients that were admitted since the last pause.
+    admitted: usize,
+    /// Ends once a worker has run the tasks that were ready before.
+    pause: Option<JoinHandle<()>>,
 }
 
 impl Admission {
@@ -69,6 +78,10 @@ impl Admission {
         loop {
             if self.is_full {
                 overflow::make_room(overflow_slots(open_files::limit())).await;
+            }
+            if let Some(pause) = &mut self.pause {
+                drop(pause.await);
+                self.pause = None;
             }
             match poll_fn(&mut poll_accept).await {
                 Ok((connection, descriptor)) => return (connection, self.overflow(descriptor)),
@@ -87,6 +100,9 @@ impl Admission {
         let limit = open_files::limit();
         self.is_full = u64::from(descriptor.unsigned_abs()) >= capacity(limit, self.reserve);
         if !self.is_full {
+            self.admitted = (self.admitted + 1) % AT_ONCE;
+            // In a task, because a listener may run in `block_on`, where a yield waits for nothing.
+            self.pause = (self.admitted == 0).then(|| task::spawn(task::yield_now()));
             return None;
         }
         if self.full_log.is_over() {

@@ -6,6 +6,7 @@
 //!       read           one read, and what its errors mean
 //!         shared         the state that these watchers share
 //!           tickets        the tasks that wait for a step
+//!             gathering      one watcher's few events in many steps
 //!           outage         how long a watcher waits for an unavailable log
 //!           recent         the steps that were read last
 //!           crowd          whether the next read is for one selector or for all keys
@@ -16,6 +17,7 @@
 //! pass over the log. The memory is freed once the last of them has caught up.
 
 mod crowd;
+mod gathering;
 pub(crate) mod job;
 pub(crate) mod outage;
 mod read;

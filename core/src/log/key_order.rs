@@ -16,9 +16,31 @@ pub(crate) struct KeyOrder(Arc<[u32]>);
 
 impl KeyOrder {
     pub(crate) fn of(records: &Records) -> Self {
-        let mut order: Vec<u32> = (0..records.len() as u32).collect();
-        order.sort_unstable_by_key(|&index| records.key(&records[index as usize]));
-        Self(order.into())
+        let mut keys = Vec::from_iter(records.iter().map(|it| records.key(it)).zip(0..));
+        // This sort is fastest if the keys ascend for long stretches, as in bulk writes.
+        keys.sort_by_key(|(key, _)| *key);
+        Self(keys.into_iter().map(|(_, index)| index).collect())
+    }
+
+    /// The indexes that each part of a selector matches. `None` if a scan costs less than these searches.
+    pub(crate) fn search<'a>(
+        &'a self,
+        records: &'a Records,
+        selector: &'a Selector,
+    ) -> Option<impl Iterator<Item = &'a [u32]>> {
+        let parts = selector.as_parts();
+        let key = |index: &u32| records.key(&records[*index as usize]);
+        let found = parts.iter().map(move |part| {
+            let rest = &self.0[self.0.partition_point(|it| key(it) < part.start())..];
+            let matches = |index: &u32| part.matches(key(index));
+            // The matches are mostly few, so their end is searched from the start.
+            let mut beyond = 1;
+            while rest.get(beyond - 1).is_some_and(matches) {
+                beyond *= 2;
+            }
+            &rest[..rest[..rest.len().min(beyond - 1)].partition_point(matches)]
+        });
+        (parts.len() * SEARCH_COST <= records.len()).then_some(found)
     }
 
     /// Like [`Segment::select`], in time that grows with the matches instead of the records.
@@ -29,16 +51,11 @@ impl KeyOrder {
         selector: &Selector,
         skip: usize,
     ) -> Option<Run> {
-        let (records, parts) = (&*segment.records, selector.as_parts());
-        if parts.len() * SEARCH_COST > records.len() {
+        let records = &*segment.records;
+        let Some(found) = self.search(records, selector) else {
             return segment.select(filter, selector, skip);
-        }
-        let key = |index: &u32| records.key(&records[*index as usize]);
-        let mut matches = Vec::new();
-        for part in parts {
-            let rest = &self.0[self.0.partition_point(|it| key(it) < part.start())..];
-            matches.extend_from_slice(&rest[..rest.partition_point(|it| part.matches(key(it)))]);
-        }
+        };
+        let mut matches = Vec::from_iter(found.flatten().copied());
         matches.retain(|&it| it as usize >= skip && filter.passes(records[it as usize].kind()));
         matches.sort_unstable();
         segment.pick(

@@ -185,15 +185,19 @@ impl Run {
     pub(crate) fn detach(self) -> Self {
         let count = self.len();
         let mut own = Records::default();
-        for nth in 0..count {
-            own.push_from(&self.records, self.record(nth));
-        }
+        self.copy_into(&mut own);
         Self {
             records: Arc::new(own.with_epoch(self.records.epoch())),
             picks: Picks::Span {
                 start: 0,
                 end: count as u32,
             },
+        }
+    }
+
+    pub(crate) fn copy_into(&self, records: &mut Records) {
+        for nth in 0..self.len() {
+            records.push_from(&self.records, self.record(nth));
         }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body::{Body, Frame};
 use kvwatch::mirror::{Applied, MirrorEnd, MirrorWaitError};
-use kvwatch::tokio::poll_ready_without_blocking;
+use kvwatch::tokio::{Paced, Turn};
 use kvwatch::{Bookmark, EndReason, Hub, LagReason, Lagged, Mirror, RecvError, Revision, Watcher};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -52,6 +52,8 @@ pub(super) struct Stream {
     phase: Phase,
     /// Events that go out before anything else.
     out: Encoder,
+    paced: Paced,
+    page_turn: Turn,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -73,6 +75,8 @@ impl Stream {
             timers,
             phase: Phase::Following,
             out: Encoder::default(),
+            paced: Paced::default(),
+            page_turn: Turn::default(),
             _slot: slot,
         };
         stream.open(start);
@@ -146,6 +150,7 @@ impl Stream {
                 Err(_) => self.end("failed"),
             },
             Phase::Paging(pages) => {
+                ready!(self.page_turn.poll(cx));
                 let keys = self.changes.watcher.selector();
                 if let Some(revision) = pages.write(keys, &mut self.out) {
                     let at = self.advance(revision);
@@ -159,7 +164,7 @@ impl Stream {
     }
 
     fn poll_changes(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        match ready!(poll_ready_without_blocking(&mut self.changes.watcher, cx)) {
+        match ready!(self.paced.poll_ready(&mut self.changes.watcher, cx)) {
             Ok(()) => {
                 let epoch = self.epoch();
                 if self.out.len() > 0 {

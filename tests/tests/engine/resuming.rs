@@ -1,5 +1,6 @@
 //! A crowd that resumes from the store's log at once, and a log that is unavailable for a while.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -9,7 +10,7 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use kvwatch::tokio::poll_ready_without_blocking;
+use kvwatch::tokio::Paced;
 use kvwatch::{
     Builder, Change, Hub, PrevValue, Publisher, RecvError, RecvTimeoutError, Replay, ReplayError,
     ReplayJob, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WatchOptions, Watcher,
@@ -102,9 +103,9 @@ fn resume(hub: &Hub, keys: impl Into<Selector>) -> Watcher {
 
 /// Receives as a server does, until the watcher has passed `last`.
 async fn serve(watcher: &mut Watcher, last: Revision) -> Vec<(Revision, bool)> {
-    let mut events = Vec::new();
+    let (mut events, mut paced) = (Vec::new(), Paced::default());
     let poll = |cx: &mut Context<'_>| {
-        while let Poll::Ready(ready) = poll_ready_without_blocking(watcher, cx) {
+        while let Poll::Ready(ready) = paced.poll_ready(watcher, cx) {
             ready.unwrap();
             let event = watcher.try_recv().unwrap();
             events.push((event.revision(), event.prev_value() == PrevValue::Absent));
@@ -225,6 +226,62 @@ fn scattered_tasks_move_through_a_long_log_together() {
     assert!(crowd.iter().all(|watcher| watcher.progress() == 10_000));
     let events = log.events.load(SeqCst);
     assert!(events < 2 * 10_000, "{events}");
+}
+
+thread_local! {
+    static JOB: Cell<Option<ReplayJob>> = const { Cell::new(None) };
+}
+
+/// The batches of a task, and then its error if it gets one. The jobs run between its polls.
+fn batches(watcher: &mut Watcher, last: Revision) -> Vec<Result<Vec<Revision>, RecvError>> {
+    let (mut batches, mut cx) = (Vec::new(), Context::from_waker(Waker::noop()));
+    while watcher.progress() < last {
+        match watcher.poll_ready_with(&mut cx, |job| JOB.set(Some(job))) {
+            Poll::Ready(ready) => batches.push(ready.map(|()| {
+                let batch = watcher.recv_batch().unwrap();
+                batch.iter().map(|event| event.revision()).collect()
+            })),
+            Poll::Pending => drop(JOB.take().map(ReplayJob::run)),
+        }
+    }
+    batches
+}
+
+/// Keeps the reads shared, as the rest of a crowd would.
+fn others(hub: &Hub) -> Vec<Watcher> {
+    let other = |number| {
+        let mut watcher = resume(hub, key(number));
+        watcher.try_recv().unwrap();
+        watcher
+    };
+    (1..=20).map(other).collect()
+}
+
+#[test]
+fn few_events_of_many_steps_arrive_together() {
+    let (_publisher, hub, _log) = start(narrow(), 40_000);
+    let _others = others(&hub);
+    let expected = Vec::from_iter((0..40).map(|round| round * KEYS + 500));
+    let from_job = batches(&mut resume(&hub, "500"), 40_000);
+    assert!(from_job.len() <= 2, "{from_job:?}");
+    let from_recent_steps = batches(&mut resume(&hub, "500"), 40_000);
+    assert_eq!(from_recent_steps, [Ok(expected.clone())]);
+    assert!(from_job.into_iter().flatten().flatten().eq(expected));
+}
+
+#[test]
+fn gathered_events_precede_a_lag() {
+    let damaged = Log {
+        damaged: 30_500,
+        ..narrow()
+    };
+    let (_publisher, hub, _log) = start(damaged, 40_000);
+    let _others = others(&hub);
+    let received = batches(&mut resume(&hub, "500"), 40_000);
+    let lag = Err(RecvError::Lagged(removed(30_500, 30_500)));
+    let sides = received.split(|it| *it == lag);
+    let sides = sides.map(|side| side.iter().flatten().flatten().count());
+    assert_eq!(Vec::from_iter(sides), [30, 9]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -66,24 +66,25 @@ impl ReplayJob {
     }
 }
 
-/// Answers a ticket. Returns the start of the step that its watcher needs next, if it needs one.
-fn serve(reads: &LogReads, engine: &Engine, ticket: &Ticket) -> Option<Revision> {
-    let (mut answer, mut wakes) = (Answer::failed(ticket.wanted.missing), Wakes::default());
-    match reads.find(&ticket.wanted) {
+/// Reads a ticket's step. Returns the start of the step that its watcher needs next, if it needs one.
+fn serve(reads: &LogReads, engine: &Engine, ticket: &Arc<Ticket>) -> Option<Revision> {
+    let (wanted, mut wakes) = (ticket.wanted(), Wakes::default());
+    let mut answer = Answer::failed(wanted.missing);
+    match reads.find(&wanted) {
         Some(step) => answer = Answer::Step(step),
-        None => _ = catch_panic(|| answer = read(reads, engine, &ticket.wanted)),
+        None => _ = catch_panic(|| answer = read(reads, engine, &wanted)),
     }
-    let mut next = None;
-    match &answer {
+    match answer {
         Answer::Step(step) => {
-            reads.tickets.hand_out(step, &mut wakes);
-            next = Some(step.upto() + 1);
+            let tickets = &reads.tickets;
+            tickets.hand_out(&step, Arc::downgrade(ticket), &mut wakes);
+            return Some(step.upto() + 1).filter(|next| *next <= wanted.missing.last);
         }
         Answer::Unavailable => thread::sleep(RETRY_PAUSE),
         Answer::Lost(_) => {}
     }
-    ticket.answer(answer, &mut wakes);
-    next.filter(|next| *next <= ticket.wanted.missing.last)
+    ticket.fail(answer, &mut wakes);
+    None
 }
 
 impl Drop for ReplayJob {

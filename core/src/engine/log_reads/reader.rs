@@ -65,7 +65,12 @@ impl LogReader {
         prev_values: bool,
         task: Option<Task<'_>>,
     ) -> Poll<Answer> {
-        let answer = ready!(self.poll_read(engine, missing, prev_values, task));
+        let wanted = Wanted {
+            selector: Arc::clone(&self.selector),
+            prev_values,
+            missing,
+        };
+        let answer = ready!(self.poll_read(engine, wanted, task));
         if !matches!(answer, Answer::Unavailable) {
             self.outage = None;
             return Poll::Ready(answer);
@@ -82,19 +87,12 @@ impl LogReader {
     fn poll_read(
         &mut self,
         engine: &Arc<Engine>,
-        missing: Lagged,
-        prev_values: bool,
+        wanted: Wanted,
         task: Option<Task<'_>>,
     ) -> Poll<Answer> {
-        let wanted = Wanted {
-            selector: Arc::clone(&self.selector),
-            prev_values,
-            missing,
-        };
-        self.ticket
-            .take_if(|ticket| !ticket.starts_at(missing.first));
+        self.ticket.take_if(|it| it.from != wanted.missing.first);
         if self.ticket.is_none() {
-            if let Some(step) = self.reads.find(&wanted) {
+            if let Some(step) = self.reads.gather(wanted.clone()) {
                 return Poll::Ready(Answer::Step(step));
             }
             let (hash, now) = (self.selector_hash, sync::now());

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 
 use super::crowd::Crowd;
+use super::gathering::Gathering;
 use super::recent::RecentSteps;
 use super::step::{Step, Wanted};
 use super::tickets::Tickets;
@@ -23,6 +24,17 @@ pub(crate) struct LogReads {
 impl LogReads {
     pub(super) fn find(&self, wanted: &Wanted) -> Option<Step> {
         self.recent.lock().find(wanted)
+    }
+
+    /// Like [`find`](Self::find), but joins the steps in which the watcher has few events.
+    pub(super) fn gather(&self, wanted: Wanted) -> Option<Step> {
+        let mut gathering = Gathering::new(wanted);
+        while let Some(step) = self.find(&gathering.wanted) {
+            if let Some(complete) = gathering.add(&step) {
+                return Some(complete);
+            }
+        }
+        gathering.finish()
     }
 
     /// Keeps a step that was requested up to `to`. Returns it, or the same step from another thread.

@@ -18,7 +18,7 @@ use crate::selector::Selector;
 pub(super) const SHARED_EVENTS: usize = 16 * SEGMENT_EVENTS;
 
 /// The step that a watcher needs next.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub(super) selector: Arc<Selector>,
     pub(super) prev_values: bool,
@@ -128,6 +128,16 @@ impl Step {
     /// Whether a transaction has made the step much larger than requested.
     pub(crate) fn is_large(&self) -> bool {
         self.bytes() > 2 * STEP_BYTES
+    }
+
+    /// Whether the step is known, without a scan, to have at most `count` events of these keys.
+    pub(super) fn has_at_most(&self, count: usize, keys: &Selector) -> bool {
+        let Some((segment, order)) = self.segment.as_ref().zip(self.order.as_ref()) else {
+            return false;
+        };
+        let found = order.search(&segment.records, keys);
+        let most = found.map_or(segment.records.len(), |it| it.map(<[u32]>::len).sum());
+        most <= count
     }
 
     /// The events that a watcher wants, from revision `first` on.

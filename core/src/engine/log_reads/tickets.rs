@@ -5,6 +5,7 @@ use std::mem;
 use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 
+use super::gathering::Gathering;
 use super::step::{Answer, Step, Wanted};
 use crate::change::Revision;
 use crate::sync::Mutex;
@@ -13,14 +14,18 @@ use crate::sync::wait::{WaitCell, Waiter, Wakes};
 /// A task's request for a step. Dropping it cancels the request.
 #[derive(Debug)]
 pub(super) struct Ticket {
-    pub(super) wanted: Wanted,
+    /// The first revision that the task needs.
+    pub(super) from: Revision,
+    /// Only the job locks this.
+    gathering: Mutex<Gathering>,
     answer: Mutex<Option<Answer>>,
     task: WaitCell,
 }
 
 impl Ticket {
-    pub(super) fn starts_at(&self, revision: Revision) -> bool {
-        self.wanted.missing.first == revision
+    /// The step after those that the ticket has gathered.
+    pub(super) fn wanted(&self) -> Wanted {
+        self.gathering.lock().wanted.clone()
     }
 
     pub(super) fn poll(&self, waker: &Waker) -> Poll<Answer> {
@@ -28,7 +33,26 @@ impl Ticket {
         self.answer.lock().take().map_or(Poll::Pending, Poll::Ready)
     }
 
-    pub(super) fn answer(&self, answer: Answer, wakes: &mut Wakes) {
+    /// Uses a step if it is the wanted one. Returns the next wanted revision, unless the ticket is answered.
+    fn offer(&self, step: &Step, wakes: &mut Wakes) -> Option<Revision> {
+        let mut gathering = self.gathering.lock();
+        if step.extent.answers(&gathering.wanted)
+            && let Some(complete) = gathering.add(step)
+        {
+            drop(gathering);
+            self.answer(Answer::Step(complete), wakes);
+            return None;
+        }
+        Some(gathering.wanted.missing.first)
+    }
+
+    /// Answers that the wanted step cannot be read. Gathered steps go first, and the task then asks again.
+    pub(super) fn fail(&self, failure: Answer, wakes: &mut Wakes) {
+        let gathered = self.gathering.lock().finish();
+        self.answer(gathered.map_or(failure, Answer::Step), wakes);
+    }
+
+    fn answer(&self, answer: Answer, wakes: &mut Wakes) {
         *self.answer.lock() = Some(answer);
         wakes.push(self.task.take());
     }
@@ -39,7 +63,7 @@ pub(super) struct Tickets(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Oldest first, each with the start of its step.
+    /// Oldest first, each with the start of the step that it wants.
     queue: VecDeque<(Revision, Weak<Ticket>)>,
     /// Whether a job exists that will serve the queue.
     has_job: bool,
@@ -48,11 +72,12 @@ struct State {
 impl Tickets {
     pub(super) fn queue(&self, wanted: Wanted) -> Arc<Ticket> {
         let ticket = Arc::new(Ticket {
-            wanted,
+            from: wanted.missing.first,
+            gathering: Mutex::new(Gathering::new(wanted)),
             answer: Mutex::default(),
             task: WaitCell::default(),
         });
-        let queued = (ticket.wanted.missing.first, Arc::downgrade(&ticket));
+        let queued = (ticket.from, Arc::downgrade(&ticket));
         self.0.lock().queue.push_back(queued);
         ticket
     }
@@ -78,16 +103,17 @@ impl Tickets {
         next
     }
 
-    /// Gives a step to the queued tickets that it answers.
-    pub(super) fn hand_out(&self, step: &Step, wakes: &mut Wakes) {
+    /// Offers a step to the queued tickets, and to the one that it was read for.
+    pub(super) fn hand_out(&self, step: &Step, served: Weak<Ticket>, wakes: &mut Wakes) {
         // This may drop a ticket and its waker, which must not happen under the lock.
         let mut queue = mem::take(&mut self.0.lock().queue);
-        queue.retain(|(_, ticket)| match ticket.upgrade() {
-            Some(ticket) if step.extent.answers(&ticket.wanted) => {
-                ticket.answer(Answer::Step(step.clone()), wakes);
-                false
-            }
-            ticket => ticket.is_some(),
+        queue.push_back((step.upto(), served));
+        queue.retain_mut(|(first, ticket)| {
+            let next = match (step.extent.from..=step.upto()).contains(first) {
+                true => ticket.upgrade().and_then(|it| it.offer(step, wakes)),
+                false => (ticket.strong_count() > 0).then_some(*first),
+            };
+            next.map(|next| *first = next).is_some()
         });
         let mut state = self.0.lock();
         queue.append(&mut state.queue);

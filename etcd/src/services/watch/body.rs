@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_core::Stream;
 use http_body::{Body, Frame};
+use kvwatch::tokio::Turn;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
@@ -29,6 +30,7 @@ pub(crate) struct WatchBody<H> {
     chunks: Chunks,
     /// The bytes that were taken since the task let others run.
     taken: usize,
+    turn: Turn,
     /// The stream's last item, once there is one.
     end: Option<Status>,
     ended: bool,
@@ -40,6 +42,7 @@ impl<H> WatchBody<H> {
             stream,
             chunks: Chunks::default(),
             taken: 0,
+            turn: Turn::default(),
             end: None,
             ended: false,
         }
@@ -56,9 +59,16 @@ impl<H: Host> Body for WatchBody<H> {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         if this.taken >= YIELD {
-            this.taken = 0;
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
+            // The JSON gateway converts a large response as it takes the bytes.
+            let has_rest = !this.chunks.is_empty() || !this.stream.outbox.is_empty();
+            if has_rest && this.stream.sends_backlog {
+                ready!(this.turn.poll(cx));
+                this.taken = 0;
+            } else {
+                this.taken = 0;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
         }
         while !this.ended && this.end.is_none() {
             if let Some(chunk) = this.chunks.pop(ENOUGH) {

@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll, ready};
 
-use kvwatch::tokio::poll_ready_without_blocking;
+use kvwatch::tokio::Paced;
 use kvwatch::{EndReason, LagReason, RecvError, Revision, Watcher};
 
 use super::host::Host;
@@ -52,11 +52,12 @@ impl Events {
 /// context once it has.
 pub(super) fn receive<H: Host>(
     watcher: &mut Watcher,
+    paced: &mut Paced,
     settings: &WatchSettings,
     host: &H,
     cx: &mut Context<'_>,
 ) -> Poll<WatchPoll> {
-    if let Err(error) = ready!(poll_ready_without_blocking(watcher, cx)) {
+    if let Err(error) = ready!(paced.poll_ready(watcher, cx)) {
         return Poll::Ready(end(&error));
     }
     let batch = match ready!(watcher.poll_recv_batch(cx)) {

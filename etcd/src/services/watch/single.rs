@@ -4,6 +4,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use kvwatch::tokio::Paced;
 use kvwatch::{EndReason, Hub, Revision, WatchError, Watcher};
 use prost::Message;
 
@@ -26,6 +27,7 @@ pub(crate) enum Feed {
 pub(crate) struct Watch {
     hub: Hub,
     feed: Feed,
+    paced: Paced,
     settings: WatchSettings,
     handle: Arc<WatchHandle>,
     /// The handle as a waker.
@@ -47,6 +49,7 @@ impl Watch {
         Self {
             hub,
             feed,
+            paced: Paced::default(),
             settings,
             handle,
             waker,
@@ -64,7 +67,7 @@ impl Watch {
     pub(crate) fn poll<H: Host>(&mut self, host: &H) -> WatchPoll {
         let mut cx = Context::from_waker(&self.waker);
         let polled = match &mut self.feed {
-            Feed::Hub(watcher) => receive(watcher, &self.settings, host, &mut cx),
+            Feed::Hub(watcher) => receive(watcher, &mut self.paced, &self.settings, host, &mut cx),
             Feed::Earlier(steps) => {
                 let step = steps.as_mut().poll_next(&mut cx);
                 step.map(|step| self.take_earlier(step, host))
@@ -156,6 +159,10 @@ impl Watch {
     /// The epoch of the watch's hub.
     pub(crate) fn epoch(&self) -> u64 {
         self.hub.epoch()
+    }
+
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.paced.has_backlog()
     }
 
     pub(crate) fn wants_progress(&self) -> bool {

@@ -78,6 +78,8 @@ pub(crate) struct WatchStream<H> {
     /// A request that came behind requests for progress, until these are answered.
     pub(super) postponed: Option<WatchRequest>,
     pub(super) outbox: VecDeque<WatchStreamResponse>,
+    /// Whether the last events came from a watch with a backlog.
+    pub(super) sends_backlog: bool,
     pub(super) progress: Progress,
     pub(super) ended: bool,
 }
@@ -125,6 +127,7 @@ impl<H: Host> WatchStream<H> {
             without_leader: without_leader.then(|| host.without_leader()).flatten(),
             postponed: None,
             outbox: VecDeque::new(),
+            sends_backlog: false,
             progress: Progress::default(),
             ended: false,
         })
@@ -240,7 +243,10 @@ impl<H: Host> WatchStream<H> {
         }
         match polled {
             WatchPoll::Empty => {}
-            WatchPoll::Events(events) => self.outbox.extend(events.responses),
+            WatchPoll::Events(events) => {
+                self.sends_backlog = watch.has_backlog();
+                self.outbox.extend(events.responses);
+            }
             WatchPoll::Behind { first, oldest } => {
                 let request = watch.request_from(first);
                 if let Some(steps) = self.host.read_earlier(&self.token, &request) {
