@@ -166,22 +166,34 @@ async fn full<Rt: AsyncRuntime>() -> (Rt::Publisher, Hub, Dispatcher, Watcher) {
     (publisher, hub, dispatcher, watcher)
 }
 
+/// Drops a publish once it waits for capacity. Returns the number of later wakeups.
+fn cancel<T>(publish: impl Future<Output = T>) -> Box<dyn Fn() -> usize + Send> {
+    let (mut publish, (wakes, waker)) = (pin!(publish), CountingWaker::pair());
+    // A publish first yields if a millisecond has passed.
+    loop {
+        let yields = wakes.calls();
+        assert!(poll_once(&mut publish, &waker).is_pending());
+        if wakes.calls() == yields {
+            return Box::new(move || wakes.calls() - yields);
+        }
+    }
+}
+
 pub(super) async fn reliable_nothing_is_published_when_a_publish_is_cancelled<Rt: AsyncRuntime>() {
     let (mut publisher, _hub, dispatcher, watcher) = full::<Rt>().await;
-    let (cancelled, cancelled_waker) = CountingWaker::pair();
-    let (waiting, waiting_waker) = CountingWaker::pair();
     let batch = || vec![put("k")];
-    assert!(poll_once(publisher.reserve(), &cancelled_waker).is_pending());
-    assert!(poll_once(publisher.publish(put("k")), &cancelled_waker).is_pending());
-    assert!(poll_once(publisher.publish_batch(batch()), &cancelled_waker).is_pending());
-    let many = publisher.publish_many(vec![(9, batch())]);
-    assert!(poll_once(many, &cancelled_waker).is_pending());
+    let cancelled = [
+        cancel(publisher.reserve()),
+        cancel(publisher.publish(put("k"))),
+        cancel(publisher.publish_batch(batch())),
+        cancel(publisher.publish_many(vec![(9, batch())])),
+    ];
     assert_eq!(publisher.revision(), 1);
-    assert!(poll_once(publisher.reserve(), &waiting_waker).is_pending());
+    let waiting = cancel(publisher.reserve());
 
     let dispatching = thread::spawn(|| dispatcher.run());
-    on_a_thread(move || eventually("a wake-up", || waiting.calls() > 0)).await;
-    assert_eq!(cancelled.calls(), 0);
+    on_a_thread(move || eventually("a wake-up", || waiting() > 0)).await;
+    assert_eq!(cancelled.map(|wakes| wakes()), [0; 4]);
     // Dropping a permit frees its room.
     drop(publisher.reserve().await.expect("it runs"));
     let permit = publisher.reserve().await.expect("it runs");
@@ -281,10 +293,9 @@ pub(super) async fn isolated_no_thread_is_blocked_when_a_shutdown_waits<Rt: Asyn
 
 pub(super) async fn clean_waiting_publish_is_refused_when_the_engine_ends<Rt: AsyncRuntime>() {
     let (mut publisher, _hub, dispatcher, _watcher) = full::<Rt>().await;
-    let (waiting, waker) = CountingWaker::pair();
-    assert!(poll_once(publisher.reserve(), &waker).is_pending());
+    let wakes = cancel(publisher.reserve());
     drop(dispatcher);
-    assert_eq!(waiting.calls(), 1);
+    assert_eq!(wakes(), 1);
     let refused = publisher.reserve().await.map(|_| ()).unwrap_err();
     assert_eq!(refused.reason(), EndReason::Failed);
     let change = put("precious");
