@@ -12,32 +12,52 @@ use crate::{RecvError, ReplayJob, Watcher};
 /// How long the first steps of a replay are kept for clients that return a little later.
 const LINGER: Duration = Duration::from_secs(10);
 
+/// A backlog is small if it takes at most this many polls, none of which waits or finds more than this many events.
+const SMALL_POLLS: u8 = 8;
+const SMALL_EVENTS: usize = 1_024;
+
 /// Polls the watcher of one client.
 #[derive(Debug, Default)]
 pub struct Paced {
     turn: Turn,
-    has_backlog: bool,
+    /// The polls since the watcher fell behind, until it runs out of events. Above [`SMALL_POLLS`], it takes turns.
+    polls: u8,
 }
 
 impl Paced {
-    /// Like [`Watcher::poll_ready`], but a watcher with a backlog waits for its turn, and one of tokio's blocking
+    /// Like [`Watcher::poll_ready`], but a watcher with a large backlog waits for its turn, and one of tokio's blocking
     /// threads reads the store's log for all watchers.
     pub fn poll_ready(
         &mut self,
         watcher: &mut Watcher,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), RecvError>> {
-        self.has_backlog = watcher.is_behind() || self.has_backlog && !watcher.is_empty();
-        if self.has_backlog {
-            ready!(self.turn.poll(cx));
+        if !watcher.is_behind() && (self.polls == 0 || watcher.is_empty()) {
+            self.polls = 0;
+            return watcher.poll_ready_with(cx, spawn);
         }
+        self.polls = self.polls.saturating_add(1);
+        if !self.has_backlog() {
+            let polled = watcher.poll_ready_with(cx, spawn);
+            let is_large = match polled {
+                Poll::Ready(ready) => ready.is_ok() && watcher.len() > SMALL_EVENTS,
+                Poll::Pending => watcher.is_behind(),
+            };
+            if is_large {
+                self.polls = u8::MAX;
+            }
+            if !is_large || polled.is_pending() {
+                return polled;
+            }
+        }
+        ready!(self.turn.poll(cx));
         watcher.poll_ready_with(cx, spawn)
     }
 
-    /// Whether the watcher has fallen behind, and has not run out of events since.
+    /// Whether the watcher has a large backlog. Only then can it have events although a poll is pending.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.has_backlog
+        self.polls > SMALL_POLLS
     }
 }
 

@@ -32,7 +32,7 @@ static LINES: LazyLock<Mutex<HashMap<Id, Line>>> = LazyLock::new(Mutex::default)
 #[derive(Debug, Default)]
 pub struct Turn {
     /// When the stream joined the line. It keeps that place until it has had its turn.
-    place: Option<Place>,
+    place: Option<(Id, Place)>,
     /// The end of the stream's last round.
     ends: Option<Instant>,
 }
@@ -57,16 +57,21 @@ impl Turn {
         let Ok(runtime) = Handle::try_current() else {
             return Poll::Ready(());
         };
+        if self.place.is_some_and(|(line, _)| line != runtime.id()) {
+            self.leave();
+        }
         // Wakers are cloned and dropped outside of the lock.
         let mut waker = Some(cx.waker().clone());
         let mut lines = LINES.lock();
         let is_new = !lines.contains_key(&runtime.id());
         let line = lines.entry(runtime.id()).or_default();
-        self.ends = line.admit(self.place, now);
+        self.ends = line.admit(self.place.map(|(_, place)| place), now);
         if self.ends.is_some() {
             self.place = None;
         } else {
-            let place = *self.place.get_or_insert_with(next_place);
+            let (_, place) = *self
+                .place
+                .get_or_insert_with(|| (runtime.id(), next_place()));
             waker = waker.and_then(|it| line.waiting.insert(place, it));
         }
         drop(lines);
@@ -76,6 +81,21 @@ impl Turn {
             runtime.spawn(Caller(Some(runtime.id())).run(called));
         }
         self.ends.map_or(Poll::Pending, |_| Poll::Ready(()))
+    }
+
+    fn leave(&mut self) {
+        if let Some((runtime, place)) = self.place.take() {
+            let mut lines = LINES.lock();
+            let waker = lines.get_mut(&runtime).map(|it| it.waiting.remove(&place));
+            drop(lines);
+            drop(waker);
+        }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.leave();
     }
 }
 
@@ -193,6 +213,16 @@ mod tests {
         }
         work(&mut turn).await;
         work(&mut stalled[50]).await;
+    }
+
+    #[tokio::test]
+    async fn a_dropped_stream_leaves_the_line() {
+        let waiting = || LINES.lock()[&Handle::current().id()].waiting.len();
+        let (mut turn, cx) = (Turn::default(), Context::from_waker(Waker::noop()));
+        while turn.poll(&cx).is_ready() {}
+        assert_eq!(waiting(), 1);
+        drop(turn);
+        assert_eq!(waiting(), 0);
     }
 
     #[test]

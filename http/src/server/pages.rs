@@ -18,6 +18,10 @@ impl Pages {
         Self { view, next }
     }
 
+    pub(super) fn is_at_start(&self) -> bool {
+        self.next.is_empty()
+    }
+
     /// Writes the next page. After the last one, returns the revision of the state.
     pub(super) fn write(&mut self, keys: &Selector, out: &mut Encoder) -> Option<Revision> {
         // The parts are sorted and disjoint, so each starts at or after the end of the last.

@@ -150,7 +150,9 @@ impl Stream {
                 Err(_) => self.end("failed"),
             },
             Phase::Paging(pages) => {
-                ready!(self.page_turn.poll(cx));
+                if !pages.is_at_start() {
+                    ready!(self.page_turn.poll(cx));
+                }
                 let keys = self.changes.watcher.selector();
                 if let Some(revision) = pages.write(keys, &mut self.out) {
                     let at = self.advance(revision);

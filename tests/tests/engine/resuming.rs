@@ -10,7 +10,7 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use kvwatch::tokio::Paced;
+use kvwatch::tokio::{Paced, Turn};
 use kvwatch::{
     Builder, Change, Hub, PrevValue, Publisher, RecvError, RecvTimeoutError, Replay, ReplayError,
     ReplayJob, ReplayRequest, Replayed, Revision, Selector, TryRecvError, WatchOptions, Watcher,
@@ -314,6 +314,25 @@ async fn each_task_gets_its_own_events_and_values() {
     for client in Vec::from_iter((0..300).map(client)) {
         client.await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn only_large_backlogs_wait_behind_a_crowd() {
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let many = (0..2_000).map(|number| Change::put(format!("many/{number}"), ""));
+    publisher.publish_transaction(many).unwrap();
+    publisher.publish(Change::put("one", "")).unwrap();
+    publisher.flush(HANG).unwrap();
+    let (mut crowd, mut cx) = (Turn::default(), Context::from_waker(Waker::noop()));
+    while crowd.poll(&cx).is_ready() {}
+    let mut is_ready = |start| {
+        let options = WatchOptions::new().start_revision(start);
+        let mut watcher = hub.watch_with(Selector::all(), options).unwrap();
+        Paced::default()
+            .poll_ready(&mut watcher, &mut cx)
+            .is_ready()
+    };
+    assert_eq!([is_ready(2), is_ready(1)], [true, false]);
 }
 
 #[tokio::test]

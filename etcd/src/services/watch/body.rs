@@ -30,6 +30,7 @@ pub(crate) struct WatchBody<H> {
     chunks: Chunks,
     /// The bytes that were taken since the task let others run.
     taken: usize,
+    needs_turn: bool,
     turn: Turn,
     /// The stream's last item, once there is one.
     end: Option<Status>,
@@ -42,6 +43,7 @@ impl<H> WatchBody<H> {
             stream,
             chunks: Chunks::default(),
             taken: 0,
+            needs_turn: false,
             turn: Turn::default(),
             end: None,
             ended: false,
@@ -59,16 +61,16 @@ impl<H: Host> Body for WatchBody<H> {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         if this.taken >= YIELD {
-            // The JSON gateway converts a large response as it takes the bytes.
+            this.taken = 0;
+            // The JSON gateway converts a large response while it takes the bytes.
             let has_rest = !this.chunks.is_empty() || !this.stream.outbox.is_empty();
-            if has_rest && this.stream.sends_backlog {
-                ready!(this.turn.poll(cx));
-                this.taken = 0;
-            } else {
-                this.taken = 0;
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
+            this.needs_turn = has_rest && this.stream.sends_backlog;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        if this.needs_turn {
+            ready!(this.turn.poll(cx));
+            this.needs_turn = false;
         }
         while !this.ended && this.end.is_none() {
             if let Some(chunk) = this.chunks.pop(ENOUGH) {

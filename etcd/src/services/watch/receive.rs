@@ -26,6 +26,8 @@ pub(crate) enum WatchPoll {
     Empty,
     /// The watch engine has stopped.
     Ended,
+    /// The source of earlier events has stopped.
+    Interrupted,
 }
 
 /// The events of one response.

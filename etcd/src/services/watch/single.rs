@@ -94,7 +94,7 @@ impl Watch {
         let (events, upto) = match step {
             Some(EarlierStep::Events { events, upto }) => (events, upto),
             Some(EarlierStep::Compacted(oldest)) => return WatchPoll::Compacted(oldest),
-            None => return WatchPoll::Ended,
+            None => return WatchPoll::Interrupted,
         };
         let WatchSettings {
             options,

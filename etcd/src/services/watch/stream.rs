@@ -81,6 +81,8 @@ pub(crate) struct WatchStream<H> {
     /// Whether the last events came from a watch with a backlog.
     pub(super) sends_backlog: bool,
     pub(super) progress: Progress,
+    /// A watch has found the engine stopped. The others deliver their last events first.
+    pub(super) is_stopping: bool,
     pub(super) ended: bool,
 }
 
@@ -129,6 +131,7 @@ impl<H: Host> WatchStream<H> {
             outbox: VecDeque::new(),
             sends_backlog: false,
             progress: Progress::default(),
+            is_stopping: false,
             ended: false,
         })
     }
@@ -161,9 +164,19 @@ impl<H: Host> WatchStream<H> {
             if self.poll_progress(cx)? {
                 continue;
             }
-            let handle = ready!(self.next_watch(cx));
-            self.poll_watch(&handle)?;
+            match self.next_watch(cx) {
+                Poll::Ready(handle) => self.poll_watch(&handle)?,
+                Poll::Pending if self.is_stopping && !self.has_events() => {
+                    return Poll::Ready(Err(RequestError::Stopped.into()));
+                }
+                Poll::Pending => return Poll::Pending,
+            }
         }
+    }
+
+    /// Whether a watch may still have events to send.
+    fn has_events(&self) -> bool {
+        self.ready.len() > 0 || self.watches.values().any(Watch::has_backlog)
     }
 
     /// The next watch that may have something to send.
@@ -278,7 +291,8 @@ impl<H: Host> WatchStream<H> {
                     watches.push(handle.id);
                 }
             }
-            WatchPoll::Ended => return Err(RequestError::Stopped.into()),
+            WatchPoll::Ended => self.is_stopping = true,
+            WatchPoll::Interrupted => return Err(RequestError::Stopped.into()),
         }
         Ok(())
     }

@@ -252,6 +252,26 @@ async fn store_is_read_off_the_threads_that_serve() {
 }
 
 #[tokio::test]
+async fn reliable_shutdown_waits_for_every_watch_of_a_stream() {
+    let (mut client, _history, publisher) = replaying(&Log::default()).await;
+    client.send(RequestUnion::CreateRequest(WatchCreateRequest {
+        key: "live".into(),
+        ..WatchCreateRequest::default()
+    }));
+    while !client.next().await.created {}
+    drop(publisher);
+    let mut last = 0;
+    let end = loop {
+        let next = poll_fn(|cx| Pin::new(&mut client.stream).poll_next(cx));
+        match timeout(HANG, next).await.unwrap().unwrap() {
+            Ok(response) => last = response.head.header.unwrap().revision,
+            Err(status) => break status.code(),
+        }
+    };
+    assert_eq!((last, end), (2000, tonic::Code::Unavailable));
+}
+
+#[tokio::test]
 async fn fast_reader_lets_other_tasks_run() {
     let (client, _history, _publisher) = replaying(&Log::default()).await;
     let mut body = WatchBody::new(client.stream);
