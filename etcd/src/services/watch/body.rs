@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_core::Stream;
 use http_body::{Body, Frame};
+use kvwatch::tokio::Turn;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
@@ -29,6 +30,8 @@ pub(crate) struct WatchBody<H> {
     chunks: Chunks,
     /// The bytes that were taken since the task let others run.
     taken: usize,
+    needs_turn: bool,
+    turn: Turn,
     /// The stream's last item, once there is one.
     end: Option<Status>,
     ended: bool,
@@ -40,6 +43,8 @@ impl<H> WatchBody<H> {
             stream,
             chunks: Chunks::default(),
             taken: 0,
+            needs_turn: false,
+            turn: Turn::default(),
             end: None,
             ended: false,
         }
@@ -57,8 +62,15 @@ impl<H: Host> Body for WatchBody<H> {
         let this = self.get_mut();
         if this.taken >= YIELD {
             this.taken = 0;
+            // The JSON gateway converts a large response while it takes the bytes.
+            let has_rest = !this.chunks.is_empty() || !this.stream.outbox.is_empty();
+            this.needs_turn = has_rest && this.stream.sends_backlog;
             cx.waker().wake_by_ref();
             return Poll::Pending;
+        }
+        if this.needs_turn {
+            ready!(this.turn.poll(cx));
+            this.needs_turn = false;
         }
         while !this.ended && this.end.is_none() {
             if let Some(chunk) = this.chunks.pop(ENOUGH) {

@@ -78,7 +78,11 @@ pub(crate) struct WatchStream<H> {
     /// A request that came behind requests for progress, until these are answered.
     pub(super) postponed: Option<WatchRequest>,
     pub(super) outbox: VecDeque<WatchStreamResponse>,
+    /// Whether the last events came from a watch with a backlog.
+    pub(super) sends_backlog: bool,
     pub(super) progress: Progress,
+    /// A watch has found the engine stopped. The others deliver their last events first.
+    pub(super) is_stopping: bool,
     pub(super) ended: bool,
 }
 
@@ -125,7 +129,9 @@ impl<H: Host> WatchStream<H> {
             without_leader: without_leader.then(|| host.without_leader()).flatten(),
             postponed: None,
             outbox: VecDeque::new(),
+            sends_backlog: false,
             progress: Progress::default(),
+            is_stopping: false,
             ended: false,
         })
     }
@@ -158,9 +164,19 @@ impl<H: Host> WatchStream<H> {
             if self.poll_progress(cx)? {
                 continue;
             }
-            let handle = ready!(self.next_watch(cx));
-            self.poll_watch(&handle)?;
+            match self.next_watch(cx) {
+                Poll::Ready(handle) => self.poll_watch(&handle)?,
+                Poll::Pending if self.is_stopping && !self.has_events() => {
+                    return Poll::Ready(Err(RequestError::Stopped.into()));
+                }
+                Poll::Pending => return Poll::Pending,
+            }
         }
+    }
+
+    /// Whether a watch may still have events to send.
+    fn has_events(&self) -> bool {
+        self.ready.len() > 0 || self.watches.values().any(Watch::has_backlog)
     }
 
     /// The next watch that may have something to send.
@@ -240,7 +256,10 @@ impl<H: Host> WatchStream<H> {
         }
         match polled {
             WatchPoll::Empty => {}
-            WatchPoll::Events(events) => self.outbox.extend(events.responses),
+            WatchPoll::Events(events) => {
+                self.sends_backlog = watch.has_backlog();
+                self.outbox.extend(events.responses);
+            }
             WatchPoll::Behind { first, oldest } => {
                 let request = watch.request_from(first);
                 if let Some(steps) = self.host.read_earlier(&self.token, &request) {
@@ -272,7 +291,8 @@ impl<H: Host> WatchStream<H> {
                     watches.push(handle.id);
                 }
             }
-            WatchPoll::Ended => return Err(RequestError::Stopped.into()),
+            WatchPoll::Ended => self.is_stopping = true,
+            WatchPoll::Interrupted => return Err(RequestError::Stopped.into()),
         }
         Ok(())
     }
