@@ -189,7 +189,7 @@ sqlite-twins: ## 5,000 random histories on a watched SQLite file and an unwatche
 	HISTORIES=$(or $(HISTORIES),5000) $(TEST) --test twin -- --nocapture
 
 .PHONY: sqlite-tools
-sqlite-tools: ## real Django and Alembic migrations beside a SQLite follower (RUNS=n); installs them from PyPI
+sqlite-tools: ## real Django, Alembic and peewee migrations beside a SQLite follower (RUNS=n); installs them from PyPI
 	@$(MAKE) -s packages DEBIAN_PACKAGES=python3-venv
 	CARGO='$(CARGO)' databases/sqlite/tests/frameworks/run
 

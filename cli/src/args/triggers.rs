@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use kvwatch_sqlite::Retention;
 
+use super::size;
+
 #[derive(Debug, Args)]
 pub(crate) struct Install {
     /// The database
@@ -17,13 +19,13 @@ pub(crate) struct Install {
     #[arg(long, value_name = "A,B", value_delimiter = ',', requires = "tables")]
     pub(crate) columns: Option<Vec<String>>,
     /// Keep this many changes in the log, or `unlimited`. A new log keeps 1000000
-    #[arg(long, value_name = "COUNT", value_parser = |text: &str| Limit::parse(text, &[("", 1)]))]
+    #[arg(long, value_name = "COUNT", value_parser = |text: &str| Limit::parse(text, count))]
     keep_changes: Option<Limit>,
     /// Keep this much of the log, such as 500KiB or 2MiB, or `unlimited`. A new log keeps 256MiB
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| Limit::parse(text, BYTES))]
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| Limit::parse(text, bytes))]
     keep_size: Option<Limit>,
     /// Keep changes for this long, such as 90s, 30m, 12h or 7d, or `unlimited`, as a new log does
-    #[arg(long, value_name = "AGE", value_parser = |text: &str| Limit::parse(text, SECONDS))]
+    #[arg(long, value_name = "AGE", value_parser = |text: &str| Limit::parse(text, seconds))]
     keep_age: Option<Limit>,
 }
 
@@ -43,45 +45,36 @@ impl Install {
     }
 }
 
-const BYTES: &[(&str, u64)] = &[
-    ("", 1),
-    ("KB", 1_000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-];
-const SECONDS: &[(&str, u64)] = &[("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
+const SECONDS: [(&str, u64); 4] = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
 
 /// One limit of the retention. `None` for `unlimited`.
 #[derive(Clone, Copy, Debug)]
 struct Limit(Option<u64>);
 
 impl Limit {
-    fn parse(text: &str, units: &[(&str, u64)]) -> Result<Self, String> {
-        if text == "unlimited" {
+    fn parse(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Self, String> {
+        if text.trim().eq_ignore_ascii_case("unlimited") {
             return Ok(Self(None));
         }
-        let (number, unit) = text.split_at(
-            text.find(|c: char| !c.is_ascii_digit())
-                .unwrap_or(text.len()),
-        );
-        let factor = units
-            .iter()
-            .find(|it| it.0.eq_ignore_ascii_case(unit.trim()));
-        let limit = factor.and_then(|it| number.parse::<u64>().ok()?.checked_mul(it.1));
-        limit
-            .filter(|it| *it > 0)
-            .map(|it| Self(Some(it)))
-            .ok_or_else(|| {
-                let examples: Vec<_> = units.iter().map(|it| format!("5{}", it.0)).collect();
-                format!(
-                    "write `unlimited`, or a whole number above 0 such as {}",
-                    examples.join(", ")
-                )
-            })
+        let limit = parse(text).map_err(|advice| advice + ", or `unlimited`");
+        limit.map(Some).map(Self)
     }
+}
+
+fn count(text: &str) -> Result<u64, String> {
+    let count = text.trim().parse().ok().filter(|it| *it > 0);
+    count.ok_or_else(|| "write a whole number above zero".to_owned())
+}
+
+fn bytes(text: &str) -> Result<u64, String> {
+    size::parse(text).map(|it| it as u64)
+}
+
+fn seconds(text: &str) -> Result<u64, String> {
+    let text = text.trim().to_ascii_lowercase();
+    let convert = |(unit, factor)| count(text.strip_suffix(unit)?).ok()?.checked_mul(factor);
+    let seconds = SECONDS.into_iter().find_map(convert);
+    seconds.ok_or_else(|| "write an age such as 90s, 30m, 12h or 7d".to_owned())
 }
 
 #[derive(Debug, Args)]

@@ -250,7 +250,7 @@ impl Driver {
         Rows::new(self.hub.clone(), self.reader(), table)
     }
 
-    /// Drops the triggers for a migration that they are in the way of, such as `DROP COLUMN`. They come back when
+    /// Drops the triggers for a migration that they are in the way of, such as one that renames a column and then drops it. They come back when
     /// the guard is dropped, or after `limit` if this program is killed. Then every watcher gets a lag, because
     /// the changes of this time are not in the log.
     ///

@@ -189,11 +189,6 @@ impl Ends {
         self.at_or_before(i64::MAX)
     }
 
-    /// The number and the mark of the last end.
-    pub(crate) fn last(&self) -> rusqlite::Result<(i64, i64)> {
-        self.last_end().map(|end| (end.seq, end.mark))
-    }
-
     /// The last end that the log still has, or 0.
     pub(crate) fn last_in(&self, log: &Connection) -> rusqlite::Result<i64> {
         let limit = state::get(&self.connection, "survived")?.unwrap_or(i64::MAX);
@@ -254,11 +249,6 @@ impl Ends {
         let path = file::beside(database, ENDING);
         std::fs::remove_file(&path).map_err(|source| Error::File { path, source })
     }
-}
-
-/// Whether the log has the row with this number and this mark, or has removed it as old.
-pub(crate) fn is_in(log: &Connection, (seq, mark): (i64, i64)) -> rusqlite::Result<bool> {
-    End { seq, mark }.is_in(log)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use rusqlite::ErrorCode;
 use rusqlite::config::DbConfig;
 
 use crate::choices::Choices;
-use crate::ends::{self, Begun};
+use crate::ends::{Begun, End};
 use crate::error::{Doing as _, Error};
 use crate::file::{self, AT_REST, Identity, PATIENCE, Place, dot_lock};
 use crate::log::{Limits, LogReader, Read};
@@ -42,8 +42,8 @@ pub(crate) struct Follower {
     epoch: i64,
     /// The choices of columns that the engine's history obeys.
     choices: Choices,
-    /// The revision that was published last, and the mark of its row.
-    published: (i64, i64),
+    /// The end of the last published revision.
+    published: End,
     floor: i64,
     /// SQLite's number for the last commit of others that was followed, and when a commit was last seen.
     version: Option<i64>,
@@ -72,7 +72,8 @@ impl Follower {
         place: Place,
         mark: i64,
     ) -> Self {
-        let published = (publisher.revision().cast_signed(), mark);
+        let seq = publisher.revision().cast_signed();
+        let published = End { seq, mark };
         replay.reach(published);
         Self {
             wal: wal_of(&log, &place),
@@ -221,7 +222,10 @@ impl Follower {
     fn follow(&mut self) -> Result<Next, Error> {
         let doing = "read the log";
         let (connection, ends) = (&self.log.connection, &self.log.ends);
-        let (position, span) = match ends.begin(connection, self.published.0 + 1).doing(doing)? {
+        let (position, span) = match ends
+            .begin(connection, self.published.seq + 1)
+            .doing(doing)?
+        {
             Begun::At(position, span) => (position, span),
             Begun::Diverged => return Err(self.replaced()),
             Begun::Missing => {
@@ -231,7 +235,7 @@ impl Follower {
         };
         if state::get(connection, "epoch").doing(doing)? != Some(self.epoch)
             || ends.epoch().doing(doing)? != Some(self.epoch)
-            || !ends::is_in(connection, self.published).doing(doing)?
+            || !self.published.is_in(connection).doing(doing)?
         {
             return Err(self.replaced());
         }
@@ -244,7 +248,7 @@ impl Follower {
                 .expect("the next revision is no future one");
             self.choices = choices;
         }
-        if !self.repairer.check(connection, ends)? || self.published.0 == position.last {
+        if !self.repairer.check(connection, ends)? || self.published.seq == position.last {
             return Ok(Next::Active);
         }
         let read = self.log.read(&span, position.floor, &LIMITS).doing(doing)?;
@@ -252,7 +256,10 @@ impl Follower {
         let mark = state::mark(&self.log.connection, upto).doing(doing)?;
         // Publishing may wait for the dispatcher, and writers must not.
         file::roll_back(&self.log.connection).doing(doing)?;
-        let published = (upto, mark.unwrap_or_default());
+        let published = End {
+            seq: upto,
+            mark: mark.unwrap_or_default(),
+        };
         self.replay.reach(published);
         self.publish(read)?;
         (self.published, self.floor) = (published, position.floor);
@@ -276,7 +283,7 @@ impl Follower {
                 published.map(drop).map_err(|error| refused(&error.kind()))
             }
             Read::Missing(upto) => {
-                let published = self.published.0;
+                let published = self.published.seq;
                 tracing::warn!(published, upto, "changes are missing in the log");
                 let lost = self.publisher.lost(upto.unsigned_abs());
                 lost.map_err(|error| refused(&error.kind()))
@@ -285,7 +292,7 @@ impl Follower {
     }
 
     fn replaced(&self) -> Error {
-        let published = self.published.0.unsigned_abs();
+        let published = self.published.seq.unsigned_abs();
         Error::Replaced { published }
     }
 }

@@ -207,7 +207,7 @@ pub(crate) fn rebuild(
     let lineage = unless_dropped(state::get::<String>(connection, "lineage"))?.flatten();
     let sql = "SELECT ifnull(max(seq), 0) FROM kvwatch_log";
     let last = unless_dropped(connection.query_row(sql, [], |row| row.get(0)))?;
-    let last = ends.last()?.0.max(last.unwrap_or(0));
+    let last = ends.last_end()?.seq.max(last.unwrap_or(0));
     let last = last.max(last_held(connection)?);
     drop_triggers(connection)?;
     state::create(connection, last + 1)?;

@@ -54,11 +54,11 @@
 //! - Triggers log each row as it is in the table at that moment, so the last entry for a key is its state, in whatever
 //!   order the triggers fire. `BEFORE` triggers record the rows that a `REPLACE` may delete.
 //! - Followers avoid writing to the watched file, because that would make the application's read-then-write transactions
-//!   fail. A trigger on the log trims it, and followers agree on revision boundaries in a second database next to it.
+//!   fail. The triggers trim the log, and followers agree on revision boundaries in a second database next to it.
 //! - A row number is used twice only after a restore or a power cut, which take the positions in the database back too. A
 //!   random mark in each row exposes that to the boundaries and bookmarks outside. Any other `DELETE` raises the log's floor.
-//!   If the triggers were gone meanwhile, the repair's gap row comes after every position in the database. Where the floor has
-//!   passed the last boundary, no mark is left to compare, so the boundaries vouch for no backup with a lower floor.
+//!   If the triggers were gone meanwhile, the repair's gap row comes after every position in the database. The boundaries
+//!   vouch for no backup with a lower floor.
 //! - Followers compare `schema_version` with the schema changes that they can see, and treat any surplus as a possible
 //!   loss. A repair replaces the triggers and appends a gap row, which watchers receive as a lag.
 //! - Read-only mode polls `stat` on the database and its WAL, and opens a connection only to read. It repeats each read at

@@ -30,9 +30,9 @@ SELECT EXISTS (SELECT 1 FROM kvwatch_tables AS watched WHERE shape NOTNULL AND 3
 const UNIQUE_INDEXES: &str = "SELECT 'index ' || name FROM sqlite_master \
     WHERE sql LIKE 'CREATE UNIQUE%' AND tbl_name COLLATE NOCASE IN (SELECT name FROM kvwatch_tables)";
 
-/// Converts the tables of format 1 or a later one, and returns whether the log has every change. The caller replaces
+/// Converts the tables of an earlier format, and returns whether the log has every change. The caller replaces
 /// the triggers, which until then tell the names of renamed columns.
-pub(crate) fn from_format_1(
+pub(crate) fn upgrade(
     connection: &Connection,
     ends: &Ends,
     retention: Retention,

@@ -120,7 +120,7 @@ fn read_file(path: &Path, selector: &Selector) -> Result<Content, Error> {
             Begun::Missing if start.elapsed() < file::PATIENCE => {}
             Begun::Missing => return Err(Error::NothingWatched),
             Begun::Diverged => {
-                let published = ends.last().doing(doing)?.0.unsigned_abs();
+                let published = ends.last_end().doing(doing)?.seq.unsigned_abs();
                 return Err(Error::Replaced { published });
             }
         }

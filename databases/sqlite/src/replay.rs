@@ -36,8 +36,8 @@ impl LogReplay {
     }
 
     /// Notes a revision and its mark, before watchers can ask for it.
-    pub(crate) fn reach(&self, (seq, mark): (i64, i64)) {
-        *self.published.lock() = End { seq, mark };
+    pub(crate) fn reach(&self, end: End) {
+        *self.published.lock() = end;
     }
 
     /// Closes the idle connections, and keeps none from now on.

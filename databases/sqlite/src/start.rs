@@ -101,7 +101,7 @@ fn open_log(
         Health::Intact => Triggers::Doubtful,
         Health::OtherFormat(1..FORMAT) if !is_alone => return Err(Error::InUse),
         Health::OtherFormat(1..FORMAT) if has_rows().doing(doing)? => {
-            match migrate::from_format_1(log, ends, request.retention.unwrap_or_default())? {
+            match migrate::upgrade(log, ends, request.retention.unwrap_or_default())? {
                 true => Triggers::Outdated,
                 false => Triggers::Doubtful,
             }

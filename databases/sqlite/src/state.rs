@@ -1,7 +1,7 @@
 //! What this crate keeps in the user's database: the log, and the state of the whole.
 //!
 //! The triggers append to the log, and SQLite numbers its rows. A revision is a range of rows, and has the number of
-//! the last one. Followers agree on these ends in [`Ends`](crate::ends::Ends). A program that writes anyway marks an
+//! the last one. Followers agree on these ends in a side file. A program that writes anyway marks an
 //! end in the log itself.
 //!
 //! Each column of a table costs every row a byte. The log has few, and the values of a wider change are in one of the
@@ -78,7 +78,7 @@ pub(crate) enum Health {
     Intact,
     /// There never was a log, or a tool has dropped or emptied tables of it.
     Missing,
-    /// A later format, or 1 for each of those that [`migrate`](crate::migrate) converts.
+    /// A later format, or an earlier one that a start migrates.
     OtherFormat(i64),
 }
 
@@ -95,7 +95,7 @@ impl Health {
 
     pub(crate) fn check(connection: &Connection) -> rusqlite::Result<Self> {
         match Self::glance(connection)? {
-            _ if format(connection)? == Some(2) => Ok(Self::OtherFormat(1)),
+            _ if format(connection)? == Some(2) => Ok(Self::OtherFormat(2)),
             Self::Intact if !has_tables(connection)? => Ok(Self::Missing),
             health => Ok(health),
         }
