@@ -66,56 +66,29 @@
 
 #![forbid(unsafe_code)]
 
-mod catalog;
-mod cell;
-mod choices;
-mod conflicts;
-mod decode;
-mod driver;
-mod ends;
-mod epochs;
+mod capture;
 mod error;
 mod file;
-mod follower;
-mod hints;
-mod install;
-mod key;
-mod latest;
-mod log;
-mod migrate;
-mod positions;
-mod previous;
+mod follow;
+mod history;
 mod read_only;
-mod reader;
-mod repair;
-mod replay;
-mod retention;
 mod row;
-mod rows;
-mod schema;
-mod settings;
-mod stamps;
-mod start;
-mod state;
 #[doc(hidden)]
 pub mod status;
-mod tokens;
-mod transaction;
-mod triggers;
-mod watched;
+mod upkeep;
 
-pub use driver::{Driver, Suspended};
 pub use error::{Error, KeyError, ReadError};
-pub use key::{KeyColumn, RowKey, table};
+pub use follow::driver::{Driver, Suspended};
+pub use follow::reader::TableReader;
+pub use follow::rows::{RowEvent, Rows, RowsError, TableWatcher};
+pub use follow::transaction::Transaction;
+pub use follow::watched::Watched;
+pub use history::positions::SqlitePositions;
 pub use kvwatch_log::Retention;
-pub use positions::SqlitePositions;
 pub use read_only::{ReadOnly, ReadOnlyDriver};
-pub use reader::TableReader;
-pub use row::Row;
-pub use rows::{RowEvent, Rows, RowsError, TableWatcher};
+pub use row::key::{KeyColumn, RowKey, table};
+pub use row::value::Row;
 pub use rusqlite;
-pub use transaction::Transaction;
-pub use watched::Watched;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -18,10 +18,10 @@ use rusqlite::Connection;
 pub use self::driver::ReadOnlyDriver;
 use self::poller::Poller;
 use self::tables::Tables;
-use crate::choices::Choices;
+use crate::capture::choices::Choices;
+use crate::capture::schema::Table;
 use crate::error::Error;
-use crate::latest::Latest;
-use crate::schema::Table;
+use crate::follow::latest::Latest;
 
 const POLL: Duration = Duration::from_millis(50);
 const MAX_BYTES: usize = 32 << 20;

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
-use crate::choices::{self, Choices};
+use crate::capture::choices::{self, Choices};
+use crate::capture::retention;
+use crate::capture::schema::{Table, query};
+use crate::capture::settings::{Choice, Settings};
+use crate::capture::state::{self, FORMAT, Health, Position};
 use crate::error::{Doing as _, Error};
-use crate::schema::{Table, query};
-use crate::settings::{Choice, Settings};
-use crate::state::{self, FORMAT, Health, Position};
-use crate::{install, read_only, retention};
+use crate::read_only;
+use crate::upkeep::install;
 
 /// The tables of a database, and the state of its log.
 #[derive(Debug)]

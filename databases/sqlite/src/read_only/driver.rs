@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 
 use super::poller::{LastError, Poller};
 use crate::error::Error;
-use crate::latest::Latest;
-use crate::reader::TableReader;
-use crate::rows::TableWatcher;
+use crate::follow::latest::Latest;
+use crate::follow::reader::TableReader;
+use crate::follow::rows::TableWatcher;
 
 /// Polls a database on a thread of its own. From [`ReadOnly::spawn`](crate::ReadOnly::spawn).
 ///

@@ -12,7 +12,7 @@ use super::schedule::Schedule;
 use super::tables::{Tables, difference};
 use crate::error::Error;
 use crate::file::AT_REST;
-use crate::latest::Latest;
+use crate::follow::latest::Latest;
 
 /// How long a read waits for a writer's lock. A later poll tries again.
 const PATIENCE: Duration = Duration::from_millis(100);

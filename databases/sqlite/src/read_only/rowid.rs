@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use rusqlite::Connection;
 
+use crate::capture::schema::{Column, ROWID_NAMES, quote};
 use crate::error::{Doing as _, Error};
-use crate::key::RowKey;
-use crate::row::RowWriter;
-use crate::schema::{Column, ROWID_NAMES, quote};
+use crate::row::key::RowKey;
+use crate::row::value::RowWriter;
 
 /// A name of the rowid that no column hides, and the columns that can be read.
 pub(super) fn inspect(

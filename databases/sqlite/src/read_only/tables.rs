@@ -10,11 +10,11 @@ use rusqlite::Connection;
 
 use super::file::{self, Stamp};
 use super::rowid;
+use crate::capture::schema::Table;
+use crate::capture::settings::Settings;
 use crate::error::{Doing as _, Error};
-use crate::latest::RowMap;
-use crate::reader::scan;
-use crate::schema::Table;
-use crate::settings::Settings;
+use crate::follow::latest::RowMap;
+use crate::follow::reader::scan;
 
 /// What a row takes in memory beside its key and its value.
 const ROW_OVERHEAD: usize = 128;

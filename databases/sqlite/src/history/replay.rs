@@ -6,11 +6,11 @@ use std::sync::Arc;
 use kvwatch::{Replay, ReplayError, ReplayRequest, Replayed, Revision};
 use parking_lot::Mutex;
 
-use crate::ends::{End, Ends};
+use crate::capture::state::Position;
 use crate::error::{Doing as _, Error};
 use crate::file;
-use crate::log::{Limits, LogReader, Read, Turns};
-use crate::state::Position;
+use crate::history::ends::{End, Ends};
+use crate::history::log::{Limits, LogReader, Read, Turns};
 
 /// Connections that are kept for the next reads.
 const IDLE: usize = 4;

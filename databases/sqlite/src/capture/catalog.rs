@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use rusqlite::Connection;
 
-use crate::schema::{query, value};
-use crate::state;
+use crate::capture::schema::{query, value};
+use crate::capture::state;
 
 /// The version of a schema, and its objects.
 #[derive(Debug)]

@@ -8,18 +8,18 @@ use std::time::{Duration, UNIX_EPOCH};
 use rusqlite::{Connection, params};
 use serde_json::json;
 
-use crate::catalog::Catalog;
-use crate::choices::Choices;
-use crate::conflicts::Conflicts;
-use crate::ends::Ends;
+use crate::capture::catalog::Catalog;
+use crate::capture::choices::Choices;
+use crate::capture::conflicts::Conflicts;
+use crate::capture::retention;
+use crate::capture::schema::{Object, Table, query, quote, value};
+use crate::capture::settings::{Choice, Settings};
+use crate::capture::state::{self, GAP, Position, SPARE, unless_dropped};
+use crate::capture::triggers::{self, INSERT, SHAPE, Triggers, image};
 use crate::error::{Doing as _, Error};
-use crate::log::Shape;
-use crate::positions;
-use crate::retention;
-use crate::schema::{Object, Table, query, quote, value};
-use crate::settings::{Choice, Settings};
-use crate::state::{self, GAP, Position, SPARE, unless_dropped};
-use crate::triggers::{self, INSERT, SHAPE, Triggers, image};
+use crate::history::ends::Ends;
+use crate::history::log::Shape;
+use crate::history::positions;
 
 /// A table that is watched from now on beside others gets its rows into the log, if it has no more than this.
 /// Otherwise every watcher is told that it lagged.

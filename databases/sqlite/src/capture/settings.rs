@@ -3,10 +3,10 @@
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
-use crate::retention;
-use crate::schema::query;
-use crate::state::unless_dropped;
-use crate::triggers::{chosen_in, logged_in};
+use crate::capture::retention;
+use crate::capture::schema::query;
+use crate::capture::state::unless_dropped;
+use crate::capture::triggers::{chosen_in, logged_in};
 
 /// A watched table.
 #[derive(Clone, Debug, PartialEq, Eq)]

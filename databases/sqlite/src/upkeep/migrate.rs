@@ -5,14 +5,14 @@
 use kvwatch_log::Retention;
 use rusqlite::{Connection, params};
 
-use crate::catalog::Catalog;
-use crate::ends::Ends;
+use crate::capture::catalog::Catalog;
+use crate::capture::retention;
+use crate::capture::schema::query;
+use crate::capture::state::{self, COLUMNS, FORMAT, Position, log_columns, unless_dropped};
+use crate::capture::triggers::size;
 use crate::error::{Doing as _, Error};
-use crate::install;
-use crate::retention;
-use crate::schema::query;
-use crate::state::{self, COLUMNS, FORMAT, Position, log_columns, unless_dropped};
-use crate::triggers::size;
+use crate::history::ends::Ends;
+use crate::upkeep::install;
 
 /// Format 1 created the trigger `kvwatch_last` after its others. Any of them that is newer was created by somebody
 /// else, and a newer unique index is one that they do not know.

@@ -6,19 +6,20 @@ use kvwatch::{Builder, Hub};
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
-use crate::catalog::Catalog;
-use crate::choices::{self, Choices};
-use crate::ends::Ends;
+use crate::capture::catalog::Catalog;
+use crate::capture::choices::{self, Choices};
+use crate::capture::schema::Table;
+use crate::capture::settings::{Choice, Settings};
+use crate::capture::state::{self, FORMAT, Health, Position};
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, Place};
-use crate::follower::Follower;
-use crate::log::LogReader;
-use crate::repair::Repairer;
-use crate::replay::LogReplay;
-use crate::schema::Table;
-use crate::settings::{Choice, Settings};
-use crate::state::{self, FORMAT, Health, Position};
-use crate::{epochs, install, migrate};
+use crate::follow::follower::Follower;
+use crate::history::ends::Ends;
+use crate::history::epochs;
+use crate::history::log::LogReader;
+use crate::history::replay::LogReplay;
+use crate::upkeep::repair::Repairer;
+use crate::upkeep::{install, migrate};
 
 /// What a program asks for. Everything else stays as the file has it.
 #[derive(Debug, Default)]

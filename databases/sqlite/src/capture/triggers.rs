@@ -15,10 +15,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::conflicts::Conflicts;
-use crate::schema::{Object, ROWID_NAMES, Table, quote};
-use crate::state::{BEGUN, COLUMNS, FINISHED, SPARE, log_columns, log_for};
-use crate::tokens::{Token, tokenize};
+use crate::capture::conflicts::Conflicts;
+use crate::capture::schema::{Object, ROWID_NAMES, Table, quote};
+use crate::capture::state::{BEGUN, COLUMNS, FINISHED, SPARE, log_columns, log_for};
+use crate::capture::tokens::{Token, tokenize};
 
 /// What a log row records, in the lowest bits of its tag. The other bits are the shape of the table.
 ///
@@ -45,7 +45,7 @@ pub(crate) struct Triggers<'a> {
     pub(crate) table: &'a Table,
     pub(crate) conflicts: &'a Conflicts,
     pub(crate) shape: i64,
-    /// The statement that follows each new row of the log: see [`trim_if_due`](crate::retention::trim_if_due).
+    /// The statement that follows each new row of the log: see [`trim_if_due`](crate::capture::retention::trim_if_due).
     pub(crate) trim: &'a str,
 }
 

@@ -11,8 +11,8 @@ use kvwatch::{Bookmark, EndReason, EventRef, Hub, WatchOptions};
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ReadError};
-use crate::key::{RowKey, table};
-use crate::reader::TableReader;
+use crate::follow::reader::TableReader;
+use crate::row::key::{RowKey, table};
 
 /// An item of a [`TableWatcher`].
 #[derive(Clone, Debug, PartialEq)]
@@ -165,7 +165,7 @@ fn parse_key(key: &[u8]) -> Result<RowKey, RowsError> {
 }
 
 fn parse<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, RowsError> {
-    crate::decode::decode(value).map_err(|error| RowsError::Decode {
+    crate::row::decode::decode(value).map_err(|error| RowsError::Decode {
         key: String::from_utf8_lossy(key).into_owned(),
         source: Box::new(ReadError::not_a_row(error)),
     })

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use kvwatch::Hub;
 use rusqlite::Connection;
 
-use crate::catalog::Catalog;
-use crate::choices::{self, Choices};
-use crate::ends::Ends;
+use crate::capture::catalog::Catalog;
+use crate::capture::choices::{self, Choices};
+use crate::capture::settings::Settings;
+use crate::capture::state::{self, Health};
 use crate::error::{Doing as _, Error};
 use crate::file;
-use crate::install;
-use crate::settings::Settings;
-use crate::state::{self, Health};
+use crate::history::ends::Ends;
+use crate::upkeep::install;
 
 /// After so many delays without a change of the schema, commits no longer put a repair off.
 const DESPITE_COMMITS: u32 = 10;

@@ -10,16 +10,16 @@ use kvwatch::mirror::{Snapshot, SnapshotReader, SnapshotRequest};
 use kvwatch::{Revision, Selector, SelectorPart};
 use rusqlite::Connection;
 
-use crate::ends::{Begun, Ends};
+use crate::capture::schema::{Table, quote};
+use crate::capture::settings::{Choice, Settings};
+use crate::capture::triggers::image;
 use crate::error::{Doing as _, Error};
 use crate::file;
-use crate::install;
-use crate::key::table_prefix;
-use crate::latest::Latest;
-use crate::log::Shape;
-use crate::schema::{Table, quote};
-use crate::settings::{Choice, Settings};
-use crate::triggers::image;
+use crate::follow::latest::Latest;
+use crate::history::ends::{Begun, Ends};
+use crate::history::log::Shape;
+use crate::row::key::table_prefix;
+use crate::upkeep::install;
 
 /// Reads the watched tables for a mirror: from [`Driver::reader`](crate::Driver::reader).
 ///

@@ -13,8 +13,8 @@ use serde::de::{
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Value as Json};
 
-use crate::cell::Cell;
-use crate::row::cell;
+use crate::row::cell::Cell;
+use crate::row::value::cell;
 
 /// The start of the name under which `serde_json::value::RawValue` asks for its text.
 const RAW_VALUE: &str = "$serde_json::";
@@ -244,7 +244,7 @@ mod tests {
     use serde::Deserialize;
 
     use super::*;
-    use crate::row::Row;
+    use crate::row::value::Row;
 
     const BLOB: &str = r#"{"blob":"Af8="}"#;
 

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
+use crate::capture::settings::{Choice, Settings};
+use crate::capture::state::{self, Position};
 use crate::error::{Doing as _, Error};
 use crate::file;
-use crate::settings::{Choice, Settings};
-use crate::state::{self, Position};
 
 const NAME: &str = "choices";
 const ENDING: &str = "-kvwatch-columns";

@@ -12,14 +12,15 @@ use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
 use serde::de::DeserializeOwned;
 
-use crate::ends::Ends;
+use crate::capture::state;
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, in_transaction};
-use crate::follower::{Follower, Next};
-use crate::hints::Hints;
-use crate::reader::TableReader;
-use crate::rows::{Rows, TableWatcher};
-use crate::{install, state};
+use crate::follow::follower::{Follower, Next};
+use crate::follow::hints::Hints;
+use crate::follow::reader::TableReader;
+use crate::follow::rows::{Rows, TableWatcher};
+use crate::history::ends::Ends;
+use crate::upkeep::install;
 
 const POLL: Duration = Duration::from_millis(1);
 /// The longest pause of an idle driver that gets no hints, unless the program has set an interval.

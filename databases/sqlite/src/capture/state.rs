@@ -13,7 +13,7 @@ use rusqlite::{Connection, OptionalExtension as _, params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::schema::{MAX_COLUMNS, query, quote, value};
+use crate::capture::schema::{MAX_COLUMNS, query, quote, value};
 
 /// The number of today's tables and triggers. A later one comes with a migration.
 pub(crate) const FORMAT: i64 = 3;
@@ -26,7 +26,7 @@ pub(crate) const BEGUN: i64 = 1;
 /// The tag that such a row gets then.
 pub(crate) const FINISHED: i64 = 2;
 
-/// The start of the names of [spare tables](crate::triggers).
+/// The start of the names of [spare tables](crate::capture::triggers).
 pub(crate) const SPARE: &str = "kvwatch_spare_";
 
 /// The column that [`mark`] reads.

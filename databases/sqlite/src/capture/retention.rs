@@ -12,8 +12,8 @@ use std::time::Duration;
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
-use crate::schema::Object;
-use crate::state::{self, GAP};
+use crate::capture::schema::Object;
+use crate::capture::state::{self, GAP};
 
 /// A segment has this part of each limit at most.
 const PARTS: u64 = 32;

@@ -6,15 +6,15 @@ use kvwatch::{PublishErrorKind, Publisher};
 use rusqlite::ErrorCode;
 use rusqlite::config::DbConfig;
 
-use crate::choices::Choices;
-use crate::ends::{Begun, End};
+use crate::capture::choices::Choices;
+use crate::capture::state;
 use crate::error::{Doing as _, Error};
 use crate::file::{self, AT_REST, Identity, PATIENCE, Place, dot_lock};
-use crate::log::{Limits, LogReader, Read};
-use crate::repair::Repairer;
-use crate::replay::LogReplay;
-use crate::stamps::{Stamps, Turn};
-use crate::state;
+use crate::follow::stamps::{Stamps, Turn};
+use crate::history::ends::{Begun, End};
+use crate::history::log::{Limits, LogReader, Read};
+use crate::history::replay::LogReplay;
+use crate::upkeep::repair::Repairer;
 
 /// What is published at once, in whole revisions.
 const LIMITS: Limits<'static> = Limits {

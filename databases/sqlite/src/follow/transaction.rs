@@ -5,9 +5,9 @@ use std::ops::Deref;
 use kvwatch::Revision;
 use rusqlite::{Connection, TransactionBehavior};
 
-use crate::driver::Driver;
+use crate::capture::state::{self, Position};
 use crate::error::{Doing as _, Error};
-use crate::state::{self, Position};
+use crate::follow::driver::Driver;
 
 /// A write transaction that is published as one revision of its own: from [`Driver::begin`].
 ///

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kvwatch::Selector;
 use rusqlite::types::{FromSql, Value, ValueRef};
 
-use crate::cell::Cell;
 use crate::error::{KeyError, ReadError};
+use crate::row::cell::Cell;
 
 /// The key of a row: its table, and the columns of its primary key.
 ///
@@ -282,7 +282,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cell::tests::cell;
+    use crate::row::cell::tests::cell;
 
     proptest! {
         #[test]

@@ -3,8 +3,8 @@
 use rusqlite::types::FromSql;
 use rusqlite::{Connection, Params, Row};
 
+use crate::capture::tokens::tokenize;
 use crate::error::{Doing as _, Error};
-use crate::tokens::tokenize;
 
 /// A log row holds the new and the old row, and SQLite allows 2,000 columns.
 pub(crate) const MAX_COLUMNS: usize = 990;

@@ -9,10 +9,10 @@ use kvwatch::subscription::Positions;
 use rusqlite::types::FromSqlError;
 use rusqlite::{Connection, OpenFlags};
 
-use crate::ends::Ends;
+use crate::capture::schema::query;
+use crate::capture::state::{self, Health, Position, unless_dropped};
 use crate::file;
-use crate::schema::query;
-use crate::state::{self, Health, Position, unless_dropped};
+use crate::history::ends::Ends;
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS kvwatch_positions(\
     name TEXT PRIMARY KEY, epoch INTEGER NOT NULL, revision INTEGER NOT NULL) WITHOUT ROWID";

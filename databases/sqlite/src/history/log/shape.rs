@@ -5,10 +5,10 @@ use rusqlite::types::{Type, ValueRef};
 use rusqlite::{Connection, OptionalExtension as _, Row};
 use serde_json::json;
 
-use crate::choices::{self, Choices};
-use crate::key::{print_column, table_prefix};
-use crate::row::RowWriter;
-use crate::schema::{Table, value};
+use crate::capture::choices::{self, Choices};
+use crate::capture::schema::{Table, value};
+use crate::row::key::{print_column, table_prefix};
+use crate::row::value::RowWriter;
 
 /// The columns of a table at some time. Log rows name theirs, so they stay readable after a migration.
 #[derive(Debug)]

@@ -7,15 +7,17 @@ use kvwatch::{Builder, Hub};
 use kvwatch_log::Retention;
 use rusqlite::Connection;
 
-use crate::choices::Choices;
-use crate::driver::Driver;
-use crate::ends::Ends;
+use crate::capture::choices::Choices;
+use crate::capture::schema::{Column, Table};
+use crate::capture::settings::Choice;
+use crate::capture::state;
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, Place};
-use crate::schema::{Column, Table};
-use crate::settings::Choice;
-use crate::start::{self, Request};
-use crate::{install, positions, state};
+use crate::follow::driver::Driver;
+use crate::follow::start::{self, Request};
+use crate::history::ends::Ends;
+use crate::history::positions;
+use crate::upkeep::install;
 
 const REPAIR_DELAY: Duration = Duration::from_secs(1);
 

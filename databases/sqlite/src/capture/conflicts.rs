@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use crate::schema::{
+use crate::capture::schema::{
     Column, ROWID_NAMES, Table, Term, index_terms, key_index, literal, query, quote,
 };
-use crate::tokens::{Token, list, print, tokenize};
+use crate::capture::tokens::{Token, list, print, tokenize};
 
 /// Functions that accept every value.
 const TOTAL: [&str; 7] = [

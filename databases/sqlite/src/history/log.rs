@@ -12,13 +12,13 @@ use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OptionalExtension as _, Row};
 
 pub(crate) use self::shape::Shape;
-use crate::choices::Choices;
-use crate::ends::{Ends, Span};
+use crate::capture::choices::Choices;
+use crate::capture::retention;
+use crate::capture::state::{self, BEGUN, FINISHED, GAP, log_for};
+use crate::capture::triggers::{DELETE, INSERT, KEY_ONLY, MOVE, SHAPE};
 use crate::file;
-use crate::previous;
-use crate::retention;
-use crate::state::{self, BEGUN, FINISHED, GAP, log_for};
-use crate::triggers::{DELETE, INSERT, KEY_ONLY, MOVE, SHAPE};
+use crate::history::ends::{Ends, Span};
+use crate::history::previous;
 
 /// The values of a row come after its id, its tag and its size.
 const START: usize = 3;
@@ -260,7 +260,7 @@ mod tests {
 
     use super::*;
     use crate::Watched;
-    use crate::ends::Begun;
+    use crate::history::ends::Begun;
 
     const FILL: &str = "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT 10000) \
                         INSERT INTO t SELECT n FROM n";

@@ -10,10 +10,10 @@ use kvwatch::{Bookmark, Builder, Hub, Publisher};
 use rusqlite::Connection;
 
 use self::decision::{Evidence, History, decide};
-use crate::ends::Ends;
+use crate::capture::state::{self, Position};
 use crate::error::{Doing as _, Error};
-use crate::positions;
-use crate::state::{self, Position};
+use crate::history::ends::Ends;
+use crate::history::positions;
 
 /// Reads the evidence. Call it before the start appends rows, which may take the numbers of lost ones.
 pub(crate) fn evidence(log: &Connection, ends: &Ends) -> rusqlite::Result<Evidence> {

@@ -10,17 +10,17 @@
 //! | `epoch`, `lineage` | what the last start wrote into the log. A restore of the log leaves this copy |
 //! | `floor` | the highest floor seen since that start. Ends below it may be missing or wrong |
 //! | `synced` | a random value, because only a commit with a change syncs |
-//! | `installed`, `catalog` | the [schema that was checked last](crate::catalog) |
+//! | `installed`, `catalog` | the [schema that was checked last](crate::capture::catalog) |
 //! | `unconfirmed`, `survived` | only in files of earlier releases: another floor, and the limit that a failed start has left |
 
 use std::path::Path;
 
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Params};
 
+use crate::capture::schema::query;
+use crate::capture::state::{self, Health, Position};
 use crate::error::Error;
 use crate::file::{self, PATIENCE};
-use crate::schema::query;
-use crate::state::{self, Health, Position};
 
 /// The most revisions in a [`Span`].
 const MAX_ENDS: usize = 1_024;

@@ -1,0 +1,12 @@
+//! The driver that publishes the log, and the readers of watched tables.
+
+pub(crate) mod driver;
+pub(crate) mod follower;
+pub(crate) mod hints;
+pub(crate) mod latest;
+pub(crate) mod reader;
+pub(crate) mod rows;
+pub(crate) mod stamps;
+pub(crate) mod start;
+pub(crate) mod transaction;
+pub(crate) mod watched;

@@ -1,0 +1,5 @@
+//! The writes that keep the triggers in line with the tables and with this release.
+
+pub(crate) mod install;
+pub(crate) mod migrate;
+pub(crate) mod repair;
