@@ -8,7 +8,7 @@ pub(crate) mod dot_lock;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, ffi};
 
@@ -20,16 +20,14 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// The pause before a locked database is tried again. SQLite's own pauses grow to 100 ms, and a busy writer
 /// leaves the lock free for less.
 const RETRY: Duration = Duration::from_micros(100);
-/// With a rollback journal, a write waits this long for a moment without readers, and checks in this interval. Each
-/// check locks the database for microseconds.
-const FOR_READERS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(20));
+/// With a rollback journal, a write waits this long for a moment without readers.
+const FOR_READERS: Duration = Duration::from_secs(10);
+/// How long such a write tries to lock the database while it holds the lock directory, and its pause without that.
+const ATTEMPT: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(20));
 /// How long a commit then waits for readers. It keeps new ones out meanwhile, and they must not time out.
 const FOR_COMMIT: Duration = Duration::from_secs(1);
 /// How long a new connection waits for a lock.
 const FOR_OPEN: Duration = Duration::from_secs(1);
-/// The time without a commit after which the WAL is copied into the database. The application does that when it
-/// exits, unless a connection of this crate is open.
-pub(crate) const AT_REST: Duration = Duration::from_secs(1);
 /// The ending of the file that followers lock.
 pub(crate) const FOLLOWERS: &str = "-kvwatch";
 
@@ -67,8 +65,8 @@ pub(crate) fn is_read_only(connection: &Connection) -> bool {
     connection.is_readonly(MAIN_DB).unwrap_or(true)
 }
 
-/// Runs this with a connection to the same database that may write. Waits for `patience` while a program locks the
-/// database by directory. Calls do not nest.
+/// Runs this with a connection to the same database that may write. Waits for other programs' locks for `patience`.
+/// Calls do not nest.
 pub(crate) fn write<T>(
     connection: &Connection,
     patience: Duration,
@@ -81,9 +79,40 @@ pub(crate) fn write<T>(
         while_locked(patience, || dot_lock::check(path))?;
         return Ok(run(connection));
     }
-    let _lock = while_locked(patience, || DotLock::take(path))?;
+    let start = Instant::now();
+    loop {
+        match open_when_free(path, start.elapsed() < FOR_READERS.min(patience)) {
+            Ok((writer, lock)) => {
+                let value = run(&writer);
+                drop((writer, lock));
+                return Ok(value);
+            }
+            // Without the directory: a signal would leave it behind, and applications use its name for lock files.
+            Err(error) if is_locked(&error) && start.elapsed() < patience => {
+                thread::sleep(ATTEMPT.1)
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Opens a connection that may write, if no other program writes. This rolls back the journal of a killed writer.
+fn open_when_free(
+    path: &Path,
+    spares_readers: bool,
+) -> rusqlite::Result<(Connection, Option<DotLock>)> {
+    let lock = DotLock::take(path)?;
     let writer = open_as(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-    check_writable(&writer).map(|()| run(&writer))
+    check_writable(&writer)?;
+    let probe = |sql| writer.execute_batch(sql).and_then(|()| roll_back(&writer));
+    wait_for_locks(&writer, Duration::ZERO)?;
+    // Writers may leave only short gaps.
+    while_locked(ATTEMPT.0, || probe("BEGIN IMMEDIATE"))?;
+    if spares_readers {
+        probe("BEGIN EXCLUSIVE")?;
+    }
+    wait_for_locks(&writer, PATIENCE)?;
+    Ok((writer, lock))
 }
 
 /// SQLite opens a write-protected file read-only, and lets such a connection begin any transaction.
@@ -155,9 +184,7 @@ pub(crate) fn retry<T>(
         Err(rusqlite::Error::SqliteFailure(error, _))
             if i32::from(error.extended_code) == ffi::SQLITE_READONLY_ROLLBACK =>
         {
-            write(connection, Duration::ZERO, |writer| {
-                wait_for_locks(writer, Duration::ZERO).and_then(|()| touch(writer))
-            })??;
+            write(connection, Duration::ZERO, |_| ())?;
             run()
         }
         result => result,
@@ -175,6 +202,38 @@ pub(crate) fn run_cached(connection: &Connection, sql: &str) -> rusqlite::Result
 pub(crate) fn begin_read(connection: &Connection) -> rusqlite::Result<()> {
     run_cached(connection, "BEGIN")?;
     retry(connection, PATIENCE, || touch(connection))
+}
+
+/// The state of the file at the start of a read. The read lock does not hold up a program that locks by directory.
+pub(crate) struct Reading(Option<(u64, SystemTime)>);
+
+impl Reading {
+    /// Call it right after a read transaction has taken its lock.
+    pub(crate) fn of(connection: &Connection) -> Self {
+        let path = location(connection).filter(|_| !has_wal(connection));
+        let file = path.and_then(|path| path.metadata().ok());
+        Self(file.and_then(|it| Some((it.len(), it.modified().ok()?))))
+    }
+
+    /// Fails with `SQLITE_BUSY`, and ends the transaction, if it may have read pages that were not committed.
+    pub(crate) fn check(&self, connection: &Connection) -> rusqlite::Result<()> {
+        let Some(path) = location(connection).filter(|_| self.0.is_some()) else {
+            return Ok(());
+        };
+        let checked = dot_lock::check(path).and_then(|()| match Self::of(connection).0 == self.0 {
+            true => Ok(()),
+            false => Err(dot_lock::failure(
+                ffi::SQLITE_BUSY,
+                "database is locked: it changed during a read",
+            )),
+        });
+        if checked.is_err() {
+            // SQLite would keep those pages, because a rollback does not count as a change of the file.
+            roll_back(connection)?;
+            connection.execute_batch("PRAGMA shrink_memory")?;
+        }
+        checked
+    }
 }
 
 /// Ends the transaction of a connection, if it has one, without a change.
@@ -215,22 +274,10 @@ fn commit_soon<T>(
     result
 }
 
-/// Takes the write lock. With a rollback journal it first tries to find the database unused.
+/// Takes the write lock. With a rollback journal, it also keeps readers out if there are none now.
 fn begin_write(connection: &Connection) -> rusqlite::Result<()> {
     let begin = |sql, patience| retry(connection, patience, || connection.execute_batch(sql));
-    let (start, (longest, interval)) = (Instant::now(), FOR_READERS);
-    loop {
-        // Writers may leave only short gaps, so the interval is for readers alone.
-        begin("BEGIN IMMEDIATE", PATIENCE.saturating_sub(start.elapsed()))?;
-        if has_wal(connection) || start.elapsed() >= longest {
-            return Ok(());
-        }
-        roll_back(connection)?;
-        match begin("BEGIN EXCLUSIVE", Duration::ZERO) {
-            Err(error) if is_locked(&error) => thread::sleep(interval),
-            begun => return begun,
-        }
-    }
+    begin("BEGIN EXCLUSIVE", Duration::ZERO).or_else(|_| begin("BEGIN IMMEDIATE", PATIENCE))
 }
 
 /// Runs this in the transaction that the caller has begun, and commits it. An error rolls it back.
@@ -408,7 +455,7 @@ mod tests {
         let write = "CREATE TABLE t(v); BEGIN IMMEDIATE";
         busy.execute_batch(write).unwrap();
         let (mut writer, mut tries) = (Connection::open(&path).unwrap(), 0);
-        let slow_tries = FOR_READERS.0.as_millis() / FOR_READERS.1.as_millis();
+        let slow_tries = FOR_READERS.as_millis() / ATTEMPT.1.as_millis();
         _ = writer.authorizer(Some(move |context: AuthContext<'_>| {
             tries += u128::from(matches!(context.action, AuthAction::Transaction { .. }));
             if tries > slow_tries {
@@ -418,7 +465,46 @@ mod tests {
         }));
         let start = Instant::now();
         begin_write(&writer).unwrap();
-        assert!(start.elapsed() < FOR_READERS.0, "{:?}", start.elapsed());
+        assert!(start.elapsed() < FOR_READERS, "{:?}", start.elapsed());
+    }
+
+    /// A database with a row, a connection of this crate, and one that locks by directory and does not wait.
+    #[cfg(unix)]
+    fn with_dotfile_writer() -> (tempfile::TempDir, Connection, Connection) {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.db");
+        let other = Connection::open(format!("file:{}?vfs=unix-dotfile", path.display())).unwrap();
+        let create =
+            "PRAGMA busy_timeout = 0; CREATE TABLE t(v); INSERT INTO t VALUES('committed')";
+        other.execute_batch(create).unwrap();
+        (folder, connect(&path).unwrap(), other)
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_write_keeps_directory_lockers_out() {
+        let (_folder, own, other) = with_dotfile_writer();
+        let begin = || other.execute_batch("BEGIN IMMEDIATE");
+        let refused = in_transaction(&own, |_| Ok(begin())).unwrap();
+        assert!(is_locked(&refused.unwrap_err()));
+        begin().unwrap();
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_read_forgets_uncommitted_pages() {
+        let (_folder, own, other) = with_dotfile_writer();
+        let value = || own.query_row("SELECT v FROM t", [], |row| row.get::<_, String>(0));
+        begin_read(&own).unwrap();
+        let reading = Reading::of(&own);
+        other
+            .execute_batch("BEGIN; UPDATE t SET v = 'spilled'")
+            .unwrap();
+        other.cache_flush().unwrap();
+        assert_eq!(value().unwrap(), "spilled");
+        assert!(is_locked(&reading.check(&own).unwrap_err()));
+        other.execute_batch("ROLLBACK").unwrap();
+        assert_eq!(value().unwrap(), "committed");
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(crate) fn read<T>(
     file::read(path, PATIENCE, read)
 }
 
-/// Watches tables of a database without changing it.
+/// Watches tables of a database without writing to it.
 ///
 /// It installs nothing and creates no file, so it suits the databases of other programs. It keeps the tables in
 /// memory, reads them again when the file changes, and publishes the difference as one revision. Keys and values are
@@ -59,8 +59,6 @@ pub(crate) fn read<T>(
 /// - It sees states, not each change. A row that is inserted and deleted between two reads causes no event.
 /// - A migration or a replaced file is a difference like any other. A dropped table has no rows.
 /// - It remembers nothing across restarts, and refuses the bookmarks of an earlier run.
-/// - If the application exits during a read, SQLite leaves its WAL behind. The driver then copies the WAL into the
-///   database, as the application would have, if it may write to the file.
 /// - Each read takes time in proportion to the tables, which [`max_bytes`](Self::max_bytes) limits.
 #[derive(Debug)]
 #[must_use = "nothing is watched until `spawn`"]

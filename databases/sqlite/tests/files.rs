@@ -169,16 +169,15 @@ fn positions_leave_a_live_journal_alone() {
 }
 
 #[test]
-fn a_start_keeps_such_writers_out() {
+fn a_waiting_start_releases_the_directory() {
     let database = Database::new("DELETE");
     let ordinary = database.run("BEGIN IMMEDIATE");
     let watched = Watched::open(&database.path).unwrap().table("t").unwrap();
     let start = thread::spawn(|| watched.spawn().map(drop));
     let lock = database.beside(".lock");
     eventually("the start holds the directory", || lock.exists());
-    let writer = database.run_dotfile("PRAGMA busy_timeout = 0");
-    let refused = writer.execute_batch("BEGIN IMMEDIATE").unwrap_err();
-    assert_eq!(refused.to_string(), "database is locked");
+    eventually("the start releases it", || !lock.exists());
+    assert!(!start.is_finished());
     drop(ordinary);
     start.join().unwrap().unwrap();
     assert!(!lock.exists());
@@ -262,16 +261,16 @@ fn a_copy_is_whole_beside_a_follower() {
 }
 
 #[test]
-fn a_copy_is_whole_in_read_only_mode() {
+fn read_only_mode_lets_the_application_close_its_wal() {
     let database = Database::new("WAL");
     let watched = ReadOnly::open(&database.path).unwrap().table("t").unwrap();
-    let _following = watched.spawn().unwrap();
-    // It stands for a read of the driver that is open when the application exits.
-    let read = Connection::open_with_flags(&database.path, OpenFlags::SQLITE_OPEN_READ_ONLY);
-    let read = read.unwrap();
-    read.execute_batch("SELECT * FROM t").unwrap();
+    let (hub, _driver) = watched.spawn().unwrap();
+    let mut watcher = hub.watch(Selector::all()).unwrap();
     database.run("INSERT INTO t VALUES(1, 1)");
-    drop(read);
-    eventually("the row", || database.count_in_copy() == Some(1));
-    eventually("no WAL", || !database.beside("-wal").exists());
+    watcher.recv_timeout(HANG).unwrap();
+    eventually("an exit between two reads", || {
+        database.run("SELECT * FROM t");
+        !database.beside("-wal").exists()
+    });
+    assert_eq!(database.count_in_copy(), Some(1));
 }

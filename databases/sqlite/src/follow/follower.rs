@@ -9,13 +9,16 @@ use rusqlite::config::DbConfig;
 use crate::capture::choices::Choices;
 use crate::capture::state;
 use crate::error::{Doing as _, Error};
-use crate::file::{self, AT_REST, Identity, PATIENCE, Place, dot_lock};
+use crate::file::{self, Identity, PATIENCE, Place, dot_lock};
 use crate::follow::stamps::{Stamps, Turn};
 use crate::history::ends::{Begun, End};
 use crate::history::log::{Limits, LogReader, Read};
 use crate::history::replay::LogReplay;
 use crate::upkeep::repair::Repairer;
 
+/// The time without a commit after which the WAL is copied into the database. The application does that when it
+/// exits, unless a connection of this crate is open.
+const AT_REST: Duration = Duration::from_secs(1);
 /// What is published at once, in whole revisions.
 const LIMITS: Limits<'static> = Limits {
     events: 1_024,

@@ -14,7 +14,7 @@ use crate::capture::schema::{Table, quote};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::triggers::image;
 use crate::error::{Doing as _, Error};
-use crate::file;
+use crate::file::{self, Reading};
 use crate::follow::latest::Latest;
 use crate::history::ends::{Begun, Ends};
 use crate::history::log::Shape;
@@ -127,13 +127,13 @@ fn read_file(path: &Path, selector: &Selector) -> Result<Content, Error> {
         file::roll_back(&reader).doing(doing)?;
         thread::sleep(Duration::from_millis(20));
     };
-    let mut rows = Vec::new();
-    for choice in watched(&reader)? {
-        if may_match(selector, &choice.table) {
-            read_table(&reader, &choice, selector, &mut rows)?;
-        }
-    }
-    Ok(Content { revision, rows })
+    let (reading, mut rows) = (Reading::of(&reader), Vec::new());
+    let read = watched(&reader).and_then(|choices| {
+        let mut wanted = choices.iter().filter(|it| may_match(selector, &it.table));
+        wanted.try_for_each(|choice| read_table(&reader, choice, selector, &mut rows))
+    });
+    reading.check(&reader).doing("read the tables")?;
+    read.map(|()| Content { revision, rows })
 }
 
 impl SnapshotReader for TableReader {

@@ -16,7 +16,7 @@ use crate::capture::choices::Choices;
 use crate::capture::retention;
 use crate::capture::state::{self, BEGUN, FINISHED, GAP, log_for};
 use crate::capture::triggers::{DELETE, INSERT, KEY_ONLY, MOVE, SHAPE};
-use crate::file;
+use crate::file::{self, Reading};
 use crate::history::ends::{Ends, Span};
 use crate::history::previous;
 
@@ -85,6 +85,18 @@ impl LogReader {
         floor: i64,
         limits: &Limits<'_>,
     ) -> rusqlite::Result<Read> {
+        let mut reading = Reading::of(&self.connection);
+        let read = self.read_pieces(span, floor, limits, &mut reading);
+        reading.check(&self.connection).and(read)
+    }
+
+    fn read_pieces(
+        &mut self,
+        span: &Span,
+        floor: i64,
+        limits: &Limits<'_>,
+        reading: &mut Reading,
+    ) -> rusqlite::Result<Read> {
         if span.after < floor {
             // The rest of a transaction that has lost its beginning is missing too.
             return Ok(Read::Missing(self.ends.at_or_after(floor)?));
@@ -105,7 +117,7 @@ impl LogReader {
             for seq in upto + 1..=end {
                 if piece.0 >= PIECE.0 || piece.1 >= PIECE.1 {
                     drop(rows);
-                    if !let_writers_in(&self.connection, span, &self.turns, &mut turn)? {
+                    if !let_writers_in(&self.connection, span, reading, &self.turns, &mut turn)? {
                         return Ok(Read::Missing(end));
                     }
                     (rows, piece) = (select.query([seq - 1])?, (0, 0));
@@ -160,6 +172,7 @@ impl LogReader {
 fn let_writers_in<'a>(
     log: &Connection,
     span: &Span,
+    reading: &mut Reading,
     turns: &'a Mutex<()>,
     turn: &mut Option<MutexGuard<'a, ()>>,
 ) -> rusqlite::Result<bool> {
@@ -168,12 +181,14 @@ fn let_writers_in<'a>(
     }
     let last = span.ends.last().copied().unwrap_or_default();
     let before = (state::mark(log, last)?, Choices::load(log)?);
+    reading.check(log)?;
     file::roll_back(log)?;
     match turn {
         Some(turn) => MutexGuard::bump(turn),
         None => *turn = Some(turns.lock()),
     }
     file::begin_read(log)?;
+    *reading = Reading::of(log);
     Ok(before == (state::mark(log, last)?, Choices::load(log)?))
 }
 

@@ -94,16 +94,6 @@ fn is_unchanged(stamp: &Stamp, path: &Path) -> Result<bool, Error> {
     Ok(dot_lock::check(&stamp.path).is_ok() && *stamp == Stamp::of(path)?)
 }
 
-/// Closes the database as its application would have, had it not exited during a read.
-///
-/// The last connection copies the WAL into the database and removes it, but a read-only one cannot. While another
-/// program has the database open, this writes nothing.
-pub(super) fn close_wal(stamp: &Stamp) {
-    if stamp.has_wal() && !stamp.is_empty() {
-        drop(file::connect(&stamp.path));
-    }
-}
-
 /// Whether the database is in WAL mode and has no WAL.
 fn is_closed_wal(stamp: &Stamp) -> bool {
     // Without locks, even a read-only connection deletes the journal of an empty database.

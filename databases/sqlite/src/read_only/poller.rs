@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 use kvwatch::Publisher;
 use parking_lot::Mutex;
 
-use super::file::{Stamp, close_wal};
+use super::file::Stamp;
 use super::schedule::Schedule;
 use super::tables::{Tables, difference};
 use crate::error::Error;
-use crate::file::AT_REST;
 use crate::follow::latest::Latest;
 
 /// How long a read waits for a writer's lock. A later poll tries again.
@@ -32,23 +31,16 @@ impl Poller {
     /// Polls until the sender of `stop` is dropped, or until an error that no retry fixes.
     pub(super) fn run(mut self, stop: &Receiver<()>) {
         let mut schedule = Schedule::new(Instant::now());
-        let (mut known, mut changed, mut has_read) = (None, Instant::now(), false);
+        let mut known = None;
         while stop.recv_timeout(self.interval) == Err(RecvTimeoutError::Timeout) {
             let stamp = Stamp::of(&self.tables.path).ok();
             let has_wal = stamp.as_ref().is_some_and(Stamp::has_wal);
             let has_changed = stamp != known;
             known = stamp;
             let start = Instant::now();
-            if has_changed {
-                changed = start;
-            }
             if !schedule.is_due(start, has_changed, has_wal) {
-                if start >= changed + AT_REST && std::mem::take(&mut has_read) {
-                    known.iter().for_each(close_wal);
-                }
                 continue;
             }
-            has_read = true;
             let error = self.publish().err().map(Arc::new);
             schedule.note_read(start, Instant::now(), error.is_none(), has_wal);
             let earlier = std::mem::replace(&mut *self.error.lock(), error.clone());
