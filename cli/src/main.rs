@@ -41,11 +41,11 @@ fn main() -> ExitCode {
         .log_internal_errors(false)
         .init();
     let result = match command {
-        Command::Tail(args) => until_stopped(|stop| tail::run(args, stop)),
-        Command::Serve(args) => until_stopped(|stop| serve::run(args, stop)),
-        Command::Install(args) => triggers::install(&args),
+        Command::Tail(args) => until_stopped(0, |stop| tail::run(args, stop)),
+        Command::Serve(args) => until_stopped(0, |stop| serve::run(args, stop)),
+        Command::Install(args) => finish(|| triggers::install(&args)),
         Command::Status { file } => triggers::status(&file),
-        Command::Remove(args) => triggers::remove(&args),
+        Command::Remove(args) => finish(|| triggers::remove(&args)),
     };
     match result {
         Ok(()) | Err(Error::ClosedPipe) => ExitCode::SUCCESS,
@@ -62,13 +62,19 @@ fn main() -> ExitCode {
     }
 }
 
+/// Lets a write to a database finish after a signal, which would leave its lock directory behind.
+fn finish(write: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+    const INTERRUPTED: i32 = 130;
+    until_stopped(INTERRUPTED, async |_| write())
+}
+
 /// Runs a command on this thread. It may block, because signals and connections have the runtime's threads.
-fn until_stopped<F>(run: impl FnOnce(Stop) -> F) -> Result<(), Error>
+fn until_stopped<F>(exit_code: i32, run: impl FnOnce(Stop) -> F) -> Result<(), Error>
 where
     F: Future<Output = Result<(), Error>>,
 {
     let runtime = Runtime::new().map_err(|error| format!("cannot start threads: {error}"))?;
-    let result = runtime.block_on(async { run(Stop::on_signal()?).await });
+    let result = runtime.block_on(async { run(Stop::on_signal(exit_code)?).await });
     runtime.shutdown_background();
     result
 }

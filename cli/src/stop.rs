@@ -15,14 +15,15 @@ const GRACE: Duration = Duration::from_secs(3);
 pub(crate) struct Stop(watch::Receiver<bool>);
 
 impl Stop {
-    pub(crate) fn on_signal() -> Result<Self, Error> {
+    /// The process ends with `exit_code` if the command does not finish in time.
+    pub(crate) fn on_signal(exit_code: i32) -> Result<Self, Error> {
         let signal = signal().map_err(|error| format!("cannot handle signals: {error}"))?;
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(async move {
             signal.await;
             stop.send_replace(true);
             tokio::time::sleep(GRACE).await;
-            process::exit(0);
+            process::exit(exit_code);
         });
         Ok(Self(stopped))
     }

@@ -43,7 +43,10 @@ pub(crate) fn connect(path: &Path) -> Result<Connection, Error> {
 /// A connection to a WAL may write, because the last one has to remove the WAL. It never looks for a journal.
 pub(crate) fn open(path: &Path) -> rusqlite::Result<Connection> {
     let reader = open_as(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-    let path = location(&reader).unwrap_or(path);
+    let (given, path) = (path, location(&reader).unwrap_or(path));
+    dot_lock::note_name(given, path);
+    // A read may create a WAL. The database's owner could not write to that of a user who may only read.
+    check_writable(&open_as(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?)?;
     while_locked(FOR_OPEN, || dot_lock::check(path))?;
     run_cached(&reader, "BEGIN")?;
     // The reader's lock keeps the journal mode as it is. If this read fails, the caller's first one tells why.
@@ -100,7 +103,7 @@ pub(crate) fn write<T>(
 fn open_when_free(
     path: &Path,
     spares_readers: bool,
-) -> rusqlite::Result<(Connection, Option<DotLock>)> {
+) -> rusqlite::Result<(Connection, Vec<DotLock>)> {
     let lock = DotLock::take(path)?;
     let writer = open_as(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     check_writable(&writer)?;

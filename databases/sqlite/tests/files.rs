@@ -134,6 +134,16 @@ fn starts_refuse_a_writer_that_locks_by_directory() {
 }
 
 #[test]
+fn starts_see_the_directory_beside_a_link() {
+    let (database, link) = (Database::new("DELETE"), Database::empty());
+    std::os::unix::fs::symlink(&database.path, &link.path).unwrap();
+    let opened = Watched::open(&link.path).unwrap().table("t").unwrap();
+    drop(opened.spawn().unwrap());
+    fs::create_dir(link.beside(".lock")).unwrap();
+    assert!(names_the_directory(&Watched::open(&link.path).unwrap_err()));
+}
+
+#[test]
 fn open_connections_leave_a_live_journal_alone() {
     let database = Database::new("DELETE");
     let (mut watcher, driver) = database.follow();

@@ -5,13 +5,34 @@
 //! connection. Its directory has no write permission and an `flock`, so that one left by a kill can be taken over.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{io, iter};
 
+use parking_lot::Mutex;
 use rusqlite::ffi;
 
-fn path_of(database: &Path) -> PathBuf {
-    database.with_added_extension("lock")
+/// The symbolic links through which this process has opened databases, each with its target.
+///
+/// node-sqlite3-wasm keeps its directory beside the link, but a connection knows only the target.
+static LINKS: Mutex<Vec<(PathBuf, PathBuf)>> = Mutex::new(Vec::new());
+
+/// Notes the path under which a database was opened.
+pub(crate) fn note_name(given: &Path, database: &Path) {
+    if given.is_symlink()
+        && let Ok(link) = std::path::absolute(given)
+    {
+        let mut links = LINKS.lock();
+        links.retain(|(known, _)| *known != link);
+        links.push((link, database.to_owned()));
+    }
+}
+
+/// The directories that may lock a database. The first is beside the file itself.
+fn paths_of(database: &Path) -> Vec<PathBuf> {
+    let links = LINKS.lock();
+    let links = links.iter().filter(|(_, target)| target == database);
+    let names = iter::once(database).chain(links.map(|(link, _)| link.as_path()));
+    names.map(|it| it.with_added_extension("lock")).collect()
 }
 
 /// An error as SQLite would report it.
@@ -21,10 +42,12 @@ pub(crate) fn failure(code: i32, text: &str) -> rusqlite::Error {
 
 /// Fails with `SQLITE_BUSY` while another program holds the directory.
 pub(crate) fn check(database: &Path) -> rusqlite::Result<()> {
-    let path = path_of(database);
-    if !fs::metadata(&path).is_ok_and(|it| it.is_dir() && !it.permissions().readonly()) {
+    let is_held = |path: &PathBuf| {
+        fs::metadata(path).is_ok_and(|it| it.is_dir() && !it.permissions().readonly())
+    };
+    let Some(path) = paths_of(database).into_iter().find(is_held) else {
         return Ok(());
-    }
+    };
     let remedy = "if that program was killed, remove the directory";
     let text = format!(
         "database is locked by a program that holds the directory {} ({remedy})",
@@ -40,20 +63,39 @@ pub(super) struct DotLock {
 }
 
 impl DotLock {
-    /// Fails with `SQLITE_BUSY` while anybody holds the directory. `None` if a plain file has its name, which keeps
-    /// those programs out as well, and on systems other than Unix.
-    pub(super) fn take(database: &Path) -> rusqlite::Result<Option<Self>> {
+    /// Fails with `SQLITE_BUSY` while anybody holds a directory. Takes none where a plain file has its name, which
+    /// keeps those programs out as well, and on systems other than Unix.
+    pub(super) fn take(database: &Path) -> rusqlite::Result<Vec<Self>> {
         check(database)?;
-        let path = path_of(database);
-        Self::claim(&path).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock | io::ErrorKind::NotFound => {
-                failure(ffi::SQLITE_BUSY, "database is locked")
+        let mut locks: Vec<Self> = Vec::new();
+        for (nth, path) in paths_of(database).iter().enumerate() {
+            // Two spellings of one link name the same directory.
+            let is_own =
+                |lock: &Self| fs::canonicalize(&lock.path).ok() == fs::canonicalize(path).ok();
+            if locks.iter().any(is_own) || nth > 0 && !path.parent().is_some_and(Path::exists) {
+                continue;
             }
-            _ => failure(
-                ffi::SQLITE_CANTOPEN,
-                &format!("{}: {error}", path.display()),
-            ),
-        })
+            match Self::claim(path) {
+                Ok(lock) => locks.extend(lock),
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::WouldBlock | io::ErrorKind::NotFound
+                    ) =>
+                {
+                    return Err(failure(ffi::SQLITE_BUSY, "database is locked"));
+                }
+                // A link may be in a directory that is not writable.
+                Err(_) if nth > 0 => {}
+                Err(error) => {
+                    return Err(failure(
+                        ffi::SQLITE_CANTOPEN,
+                        &format!("{}: {error}", path.display()),
+                    ));
+                }
+            }
+        }
+        Ok(locks)
     }
 
     #[cfg(unix)]

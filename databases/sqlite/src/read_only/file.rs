@@ -68,6 +68,7 @@ pub(super) fn read<T>(
             break;
         }
         let mut stamp = Stamp::of(path)?;
+        dot_lock::note_name(path, &stamp.path);
         file::while_locked(left, || dot_lock::check(&stamp.path)).doing(doing)?;
         // Nobody has such a database open. An ordinary read would create the side files, and leave them behind with
         // this program as their owner.
