@@ -72,7 +72,17 @@ pub(super) fn read<T>(
         file::while_locked(left, || dot_lock::check(&stamp.path)).doing(doing)?;
         // Nobody has such a database open. An ordinary read would create the side files, and leave them behind with
         // this program as their owner.
-        let is_closed = reads < UNLOCKED_READS && is_closed_wal(&stamp);
+        let mut is_closed = is_closed_wal(&stamp);
+        let needs_lock = stamp.has_wal() || is_closed && reads >= UNLOCKED_READS;
+        let needs_pin = needs_lock && is_guest(&stamp.path);
+        let pin = needs_pin.then(|| file::while_locked(left, || pin_wal(&stamp.path)));
+        let pin = pin.transpose().doing(doing)?;
+        if pin.is_some() {
+            stamp = Stamp::of(path)?;
+            is_closed = is_closed_wal(&stamp);
+        } else if needs_lock {
+            is_closed = false;
+        }
         let parameters = if is_closed { "&immutable=1" } else { "" };
         let connection = match begin(&stamp.path, parameters, left) {
             Err(_) if !is_unchanged(&stamp, path)? => continue,
@@ -95,6 +105,31 @@ fn is_unchanged(stamp: &Stamp, path: &Path) -> Result<bool, Error> {
     Ok(dot_lock::check(&stamp.path).is_ok() && *stamp == Stamp::of(path)?)
 }
 
+/// Whether this process may only read the database.
+#[cfg(unix)]
+fn is_guest(path: &Path) -> bool {
+    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err()
+}
+
+/// Files inherit their access from the directory there.
+#[cfg(not(unix))]
+fn is_guest(_: &Path) -> bool {
+    false
+}
+
+/// Takes the read lock without opening the WAL, so that an exiting application cannot remove that.
+///
+/// An ordinary read would then create it again, and the application could not write to a guest's file. In exclusive
+/// mode, SQLite asks for the write lock before it opens the WAL, fails on a read-only file, and keeps the read lock.
+fn pin_wal(path: &Path) -> rusqlite::Result<Connection> {
+    let connection = open(path, "")?;
+    let lock = "PRAGMA busy_timeout = 0; PRAGMA locking_mode = EXCLUSIVE; PRAGMA schema_version";
+    match connection.execute_batch(lock) {
+        Err(error) if file::is_locked(&error) => Err(error),
+        _ => Ok(connection),
+    }
+}
+
 /// Whether the database is in WAL mode and has no WAL.
 fn is_closed_wal(stamp: &Stamp) -> bool {
     // Without locks, even a read-only connection deletes the journal of an empty database.
@@ -106,8 +141,7 @@ fn is_closed_wal(stamp: &Stamp) -> bool {
     opened.is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::CannotOpen))
 }
 
-/// Opens a connection, and begins a read transaction that ends with it.
-fn begin(path: &Path, parameters: &str, patience: Duration) -> rusqlite::Result<Connection> {
+fn open(path: &Path, parameters: &str) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
         | OpenFlags::SQLITE_OPEN_URI
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
@@ -115,10 +149,33 @@ fn begin(path: &Path, parameters: &str, patience: Duration) -> rusqlite::Result<
     for byte in path.as_os_str().as_encoded_bytes() {
         write!(uri, "%{byte:02X}").expect("a string takes everything");
     }
-    let connection = Connection::open_with_flags(format!("{uri}?mode=ro{parameters}"), flags)?;
+    Connection::open_with_flags(format!("{uri}?mode=ro{parameters}"), flags)
+}
+
+/// Opens a connection, and begins a read transaction that ends with it.
+fn begin(path: &Path, parameters: &str, patience: Duration) -> rusqlite::Result<Connection> {
+    let connection = open(path, parameters)?;
     let patience = patience.as_millis();
     connection.execute_batch(&format!(
         "PRAGMA busy_timeout = {patience}; BEGIN; PRAGMA schema_version"
     ))?;
     Ok(connection)
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pin_creates_no_wal_and_keeps_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.db");
+        let run = |sql| Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+        let files = || fs::read_dir(folder.path()).unwrap().count();
+        run("PRAGMA journal_mode = WAL; CREATE TABLE t(v)");
+        let _pin = pin_wal(&path).unwrap();
+        assert_eq!(files(), 1);
+        run("INSERT INTO t VALUES(1)");
+        assert_eq!(files(), 3);
+    }
 }
