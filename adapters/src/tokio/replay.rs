@@ -54,7 +54,7 @@ impl Paced {
         watcher.poll_ready_with(cx, spawn)
     }
 
-    /// Whether the watcher has a large backlog. Only then can it have events although a poll is pending.
+    /// Whether the watcher has a large backlog.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         self.polls > SMALL_POLLS

@@ -161,6 +161,11 @@ impl Watch {
         self.hub.epoch()
     }
 
+    /// Whether the hub has events that the watch has not sent.
+    pub(crate) fn has_events(&self) -> bool {
+        matches!(&self.feed, Feed::Hub(watcher) if watcher.is_behind() || !watcher.is_empty())
+    }
+
     pub(crate) fn has_backlog(&self) -> bool {
         self.paced.has_backlog()
     }

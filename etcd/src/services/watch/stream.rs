@@ -176,7 +176,7 @@ impl<H: Host> WatchStream<H> {
 
     /// Whether a watch may still have events to send.
     fn has_events(&self) -> bool {
-        self.ready.len() > 0 || self.watches.values().any(Watch::has_backlog)
+        self.ready.len() > 0 || self.watches.values().any(Watch::has_events)
     }
 
     /// The next watch that may have something to send.
