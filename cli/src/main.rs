@@ -23,7 +23,9 @@ mod terminal;
 mod triggers;
 
 use std::io;
-use std::process::ExitCode;
+use std::path::Path;
+use std::process::{self, ExitCode};
+use std::time::Duration;
 
 use clap::Parser as _;
 use tokio::runtime::Runtime;
@@ -43,9 +45,9 @@ fn main() -> ExitCode {
     let result = match command {
         Command::Tail(args) => until_stopped(0, |stop| tail::run(args, stop)),
         Command::Serve(args) => until_stopped(0, |stop| serve::run(args, stop)),
-        Command::Install(args) => finish(|| triggers::install(&args)),
+        Command::Install(args) => finish(&args.file, || triggers::install(&args)),
         Command::Status { file } => triggers::status(&file),
-        Command::Remove(args) => finish(|| triggers::remove(&args)),
+        Command::Remove(args) => finish(&args.file, || triggers::remove(&args)),
     };
     match result {
         Ok(()) | Err(Error::ClosedPipe) => ExitCode::SUCCESS,
@@ -62,10 +64,25 @@ fn main() -> ExitCode {
     }
 }
 
-/// Lets a write to a database finish after a signal, which would leave its lock directory behind.
-fn finish(write: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+/// Runs a write to a database. A signal ends it, but not while that would leave its lock directory behind.
+fn finish(file: &Path, write: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
     const INTERRUPTED: i32 = 130;
-    until_stopped(INTERRUPTED, async |_| write())
+    let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
+    let lock = file.with_added_extension("lock");
+    let is_held = move || {
+        lock.metadata()
+            .is_ok_and(|it| it.is_dir() && it.permissions().readonly())
+    };
+    until_stopped(INTERRUPTED, async |stop| {
+        tokio::spawn(async move {
+            stop.requested().await;
+            while is_held() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            process::exit(INTERRUPTED);
+        });
+        write()
+    })
 }
 
 /// Runs a command on this thread. It may block, because signals and connections have the runtime's threads.

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
-use std::{fs, io};
+use std::{fs, io, thread};
 
 use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 
@@ -12,6 +12,9 @@ use crate::file::{self, Identity, dot_lock};
 
 /// Reads without a lock that writers may spoil, before a read takes one.
 const UNLOCKED_READS: usize = 3;
+
+/// How long a guest waits for an application that opens or closes its WAL, before it checks again.
+const PIN_WAIT: Duration = Duration::from_millis(20);
 
 /// What the file system says about a database and its WAL. Commits change it.
 ///
@@ -74,18 +77,29 @@ pub(super) fn read<T>(
         // this program as their owner.
         let mut is_closed = is_closed_wal(&stamp);
         let needs_lock = stamp.has_wal() || is_closed && reads >= UNLOCKED_READS;
-        let needs_pin = needs_lock && is_guest(&stamp.path);
-        let pin = needs_pin.then(|| file::while_locked(left, || pin_wal(&stamp.path)));
-        let pin = pin.transpose().doing(doing)?;
-        if pin.is_some() {
+        let is_pinned = needs_lock && is_guest(&stamp.path);
+        let pin = is_pinned.then(|| pin_wal(&stamp.path));
+        let _pin = pin.transpose().doing(doing)?;
+        if is_pinned {
             stamp = Stamp::of(path)?;
             is_closed = is_closed_wal(&stamp);
         } else if needs_lock {
             is_closed = false;
         }
-        let parameters = if is_closed { "&immutable=1" } else { "" };
-        let connection = match begin(&stamp.path, parameters, left) {
+        let parameters = match is_closed {
+            true => "&immutable=1",
+            // An application creates that file just after its WAL. Writers in this process would inherit the mode.
+            false if is_pinned && !is_writable(&stamp.path) => "&readonly_shm=1",
+            false => "",
+        };
+        // A wait within SQLite would outlast an exit that has kept the pin from its lock.
+        let wait = if is_pinned { Duration::ZERO } else { left };
+        let connection = match begin(&stamp.path, parameters, wait) {
             Err(_) if !is_unchanged(&stamp, path)? => continue,
+            Err(error) if is_pinned && file::is_passing(&error) && !left.is_zero() => {
+                thread::sleep(PIN_WAIT);
+                continue;
+            }
             begun => begun.doing(doing)?,
         };
         if !is_closed {
@@ -105,10 +119,18 @@ fn is_unchanged(stamp: &Stamp, path: &Path) -> Result<bool, Error> {
     Ok(dot_lock::check(&stamp.path).is_ok() && *stamp == Stamp::of(path)?)
 }
 
-/// Whether this process may only read the database.
+/// Whether files that this process creates would not belong to the database's owner. SQLite hands over those of root.
 #[cfg(unix)]
 fn is_guest(path: &Path) -> bool {
-    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err()
+    use std::os::unix::fs::MetadataExt as _;
+
+    let user = rustix::process::geteuid();
+    !user.is_root() && fs::metadata(path).is_ok_and(|it| it.uid() != user.as_raw())
+}
+
+#[cfg(unix)]
+fn is_writable(path: &Path) -> bool {
+    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
 }
 
 /// Files inherit their access from the directory there.
@@ -117,17 +139,21 @@ fn is_guest(_: &Path) -> bool {
     false
 }
 
+#[cfg(not(unix))]
+fn is_writable(_: &Path) -> bool {
+    true
+}
+
 /// Takes the read lock without opening the WAL, so that an exiting application cannot remove that.
 ///
 /// An ordinary read would then create it again, and the application could not write to a guest's file. In exclusive
 /// mode, SQLite asks for the write lock before it opens the WAL, fails on a read-only file, and keeps the read lock.
 fn pin_wal(path: &Path) -> rusqlite::Result<Connection> {
     let connection = open(path, "")?;
-    let lock = "PRAGMA busy_timeout = 0; PRAGMA locking_mode = EXCLUSIVE; PRAGMA schema_version";
-    match connection.execute_batch(lock) {
-        Err(error) if file::is_locked(&error) => Err(error),
-        _ => Ok(connection),
-    }
+    file::wait_for_locks(&connection, PIN_WAIT)?;
+    // The error is `SQLITE_BUSY` both without the lock, and with it beside another connection of this process.
+    _ = connection.execute_batch("PRAGMA locking_mode = EXCLUSIVE; PRAGMA schema_version");
+    Ok(connection)
 }
 
 /// Whether the database is in WAL mode and has no WAL.
@@ -177,5 +203,6 @@ mod tests {
         assert_eq!(files(), 1);
         run("INSERT INTO t VALUES(1)");
         assert_eq!(files(), 3);
+        pin_wal(&path).expect("beside another connection");
     }
 }
