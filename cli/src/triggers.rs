@@ -271,7 +271,7 @@ mod tests {
         let file = File::new("");
         for flag in [
             "size 0",
-            "size 1.5MB",
+            "size 1,5MB",
             "size 99999999999999GiB",
             "age 5",
             "changes 5s",
@@ -279,7 +279,10 @@ mod tests {
             let refused = file
                 .run(&format!("kvwatch install --keep-{flag}"))
                 .unwrap_err();
-            assert!(refused.to_string().contains("a whole number"), "{refused}");
+            assert!(
+                refused.to_string().contains(", or `unlimited`"),
+                "{refused}"
+            );
         }
     }
 

@@ -11,7 +11,9 @@ pub(crate) fn parse(text: &str) -> Result<usize, String> {
     };
     let factor = (0..).zip(["", "k", "m", "g", "t"]).find_map(factor);
     match (number.trim().parse::<f64>(), factor) {
-        (Ok(number), Some(factor)) if number * factor >= 1.0 => Ok((number * factor) as usize),
+        (Ok(number), Some(factor)) if (1.0..i64::MAX as f64).contains(&(number * factor)) => {
+            Ok((number * factor) as usize)
+        }
         _ => Err("write a size above zero, such as 500MB, 1.5G or 4GiB".to_owned()),
     }
 }

@@ -86,17 +86,13 @@ pub(super) fn read<T>(
         } else if needs_lock {
             is_closed = false;
         }
-        let parameters = match is_closed {
-            true => "&immutable=1",
-            // An application creates that file just after its WAL. Writers in this process would inherit the mode.
-            false if is_pinned && !is_writable(&stamp.path) => "&readonly_shm=1",
-            false => "",
-        };
+        let parameters = if is_closed { "&immutable=1" } else { "" };
         // A wait within SQLite would outlast an exit that has kept the pin from its lock.
         let wait = if is_pinned { Duration::ZERO } else { left };
-        let connection = match begin(&stamp.path, parameters, wait) {
+        let checked = if is_pinned { check_shm(&stamp) } else { Ok(()) };
+        let connection = match checked.and_then(|()| begin(&stamp.path, parameters, wait)) {
             Err(_) if !is_unchanged(&stamp, path)? => continue,
-            Err(error) if is_pinned && file::is_passing(&error) && !left.is_zero() => {
+            Err(error) if is_pinned && file::is_locked(&error) && !left.is_zero() => {
                 thread::sleep(PIN_WAIT);
                 continue;
             }
@@ -128,20 +124,20 @@ fn is_guest(path: &Path) -> bool {
     !user.is_root() && fs::metadata(path).is_ok_and(|it| it.uid() != user.as_raw())
 }
 
-#[cfg(unix)]
-fn is_writable(path: &Path) -> bool {
-    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
-}
-
 /// Files inherit their access from the directory there.
 #[cfg(not(unix))]
 fn is_guest(_: &Path) -> bool {
     false
 }
 
-#[cfg(not(unix))]
-fn is_writable(_: &Path) -> bool {
-    true
+/// Keeps a guest from creating the file that an application creates just after its WAL.
+fn check_shm(stamp: &Stamp) -> rusqlite::Result<()> {
+    if !stamp.has_wal() || file::beside(&stamp.path, "-shm").exists() {
+        return Ok(());
+    }
+    let text =
+        "database is locked, or its WAL has no -shm file: open it once as the user who owns it";
+    Err(dot_lock::failure(ffi::SQLITE_BUSY, text))
 }
 
 /// Takes the read lock without opening the WAL, so that an exiting application cannot remove that.
