@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use crate::capture::schema::{
-    Column, ROWID_NAMES, Table, Term, index_terms, key_index, literal, query, quote,
+    Column, ROWID_NAMES, Table, Term, index_terms, literal, query, quote,
 };
 use crate::capture::tokens::{Token, list, print, tokenize};
 
@@ -66,10 +66,9 @@ impl Conflicts {
                    LEFT JOIN sqlite_master AS stored ON stored.type = 'index' AND stored.name = list.name \
                    WHERE list.\"unique\" ORDER BY list.name";
         let indexes = query::<(String, String)>(connection, sql, [name], |row| row.try_into())?;
-        let key = key_index(connection, &table.name)?;
         let (mut lookups, mut key_limit) = (Vec::new(), String::new());
         for (index, sql) in indexes {
-            let is_key = key.as_ref() == Some(&index);
+            let is_key = table.key_index.as_ref() == Some(&index);
             if is_key {
                 key_limit = limit(&index, &sql);
             }

@@ -3,6 +3,7 @@
 use rusqlite::types::FromSql;
 use rusqlite::{Connection, Params, Row};
 
+use crate::capture::choices;
 use crate::capture::tokens::tokenize;
 use crate::error::{Doing as _, Error};
 
@@ -27,8 +28,10 @@ pub(crate) struct Table {
     pub(crate) name: String,
     /// The watched columns.
     pub(crate) columns: Vec<Column>,
-    /// The columns of the key in its order: see [`key_index`].
+    /// The columns of the key in its order.
     pub(crate) keys: Vec<usize>,
+    /// The name of the key's index: see [`key_index`]. `None` if the key is the rowid.
+    pub(crate) key_index: Option<String>,
     /// The collations of the key's index. Empty if the key is the rowid.
     pub(crate) key_collations: Vec<String>,
     /// The name of the rowid, if there is one and no column hides it.
@@ -73,7 +76,25 @@ impl Table {
         Self::inspect_columns(connection, name, None)
     }
 
-    /// Looks a table up, with its primary key and the `chosen` columns that it has.
+    /// Looks a table up for a new choice: the `named` columns and its primary key.
+    ///
+    /// A unique index is never added, as programs repeat their choice at each start, and the oldest index may change.
+    pub(crate) fn choose(
+        connection: &Connection,
+        name: &str,
+        named: &[String],
+    ) -> Result<Self, Error> {
+        let columns = Column::all(connection, &find(connection, name)?);
+        let columns = columns.doing("read the columns of a table")?;
+        let primary = columns
+            .into_iter()
+            .filter(|it| it.key > 0)
+            .map(|it| it.name);
+        let chosen = Vec::from_iter(primary.chain(named.iter().cloned()));
+        Self::inspect_columns(connection, name, Some(&chosen))
+    }
+
+    /// Looks a table up, with the `chosen` columns that it has and no others. Its key must be among them.
     pub(crate) fn inspect_columns(
         connection: &Connection,
         name: &str,
@@ -83,16 +104,17 @@ impl Table {
         let doing = "read the columns of a table";
         let mut columns = Column::all(connection, &name).doing(doing)?;
         let rowid = rowid(connection, &name, &columns).doing(doing)?;
-        let index = key_index(connection, &name).doing(doing)?;
-        let terms = index_terms(connection, &index.unwrap_or_default()).doing(doing)?;
+        let is_chosen = |name: &str| chosen.is_none_or(|it| choices::contains(it, name));
+        if columns.iter().any(|it| it.key > 0 && !is_chosen(&it.name)) {
+            return Err(Error::NoPrimaryKey { table: name });
+        }
+        columns.retain(|column| is_chosen(&column.name));
+        let (key_index, terms) = key_index(connection, &name, is_chosen).doing(doing)?;
         for (place, (term, _)) in (1..).zip(&terms) {
             let is_term = |it: &&mut Column| it.key == 0 && Some(&it.name) == term.as_ref();
             if let Some(column) = columns.iter_mut().find(is_term) {
                 column.key = place;
             }
-        }
-        if let Some(chosen) = chosen {
-            columns.retain(|column| column.key > 0 || chosen.iter().any(|it| column.is_called(it)));
         }
         let columns = readable(connection, &name, columns)?;
         let mut keys: Vec<usize> = (0..columns.len()).collect();
@@ -110,6 +132,7 @@ impl Table {
             name,
             columns,
             keys,
+            key_index,
             rowid,
         })
     }
@@ -154,15 +177,28 @@ impl Table {
     }
 }
 
-/// The index of the primary key. For a table without one, it is the oldest unique index that covers every row, and
-/// whose terms are distinct, ordinary `NOT NULL` columns.
-pub(crate) fn key_index(connection: &Connection, table: &str) -> rusqlite::Result<Option<String>> {
+/// The index of the primary key, and its terms. For a table without one, it is the oldest unique index that covers
+/// every row, and whose terms are distinct, ordinary `NOT NULL` columns that are chosen.
+fn key_index(
+    connection: &Connection,
+    table: &str,
+    is_chosen: impl Fn(&str) -> bool,
+) -> rusqlite::Result<(Option<String>, Vec<Term>)> {
     let sql = "SELECT list.name FROM pragma_index_list(?1) AS list WHERE list.origin = 'pk' \
         OR list.\"unique\" AND NOT list.partial AND NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(?1) WHERE pk) \
             AND (SELECT count(*) = count(DISTINCT own.cid) FROM pragma_index_info(list.name) AS term \
                 LEFT JOIN pragma_table_xinfo(?1) AS own ON own.cid = term.cid AND own.\"notnull\" AND NOT own.hidden) \
-        ORDER BY (SELECT rowid FROM sqlite_master WHERE type = 'index' AND name = list.name) DESC";
-    Ok(query(connection, sql, [table], |row| row.get(0))?.pop())
+        ORDER BY (SELECT rowid FROM sqlite_master WHERE type = 'index' AND name = list.name)";
+    for index in query::<String>(connection, sql, [table], |row| row.get(0))? {
+        let terms = index_terms(connection, &index)?;
+        if terms
+            .iter()
+            .all(|(name, _)| name.as_deref().is_some_and(&is_chosen))
+        {
+            return Ok((Some(index), terms));
+        }
+    }
+    Ok((None, Vec::new()))
 }
 
 /// The column and the collation of a term of an index. An expression has no column.

@@ -327,3 +327,41 @@ fn refuses_tables_that_need_the_application() {
     let refused = database.open().table("t").unwrap_err().to_string();
     assert!(refused.contains("`t`") && refused.contains("collation"));
 }
+
+const LOGINS: &str = "CREATE TABLE users(login NOT NULL, name, token NOT NULL); \
+                      CREATE UNIQUE INDEX a ON users(login); CREATE UNIQUE INDEX b ON users(token)";
+
+#[test]
+fn a_new_key_reveals_no_column() {
+    let with_key = "CREATE TABLE users(login PRIMARY KEY, name, token)";
+    let rebuild = "DROP TABLE users; CREATE TABLE users(login, name, token PRIMARY KEY)";
+    let recreate = "DROP INDEX a; CREATE UNIQUE INDEX a ON users(login)";
+    for (schema, migration, logged) in [
+        (LOGINS, recreate, 1),
+        (LOGINS, "DROP INDEX a", 0),
+        (LOGINS, rebuild, 0),
+        (with_key, rebuild, 0),
+    ] {
+        let database = Database::new(schema);
+        let (hub, _driver) = watch(&database, &["login", "name"]);
+        let (writer, mut watcher) = (database.connect(), hub.watch(table("users")).unwrap());
+        let migration = format!("BEGIN IMMEDIATE; {migration}; COMMIT");
+        writer.execute_batch(&migration).unwrap();
+        assert_lag(&mut watcher);
+        drop(database.watch(&[]));
+        let insert = "INSERT INTO users VALUES('ann', 'Ann', 'hush')";
+        writer.execute_batch(insert).unwrap();
+        let count =
+            |value| format!("SELECT count(*) FROM kvwatch_log WHERE '{value}' IN (c0, c1, c2)");
+        let counts = ["hush", "ann"].map(|it| number(&writer, &count(it)));
+        assert_eq!(counts, [0, logged], "{migration}");
+    }
+}
+
+#[test]
+fn a_choice_must_include_a_unique_index() {
+    let refused = Database::new(LOGINS)
+        .open()
+        .table_columns("users", &["name"]);
+    assert!(matches!(refused, Err(Error::NoPrimaryKey { .. })));
+}
