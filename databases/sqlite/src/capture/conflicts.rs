@@ -33,8 +33,8 @@ WITH RECURSIVE action(parent, child) AS (
 pub(crate) struct Lookup {
     /// An update needs only the first. A second one is for inserts with an automatic rowid.
     pub(crate) conditions: Vec<String>,
-    /// See [`limit`].
-    pub(crate) limit: String,
+    /// The `ORDER BY` that favors an index on an expression, and the [`limit`].
+    pub(crate) clauses: String,
     /// Only updates of these columns touch the index. Others must not need its functions and collations.
     pub(crate) columns: BTreeSet<String>,
 }
@@ -81,7 +81,7 @@ impl Conflicts {
         if let Some(rowid) = table.rowid.filter(|_| !table.has_integer_key()) {
             lookups.push(Lookup {
                 conditions: vec![format!("o.{rowid}=NEW.{rowid}")],
-                limit: String::new(),
+                clauses: String::new(),
                 columns: new.rowid_names(),
             });
         }
@@ -103,6 +103,11 @@ impl Conflicts {
             nests,
         })
     }
+}
+
+/// Marks the comparison of an indexed column, so that SQLite prefers the index whatever its statistics say.
+pub(crate) fn selective(comparison: &str) -> String {
+    format!("likelihood({comparison},0.0)")
 }
 
 /// The clause that skips a lookup once its index is dropped, as it would scan the table for each written row. The
@@ -241,7 +246,10 @@ impl<'a> NewRow<'a> {
                         (self.print(term), values.expression(term, guard))
                     }
                 };
-                equal.push(format!("({own}) COLLATE {} = {new}", quote(collation)));
+                equal.push(selective(&format!(
+                    "({own}) COLLATE {} = {new}",
+                    quote(collation)
+                )));
             }
             format!("({})", equal.join(") AND ("))
         };
@@ -255,9 +263,21 @@ impl<'a> NewRow<'a> {
         let mut columns = self.rowid_names();
         columns.extend(values.read.iter().map(|it| quote(&self.columns[*it].name)));
         columns.extend(self.integer_key.clone());
+        // No hint applies to an expression, but only its index has this order.
+        let order = terms
+            .first()
+            .filter(|it| it.0.is_none())
+            .zip(written.first());
+        let order = order.map(|((_, collation), term)| {
+            format!(
+                " ORDER BY ({}) COLLATE {}",
+                self.print(without_direction(term)),
+                quote(collation)
+            )
+        });
         Lookup {
             conditions,
-            limit,
+            clauses: order.unwrap_or_default() + &limit,
             columns,
         }
     }

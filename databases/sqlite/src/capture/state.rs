@@ -233,6 +233,12 @@ pub(crate) fn create_helpers(connection: &Connection, noted: usize) -> rusqlite:
     ))
 }
 
+/// Removes what `ANALYZE` has recorded about the log. SQLite would keep scanning a log that was empty then.
+pub(crate) fn forget_statistics(connection: &Connection) -> rusqlite::Result<()> {
+    let sql = "DELETE FROM sqlite_stat1 WHERE tbl GLOB 'kvwatch_*'";
+    unless_dropped(connection.execute(sql, [])).map(drop)
+}
+
 /// Removes every table of the log.
 pub(crate) fn drop_all(connection: &Connection) -> rusqlite::Result<()> {
     for table in tables(connection)? {

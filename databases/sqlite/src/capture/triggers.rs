@@ -11,11 +11,14 @@
 //! *spare* table with the same column names. Every name in a trigger finds the table's column first, so that a rename
 //! rewrites it, and finds the spare's NULL once the column is dropped: see [`Triggers::select`].
 //!
+//! Statistics must not change a trigger's cost. SQLite would scan a table that had one row at the last `ANALYZE`,
+//! however large it is now: see [`selective`] and [`Triggers::find`].
+//!
 //! Every connection parses this SQL. It uses nothing that SQLite 3.9 lacks, and all tables share the longer parts.
 
 use std::collections::BTreeSet;
 
-use crate::capture::conflicts::Conflicts;
+use crate::capture::conflicts::{Conflicts, selective};
 use crate::capture::schema::{Object, ROWID_NAMES, Table, quote};
 use crate::capture::state::{BEGUN, COLUMNS, FINISHED, SPARE, log_columns, log_for};
 use crate::capture::tokens::{Token, tokenize};
@@ -216,8 +219,11 @@ impl Triggers<'_> {
     }
 
     /// Selects one row. In a subquery, `OLD.name` or `NEW.name` finds the trigger's row, and otherwise this spare.
+    ///
+    /// Without the condition, SQLite expects a million rows, and may build a Bloom filter over the next table.
     fn one_row(&self, row: &str) -> String {
-        format!("FROM (SELECT 1) LEFT JOIN {} AS {row}", self.spare_name())
+        let (spare, key) = (self.spare_name(), &self.row(row)[self.table.keys[0]]);
+        format!("FROM (SELECT 1) LEFT JOIN {spare} {row} ON {key}=0")
     }
 
     /// The rowid, unless the key is one column that finds exactly one row, through an index that cannot be dropped.
@@ -228,20 +234,22 @@ impl Triggers<'_> {
         table.rowid.filter(|_| !is_safe)
     }
 
-    /// Selects the row at a [place](Self::is_at). Returns its values, and the clauses for [`copy`].
+    /// Selects the row at a [place](Self::find). Returns its values, and the clauses for [`copy`].
     ///
     /// The table and its spare share the name `o`, and a natural join makes the table win. That join compares the spare
     /// with the spare further left, because SQLite refuses to rename a column that a join compares. Old versions find
     /// no rowid under a shared name, so a table that needs it reads each value in a subquery, with the spare outside.
     fn select(&self, row: &str, place: &str) -> (Vec<String>, String, String) {
         let (table, spare) = (self.name(), self.spare_name());
-        let from = format!("{} CROSS JOIN {table} o", self.one_row(row));
+        let hint = self.sought_rowid().map_or("", |_| " NOT INDEXED");
+        let from = format!("{} CROSS JOIN {table} o{hint}", self.one_row(row));
+        let last = format!("LEFT JOIN (SELECT 1 FROM {spare}) WHERE {place}");
         let Some(rowid) = self.rowid() else {
-            let from = format!("{from} NATURAL LEFT JOIN {spare} o WHERE {place}");
+            let from = format!("{from} NATURAL LEFT JOIN {spare} o {last}");
             return (self.row("o"), String::new(), from);
         };
         let inner = format!(" FROM {table} i WHERE {rowid}=o.{rowid}");
-        (image(self.table), inner, format!("{from} WHERE {place}"))
+        (image(self.table), inner, format!("{from} {last}"))
     }
 
     /// The columns of a row, each behind this prefix.
@@ -261,7 +269,11 @@ impl Triggers<'_> {
             let collation = table.key_collations.get(nth).map(|it| quote(it));
             let collate = collation.map_or(String::new(), |it| format!(" COLLATE {it}"));
             let (own, key) = (&own[*key], &row[*key]);
-            condition(own, key, format!("{own} IS {key}{collate}"))
+            let is_equal = format!("{own} IS {key}{collate}");
+            match table.has_integer_key() {
+                true => condition(own, key, is_equal),
+                false => condition(own, key, selective(&is_equal)),
+            }
         });
         conditions.collect::<Vec<_>>().join(" AND ")
     }
@@ -273,6 +285,27 @@ impl Triggers<'_> {
             Some(rowid) => format!("o.{rowid}={}", value(rowid)),
             None => self.each_key(&row, |_, _, is_equal| is_equal),
         }
+    }
+
+    /// The name of the rowid, if rows are found by it.
+    fn sought_rowid(&self) -> Option<String> {
+        let table = self.table;
+        let key = quote(&table.columns[table.keys[0]].name);
+        let key = table.has_integer_key().then_some(key);
+        self.rowid().map(str::to_owned).or(key)
+    }
+
+    /// Like [`is_at`](Self::is_at), in a form that makes the join of [`select`](Self::select) seek the row.
+    ///
+    /// In a join, no hint favors a rowid, and a scan of one row looks cheaper than a seek. The range is for that case:
+    /// SQLite expects fewer rows from it than from a scan, and each row seems to cost a scan of the last spare, which
+    /// has no statistics. The likelihood keeps the equality from making the scan look as selective.
+    fn find(&self, value: impl Fn(&str) -> String) -> String {
+        let Some(rowid) = self.sought_rowid() else {
+            return self.is_at(value);
+        };
+        let value = value(&rowid);
+        format!("likelihood(o.{rowid}={value},1.0) AND {value} BETWEEN o.{rowid} AND o.{rowid}")
     }
 
     /// Whether the table has no row with exactly the key of this one.
@@ -309,7 +342,7 @@ impl Triggers<'_> {
 
     /// Logs the row that was inserted or updated.
     fn log_written(&self, operation: i64, old: &[String]) -> String {
-        let place = self.is_at(|it| format!("NEW.{it}"));
+        let place = self.find(|it| format!("NEW.{it}"));
         let (own, inner, from) = self.select("OLD", &place);
         let log = self.log(operation, &[&own, old].concat(), [&inner, &from]);
         match self.conflicts.writes_before {
@@ -352,8 +385,11 @@ impl Triggers<'_> {
         let (table, is_old) = (self.name(), self.is_at(|it| format!("OLD.{it}")));
         for (nth, lookup) in self.conflicts.lookups.iter().enumerate() {
             let place = |found: &String| {
-                self.is_at(|it| {
-                    format!("(SELECT {it} FROM {table} o WHERE {found}{})", lookup.limit)
+                self.find(|it| {
+                    format!(
+                        "(SELECT {it} FROM {table} o WHERE {found}{})",
+                        lookup.clauses
+                    )
                 })
             };
             on_insert.extend(lookup.conditions.iter().map(place));

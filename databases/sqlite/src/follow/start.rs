@@ -68,6 +68,7 @@ pub(crate) fn start(
         let (known, triggers) = open_log(log, &ends, request, is_alone)?;
         let evidence = epochs::evidence(log, &ends).doing(doing)?;
         let settings = apply(log, &known, request, triggers)?;
+        state::forget_statistics(log).doing(doing)?;
         state::seal(log).doing(doing)?;
         let last = Position::read(log).doing(doing)?.last;
         let engine = engine.start_revision(last.unsigned_abs());

@@ -12,6 +12,7 @@ mod processes;
 mod restart;
 mod schema;
 mod statements;
+mod statistics;
 mod status;
 mod triggers;
 

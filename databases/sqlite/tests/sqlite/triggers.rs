@@ -7,20 +7,20 @@ use rusqlite::StatementStatus;
 use super::*;
 
 /// The triggers find the rows of these tables in different ways.
-const KEYS: [(&str, &str); 4] = [
+pub(super) const KEYS: [(&str, &str); 4] = [
     ("k INTEGER PRIMARY KEY", ")"),
     ("k TEXT PRIMARY KEY", ")"),
     ("k TEXT NOT NULL UNIQUE", ")"),
     ("k COLLATE NOCASE PRIMARY KEY", ") WITHOUT ROWID"),
 ];
 
-fn steps(writer: &Connection, sql: &str) -> i32 {
+pub(super) fn steps(writer: &Connection, sql: &str) -> i32 {
     let mut statement = writer.prepare(sql).unwrap();
     statement.execute([]).unwrap();
     statement.get_status(StatementStatus::VmStep)
 }
 
-fn columns(count: usize) -> String {
+pub(super) fn columns(count: usize) -> String {
     (0..count).map(|nth| format!(", c{nth}")).collect()
 }
 
