@@ -17,6 +17,8 @@ pub(crate) struct Catalog {
     version: i64,
     /// By their type and name: their table, and the length of their SQL.
     objects: BTreeMap<String, (String, i64)>,
+    /// Pairs of a table and another one that it references, named like objects. They are not stored.
+    references: Vec<(String, String)>,
 }
 
 impl Catalog {
@@ -26,7 +28,12 @@ impl Catalog {
         let objects = query(connection, sql, [], |row| {
             Ok((row.get(0)?, (row.get(1)?, row.get(2)?)))
         })?;
+        let sql = "SELECT 'table ' || child.name, 'table ' || parent.name FROM sqlite_master AS child, \
+                   pragma_foreign_key_list(child.name) AS reference CROSS JOIN sqlite_master AS parent \
+                   WHERE child.type = 'table' AND parent.type = 'table' AND parent.name <> child.name \
+                   AND parent.name = reference.\"table\" COLLATE NOCASE";
         Ok(Self {
+            references: query(connection, sql, [], |row| row.try_into())?,
             version: state::schema_version(connection)?,
             objects: objects.into_iter().collect(),
         })
@@ -36,7 +43,11 @@ impl Catalog {
     pub(crate) fn checked(log: &Connection, side: &Connection) -> rusqlite::Result<Option<Self>> {
         let is_later = state::get::<i64>(side, "installed")? == state::get(log, "installed")?;
         let stored = state::get_json(if is_later { side } else { log }, "catalog")?;
-        Ok(stored.map(|(version, objects)| Self { version, objects }))
+        Ok(stored.map(|(version, objects)| Self {
+            version,
+            objects,
+            references: Vec::new(),
+        }))
     }
 
     /// Stores the catalog in the database, where it outdates the one beside it. Also records the row of each
@@ -61,15 +72,31 @@ impl Catalog {
         names.filter(|it| self.objects.get(*it) != earlier.objects.get(*it))
     }
 
-    /// Whether every statement since `earlier` has left its trace.
+    /// Whether every statement since `earlier` has left its trace. It must never count a statement twice.
     pub(crate) fn follows(&self, earlier: &Self) -> bool {
         let is_table = |name: &str| name.starts_with("table ");
+        let is_changed = |name: &String| self.objects.get(name) != earlier.objects.get(name);
+        // A rename also rewrites the tables that reference its table.
+        let is_rewritten = |name: &String| {
+            self.references
+                .iter()
+                .any(|it| it.0 == *name && is_changed(&it.1))
+        };
+        let is_watched = |name: &str| {
+            self.objects
+                .contains_key(&name.replacen("table ", "table kvwatch_spare_", 1))
+        };
         let (mut created, mut dropped, mut others) = (0, 0, 0);
-        for (name, (_, length)) in &self.objects {
+        for name in self.objects.keys().filter(|it| is_changed(it)) {
             match earlier.objects.get(name) {
+                // One `ANALYZE` creates them beside `sqlite_stat1`.
+                None if matches!(&**name, "table sqlite_stat3" | "table sqlite_stat4") => {}
                 None if is_table(name) => created += 1,
                 None => others += 1,
-                Some((_, before)) => others += i64::from(is_table(name) && before != length),
+                Some(_) if !is_table(name) => {}
+                // A watched column that is dropped and added again loses its values, and looks like one statement.
+                Some(_) if is_watched(name) => return false,
+                Some(_) => others += i64::from(!is_rewritten(name)),
             }
         }
         for (name, (table, _)) in &earlier.objects {
@@ -80,11 +107,7 @@ impl Catalog {
             }
         }
         // A renamed table is one statement. One more is `VACUUM`: it takes two to do and undo something.
-        // But a watched column that is dropped and added again loses its values, and looks like one statement.
-        let spare = |table: &str| table.replacen("table ", "table kvwatch_spare_", 1);
-        let is_watched = |it: &String| is_table(it) && self.objects.contains_key(&spare(it));
-        let is_altered = self.changes(earlier).any(is_watched);
-        let explained = created.max(dropped) + others + i64::from(!is_altered);
+        let explained = created.max(dropped) + others + 1;
         (0..=explained).contains(&(self.version - earlier.version))
     }
 }

@@ -270,3 +270,27 @@ fn refuses_indexes_that_name_not_every_row() {
         );
     }
 }
+
+#[test]
+fn other_migrations_hide_no_recreated_column() {
+    for migration in [
+        "ADD v INT DEFAULT 2; ALTER TABLE p RENAME TO parent",
+        "ADD v INT; ALTER TABLE p RENAME TO parent",
+        "ADD v INT; ALTER TABLE p RENAME id TO renamed",
+        "ADD v INT; ANALYZE",
+    ] {
+        let database = Database::new(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, v INT); INSERT INTO t VALUES(1, 1); \
+             CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE c(p REFERENCES p(id))",
+        );
+        let before = database.watch(&["t"]).0.bookmark();
+        let sql = format!("ALTER TABLE t DROP v; ALTER TABLE t {migration}");
+        database.connect().execute_batch(&sql).unwrap();
+        drop(database.watch(&[]));
+        let gaps = format!(
+            "SELECT count(*) FROM kvwatch_log WHERE tag = 0 AND seq > {}",
+            before.revision
+        );
+        assert_eq!(number(&database.connect(), &gaps), 1, "{migration}");
+    }
+}
