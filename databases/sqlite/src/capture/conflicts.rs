@@ -33,7 +33,7 @@ WITH RECURSIVE action(parent, child) AS (
 pub(crate) struct Lookup {
     /// An update needs only the first. A second one is for inserts with an automatic rowid.
     pub(crate) conditions: Vec<String>,
-    /// The `ORDER BY` that favors an index on an expression, and the [`limit`].
+    /// The `ORDER BY` that favors an index on an expression, and a `LIMIT` with the [`check`] of the index.
     pub(crate) clauses: String,
     /// Only updates of these columns touch the index. Others must not need its functions and collations.
     pub(crate) columns: BTreeSet<String>,
@@ -43,8 +43,8 @@ pub(crate) struct Lookup {
 #[derive(Debug)]
 pub(crate) struct Conflicts {
     pub(crate) lookups: Vec<Lookup>,
-    /// The [`limit`] of the index that finds a row by its key.
-    pub(crate) key_limit: String,
+    /// The [`check`] of the index that finds a row by its key.
+    pub(crate) key_check: Option<String>,
     /// The quoted names of the columns that lookups read, and that are not watched. Migrations may drop them.
     pub(crate) unwatched: Vec<String>,
     /// Triggers or foreign keys may change the table in the middle of a change of it.
@@ -66,16 +66,16 @@ impl Conflicts {
                    LEFT JOIN sqlite_master AS stored ON stored.type = 'index' AND stored.name = list.name \
                    WHERE list.\"unique\" ORDER BY list.name";
         let indexes = query::<(String, String)>(connection, sql, [name], |row| row.try_into())?;
-        let (mut lookups, mut key_limit) = (Vec::new(), String::new());
+        let (mut lookups, mut key_check) = (Vec::new(), None);
         for (index, sql) in indexes {
             let is_key = table.key_index.as_ref() == Some(&index);
             if is_key {
-                key_limit = limit(&index, &sql);
+                key_check = check(&index, &sql);
             }
             // A row with the same key takes the place of the old one, unless equal keys may differ.
             if !is_key || !table.has_exact_key() {
                 let terms = index_terms(connection, &index)?;
-                lookups.push(new.lookup(&terms, &tokenize(&sql), limit(&index, &sql)));
+                lookups.push(new.lookup(&terms, &tokenize(&sql), check(&index, &sql)));
             }
         }
         if let Some(rowid) = table.rowid.filter(|_| !table.has_integer_key()) {
@@ -99,7 +99,7 @@ impl Conflicts {
             cascade_may_fail: reaches_triggers && mentions_fail(connection)?,
             writes_before: !lookups.is_empty() && own.contains(&true),
             lookups,
-            key_limit,
+            key_check,
             nests,
         })
     }
@@ -110,20 +110,20 @@ pub(crate) fn selective(comparison: &str) -> String {
     format!("likelihood({comparison},0.0)")
 }
 
-/// The clause that skips a lookup once its index is dropped, as it would scan the table for each written row. The
+/// The condition that an index is unchanged. Otherwise a lookup would scan the table for each written row. The
 /// index of a constraint has no SQL, and cannot be dropped.
 ///
-/// `sqlite_master` has no index either, so the clause first tries the row that the last start has recorded.
-fn limit(index: &str, sql: &str) -> String {
+/// `sqlite_master` has no index either, so the condition first tries the row that the last start has recorded.
+fn check(index: &str, sql: &str) -> Option<String> {
     if sql.is_empty() {
-        return String::new();
+        return None;
     }
     let recorded = literal(&format!("index {index}"));
     let (index, sql) = (literal(index), literal(sql));
-    format!(
-        " LIMIT EXISTS(SELECT 1 FROM sqlite_master WHERE rowid=(SELECT value FROM kvwatch_state WHERE name={recorded}) \
+    Some(format!(
+        "EXISTS(SELECT 1 FROM sqlite_master WHERE rowid=(SELECT value FROM kvwatch_state WHERE name={recorded}) \
          AND sql={sql} UNION ALL SELECT 1 FROM sqlite_master WHERE name={index} AND sql={sql})"
-    )
+    ))
 }
 
 /// The SQL of the user's triggers on a table.
@@ -228,7 +228,7 @@ impl<'a> NewRow<'a> {
         })
     }
 
-    fn lookup(&self, terms: &[Term], created: &[Token<'_>], limit: String) -> Lookup {
+    fn lookup(&self, terms: &[Term], created: &[Token<'_>], check: Option<String>) -> Lookup {
         let (written, rest) = list(created);
         let partial = rest.get(1..).unwrap_or_default();
         let condition = |values: &mut Values<'_>| {
@@ -275,6 +275,7 @@ impl<'a> NewRow<'a> {
                 quote(collation)
             )
         });
+        let limit = check.map_or(String::new(), |it| format!(" LIMIT {it}"));
         Lookup {
             conditions,
             clauses: order.unwrap_or_default() + &limit,

@@ -230,7 +230,7 @@ impl Triggers<'_> {
     fn rowid(&self) -> Option<&'static str> {
         let table = self.table;
         let is_plain = table.keys.len() == 1 && table.has_exact_key() && !table.has_nullable_key();
-        let is_safe = is_plain && self.conflicts.key_limit.is_empty();
+        let is_safe = is_plain && self.conflicts.key_check.is_none();
         table.rowid.filter(|_| !is_safe)
     }
 
@@ -308,10 +308,16 @@ impl Triggers<'_> {
         format!("likelihood(o.{rowid}={value},1.0) AND {value} BETWEEN o.{rowid} AND o.{rowid}")
     }
 
-    /// Whether the table has no row with exactly the key of this one.
+    /// Whether the table has no row with exactly the key of this one. Without the key's index, no row counts as
+    /// gone: the repair that follows brings a lag.
     fn is_gone(&self, row: &[String]) -> String {
-        let (table, limit) = (self.name(), &self.conflicts.key_limit);
-        let lacks = |row: &str| format!("NOT EXISTS(SELECT 1 FROM {table} o WHERE {row}{limit})");
+        let lacks = |row: &str| {
+            let lacks = format!("NOT EXISTS(SELECT 1 FROM {} o WHERE {row})", self.name());
+            match &self.conflicts.key_check {
+                Some(check) => format!("CASE WHEN {check} THEN {lacks} ELSE 0 END"),
+                None => lacks,
+            }
+        };
         let has_key = self.each_key(row, |own, key, is_equal| match self.table.has_exact_key() {
             true => is_equal,
             // The sign keeps SQLite from putting the value in the place of the column.

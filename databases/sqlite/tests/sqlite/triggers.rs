@@ -294,3 +294,21 @@ fn other_migrations_hide_no_recreated_column() {
         assert_eq!(number(&database.connect(), &gaps), 1, "{migration}");
     }
 }
+
+#[test]
+fn a_lost_key_index_deletes_no_row() {
+    for migration in ["DROP INDEX i", "ALTER TABLE t RENAME k TO renamed"] {
+        let database = Database::new(
+            "CREATE TABLE t(k TEXT NOT NULL, e UNIQUE); CREATE UNIQUE INDEX i ON t(k); INSERT INTO t VALUES('a', 1)",
+        );
+        drop(database.watch(&["t"]));
+        let writer = database.connect();
+        let writes =
+            "INSERT OR IGNORE INTO t VALUES('b', 1), ('c', 2); UPDATE t SET rowid = rowid + 5";
+        writer
+            .execute_batch(&format!("{migration}; {writes}"))
+            .unwrap();
+        let deletions = "SELECT count(*) FROM kvwatch_log WHERE tag % 4 = 3";
+        assert_eq!(number(&writer, deletions), 0, "{migration}");
+    }
+}
