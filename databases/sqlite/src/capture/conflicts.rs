@@ -334,7 +334,7 @@ impl<'a> Values<'a> {
     /// The value of an expression. It is NULL, and not evaluated, for a row that fails the `guard`.
     fn expression(&mut self, expression: &[Token<'_>], guard: &[Token<'_>]) -> String {
         let row = self.row;
-        let mut columns = vec!["NULL".to_owned()];
+        let mut columns = Vec::new();
         for nth in &row.mentioned(expression) | &row.mentioned(guard) {
             let name = quote(&row.columns[nth].name);
             let mut value = self.column(nth);
@@ -344,6 +344,8 @@ impl<'a> Values<'a> {
             columns.push(format!("{value} AS {name}"));
         }
         columns.extend(row.table.rowid.map(|it| format!("NEW.{it} AS {it}")));
+        // The list must not be empty. This comes last, because the first column of a name wins.
+        columns.push("NULL".to_owned());
         let mut value = row.print(expression);
         if !guard.is_empty() {
             value = format!("CASE WHEN {} THEN {value} END", row.print(guard));

@@ -269,7 +269,9 @@ fn rowid(
     let sql = "SELECT count(*) FROM pragma_index_info(?1)";
     let is_index: bool = connection.query_row(sql, [table], |row| row.get(0))?;
     let is_free = |name: &&str| !columns.iter().any(|column| column.is_called(name));
-    Ok(ROWID_NAMES.into_iter().find(is_free).filter(|_| !is_index))
+    // A column that a migration adds would hide the name from the triggers, so the least likely one comes first.
+    let names = ["_rowid_", "rowid", "oid"];
+    Ok(names.into_iter().find(is_free).filter(|_| !is_index))
 }
 
 /// A name as SQLite reads it, whatever characters it has.
@@ -309,7 +311,7 @@ mod tests {
     #[test]
     fn finds_the_rowid_behind_columns() {
         let connection = Connection::open_in_memory().unwrap();
-        let create = "CREATE TABLE a(rowid TEXT PRIMARY KEY); \
+        let create = "CREATE TABLE a(_rowid_ TEXT PRIMARY KEY); \
                       CREATE TABLE b(k INTEGER PRIMARY KEY) WITHOUT ROWID; \
                       CREATE TABLE c(k INTEGER PRIMARY KEY)";
         connection.execute_batch(create).unwrap();
@@ -317,7 +319,7 @@ mod tests {
         let (a, b, c) = (table("A"), table("b"), table("c"));
         assert_eq!(
             [a.rowid, b.rowid, c.rowid],
-            [Some("_rowid_"), None, Some("rowid")]
+            [Some("rowid"), None, Some("_rowid_")]
         );
         assert_eq!(
             [&a, &b, &c].map(Table::has_integer_key),

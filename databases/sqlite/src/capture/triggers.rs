@@ -218,12 +218,22 @@ impl Triggers<'_> {
         (self.table.name.clone(), sql)
     }
 
+    /// Selects a constant under a name that no column of the spare has.
+    fn one(&self) -> String {
+        let mut name = "_".to_owned();
+        while self.table.watches(&name) || self.conflicts.unwatched.contains(&quote(&name)) {
+            name.push('_');
+        }
+        format!("SELECT 1 {name}")
+    }
+
     /// Selects one row. In a subquery, `OLD.name` or `NEW.name` finds the trigger's row, and otherwise this spare.
     ///
     /// Without the condition, SQLite expects a million rows, and may build a Bloom filter over the next table.
     fn one_row(&self, row: &str) -> String {
         let (spare, key) = (self.spare_name(), &self.row(row)[self.table.keys[0]]);
-        format!("FROM (SELECT 1) LEFT JOIN {spare} {row} ON {key}=0")
+        let one = self.one();
+        format!("FROM ({one}) LEFT JOIN {spare} {row} ON {key}=0")
     }
 
     /// The rowid, unless the key is one column that finds exactly one row, through an index that cannot be dropped.
@@ -243,7 +253,7 @@ impl Triggers<'_> {
         let (table, spare) = (self.name(), self.spare_name());
         let hint = self.sought_rowid().map_or("", |_| " NOT INDEXED");
         let from = format!("{} CROSS JOIN {table} o{hint}", self.one_row(row));
-        let last = format!("LEFT JOIN (SELECT 1 FROM {spare}) WHERE {place}");
+        let last = format!("LEFT JOIN ({} FROM {spare}) WHERE {place}", self.one());
         let Some(rowid) = self.rowid() else {
             let from = format!("{from} NATURAL LEFT JOIN {spare} o {last}");
             return (self.row("o"), String::new(), from);

@@ -312,3 +312,45 @@ fn a_lost_key_index_deletes_no_row() {
         assert_eq!(number(&writer, deletions), 0, "{migration}");
     }
 }
+
+#[test]
+fn columns_may_have_the_names_of_constants() {
+    for ((key, end), name) in KEYS
+        .into_iter()
+        .flat_map(|it| [(it, "1"), (it, "_"), (it, "null")])
+    {
+        let database = Database::new(&format!(
+            r#"CREATE TABLE t({key}, "{name}", e UNIQUE{end}; CREATE UNIQUE INDEX i ON t(abs("{name}"))"#
+        ));
+        let mut mirrored = Mirrored::new(&database, &["t"]);
+        mirrored.check("t", &["k"], "the start");
+        let writer = database.connect();
+        writer
+            .execute_batch("REPLACE INTO t VALUES(1, 1, 1), (2, -1, 2)")
+            .unwrap();
+        mirrored.check("t", &["k"], name);
+        let migration =
+            format!(r#"DROP INDEX i; ALTER TABLE t DROP "{name}"; REPLACE INTO t VALUES(3, 2)"#);
+        writer
+            .execute_batch(&format!("BEGIN IMMEDIATE; {migration}; COMMIT"))
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_new_rowid_column_mixes_no_rows() {
+    let database = Database::new(
+        "CREATE TABLE t(k TEXT PRIMARY KEY, v); INSERT INTO t VALUES('a', 1), ('b', 2)",
+    );
+    drop(database.watch(&["t"]));
+    let migration = "PRAGMA writable_schema = ON; \
+        UPDATE sqlite_master SET sql = replace(sql, ', v)', ', v, rowid DEFAULT 0)') WHERE name = 't'";
+    // Only older versions of SQLite add such a column with `ALTER TABLE`.
+    database.connect().execute_batch(migration).unwrap();
+    let writer = database.connect();
+    writer
+        .execute_batch("UPDATE t SET v = 5 WHERE k = 'b'")
+        .unwrap();
+    let values = "SELECT sum(c1) FROM kvwatch_log WHERE tag > 3";
+    assert_eq!(number(&writer, values), 5);
+}
