@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use crate::capture::schema::{
-    Column, ROWID_NAMES, Table, Term, index_terms, key_index, literal, query, quote,
+    Column, ROWID_NAMES, Table, Term, index_terms, literal, query, quote,
 };
 use crate::capture::tokens::{Token, list, print, tokenize};
 
@@ -33,8 +33,8 @@ WITH RECURSIVE action(parent, child) AS (
 pub(crate) struct Lookup {
     /// An update needs only the first. A second one is for inserts with an automatic rowid.
     pub(crate) conditions: Vec<String>,
-    /// See [`limit`].
-    pub(crate) limit: String,
+    /// The `ORDER BY` that favors an index on an expression, and a `LIMIT` with the [`check`] of the index.
+    pub(crate) clauses: String,
     /// Only updates of these columns touch the index. Others must not need its functions and collations.
     pub(crate) columns: BTreeSet<String>,
 }
@@ -43,8 +43,8 @@ pub(crate) struct Lookup {
 #[derive(Debug)]
 pub(crate) struct Conflicts {
     pub(crate) lookups: Vec<Lookup>,
-    /// The [`limit`] of the index that finds a row by its key.
-    pub(crate) key_limit: String,
+    /// The [`check`] of the index that finds a row by its key.
+    pub(crate) key_check: Option<String>,
     /// The quoted names of the columns that lookups read, and that are not watched. Migrations may drop them.
     pub(crate) unwatched: Vec<String>,
     /// Triggers or foreign keys may change the table in the middle of a change of it.
@@ -66,23 +66,22 @@ impl Conflicts {
                    LEFT JOIN sqlite_master AS stored ON stored.type = 'index' AND stored.name = list.name \
                    WHERE list.\"unique\" ORDER BY list.name";
         let indexes = query::<(String, String)>(connection, sql, [name], |row| row.try_into())?;
-        let key = key_index(connection, &table.name)?;
-        let (mut lookups, mut key_limit) = (Vec::new(), String::new());
+        let (mut lookups, mut key_check) = (Vec::new(), None);
         for (index, sql) in indexes {
-            let is_key = key.as_ref() == Some(&index);
+            let is_key = table.key_index.as_ref() == Some(&index);
             if is_key {
-                key_limit = limit(&index, &sql);
+                key_check = check(&index, &sql);
             }
             // A row with the same key takes the place of the old one, unless equal keys may differ.
             if !is_key || !table.has_exact_key() {
                 let terms = index_terms(connection, &index)?;
-                lookups.push(new.lookup(&terms, &tokenize(&sql), limit(&index, &sql)));
+                lookups.push(new.lookup(&terms, &tokenize(&sql), check(&index, &sql)));
             }
         }
         if let Some(rowid) = table.rowid.filter(|_| !table.has_integer_key()) {
             lookups.push(Lookup {
                 conditions: vec![format!("o.{rowid}=NEW.{rowid}")],
-                limit: String::new(),
+                clauses: String::new(),
                 columns: new.rowid_names(),
             });
         }
@@ -100,26 +99,31 @@ impl Conflicts {
             cascade_may_fail: reaches_triggers && mentions_fail(connection)?,
             writes_before: !lookups.is_empty() && own.contains(&true),
             lookups,
-            key_limit,
+            key_check,
             nests,
         })
     }
 }
 
-/// The clause that skips a lookup once its index is dropped, as it would scan the table for each written row. The
+/// Marks the comparison of an indexed column, so that SQLite prefers the index whatever its statistics say.
+pub(crate) fn selective(comparison: &str) -> String {
+    format!("likelihood({comparison},0.0)")
+}
+
+/// The condition that an index is unchanged. Otherwise a lookup would scan the table for each written row. The
 /// index of a constraint has no SQL, and cannot be dropped.
 ///
-/// `sqlite_master` has no index either, so the clause first tries the row that the last start has recorded.
-fn limit(index: &str, sql: &str) -> String {
+/// `sqlite_master` has no index either, so the condition first tries the row that the last start has recorded.
+fn check(index: &str, sql: &str) -> Option<String> {
     if sql.is_empty() {
-        return String::new();
+        return None;
     }
     let recorded = literal(&format!("index {index}"));
     let (index, sql) = (literal(index), literal(sql));
-    format!(
-        " LIMIT EXISTS(SELECT 1 FROM sqlite_master WHERE rowid=(SELECT value FROM kvwatch_state WHERE name={recorded}) \
+    Some(format!(
+        "EXISTS(SELECT 1 FROM sqlite_master WHERE rowid=(SELECT value FROM kvwatch_state WHERE name={recorded}) \
          AND sql={sql} UNION ALL SELECT 1 FROM sqlite_master WHERE name={index} AND sql={sql})"
-    )
+    ))
 }
 
 /// The SQL of the user's triggers on a table.
@@ -224,7 +228,7 @@ impl<'a> NewRow<'a> {
         })
     }
 
-    fn lookup(&self, terms: &[Term], created: &[Token<'_>], limit: String) -> Lookup {
+    fn lookup(&self, terms: &[Term], created: &[Token<'_>], check: Option<String>) -> Lookup {
         let (written, rest) = list(created);
         let partial = rest.get(1..).unwrap_or_default();
         let condition = |values: &mut Values<'_>| {
@@ -242,7 +246,10 @@ impl<'a> NewRow<'a> {
                         (self.print(term), values.expression(term, guard))
                     }
                 };
-                equal.push(format!("({own}) COLLATE {} = {new}", quote(collation)));
+                equal.push(selective(&format!(
+                    "({own}) COLLATE {} = {new}",
+                    quote(collation)
+                )));
             }
             format!("({})", equal.join(") AND ("))
         };
@@ -256,9 +263,22 @@ impl<'a> NewRow<'a> {
         let mut columns = self.rowid_names();
         columns.extend(values.read.iter().map(|it| quote(&self.columns[*it].name)));
         columns.extend(self.integer_key.clone());
+        // No hint applies to an expression, but only its index has this order.
+        let order = terms
+            .first()
+            .filter(|it| it.0.is_none())
+            .zip(written.first());
+        let order = order.map(|((_, collation), term)| {
+            format!(
+                " ORDER BY ({}) COLLATE {}",
+                self.print(without_direction(term)),
+                quote(collation)
+            )
+        });
+        let limit = check.map_or(String::new(), |it| format!(" LIMIT {it}"));
         Lookup {
             conditions,
-            limit,
+            clauses: order.unwrap_or_default() + &limit,
             columns,
         }
     }
@@ -314,7 +334,7 @@ impl<'a> Values<'a> {
     /// The value of an expression. It is NULL, and not evaluated, for a row that fails the `guard`.
     fn expression(&mut self, expression: &[Token<'_>], guard: &[Token<'_>]) -> String {
         let row = self.row;
-        let mut columns = vec!["NULL".to_owned()];
+        let mut columns = Vec::new();
         for nth in &row.mentioned(expression) | &row.mentioned(guard) {
             let name = quote(&row.columns[nth].name);
             let mut value = self.column(nth);
@@ -324,6 +344,8 @@ impl<'a> Values<'a> {
             columns.push(format!("{value} AS {name}"));
         }
         columns.extend(row.table.rowid.map(|it| format!("NEW.{it} AS {it}")));
+        // The list must not be empty. This comes last, because the first column of a name wins.
+        columns.push("NULL".to_owned());
         let mut value = row.print(expression);
         if !guard.is_empty() {
             value = format!("CASE WHEN {} THEN {value} END", row.print(guard));

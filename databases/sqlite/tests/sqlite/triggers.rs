@@ -7,20 +7,20 @@ use rusqlite::StatementStatus;
 use super::*;
 
 /// The triggers find the rows of these tables in different ways.
-const KEYS: [(&str, &str); 4] = [
+pub(super) const KEYS: [(&str, &str); 4] = [
     ("k INTEGER PRIMARY KEY", ")"),
     ("k TEXT PRIMARY KEY", ")"),
     ("k TEXT NOT NULL UNIQUE", ")"),
     ("k COLLATE NOCASE PRIMARY KEY", ") WITHOUT ROWID"),
 ];
 
-fn steps(writer: &Connection, sql: &str) -> i32 {
+pub(super) fn steps(writer: &Connection, sql: &str) -> i32 {
     let mut statement = writer.prepare(sql).unwrap();
     statement.execute([]).unwrap();
     statement.get_status(StatementStatus::VmStep)
 }
 
-fn columns(count: usize) -> String {
+pub(super) fn columns(count: usize) -> String {
     (0..count).map(|nth| format!(", c{nth}")).collect()
 }
 
@@ -269,4 +269,88 @@ fn refuses_indexes_that_name_not_every_row() {
             "{index}"
         );
     }
+}
+
+#[test]
+fn other_migrations_hide_no_recreated_column() {
+    for migration in [
+        "ADD v INT DEFAULT 2; ALTER TABLE p RENAME TO parent",
+        "ADD v INT; ALTER TABLE p RENAME TO parent",
+        "ADD v INT; ALTER TABLE p RENAME id TO renamed",
+        "ADD v INT; ANALYZE",
+    ] {
+        let database = Database::new(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, v INT); INSERT INTO t VALUES(1, 1); \
+             CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE c(p REFERENCES p(id))",
+        );
+        let before = database.watch(&["t"]).0.bookmark();
+        let sql = format!("ALTER TABLE t DROP v; ALTER TABLE t {migration}");
+        database.connect().execute_batch(&sql).unwrap();
+        drop(database.watch(&[]));
+        let gaps = format!(
+            "SELECT count(*) FROM kvwatch_log WHERE tag = 0 AND seq > {}",
+            before.revision
+        );
+        assert_eq!(number(&database.connect(), &gaps), 1, "{migration}");
+    }
+}
+
+#[test]
+fn a_lost_key_index_deletes_no_row() {
+    for migration in ["DROP INDEX i", "ALTER TABLE t RENAME k TO renamed"] {
+        let database = Database::new(
+            "CREATE TABLE t(k TEXT NOT NULL, e UNIQUE); CREATE UNIQUE INDEX i ON t(k); INSERT INTO t VALUES('a', 1)",
+        );
+        drop(database.watch(&["t"]));
+        let writer = database.connect();
+        let writes =
+            "INSERT OR IGNORE INTO t VALUES('b', 1), ('c', 2); UPDATE t SET rowid = rowid + 5";
+        writer
+            .execute_batch(&format!("{migration}; {writes}"))
+            .unwrap();
+        let deletions = "SELECT count(*) FROM kvwatch_log WHERE tag % 4 = 3";
+        assert_eq!(number(&writer, deletions), 0, "{migration}");
+    }
+}
+
+#[test]
+fn columns_may_have_the_names_of_constants() {
+    for ((key, end), name) in KEYS
+        .into_iter()
+        .flat_map(|it| [(it, "1"), (it, "_"), (it, "null")])
+    {
+        let database = Database::new(&format!(
+            r#"CREATE TABLE t({key}, "{name}", e UNIQUE{end}; CREATE UNIQUE INDEX i ON t(abs("{name}"))"#
+        ));
+        let mut mirrored = Mirrored::new(&database, &["t"]);
+        mirrored.check("t", &["k"], "the start");
+        let writer = database.connect();
+        writer
+            .execute_batch("REPLACE INTO t VALUES(1, 1, 1), (2, -1, 2)")
+            .unwrap();
+        mirrored.check("t", &["k"], name);
+        let migration =
+            format!(r#"DROP INDEX i; ALTER TABLE t DROP "{name}"; REPLACE INTO t VALUES(3, 2)"#);
+        writer
+            .execute_batch(&format!("BEGIN IMMEDIATE; {migration}; COMMIT"))
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_new_rowid_column_mixes_no_rows() {
+    let database = Database::new(
+        "CREATE TABLE t(k TEXT PRIMARY KEY, v); INSERT INTO t VALUES('a', 1), ('b', 2)",
+    );
+    drop(database.watch(&["t"]));
+    let migration = "PRAGMA writable_schema = ON; \
+        UPDATE sqlite_master SET sql = replace(sql, ', v)', ', v, rowid DEFAULT 0)') WHERE name = 't'";
+    // Only older versions of SQLite add such a column with `ALTER TABLE`.
+    database.connect().execute_batch(migration).unwrap();
+    let writer = database.connect();
+    writer
+        .execute_batch("UPDATE t SET v = 5 WHERE k = 'b'")
+        .unwrap();
+    let values = "SELECT sum(c1) FROM kvwatch_log WHERE tag > 3";
+    assert_eq!(number(&writer, values), 5);
 }
