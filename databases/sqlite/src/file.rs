@@ -92,7 +92,7 @@ pub(crate) fn write<T>(
             }
             // Without the directory: a signal would leave it behind, and applications use its name for lock files.
             Err(error) if is_locked(&error) && start.elapsed() < patience => {
-                thread::sleep(ATTEMPT.1)
+                thread::sleep(ATTEMPT.1);
             }
             Err(error) => return Err(error),
         }
