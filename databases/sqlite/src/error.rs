@@ -55,7 +55,7 @@ pub enum Error {
         kind: &'static str,
     },
     /// The table has neither a primary key nor a unique index on `NOT NULL` columns, so its rows have no lasting name.
-    /// With [chosen columns](crate::Watched::table_columns), only a key among them counts.
+    /// With [chosen columns](crate::Watched::table_columns), only a unique index among them counts.
     #[error(
         "table `{table}` has no primary key, which names its rows in events: declare one, such as `id INTEGER \
          PRIMARY KEY`, or create a unique index on NOT NULL columns. If you choose columns, include those of the key"

@@ -338,6 +338,10 @@ impl<'a> Values<'a> {
         for nth in &row.mentioned(expression) | &row.mentioned(guard) {
             let name = quote(&row.columns[nth].name);
             let mut value = self.column(nth);
+            // `NEW` is converted already, but a default that replaces a NULL is not.
+            if row.columns[nth].default.is_some() {
+                value = row.columns[nth].stored(&value);
+            }
             if compares(expression) || compares(guard) {
                 value = row.as_column(nth, &value);
             }

@@ -41,8 +41,8 @@ pub(crate) struct Table {
 #[derive(Debug)]
 pub(crate) struct Column {
     pub(crate) name: String,
-    /// SQLite converts values to the type of the column, so equal values are stored alike.
-    has_one_form: bool,
+    /// The declared type, in capitals.
+    kind: String,
     pub(crate) is_not_null: bool,
     pub(crate) default: Option<String>,
     /// The place in the key, from 1. Otherwise 0.
@@ -57,12 +57,38 @@ impl Column {
         query(connection, sql, [table], |row| {
             Ok(Self {
                 name: row.get(0)?,
-                has_one_form: has_one_form(&row.get::<_, String>(1)?),
+                kind: row.get(1)?,
                 is_not_null: row.get(2)?,
                 default: row.get(3)?,
                 key: row.get(4)?,
             })
         })
+    }
+
+    fn is_of_kind(&self, parts: &[&str]) -> bool {
+        parts.iter().any(|part| self.kind.contains(part))
+    }
+
+    /// Whether SQLite stores equal values of this type alike, by its rules for type names.
+    fn has_one_form(&self) -> bool {
+        self.is_of_kind(&["INT", "CHAR", "CLOB", "TEXT", "REAL", "FLOA", "DOUB"])
+    }
+
+    /// Converts a value as this column stores it, in SQL. An index on an expression sees the converted value.
+    pub(crate) fn stored(&self, value: &str) -> String {
+        let cast = |kind| format!("WHEN v=CAST(v AS {kind}) THEN CAST(v AS {kind}) ");
+        let is_integer = self.is_of_kind(&["INT"]);
+        let cases = if !is_integer && self.is_of_kind(&["CHAR", "CLOB", "TEXT"]) {
+            "WHEN typeof(v)<>'blob' THEN CAST(v AS TEXT) ".to_owned()
+        } else if !is_integer && (self.is_of_kind(&["BLOB"]) || ["", "ANY"].contains(&&*self.kind))
+        {
+            return value.to_owned();
+        } else if !is_integer && self.is_of_kind(&["REAL", "FLOA", "DOUB"]) {
+            cast("REAL")
+        } else {
+            cast("INTEGER") + &cast("NUMERIC")
+        };
+        format!("(SELECT CASE {cases}ELSE v END FROM (SELECT {value} v))")
     }
 
     pub(crate) fn is_called(&self, name: &str) -> bool {
@@ -76,25 +102,9 @@ impl Table {
         Self::inspect_columns(connection, name, None)
     }
 
-    /// Looks a table up for a new choice: the `named` columns and its primary key.
+    /// Looks a table up, with its primary key and the `chosen` columns that it has.
     ///
-    /// A unique index is never added, as programs repeat their choice at each start, and the oldest index may change.
-    pub(crate) fn choose(
-        connection: &Connection,
-        name: &str,
-        named: &[String],
-    ) -> Result<Self, Error> {
-        let columns = Column::all(connection, &find(connection, name)?);
-        let columns = columns.doing("read the columns of a table")?;
-        let primary = columns
-            .into_iter()
-            .filter(|it| it.key > 0)
-            .map(|it| it.name);
-        let chosen = Vec::from_iter(primary.chain(named.iter().cloned()));
-        Self::inspect_columns(connection, name, Some(&chosen))
-    }
-
-    /// Looks a table up, with the `chosen` columns that it has and no others. Its key must be among them.
+    /// A unique index is the key only if its columns are chosen: the oldest index may change, and reveal a secret.
     pub(crate) fn inspect_columns(
         connection: &Connection,
         name: &str,
@@ -104,11 +114,9 @@ impl Table {
         let doing = "read the columns of a table";
         let mut columns = Column::all(connection, &name).doing(doing)?;
         let rowid = rowid(connection, &name, &columns).doing(doing)?;
-        let is_chosen = |name: &str| chosen.is_none_or(|it| choices::contains(it, name));
-        if columns.iter().any(|it| it.key > 0 && !is_chosen(&it.name)) {
-            return Err(Error::NoPrimaryKey { table: name });
-        }
-        columns.retain(|column| is_chosen(&column.name));
+        columns
+            .retain(|it| it.key > 0 || chosen.is_none_or(|all| choices::contains(all, &it.name)));
+        let is_chosen = |name: &str| columns.iter().any(|it| it.is_called(name));
         let (key_index, terms) = key_index(connection, &name, is_chosen).doing(doing)?;
         for (place, (term, _)) in (1..).zip(&terms) {
             let is_term = |it: &&mut Column| it.key == 0 && Some(&it.name) == term.as_ref();
@@ -168,7 +176,7 @@ impl Table {
     /// Whether keys that are equal for SQLite are the same bytes.
     pub(crate) fn has_exact_key(&self) -> bool {
         let is_binary = |collation: &String| collation.eq_ignore_ascii_case("BINARY");
-        let has_one_form = |key: &usize| self.columns[*key].has_one_form;
+        let has_one_form = |key: &usize| self.columns[*key].has_one_form();
         self.key_collations.iter().all(is_binary) && self.keys.iter().all(has_one_form)
     }
 
@@ -252,12 +260,6 @@ fn readable(
         }
     }
     Ok(kept)
-}
-
-/// Whether SQLite stores equal values of this type alike, by its rules for type names.
-fn has_one_form(kind: &str) -> bool {
-    let contains = |parts: &[&str]| parts.iter().any(|part| kind.contains(part));
-    contains(&["INT", "CHAR", "CLOB", "TEXT", "REAL", "FLOA", "DOUB"])
 }
 
 fn rowid(

@@ -12,7 +12,7 @@ use crate::capture::triggers::{chosen_in, logged_in};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Choice {
     pub(crate) table: String,
-    /// The columns, with the key that the table had when they were chosen. `None` for all.
+    /// The columns beside the primary key. `None` for all.
     pub(crate) columns: Option<Vec<String>>,
 }
 

@@ -94,7 +94,7 @@ impl Watched {
     /// Every update of a row is still an event, so no column at all gives you keys only.
     ///
     /// For a table without a primary key, include the columns of a unique index on `NOT NULL` columns. If a migration
-    /// moves the key to columns outside the choice, the table is not logged until you choose again.
+    /// leaves no such index among the chosen columns, the table is not logged until you choose again.
     ///
     /// It replaces an earlier choice, and watchers get a lag then. Replays of earlier changes obey it too, but their
     /// rows stay in the file until the retention removes them. To return to all columns, call
@@ -117,7 +117,7 @@ impl Watched {
     /// [`NoSuchColumn`](Error::NoSuchColumn), and those of [`table`](Self::table).
     pub fn table_columns(mut self, name: &str, columns: &[&str]) -> Result<Self, Error> {
         let chosen: Vec<String> = columns.iter().map(|&it| it.to_owned()).collect();
-        let table = Table::choose(&self.connection, name, &chosen)?;
+        let table = Table::inspect_columns(&self.connection, name, Some(&chosen))?;
         if let Some(column) = chosen.into_iter().find(|it| !table.watches(it)) {
             let table = table.name;
             let all = Column::all(&self.connection, &table).doing("read the columns of a table")?;

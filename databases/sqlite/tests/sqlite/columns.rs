@@ -332,16 +332,9 @@ const LOGINS: &str = "CREATE TABLE users(login NOT NULL, name, token NOT NULL); 
                       CREATE UNIQUE INDEX a ON users(login); CREATE UNIQUE INDEX b ON users(token)";
 
 #[test]
-fn a_new_key_reveals_no_column() {
-    let with_key = "CREATE TABLE users(login PRIMARY KEY, name, token)";
-    let rebuild = "DROP TABLE users; CREATE TABLE users(login, name, token PRIMARY KEY)";
+fn another_unique_index_reveals_no_column() {
     let recreate = "DROP INDEX a; CREATE UNIQUE INDEX a ON users(login)";
-    for (schema, migration, logged) in [
-        (LOGINS, recreate, 1),
-        (LOGINS, "DROP INDEX a", 0),
-        (LOGINS, rebuild, 0),
-        (with_key, rebuild, 0),
-    ] {
+    for (schema, migration, logged) in [(LOGINS, recreate, 1), (LOGINS, "DROP INDEX a", 0)] {
         let database = Database::new(schema);
         let (hub, _driver) = watch(&database, &["login", "name"]);
         let (writer, mut watcher) = (database.connect(), hub.watch(table("users")).unwrap());

@@ -54,6 +54,27 @@ fn writers_need_no_double_quoted_strings() {
 }
 
 #[test]
+fn replace_converts_defaults_for_expression_indexes() {
+    for column in [
+        "TEXT DEFAULT 2.0",
+        "INT DEFAULT 2.0",
+        "REAL DEFAULT 2",
+        "DATE DEFAULT '2.5'",
+    ] {
+        let database = Database::new(&format!(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, a {column} NOT NULL); \
+             CREATE UNIQUE INDEX i ON t(quote(a))"
+        ));
+        let mut mirrored = Mirrored::new(&database, &["t"]);
+        mirrored.check("t", &["id"], "the start");
+        let writes = "REPLACE INTO t VALUES(1, NULL), (2, NULL)";
+        database.connect().execute_batch(writes).unwrap();
+        let keys = Vec::from_iter(mirrored.view().into_keys());
+        assert_eq!(keys, ["t/2"], "{column}");
+    }
+}
+
+#[test]
 fn a_dropped_unique_index_makes_no_write_scan() {
     for (key, after) in [
         ("PRIMARY KEY", ""),
