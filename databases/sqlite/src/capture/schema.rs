@@ -3,7 +3,6 @@
 use rusqlite::types::FromSql;
 use rusqlite::{Connection, Params, Row};
 
-use crate::capture::choices;
 use crate::capture::tokens::tokenize;
 use crate::error::{Doing as _, Error};
 
@@ -114,8 +113,9 @@ impl Table {
         let doing = "read the columns of a table";
         let mut columns = Column::all(connection, &name).doing(doing)?;
         let rowid = rowid(connection, &name, &columns).doing(doing)?;
-        columns
-            .retain(|it| it.key > 0 || chosen.is_none_or(|all| choices::contains(all, &it.name)));
+        columns.retain(|it| {
+            it.key > 0 || chosen.is_none_or(|all| all.iter().any(|name| it.is_called(name)))
+        });
         let is_chosen = |name: &str| columns.iter().any(|it| it.is_called(name));
         let (key_index, terms) = key_index(connection, &name, is_chosen).doing(doing)?;
         for (place, (term, _)) in (1..).zip(&terms) {
