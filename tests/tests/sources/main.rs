@@ -97,7 +97,7 @@ fn invalidations_on_fjall() {
 
 #[test]
 fn sqlite() {
-    run(History::<sqlite::Sqlite>::run, 40, OF_DATABASES);
+    run(History::<sqlite::Sqlite>::run, 80, OF_DATABASES);
 }
 
 #[cfg(feature = "etcd")]

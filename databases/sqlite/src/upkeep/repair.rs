@@ -21,6 +21,8 @@ use crate::upkeep::install;
 const DESPITE_COMMITS: u32 = 10;
 /// After so many, open transactions do not either: with a WAL, a reader may stay for ever.
 const DESPITE_READERS: u32 = 60;
+/// After so many delays in all, changes of the schema no longer renew the wait for commits. They may never end.
+const DESPITE_MIGRATIONS: u32 = 60;
 /// Writers fail while the log is missing, so that repair waits only for this part of the delay.
 const URGENT: u32 = 10;
 
@@ -31,6 +33,8 @@ pub(crate) struct Repairer {
     schema: Option<i64>,
     changed: Instant,
     due: Option<Due>,
+    /// When the repair became due.
+    outdated: Instant,
     /// A checked catalog that is to be noted beside the database, with the number of the installed one.
     checked: Option<(Catalog, i64)>,
     /// What a rebuilt log continues with.
@@ -54,6 +58,7 @@ impl Repairer {
             schema: None,
             changed: Instant::now(),
             due: None,
+            outdated: Instant::now(),
             checked: None,
             settings,
             epoch: hub.epoch().cast_signed(),
@@ -84,7 +89,10 @@ impl Repairer {
         } else {
             let suspended = install::suspended_for(log).doing(doing)?;
             let end = suspended.map(|left| install::now().saturating_add(left));
-            self.due = Some(Due::Triggers(end.unwrap_or_default()));
+            let due = Due::Triggers(end.unwrap_or_default());
+            if self.due.replace(due).is_none() {
+                self.outdated = Instant::now();
+            }
         }
         (self.schema, self.changed) = (schema, Instant::now());
         Ok(true)
@@ -112,11 +120,12 @@ impl Repairer {
         }
         let rest = self.changed.elapsed();
         let has_waited = |delays| rest >= self.delay.saturating_mul(delays);
+        let is_overdue = self.outdated.elapsed() >= self.delay.saturating_mul(DESPITE_MIGRATIONS);
         let spares_readers = match self.due {
             Some(Due::Log) if rest >= self.delay / URGENT => false,
             Some(Due::Triggers(end))
                 if end <= install::now()
-                    && (quiet >= self.delay || has_waited(DESPITE_COMMITS)) =>
+                    && (quiet >= self.delay || has_waited(DESPITE_COMMITS) || is_overdue) =>
             {
                 !has_waited(DESPITE_READERS)
             }

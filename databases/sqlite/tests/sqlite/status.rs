@@ -47,6 +47,22 @@ fn source_is_stale_until_the_repair() {
 }
 
 #[test]
+fn endless_migrations_do_not_prevent_the_repair() {
+    let database = Database::new(SCHEMA);
+    let watched = database.open().repair_delay(Duration::from_millis(50));
+    let (hub, _driver) = watched.table("t").unwrap().spawn().unwrap();
+    let (mut watcher, writer) = (hub.watch(Selector::all()).unwrap(), database.connect());
+    let alter = "PRAGMA synchronous = OFF; ALTER TABLE t ADD COLUMN added";
+    writer.execute_batch(alter).unwrap();
+    eventually("the lag of the repair", || {
+        let stage = "BEGIN IMMEDIATE; CREATE TABLE stage(x); DROP TABLE stage; COMMIT";
+        writer.execute_batch(stage).unwrap();
+        let received = watcher.recv_timeout(Duration::from_millis(10));
+        matches!(received, Err(RecvTimeoutError::Lagged(_)))
+    });
+}
+
+#[test]
 fn measures_the_log_after_trims() {
     let (database, retention) = (Database::new(SCHEMA), Retention::new().bytes(1 << 18));
     drop(
