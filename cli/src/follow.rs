@@ -121,7 +121,10 @@ pub(crate) async fn follow(
         };
         if let Break::Reopen = end {
             drop(source);
-            opened = stop.or(Opened::reopen(&args.keys, follower.start())).await;
+            opened = match mode {
+                Mode::Once => stop.or(Opened::open(&args.keys, follower.start())).await,
+                _ => stop.or(Opened::reopen(&args.keys, follower.start())).await,
+            };
         }
     }
     Ok(())

@@ -105,11 +105,14 @@ async fn respond(mut routes: watch::Receiver<Routes>, request: Request) -> Respo
     if request.uri().path() == "/livez" {
         return "live\n".into_response();
     }
-    let is_probe = matches!(request.uri().path(), "/readyz" | "/metrics");
-    let is_current = |it: &Routes| {
-        it.as_ref()
-            .is_some_and(|(source, _)| is_probe || !source.is_outdated())
+    let path = request.uri().path();
+    let can_answer = |source: &Opened| match path {
+        "/readyz" | "/metrics" => true,
+        // The feed tells relays of the refusal.
+        "/v1/watch" if source.is_refused() => true,
+        _ => !source.is_outdated(),
     };
+    let is_current = |it: &Routes| it.as_ref().is_some_and(|(source, _)| can_answer(source));
     let current = routes.wait_for(is_current).await.map(|it| it.clone());
     match current {
         Ok(Some((_, router))) => router.oneshot(request).await.into_response(),

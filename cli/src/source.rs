@@ -146,6 +146,15 @@ impl Opened {
         }
     }
 
+    /// Whether the store refuses the source, or the source has ended with an error.
+    pub(crate) fn is_refused(&self) -> bool {
+        let status = self.source.status();
+        matches!(
+            status,
+            Status::Refused { .. } | Status::Ended { error: Some(_), .. }
+        )
+    }
+
     /// Whether the hub may have what its store no longer permits: columns were chosen, or the store refuses the source.
     ///
     /// It stays true when the cause passes, because the caller may already wait for the next source.

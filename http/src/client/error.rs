@@ -34,7 +34,7 @@ pub enum ClientError {
     /// The server, or a proxy in front of it, has refused the request.
     #[non_exhaustive]
     Refused {
-        /// The HTTP status.
+        /// The HTTP status. It is 200 if the server has ended a stream with `refused`.
         status: u16,
         /// The server's explanation, without control characters. A proxy's is left out, because it may repeat the URL.
         message: String,
@@ -65,18 +65,20 @@ pub enum ClientError {
 
 impl ClientError {
     /// Whether the server itself refuses the client, and not just for the moment.
-    fn is_final(&self) -> bool {
+    pub(super) fn is_final(&self) -> bool {
         matches!(self, Self::Refused { status, code: Some(_), .. } if !matches!(status, 408 | 429 | 500..))
     }
 
-    /// Whether the data may no longer be served: the server refuses this client, or has stopped serving it to all.
-    pub(super) fn revokes(&self) -> bool {
-        self.is_final() || ["refused", "failed"].map(Self::ended).contains(self)
-    }
-
     /// The server has ended the stream, for this reason of the protocol.
-    pub(super) fn ended(reason: &str) -> Self {
-        Self::unreachable(format_args!("it ended the stream: {reason}"))
+    pub(super) fn ended(reason: String) -> Self {
+        match &*reason {
+            "refused" => Self::Refused {
+                status: 200,
+                message: "it may no longer serve its data: see its log".to_owned(),
+                code: Some(reason),
+            },
+            _ => Self::unreachable(format_args!("it ended the stream: {reason}")),
+        }
     }
 
     pub(super) fn unreachable(cause: impl fmt::Display) -> Self {
@@ -119,6 +121,11 @@ impl fmt::Display for ClientError {
                 f,
                 "TLS failed ({message}): check that the server uses https, and that its CA is trusted"
             ),
+            Self::Refused {
+                status: 200,
+                message,
+                ..
+            } => write!(f, "the server has ended the stream, because {message}"),
             Self::Refused {
                 status, message, ..
             } => {

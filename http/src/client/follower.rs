@@ -113,7 +113,7 @@ impl Follower {
             };
             self.publishing.disconnect();
             let sink = &mut self.publishing.sink;
-            let delay = match error.revokes() {
+            let delay = match error.is_final() {
                 true => sink.refused(error),
                 false => sink.failed(error),
             };

@@ -107,7 +107,7 @@ impl Session {
             let decoded = self.decoder.next(&mut input);
             self.unread.advance(self.unread.len() - input.len());
             match decoded.map_err(|malformed| ClientError::not_kvwatch(malformed.0))? {
-                Some(Message::End(reason)) => return Err(ClientError::ended(&reason)),
+                Some(Message::End(reason)) => return Err(ClientError::ended(reason)),
                 Some(message) => return Ok(message),
                 None => self.unread = self.read().await?,
             }

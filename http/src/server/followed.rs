@@ -69,7 +69,7 @@ impl Followed {
             let follows = |it: &Hub| it.epoch() == hub.epoch() && it.end_reason().is_none();
             let is_current = mirror.as_ref().is_some_and(|it| follows(&it.hub()));
             if let Status::Ended { error, .. } = status {
-                return Err(error.map_or("shutdown", |_| "failed"));
+                return Err(error.map_or("shutdown", |_| "refused"));
             } else if matches!(status, Status::Refused { .. }) {
                 self.source.status_after_async(&status).await;
             } else if hub.end_reason().is_some() {

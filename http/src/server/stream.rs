@@ -162,9 +162,7 @@ impl Stream {
 
     fn report(&mut self, status: &Status) {
         match status {
-            Status::Refused { .. } => self.end("refused"),
-            // This may be the end of a refused source.
-            Status::Ended { error: Some(_), .. } => self.end("failed"),
+            Status::Refused { .. } | Status::Ended { error: Some(_), .. } => self.end("refused"),
             // The watcher ends after its last event.
             Status::Ended { .. } => {}
             Status::Live if self.hello.is_stale => {
