@@ -9,13 +9,14 @@ mod program;
 mod signals;
 
 use std::cell::RefCell;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
 use kvwatch::Backoff;
 use tokio::sync::Notify;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::backlog::Backlog;
 use self::input::Input;
@@ -29,6 +30,9 @@ use crate::terminal::say;
 /// The pause after the first failure of the command, and after many.
 const FIRST_RETRY: Duration = Duration::from_millis(250);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
+
+/// The time after which a run gets a warning.
+const LONG_RUN: Duration = Duration::from_secs(60);
 
 struct Runner<'a> {
     args: &'a Run,
@@ -122,7 +126,10 @@ impl Runner<'_> {
         self.backlog.borrow_mut().begin()?;
         let ended = match program::spawn(&self.args.command, stdin) {
             Ok(mut child) => {
-                let ended = self.signals.supervise(&mut child).await;
+                let ended = tokio::select! {
+                    ended = self.signals.supervise(&mut child) => ended,
+                    never = report_long_run() => match never {},
+                };
                 Ok(ended.map_err(|error| format!("cannot wait for the command: {error}"))?)
             }
             Err(reason) => Err(reason),
@@ -139,6 +146,18 @@ impl Runner<'_> {
         };
         self.backlog.borrow_mut().finish(has_succeeded)?;
         Ok(outcome)
+    }
+}
+
+/// Shows a command that hangs, ever less often.
+async fn report_long_run() -> Infallible {
+    let (start, mut time) = (Instant::now(), LONG_RUN);
+    loop {
+        sleep_until(start + time).await;
+        say(format_args!(
+            "warning: the command has run for {time:?}, and later changes wait for it: if it hangs, prefix it with `timeout`"
+        ));
+        time *= 2;
     }
 }
 
