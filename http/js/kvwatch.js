@@ -223,10 +223,12 @@ async function* follow(endpoint, options, session, connection) {
   const token = typeof options.token === "function" ? await Promise.race([options.token(), closed]) : options.token;
   const reader = await inTime(request(endpoint, { ...options, token, signal: connection.signal }, session));
   const assemble = assembler(session, options.state === true);
+  /** @type {bigint | undefined} The revision that a resumed state needs before it is live. */
+  let needed;
   for await (const message of messages(() => inTime(reader.read()))) {
     connection.signal.throwIfAborted();
     if (message.name === "hello") {
-      const { heartbeat, stale, keys = session.keys } = JSON.parse(message.data);
+      const { heartbeat, stale, revision = 0, keys = session.keys } = JSON.parse(message.data);
       [patience, silence] = [2 * heartbeat, "the server has missed two heartbeats"];
       [session.hasWorked, session.wasDenied] = [true, false];
       if (keys !== (session.keys ??= keys)) {
@@ -234,8 +236,13 @@ async function* follow(endpoint, options, session, connection) {
         Object.assign(session, { keys, after: undefined, missed: "other_keys" });
         throw new Error("the server permits other keys now");
       }
-      options.onStatus?.(stale ? "stale" : "live");
+      // A relay repeats its hello without an id.
+      needed = stale ? undefined : options.state && message.id ? BigInt(revision) : needed;
+      if (needed === undefined) {
+        options.onStatus?.(stale ? "stale" : "live");
+      }
     } else if (message.name === "status") {
+      needed = undefined;
       options.onStatus?.(JSON.parse(message.data).stale ? "stale" : "live");
     } else if (message.name === "end") {
       throw new Error(`the server has ended the stream: ${JSON.parse(message.data).reason}`);
@@ -245,6 +252,10 @@ async function* follow(endpoint, options, session, connection) {
       // A server that fails after each hello must not be hammered.
       session.failures = message.name === "hello" ? Math.min(session.failures, 2) : 0;
       [session.after, session.missed] = [update.bookmark, undefined];
+      if (needed !== undefined && BigInt(update.bookmark.split("-")[1] ?? 0) >= needed) {
+        needed = undefined;
+        options.onStatus?.("live");
+      }
       yield update;
     }
   }

@@ -167,6 +167,20 @@ test("names rows by their table and columns", async (t) => {
   await assert.rejects(asked({ table: "todos", where: [] }), RangeError);
 });
 
+test("a resumed map is live only with its backlog", async (t) => {
+  const resumed = event("hello", { version: 1, heartbeat: 60_000, revision: "4" }, "e-1");
+  const backlog = changes(2, put("a", "2")) + changes(3, put("a", "3")) + event("progress", { revision: "4" }, "e-4");
+  const { url } = await serve(t, cut(hello() + state(1, put("a", "1"))), stay(resumed + backlog));
+  const map = new LiveMap(url);
+  t.after(() => map.close());
+  const seen = [];
+  map.addEventListener("status", () => seen.push([map.status, map.bookmark]));
+  while (seen.length < 3) {
+    await new Promise((resolve) => map.addEventListener("status", resolve, { once: true }));
+  }
+  assert.deepEqual(seen, [["live", "e-1"], ["connecting", "e-1"], ["live", "e-4"]]);
+});
+
 test("a map is live only with its state", async (t) => {
   const { url } = await serve(t, cut(hello()), stay(hello() + state(1, put("a", "1"))));
   const map = new LiveMap(url);

@@ -56,8 +56,10 @@ pub(super) struct Stream {
     mirror: Option<Mirror>,
     /// Set if the feed serves a source.
     status: Option<StatusWatch>,
-    /// The revision that the client needs before it hears that the source is live again.
+    /// The revision that the client needs before it is live, after an outage of the source or of its own.
     catching_up: Option<(Revision, Reached)>,
+    /// The client has caught up to this revision. If no change tells it so, `progress` does.
+    caught_up: Revision,
     opened: Instant,
     changes: Changes,
     frames: Arc<Frames>,
@@ -85,6 +87,7 @@ impl Stream {
             mirror: current.mirror,
             status: current.status,
             catching_up: None,
+            caught_up: 0,
             opened: Instant::now(),
             changes: Changes::new(watcher),
             frames: Arc::clone(frames),
@@ -111,6 +114,9 @@ impl Stream {
         self.out.hello(&self.hello, position);
         self.hello.keys = None;
         match (start, &self.mirror) {
+            (Start::Resumed, Some(_)) if !self.hello.is_stale => {
+                return self.catch_up_to(self.hello.newest.revision);
+            }
             (Start::Resumed, _) => return,
             (Start::Fresh, _) => {}
             (Start::Compacted(_), Some(_)) => self.out.reset("lagged"),
@@ -165,10 +171,7 @@ impl Stream {
             Status::Refused { .. } | Status::Ended { error: Some(_), .. } => self.end("refused"),
             // The watcher ends after its last event.
             Status::Ended { .. } => {}
-            Status::Live if self.hello.is_stale => {
-                let revision = self.hub.revision();
-                self.catching_up = Some((revision, self.hub.wait_for_async(revision)));
-            }
+            Status::Live if self.hello.is_stale => self.catch_up_to(self.hub.revision()),
             Status::Live => {}
             _ => {
                 self.catching_up = None;
@@ -177,7 +180,11 @@ impl Stream {
         }
     }
 
-    /// Says "live" once the client has the changes of the outage. Returns whether it has said so now.
+    fn catch_up_to(&mut self, revision: Revision) {
+        self.catching_up = Some((revision, self.hub.wait_for_async(revision)));
+    }
+
+    /// Tells the client once it has the changes of the outage. Returns whether it has caught up just now.
     fn poll_caught_up(&mut self, cx: &mut Context<'_>) -> bool {
         let (watcher, is_following) = (
             &self.changes.watcher,
@@ -188,11 +195,14 @@ impl Stream {
                 && dispatched.poll_unpin(cx).is_ready()
                 && watcher.bookmark().revision >= *revision
         };
-        let has_caught_up = self.catching_up.take_if(has_all).is_some();
-        if has_caught_up {
-            self.set_stale(false);
+        let Some((revision, _)) = self.catching_up.take_if(has_all) else {
+            return false;
+        };
+        if !self.hello.is_stale {
+            self.caught_up = revision;
         }
-        has_caught_up
+        self.set_stale(false);
+        true
     }
 
     fn set_stale(&mut self, is_stale: bool) {
@@ -292,7 +302,9 @@ impl Stream {
                 return Poll::Ready(());
             }
         }
-        ready!(self.timers.poll_heartbeat(cx));
+        if std::mem::take(&mut self.caught_up) <= sent {
+            ready!(self.timers.poll_heartbeat(cx));
+        }
         match self.phase {
             Phase::Following => self.progress(),
             _ => self.out.progress(None),
