@@ -3,6 +3,7 @@
 //! This is the only write of a running follower. It would make a transaction fail that has read before it and
 //! writes after it, as those of migrations do. The repair therefore waits until nobody commits or reads.
 
+use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use kvwatch::Hub;
@@ -21,15 +22,15 @@ use crate::upkeep::install;
 const DESPITE_COMMITS: u32 = 10;
 /// After so many, open transactions do not either: with a WAL, a reader may stay for ever.
 const DESPITE_READERS: u32 = 60;
-/// After so many delays in all, changes of the schema no longer renew the wait for commits. They may never end.
-const DESPITE_MIGRATIONS: u32 = 60;
-/// Writers fail while the log is missing, so that repair waits only for this part of the delay.
+/// For so many delays, each change of the schema renews these waits. Migrations may never end.
+const RENEWABLE: u32 = 60;
+/// Writers fail while the log is missing, so that repair waits only for this part of the delay, renewable for one.
 const URGENT: u32 = 10;
 
 #[derive(Debug)]
 pub(crate) struct Repairer {
     delay: Duration,
-    /// The version of the schema that was checked last, and when it was first seen.
+    /// The version of the schema that was checked last, and when the waits began.
     schema: Option<i64>,
     changed: Instant,
     due: Option<Due>,
@@ -85,25 +86,34 @@ impl Repairer {
         if install::is_sound(log, ends)? {
             let installed = state::get(log, "installed").doing(doing)?;
             self.checked = Some(Catalog::read(log).doing(doing)?).zip(installed);
-            self.due = None;
+            (self.schema, self.due) = (schema, None);
         } else {
             let suspended = install::suspended_for(log).doing(doing)?;
             let end = suspended.map(|left| install::now().saturating_add(left));
-            let due = Due::Triggers(end.unwrap_or_default());
-            if self.due.replace(due).is_none() {
-                self.outdated = Instant::now();
-            }
+            self.note(schema, Due::Triggers(end.unwrap_or_default()));
         }
-        (self.schema, self.changed) = (schema, Instant::now());
         Ok(true)
     }
 
     pub(crate) fn note_missing_log(&mut self, log: &Connection) -> Result<(), Error> {
         let schema = Some(state::schema_version(log).doing("check the triggers")?);
         if self.schema != schema || self.due != Some(Due::Log) {
-            (self.schema, self.changed, self.due) = (schema, Instant::now(), Some(Due::Log));
+            self.note(schema, Due::Log);
         }
         Ok(())
+    }
+
+    /// Notes a version of the schema that needs a repair.
+    fn note(&mut self, schema: Option<i64>, due: Due) {
+        let now = Instant::now();
+        if self.due.as_ref().map(discriminant) != Some(discriminant(&due)) {
+            self.outdated = now;
+        }
+        let renewable = if due == Due::Log { 1 } else { RENEWABLE };
+        if now - self.outdated <= self.delay.saturating_mul(renewable) {
+            self.changed = now;
+        }
+        (self.schema, self.due) = (schema, Some(due));
     }
 
     /// Repairs what is due, if the time has come. `quiet` is the time since the last commit. Returns whether it has.
@@ -120,12 +130,11 @@ impl Repairer {
         }
         let rest = self.changed.elapsed();
         let has_waited = |delays| rest >= self.delay.saturating_mul(delays);
-        let is_overdue = self.outdated.elapsed() >= self.delay.saturating_mul(DESPITE_MIGRATIONS);
         let spares_readers = match self.due {
             Some(Due::Log) if rest >= self.delay / URGENT => false,
             Some(Due::Triggers(end))
                 if end <= install::now()
-                    && (quiet >= self.delay || has_waited(DESPITE_COMMITS) || is_overdue) =>
+                    && (quiet >= self.delay || has_waited(DESPITE_COMMITS)) =>
             {
                 !has_waited(DESPITE_READERS)
             }

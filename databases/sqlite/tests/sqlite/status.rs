@@ -48,18 +48,23 @@ fn source_is_stale_until_the_repair() {
 
 #[test]
 fn endless_migrations_do_not_prevent_the_repair() {
-    let database = Database::new(SCHEMA);
-    let watched = database.open().repair_delay(Duration::from_millis(50));
-    let (hub, _driver) = watched.table("t").unwrap().spawn().unwrap();
-    let (mut watcher, writer) = (hub.watch(Selector::all()).unwrap(), database.connect());
-    let alter = "PRAGMA synchronous = OFF; ALTER TABLE t ADD COLUMN added";
-    writer.execute_batch(alter).unwrap();
-    eventually("the lag of the repair", || {
-        let stage = "BEGIN IMMEDIATE; CREATE TABLE stage(x); DROP TABLE stage; COMMIT";
-        writer.execute_batch(stage).unwrap();
-        let received = watcher.recv_timeout(Duration::from_millis(10));
-        matches!(received, Err(RecvTimeoutError::Lagged(_)))
-    });
+    for damage in ["ALTER TABLE t ADD COLUMN added", "DROP TABLE kvwatch_notes"] {
+        let database = Database::new(SCHEMA);
+        let writer = database.connect();
+        let settings = "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF";
+        writer.execute_batch(settings).unwrap();
+        let watched = database.open().repair_delay(Duration::from_millis(50));
+        let (hub, _driver) = watched.table("t").unwrap().spawn().unwrap();
+        let (mut watcher, reader) = (hub.watch(Selector::all()).unwrap(), database.connect());
+        reader.execute_batch("BEGIN; SELECT * FROM t").unwrap();
+        writer.execute_batch(damage).unwrap();
+        eventually("the lag of the repair", || {
+            let stage = "BEGIN IMMEDIATE; CREATE TABLE stage(x); DROP TABLE stage; COMMIT";
+            writer.execute_batch(stage).unwrap();
+            let received = watcher.recv_timeout(Duration::from_millis(1));
+            matches!(received, Err(RecvTimeoutError::Lagged(_)))
+        });
+    }
 }
 
 #[test]
