@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
@@ -22,6 +23,7 @@ use kvwatch_http::page::Labels;
 use kvwatch_http::{Feed, Listener, raise_open_file_limit};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tower::ServiceExt as _;
 
 use self::access::Access;
@@ -36,6 +38,9 @@ use crate::terminal::say;
 
 /// Longer than load balancers keep idle connections. A request on one that the server is closing would fail.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// How long a watch waits for the next source before it is refused.
+const REOPENS_WITHIN: Duration = Duration::from_secs(3);
 
 struct Server {
     args: Serve,
@@ -105,19 +110,38 @@ async fn respond(mut routes: watch::Receiver<Routes>, request: Request) -> Respo
     if request.uri().path() == "/livez" {
         return "live\n".into_response();
     }
-    let path = request.uri().path();
-    let can_answer = |source: &Opened| match path {
-        "/readyz" | "/metrics" => true,
-        // The feed tells relays of the refusal.
-        "/v1/watch" if source.is_refused() => true,
-        _ => !source.is_outdated(),
+    let is_probe = matches!(request.uri().path(), "/readyz" | "/metrics");
+    let is_watch = request.uri().path() == "/v1/watch";
+    let can_answer = |(source, _): &(Arc<Opened>, Router)| {
+        is_probe || !(source.is_outdated() || is_watch && source.hub.end_reason().is_some())
     };
-    let is_current = |it: &Routes| it.as_ref().is_some_and(|(source, _)| can_answer(source));
-    let current = routes.wait_for(is_current).await.map(|it| it.clone());
-    match current {
-        Ok(Some((_, router))) => router.oneshot(request).await.into_response(),
-        _ => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    loop {
+        let next = routes.wait_for(|it| it.as_ref().is_some_and(can_answer));
+        let is_closed = matches!(timeout(REOPENS_WITHIN, next).await, Ok(Err(_)));
+        let current = routes.borrow().clone();
+        match current {
+            Some(current) if can_answer(&current) => {
+                return current.1.oneshot(request).await.into_response();
+            }
+            Some((source, router)) if is_watch && source.has_ended() => {
+                return as_refusal(router.oneshot(request).await.into_response()).await;
+            }
+            _ if is_closed => return StatusCode::SERVICE_UNAVAILABLE.into_response(),
+            _ => {}
+        }
     }
+}
+
+/// Turns the `end` of a feed whose source has ended into a refusal.
+///
+/// The server has given up its data, so its relays must do the same, whatever the cause was. The feed knows only that
+/// the source was closed. It still checks the request, and supplies the headers and the client's position.
+async fn as_refusal(response: Response) -> Response {
+    let (head, body) = response.into_parts();
+    let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let body = String::from_utf8_lossy(&body);
+    let body = body.replace(r#"{"reason":"shutdown"}"#, r#"{"reason":"refused"}"#);
+    Response::from_parts(head, body.into())
 }
 
 /// Binds the address, unless strangers could then read without a token.

@@ -146,13 +146,8 @@ impl Opened {
         }
     }
 
-    /// Whether the store refuses the source, or the source has ended with an error.
-    pub(crate) fn is_refused(&self) -> bool {
-        let status = self.source.status();
-        matches!(
-            status,
-            Status::Refused { .. } | Status::Ended { error: Some(_), .. }
-        )
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self.source.status(), Status::Ended { .. })
     }
 
     /// Whether the hub may have what its store no longer permits: columns were chosen, or the store refuses the source.

@@ -122,19 +122,23 @@ class OutdatedTest(CommandTest):
         eventually(lambda: "refused" in phases, lambda: relay.messages)
         self.assertEqual(relay.wait(), 1)
 
-    def test_a_refused_relay_tells_later_clients(self):
-        (hello, state), phases = self.opening(), ["open"]
+    def test_a_relay_without_a_source_refuses(self):
+        hello, state = self.opening()
+        refused = 'event: end\ndata: {"reason":"refused"}\n\n'
+        reset = hello + 'event: reset\nid:\ndata: {"reason":"other_epoch"}\n\n'
+        for cause in refused, reset:
+            last = []
 
-        def answer(query):
-            if phases[-1] == "open":
-                return 200, state if "state=true" in query else hello
-            return 200, 'event: end\ndata: {"reason":"refused"}\n\n'
+            def answer(query, last=last):
+                if not last:
+                    return 200, state if "state=true" in query else hello
+                return 200, last.pop() if len(last) > 1 else refused
 
-        relay = self.serve(self.mock(answer), "--table", "settings")
-        phases.append("refused")
-        relay.says("opening it again")
-        response = httpx.get(f"{relay.url}/v1/watch?state=true", timeout=LIMIT)
-        self.assertRegex(response.text, r'^event: end\n(.*\n)*data: {"reason":"refused"}\n\n$')
+            relay = self.serve(self.mock(answer), "--table", "settings")
+            last += [refused, cause]
+            relay.says("opening it again")
+            response = httpx.get(f"{relay.url}/v1/watch?state=true&after=1-1", timeout=LIMIT)
+            self.assertEqual(response.text, 'event: end\nretry: 1000\nid: 1-1\ndata: {"reason":"refused"}\n\n')
 
     def test_a_narrower_prefix_brings_a_reset(self):
         self.kvwatch("install", self.file, "--table", "settings")
