@@ -50,7 +50,8 @@
  * @property {RequestCredentials} [credentials] As in `fetch`: "include" sends cookies to another origin.
  * @property {boolean} [background] Stay connected while the page is hidden.
  * @property {AbortSignal} [signal] Ends the watch without an error.
- * @property {(status: Status, error?: unknown) => void} [onStatus] The error is why the last connection ended.
+ * @property {(status: Status, error?: unknown) => void} [onStatus] The error is why the last connection ended. A
+ *   resumed `state` is "live" just before the update that makes it current.
  */
 
 /** @typedef {{ name: string, id: string | undefined, data: string }} Message */
@@ -242,8 +243,12 @@ async function* follow(endpoint, options, session, connection) {
         options.onStatus?.(stale ? "stale" : "live");
       }
     } else if (message.name === "status") {
-      needed = undefined;
       options.onStatus?.(JSON.parse(message.data).stale ? "stale" : "live");
+      if (needed !== undefined && session.after) {
+        needed = undefined;
+        // A map takes the first status of a connection with the next update.
+        yield { type: "progress", bookmark: session.after };
+      }
     } else if (message.name === "end") {
       throw new Error(`the server has ended the stream: ${JSON.parse(message.data).reason}`);
     }

@@ -176,9 +176,20 @@ test("a resumed map is live only with its backlog", async (t) => {
   const seen = [];
   map.addEventListener("status", () => seen.push([map.status, map.bookmark]));
   while (seen.length < 3) {
-    await new Promise((resolve) => map.addEventListener("status", resolve, { once: true }));
+    await once(map, "status");
   }
   assert.deepEqual(seen, [["live", "e-1"], ["connecting", "e-1"], ["live", "e-4"]]);
+});
+
+test("a map turns stale while it catches up", async (t) => {
+  const resumed = event("hello", { version: 1, heartbeat: 60_000, revision: "4" }, "e-1");
+  const { url } = await serve(t, cut(hello() + state(1)), stay(resumed + event("status", { stale: true })));
+  const map = new LiveMap(url);
+  t.after(() => map.close());
+  while (map.status !== "stale") {
+    await once(map, "status");
+  }
+  assert.equal(map.bookmark, "e-1");
 });
 
 test("a map is live only with its state", async (t) => {

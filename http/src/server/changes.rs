@@ -24,6 +24,10 @@ impl Changes {
         }
     }
 
+    pub(super) fn is_within_transaction(&self) -> bool {
+        self.remaining > 0
+    }
+
     /// Encodes the next events of a watcher that is ready. The result is empty if the client has them all.
     pub(super) fn take(&mut self, frames: &Arc<Frames>, epoch: u64) -> Bytes {
         if self.remaining == 0 {

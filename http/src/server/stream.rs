@@ -160,6 +160,7 @@ impl Stream {
                 Poll::Ready(Some(chunk)) => return Poll::Ready(Some(chunk)),
                 Poll::Ready(None) => {}
                 Poll::Pending if self.poll_caught_up(cx) => {}
+                Poll::Pending if self.changes.is_within_transaction() => return Poll::Pending,
                 Poll::Pending => ready!(self.poll_progress(cx)),
             }
         }
