@@ -35,7 +35,7 @@
 //! 2. It waits for the running transactions, creates a temporary slot, and starts its `pgoutput` stream. It never uses
 //!    the slot's own snapshot, which can damage tables on unpatched servers.
 //! 3. It waits for the running transactions again, because a commit from before the slot may still be invisible.
-//! 4. It reads the tables in one transaction, and notes which transactions that read sees.
+//! 4. It copies the tables on the server, fetches that copy, and notes which transactions that read sees.
 //! 5. It checks the fingerprint, and publishes the difference from its copy of the rows, after a lag that heals.
 //! 6. It publishes each later transaction as a revision, once other sessions can see it. It checks the fingerprint each
 //!    second, and whenever the stream describes a table.

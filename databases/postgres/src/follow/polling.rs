@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use super::read;
+use super::read::{Digest, Reader};
 use super::round::Round;
 use super::state::State;
 use crate::connection::wire::Connection;
@@ -20,7 +20,7 @@ pub(super) struct Poller {
     pub(super) interval: Duration,
     pub(super) limit: usize,
     /// The fingerprint and the digest of the published rows.
-    pub(super) known: Option<(String, Vec<[String; 1]>)>,
+    pub(super) known: Option<(String, Digest)>,
 }
 
 impl Poller {
@@ -38,22 +38,20 @@ impl Poller {
             if !round.still_holds(db).await? {
                 break;
             }
-            read::begin(db, round, state).await?;
             let start = Instant::now();
-            read::check_size(db, tables, self.limit).await?;
-            let found = Some((round.holds.clone(), read::digest(db, tables).await?));
-            let mut rows = None;
-            if found != self.known {
-                rows = Some(read::rows(db, tables, state.published(), self.limit).await?);
+            let mut reader = Reader::new(db, round, state, self.limit).await?;
+            let mut read = None;
+            if Some((round.holds.clone(), reader.digest().await?)) != self.known {
+                read = Some(reader.rows_and_digest().await?);
             }
-            db.execute("COMMIT").await?;
-            if let Some(rows) = rows {
+            let waited = reader.waited;
+            if let Some((rows, digest)) = read {
                 // A table that was rewritten after the snapshot has looked empty.
                 if !round.still_holds(db).await? {
                     break;
                 }
                 state.replace(rows, tables, Some(obstacle))?;
-                self.known = found;
+                self.known = Some((round.holds.clone(), digest));
             }
             state.set_polling(Some(obstacle));
             state.sink.live();
@@ -61,7 +59,8 @@ impl Poller {
                 state.serve_sync(request);
             }
             _ = timeout(
-                self.interval.max(start.elapsed() * REST),
+                self.interval
+                    .max(start.elapsed().saturating_sub(waited) * REST),
                 state.sync_requested(),
             )
             .await;

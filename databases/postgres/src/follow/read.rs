@@ -1,4 +1,8 @@
-//! The reading of whole tables, in one transaction.
+//! The reading of whole tables.
+//!
+//! A migration that waits for our locks would block the application's queries behind it. So no lock waits for the
+//! link: one request takes the locks, copies the rows into cursors on the server, and commits. The rows are fetched
+//! afterwards.
 
 use std::time::{Duration, Instant};
 
@@ -17,50 +21,111 @@ use crate::encode::{Datum, Encoder, SETTINGS};
 use crate::error::Error;
 
 const PAGE_ROWS: usize = 1000;
+/// A copy of at most this size stays in the server's memory. A larger one goes to a temporary file.
+const WORK_MEM: &str = "work_mem = '32MB'";
 
-/// Begins a read-only transaction that has locked the tables, and returns what it sees.
-///
-/// It never queues for a lock for long. In a deadlock with a migration, PostgreSQL might abort the migration.
-pub(super) async fn begin(
-    db: &mut Connection,
-    round: &Round,
-    state: &mut State,
-) -> Result<Visible, Error> {
+/// The hashes of each table's rows, summed.
+pub(super) type Digest = Vec<String>;
+
+/// One attempt to read the tables of a round.
+pub(super) struct Reader<'a> {
+    db: &'a mut Connection,
+    round: &'a Round,
+    state: &'a mut State,
+    limit: usize,
+    /// The time that it has waited for locks.
+    pub(super) waited: Duration,
+}
+
+impl<'a> Reader<'a> {
+    /// Refuses tables that are too large for the limit, without copying them.
+    pub(super) async fn new(
+        db: &'a mut Connection,
+        round: &'a Round,
+        state: &'a mut State,
+        limit: usize,
+    ) -> Result<Self, Error> {
+        let mut reader = Self {
+            db,
+            round,
+            state,
+            limit,
+            waited: Duration::ZERO,
+        };
+        let sql = String::from_iter(round.tables.iter().map(|it| least_size(it, limit)));
+        let sizes = reader.locked(&format!("{sql} COMMIT")).await?;
+        let mut free = limit;
+        for (table, size) in round.tables.iter().zip(sizes) {
+            let left = free.checked_sub(number(&size)?);
+            free = left.ok_or_else(|| too_large(table, limit))?;
+        }
+        Ok(reader)
+    }
+
+    pub(super) async fn digest(&mut self) -> Result<Digest, Error> {
+        let sql = format!("{} COMMIT", digest(&self.round.tables));
+        self.locked(&sql).await
+    }
+
+    /// Returns the rows, and the transactions that they contain.
+    pub(super) async fn rows(&mut self) -> Result<(Read, Visible), Error> {
+        let (rows, mut values) = self.rows_with("SELECT pg_current_snapshot();").await?;
+        Ok((rows, Visible::parse(&values.pop().unwrap_or_default())?))
+    }
+
+    pub(super) async fn rows_and_digest(&mut self) -> Result<(Read, Digest), Error> {
+        self.rows_with(&digest(&self.round.tables)).await
+    }
+
+    /// Returns the rows, and the values of these queries in the same snapshot.
+    async fn rows_with(&mut self, queries: &str) -> Result<(Read, Vec<String>), Error> {
+        let tables = &self.round.tables;
+        let declare = |(nth, table)| {
+            let select = select(table);
+            format!("DECLARE copy{nth} NO SCROLL CURSOR WITH HOLD FOR {select};")
+        };
+        let cursors = String::from_iter(tables.iter().enumerate().map(declare));
+        // The second transaction keeps a pooler from handing out the session that has the cursors.
+        let sql = format!("{queries} CLOSE ALL; {cursors} COMMIT; {}", begin(self.db));
+        let values = self.locked(&sql).await?;
+        let rows = fetch(self.db, tables, self.state.published(), self.limit).await?;
+        Ok((rows, values))
+    }
+
+    /// Runs statements in a transaction that has locked the tables, and which they must end. Returns their values.
+    ///
+    /// It never queues for a lock for long. In a deadlock with a migration, PostgreSQL might abort the migration.
+    async fn locked(&mut self, statements: &str) -> Result<Vec<String>, Error> {
+        // LOCK TABLE would need a right on all columns.
+        let lock = |table: &Table| format!("SELECT FROM {} LIMIT 0;", table.name.sql());
+        let locks = String::from_iter(self.round.tables.iter().map(lock));
+        let sql = format!("{} {locks} {statements}", begin(self.db));
+        let start = Instant::now();
+        loop {
+            let waited = start.elapsed();
+            match self.db.query::<1>(&sql).await {
+                Err(error) if error.code() == "55P03" => self.db.execute("ROLLBACK").await?,
+                values => {
+                    self.waited += waited;
+                    return Ok(values.map_err(explain)?.into_flattened());
+                }
+            }
+            if start.elapsed() > PATIENCE {
+                let reason = "waiting until a table is unlocked: see pg_locks";
+                self.round.waits(self.db, self.state, reason).await?;
+            }
+            sleep(start.elapsed().clamp(Duration::from_millis(20), PATIENCE)).await;
+        }
+    }
+}
+
+fn begin(db: &Connection) -> String {
     let mut settings = timeouts(db);
     settings.push(format!("tcp_user_timeout = {}", db.timeout.as_millis()));
-    settings.extend(
-        SETTINGS
-            .iter()
-            .chain(&["lock_timeout = '10ms'", "jit = off"])
-            .map(|it| (*it).to_owned()),
-    );
-    // LOCK TABLE would need a right on all columns.
-    let locks: String = round
-        .tables
-        .iter()
-        .map(|it| format!("SELECT FROM {} LIMIT 0;", it.name.sql()))
-        .collect();
-    let sql = format!(
-        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL {}; {locks} SELECT pg_current_snapshot()",
-        settings.join("; SET LOCAL ")
-    );
-    let start = Instant::now();
-    loop {
-        match db.query_one(&sql).await {
-            Err(error) if error.code() == "55P03" => db.execute("ROLLBACK").await?,
-            begun => {
-                return begun
-                    .map_err(explain)
-                    .and_then(|[text]| Visible::parse(&text));
-            }
-        }
-        if start.elapsed() > PATIENCE {
-            round
-                .waits(db, state, "waiting until a table is unlocked: see pg_locks")
-                .await?;
-        }
-        sleep(start.elapsed().clamp(Duration::from_millis(20), PATIENCE)).await;
-    }
+    let own = ["lock_timeout = '10ms'", "jit = off", WORK_MEM];
+    settings.extend(SETTINGS.into_iter().chain(own).map(str::to_owned));
+    let settings = settings.join("; SET LOCAL ");
+    format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL {settings};")
 }
 
 /// A table, schema or column that has just been described can be missing or locked only because of a migration.
@@ -89,51 +154,31 @@ fn select(table: &Table) -> String {
     )
 }
 
-/// Refuses tables that have too many rows for the limit, without fetching them.
-pub(super) async fn check_size(
-    db: &mut Connection,
-    tables: &[Table],
-    limit: usize,
-) -> Result<(), Error> {
-    let mut free = limit.min(isize::MAX.unsigned_abs());
-    for table in tables {
-        // The name, two quotes, a colon, a digit and a comma.
-        let least = ROW_OVERHEAD
-            + table
-                .columns
-                .iter()
-                .map(|it| it.name.len() + 5)
-                .sum::<usize>();
-        let sql = format!(
-            "SELECT count(*) FROM (SELECT FROM {} LIMIT {}) t",
-            table.name.sql(),
-            free / least + 1
-        );
-        let [rows] = db.query_one(&sql).await.map_err(explain)?;
-        let needed = number::<usize>(&rows)?.saturating_mul(least);
-        free = free
-            .checked_sub(needed)
-            .ok_or_else(|| too_large(table, limit))?;
-    }
-    Ok(())
+/// The query for a lower bound of a table's size in our memory. It stops counting above the limit.
+fn least_size(table: &Table, limit: usize) -> String {
+    let columns = table.columns.iter().map(|it| &it.name);
+    // The name, two quotes, a colon, a digit and a comma.
+    let least = ROW_OVERHEAD + columns.clone().map(|it| it.len() + 5).sum::<usize>();
+    let stored =
+        |name: &String| format!("+ coalesce(pg_column_size({}), 0)", escape_identifier(name));
+    let (stored, name) = (String::from_iter(columns.map(stored)), table.name.sql());
+    let rows = limit.min(isize::MAX.unsigned_abs()) / least + 1;
+    // The stored size bounds the server's copy. It exceeds that of the text for some types, such as `jsonb`.
+    format!(
+        "SELECT greatest(count(*) * {least}, div(sum(size), 4)) FROM (SELECT 0::int8 {stored} AS size FROM {name} LIMIT {rows}) t;"
+    )
 }
 
-/// Sums the hashes of the rows on the server.
-pub(super) async fn digest(
-    db: &mut Connection,
-    tables: &[Table],
-) -> Result<Vec<[String; 1]>, Error> {
+fn digest(tables: &[Table]) -> String {
     let sum = |table: &Table| {
         let (columns, name) = (table.column_list(), table.name.sql());
         format!("SELECT sum(hashtextextended(ROW({columns})::text COLLATE \"C\", 0)) FROM {name};")
     };
-    db.query(&tables.iter().map(sum).collect::<String>())
-        .await
-        .map_err(explain)
+    tables.iter().map(sum).collect()
 }
 
-/// Reads all rows. If rows were published before, it keeps only the difference, so that there is no second copy.
-pub(super) async fn rows(
+/// Fetches all rows. If rows were published before, it keeps only the difference, so that there is no second copy.
+async fn fetch(
     db: &mut Connection,
     tables: &[Table],
     published: Option<View>,
@@ -170,20 +215,16 @@ pub(super) async fn rows(
     })
 }
 
-/// Visits each row, and returns the size of all.
+/// Visits each row of the cursors, closes them, and returns the size of all rows.
 async fn scan(
     db: &mut Connection,
     tables: &[Table],
     limit: usize,
     mut visit: impl FnMut(Bytes, Bytes),
 ) -> Result<usize, Error> {
-    let (mut bytes, fetch) = (0, format!("FETCH {PAGE_ROWS} FROM page"));
-    for table in tables {
-        let sql = format!(
-            "CLOSE ALL; DECLARE page NO SCROLL CURSOR FOR {}",
-            select(table)
-        );
-        db.execute(&sql).await.map_err(explain)?;
+    let mut bytes = 0;
+    for (nth, table) in tables.iter().enumerate() {
+        let fetch = format!("FETCH {PAGE_ROWS} FROM copy{nth}");
         let (mut encoder, mut fetched) = (Encoder::new(table), PAGE_ROWS);
         while std::mem::take(&mut fetched) == PAGE_ROWS {
             let page = db.for_each(&fetch, |_, mut fields| {
@@ -204,5 +245,6 @@ async fn scan(
             page.await.map_err(explain)?;
         }
     }
+    db.execute("CLOSE ALL; COMMIT").await?;
     Ok(bytes)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, sleep_until};
 
 use super::decoder::Transaction;
-use super::read;
+use super::read::Reader;
 use super::receiver::{Queue, receive};
 use super::round::Round;
 use super::slot::{PATIENCE, Slot, outwait_writers, pause};
@@ -101,10 +101,8 @@ impl Streaming<'_> {
         // A commit from before the slot's start is not in the stream, and may still be invisible, for example while it
         // waits for a synchronous standby.
         outwait_writers(self.db, self.round, self.state).await?;
-        let visible = read::begin(self.db, self.round, self.state).await?;
-        read::check_size(self.db, tables, self.limit).await?;
-        let rows = read::rows(self.db, tables, self.state.published(), self.limit).await?;
-        self.db.execute("COMMIT").await?;
+        let mut reader = Reader::new(self.db, self.round, self.state, self.limit).await?;
+        let (rows, visible) = reader.rows().await?;
         // A table that was rewritten after the snapshot has looked empty.
         self.check(&[], true).await?;
         self.state.replace(rows, tables, None)?;

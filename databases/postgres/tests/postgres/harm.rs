@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, until};
 use crate::consumer::{
     Consumer, POLL, TABLE, await_error, delay_slot, followed, installed, slots, watched,
 };
+use crate::relay::Relay;
 
 #[test]
 fn abandoned_start_leaves_no_slot() {
@@ -117,6 +118,20 @@ fn read_deadlocks_no_migration() {
     migration.run("BEGIN; ALTER TABLE u ADD c int");
     await_error(&consumer.driver, "until a table is unlocked");
     consumer.after_in(&mut migration, "ALTER TABLE t ADD c int; COMMIT");
+}
+
+#[test]
+fn stalled_read_holds_no_lock() {
+    let polled = Cluster::new("");
+    polled.sql(TABLE);
+    for db in [installed("", TABLE), polled] {
+        let relay = Relay::new(&db);
+        let mut consumer = Consumer::new(watched(&relay.url(), &["t"]).or_poll(POLL), &["t"]);
+        relay.freeze_at_fetch(|| _ = db.sql("ALTER TABLE t ADD c int"));
+        db.sql("BEGIN; LOCK TABLE t NOWAIT; ALTER TABLE t ADD d int DEFAULT 1; COMMIT");
+        relay.freeze(false);
+        consumer.after(&db, "UPDATE t SET c = 2");
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::cluster::{Cluster, until};
 #[derive(Default)]
 struct Switches {
     is_frozen: AtomicBool,
+    freezes_at_fetch: AtomicBool,
     is_dropped: AtomicBool,
 }
 
@@ -67,6 +68,13 @@ impl Relay {
     pub(crate) fn freeze(&self, is_frozen: bool) {
         self.switches.is_frozen.store(is_frozen, SeqCst);
     }
+
+    /// Runs `cause`, and waits until the relay has frozen at the next request for rows.
+    pub(crate) fn freeze_at_fetch(&self, cause: impl FnOnce()) {
+        self.switches.freezes_at_fetch.store(true, SeqCst);
+        cause();
+        until("a fetch", || self.switches.is_frozen.load(SeqCst));
+    }
 }
 
 fn forward(mut from: TcpStream, mut to: TcpStream, switches: &Switches, is_pooler: bool) {
@@ -74,6 +82,10 @@ fn forward(mut from: TcpStream, mut to: TcpStream, switches: &Switches, is_poole
     to.set_nodelay(true).unwrap();
     loop {
         let length = from.read(&mut buffer).unwrap_or(0);
+        let is_fetch = buffer[..length].windows(5).any(|it| it == b"FETCH");
+        if is_fetch && switches.freezes_at_fetch.swap(false, SeqCst) {
+            switches.is_frozen.store(true, SeqCst);
+        }
         until("the relay to thaw", || !switches.is_frozen.load(SeqCst));
         let data = &mut buffer[..length];
         if is_pooler && data.ends_with(b"replication\0database\0\0") {
