@@ -107,6 +107,9 @@ impl Decoder {
                     Message::Hello(_) | Message::Status { .. } | Message::End(_)
                 );
                 if moves && self.parts_bytes > 0 {
+                    if matches!(message, Message::Progress(at) if Some(at) < self.parts_revision) {
+                        continue;
+                    }
                     return Err("a transaction is unfinished".into());
                 }
                 return Ok(Some(message));
@@ -373,7 +376,8 @@ data: {"revision":"2","changes":[{"key":"b","value":null,"prev":"0","new":1}]}
 
     #[test]
     fn joins_parts_and_ignores_unknown_events() {
-        let messages = decode(1_000, format!("{PART}event: new\ndata: ?\n\n{LAST_PART}")).unwrap();
+        let ignored = "event: new\ndata: ?\n\nevent: progress\nid: 1-1\ndata: {}\n\n";
+        let messages = decode(1_000, format!("{PART}{ignored}{LAST_PART}")).unwrap();
         let expected = [
             Change::put(&b"\xff"[..], "1").with_prev_value(PrevValue::Absent),
             Change::delete("b").with_prev_value(PrevValue::Value("0".into())),

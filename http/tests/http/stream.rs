@@ -126,6 +126,22 @@ async fn tells_a_resumed_state_that_it_is_current() {
 }
 
 #[tokio::test]
+async fn sends_no_progress_within_a_transaction() {
+    let mut store = Store::new();
+    store.put("other", "1");
+    let puts = (0..20_000).map(|key| Change::put(format!("k/{key}"), vec![b'x'; 100]));
+    store.publisher.publish_transaction(puts).unwrap();
+    store.publisher.flush(HANG).unwrap();
+    let mut events = Events::open(&store.feed().public(), "prefix=k/&after=1-0&progress=10").await;
+    events.expect(&["hello#1-0", "changes"]).await;
+    let mut head = "changes".to_owned();
+    while head == "changes" {
+        head = events.next().await.0;
+    }
+    assert_eq!(head, "changes#1-2");
+}
+
+#[tokio::test]
 async fn resets_a_bookmark_of_another_history() {
     let mut store = Store::new();
     store.put("a", "1");
