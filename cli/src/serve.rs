@@ -16,6 +16,7 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_LENGTH;
 use axum::response::{IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
 use kvwatch::source::SourceMirror;
@@ -73,12 +74,13 @@ pub(crate) async fn run(args: Serve, stop: Stop) -> Result<(), Error> {
     let (routes, current) = watch::channel(None);
     let server = Server {
         args,
-        access,
+        access: access.clone(),
         stop: stop.clone(),
         routes,
     };
     let first = server.publish(source, mirror);
-    let app = Router::new().fallback(move |request| respond(current.clone(), request));
+    let app =
+        Router::new().fallback(move |request| respond(current.clone(), access.clone(), request));
     // `tap_io` makes axum pass the client's address on.
     let listener = listener.tap_io(|_| ());
     let app = app.into_make_service_with_connect_info::<SocketAddr>();
@@ -105,10 +107,17 @@ async fn open(keys: &Keys, mut patience: Patience) -> Result<(Opened, SourceMirr
 }
 
 /// Waits while the source is outdated, because an error status would end a browser's `EventSource`.
-async fn respond(mut routes: watch::Receiver<Routes>, request: Request) -> Response {
+async fn respond(
+    mut routes: watch::Receiver<Routes>,
+    access: Access,
+    request: Request,
+) -> Response {
     // The process is alive also while its source has ended and is opened again.
     if request.uri().path() == "/livez" {
         return "live\n".into_response();
+    }
+    if request.uri().path() == "/readyz" && access.locks_users_out() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "refused\n").into_response();
     }
     let is_probe = matches!(request.uri().path(), "/readyz" | "/metrics");
     let is_watch = request.uri().path() == "/v1/watch";
@@ -137,7 +146,8 @@ async fn respond(mut routes: watch::Receiver<Routes>, request: Request) -> Respo
 /// The server has given up its data, so its relays must do the same, whatever the cause was. The feed knows only that
 /// the source was closed. It still checks the request, and supplies the headers and the client's position.
 async fn as_refusal(response: Response) -> Response {
-    let (head, body) = response.into_parts();
+    let (mut head, body) = response.into_parts();
+    head.headers.remove(CONTENT_LENGTH);
     let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
     let body = String::from_utf8_lossy(&body);
     let body = body.replace(r#"{"reason":"shutdown"}"#, r#"{"reason":"refused"}"#);

@@ -247,6 +247,7 @@ class TokenTest(UsersTest):
         self.secret.unlink()
         eventually(lambda: kept.ends == ["expired"])
         self.assertEqual(self.ask(sign(claims_of(1), new))[0], 503)
+        self.assertEqual(self.client.get("/readyz").status_code, 503)
 
     def test_public_keys_fix_their_algorithm(self):
         def openssl(*line, input=None):

@@ -36,6 +36,11 @@ impl Access {
         self.operator.is_none() && self.users.is_none()
     }
 
+    /// Whether no user gets in, because the key file is unusable.
+    pub(super) fn locks_users_out(&self) -> bool {
+        self.users.as_ref().is_some_and(|it| !it.has_keys())
+    }
+
     fn is_operator(&self, headers: &HeaderMap) -> bool {
         self.is_open() || self.operator.as_ref().is_some_and(|it| it.admits(headers))
     }

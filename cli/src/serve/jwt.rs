@@ -127,6 +127,10 @@ impl Verifier {
         say(format_args!("--jwt-key-file {}: {news}", path.display()));
     }
 
+    pub(super) fn has_keys(&self) -> bool {
+        !self.current.lock().keys.is_empty()
+    }
+
     pub(super) fn verify(&self, token: &str) -> Result<Verified, Denial> {
         // The application may sign with a key that it has added just now.
         self.try_keys(token).or_else(|_| {
