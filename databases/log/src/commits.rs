@@ -32,6 +32,17 @@ pub(crate) struct Core<D> {
     is_replicated: bool,
 }
 
+/// Ends the watchers if a sync has failed. They could not tell that from a quiet database.
+struct EndAfterFailure<'a, D>(&'a Core<D>);
+
+impl<D> Drop for EndAfterFailure<'_, D> {
+    fn drop(&mut self) {
+        if self.0.syncs.check::<()>().is_err() {
+            _ = self.0.publishing.lock().close(Duration::ZERO);
+        }
+    }
+}
+
 impl<D: LogDatabase> Core<D> {
     pub(crate) fn new(
         slot: Arc<Slot<D>>,
@@ -130,6 +141,8 @@ impl<D: LogDatabase> Core<D> {
 
     /// Runs a sync or waits for another thread's, and publishes the commits that it covers.
     pub(crate) fn sync(&self) -> Result<(), CommitError<D::Error>> {
+        // Dropped after the round, which notes a failure or a panic.
+        let _end = EndAfterFailure(self);
         let mut round = match self.syncs.join()? {
             Joined::Published => return Ok(()),
             Joined::Synced(synced) => return self.publish_synced(synced),
@@ -184,6 +197,7 @@ impl<D: LogDatabase> Core<D> {
     /// Notes that one of the log's own writes has failed. Its sync may have lost the commits that wait for theirs.
     pub(crate) fn note_failed_write(&self) {
         if self.syncs.is_used() && self.publishing.lock().deferred.is_some() {
+            let _end = EndAfterFailure(self);
             self.syncs.fail();
         }
     }

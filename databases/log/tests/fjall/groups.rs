@@ -107,6 +107,7 @@ fn is_final(fail: impl FnOnce(&Probe, &ChangeLog<Probe>)) {
     assert!(is_refused(
         log.commit_deferred(puts(&log, 1), |_| panic!()).err()
     ));
+    wait_until(|| hub.end_reason().is_some());
     log.positions().store("jobs", hub.bookmark()).unwrap();
     drop(log);
     assert_eq!(hub.revision(), 1);
