@@ -133,9 +133,17 @@ impl Connection {
     pub(crate) async fn for_each(
         &mut self,
         sql: &str,
-        mut visit: impl FnMut(usize, Fields<'_>) -> Result<(), Error>,
+        visit: impl FnMut(usize, Fields<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.send(|out| frontend::query(sql, out)).await?;
+        self.response(visit).await
+    }
+
+    /// Reads the response to one request.
+    async fn response(
+        &mut self,
+        mut visit: impl FnMut(usize, Fields<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let mut result = Ok(());
         loop {
             match self.receive().await {
@@ -154,8 +162,30 @@ impl Connection {
         &mut self,
         sql: &str,
     ) -> Result<Vec<[String; N]>, Error> {
+        self.send(|out| frontend::query(sql, out)).await?;
+        self.rows().await
+    }
+
+    /// As [`query`](Self::query), and then runs `next`, even after an error of the server. Both go out together, so a
+    /// pooler cannot take the session away in between.
+    pub(crate) async fn query_then<const N: usize>(
+        &mut self,
+        sql: &str,
+        next: &str,
+    ) -> Result<Vec<[String; N]>, Error> {
+        self.send(|out| frontend::query(sql, out).and_then(|()| frontend::query(next, out)))
+            .await?;
+        let rows = self.rows().await;
+        if matches!(rows, Ok(_) | Err(Error::Server { .. })) {
+            let next = self.response(|_, _| Ok(())).await;
+            return rows.and_then(|rows| next.map(|()| rows));
+        }
+        rows
+    }
+
+    async fn rows<const N: usize>(&mut self) -> Result<Vec<[String; N]>, Error> {
         let mut rows = Vec::new();
-        self.for_each(sql, |count, mut row| {
+        self.response(|count, mut row| {
             let values = (0..count).map(|_| {
                 Ok(String::from_utf8_lossy(row.value()?.unwrap_or_default()).into_owned())
             });

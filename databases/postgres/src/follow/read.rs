@@ -21,8 +21,12 @@ use crate::encode::{Datum, Encoder, SETTINGS};
 use crate::error::Error;
 
 const PAGE_ROWS: usize = 1000;
-/// A copy of at most this size stays in the server's memory. A larger one goes to a temporary file.
-const WORK_MEM: &str = "work_mem = '32MB'";
+/// The server's memory for the copies of all tables, in KiB. The rest goes to temporary files.
+const COPY_MEMORY: usize = 32 << 10;
+/// The server is silent while it copies. It gets another timeout for so many bytes.
+const BYTES_PER_TIMEOUT: usize = 32 << 20;
+/// Ends a transaction that has failed. Cursors may outlast it.
+const CLEAN_UP: &str = "ROLLBACK; CLOSE ALL";
 
 /// The hashes of each table's rows, summed.
 pub(super) type Digest = Vec<String>;
@@ -33,6 +37,8 @@ pub(super) struct Reader<'a> {
     round: &'a Round,
     state: &'a mut State,
     limit: usize,
+    /// A lower bound of the tables' size.
+    bytes: usize,
     /// The time that it has waited for locks.
     pub(super) waited: Duration,
 }
@@ -50,21 +56,22 @@ impl<'a> Reader<'a> {
             round,
             state,
             limit,
+            bytes: 0,
             waited: Duration::ZERO,
         };
         let sql = String::from_iter(round.tables.iter().map(|it| least_size(it, limit)));
-        let sizes = reader.locked(&format!("{sql} COMMIT")).await?;
-        let mut free = limit;
+        let sizes = reader.locked(&sql, None).await?;
         for (table, size) in round.tables.iter().zip(sizes) {
-            let left = free.checked_sub(number(&size)?);
-            free = left.ok_or_else(|| too_large(table, limit))?;
+            reader.bytes = reader.bytes.saturating_add(number(&size)?);
+            if reader.bytes > limit {
+                return Err(too_large(table, limit));
+            }
         }
         Ok(reader)
     }
 
     pub(super) async fn digest(&mut self) -> Result<Digest, Error> {
-        let sql = format!("{} COMMIT", digest(&self.round.tables));
-        self.locked(&sql).await
+        self.locked(&digest(&self.round.tables), None).await
     }
 
     /// Returns the rows, and the transactions that they contain.
@@ -79,32 +86,52 @@ impl<'a> Reader<'a> {
 
     /// Returns the rows, and the values of these queries in the same snapshot.
     async fn rows_with(&mut self, queries: &str) -> Result<(Read, Vec<String>), Error> {
+        let read = self.copy_and_fetch(queries).await;
+        // Values become text during the fetch, when a migration may have dropped their types.
+        if matches!(read, Err(Error::Server { .. } | Error::Reloading { .. }))
+            && self.db.execute(CLEAN_UP).await.is_ok()
+            && !self.round.still_holds(self.db).await?
+        {
+            return Err(Error::schema_changed());
+        }
+        read
+    }
+
+    async fn copy_and_fetch(&mut self, queries: &str) -> Result<(Read, Vec<String>), Error> {
         let tables = &self.round.tables;
         let declare = |(nth, table)| {
             let select = select(table);
             format!("DECLARE copy{nth} NO SCROLL CURSOR WITH HOLD FOR {select};")
         };
         let cursors = String::from_iter(tables.iter().enumerate().map(declare));
-        // The second transaction keeps a pooler from handing out the session that has the cursors.
-        let sql = format!("{queries} CLOSE ALL; {cursors} COMMIT; {}", begin(self.db));
-        let values = self.locked(&sql).await?;
+        let memory = (COPY_MEMORY / tables.len().max(1)).max(64);
+        let sql = format!("{queries} SET LOCAL work_mem = {memory}; CLOSE ALL; {cursors}");
+        // The next transaction keeps a pooler from handing out the session that has the cursors.
+        let values = self.locked(&sql, Some(&begin(self.db))).await?;
         let rows = fetch(self.db, tables, self.state.published(), self.limit).await?;
         Ok((rows, values))
     }
 
-    /// Runs statements in a transaction that has locked the tables, and which they must end. Returns their values.
+    /// Runs statements in a transaction that has locked the tables, and then `next`. Returns their values.
     ///
     /// It never queues for a lock for long. In a deadlock with a migration, PostgreSQL might abort the migration.
-    async fn locked(&mut self, statements: &str) -> Result<Vec<String>, Error> {
+    async fn locked(&mut self, statements: &str, next: Option<&str>) -> Result<Vec<String>, Error> {
         // LOCK TABLE would need a right on all columns.
         let lock = |table: &Table| format!("SELECT FROM {} LIMIT 0;", table.name.sql());
         let locks = String::from_iter(self.round.tables.iter().map(lock));
-        let sql = format!("{} {locks} {statements}", begin(self.db));
-        let start = Instant::now();
+        let sql = format!("{} {locks} {statements} COMMIT", begin(self.db));
+        let timeouts = u32::try_from(1 + self.bytes / BYTES_PER_TIMEOUT).unwrap_or(u32::MAX);
+        let (start, timeout) = (Instant::now(), self.db.timeout);
         loop {
             let waited = start.elapsed();
-            match self.db.query::<1>(&sql).await {
-                Err(error) if error.code() == "55P03" => self.db.execute("ROLLBACK").await?,
+            self.db.timeout = timeout.saturating_mul(timeouts);
+            let values = match next {
+                Some(next) => self.db.query_then::<1>(&sql, next).await,
+                None => self.db.query(&sql).await,
+            };
+            self.db.timeout = timeout;
+            match values {
+                Err(error) if error.code() == "55P03" => self.db.execute(CLEAN_UP).await?,
                 values => {
                     self.waited += waited;
                     return Ok(values.map_err(explain)?.into_flattened());
@@ -122,7 +149,7 @@ impl<'a> Reader<'a> {
 fn begin(db: &Connection) -> String {
     let mut settings = timeouts(db);
     settings.push(format!("tcp_user_timeout = {}", db.timeout.as_millis()));
-    let own = ["lock_timeout = '10ms'", "jit = off", WORK_MEM];
+    let own = ["lock_timeout = '10ms'", "jit = off"];
     settings.extend(SETTINGS.into_iter().chain(own).map(str::to_owned));
     let settings = settings.join("; SET LOCAL ");
     format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL {settings};")

@@ -135,6 +135,22 @@ fn stalled_read_holds_no_lock() {
 }
 
 #[test]
+fn start_survives_a_type_dropped_during_its_fetch() {
+    let old = "CREATE TYPE old AS ENUM('a'); CREATE TABLE t(id int PRIMARY KEY, v old); INSERT INTO t VALUES(1, 'a')";
+    let db = installed("", old);
+    let relay = Relay::new(&db);
+    std::thread::scope(|scope| {
+        let (url, mut start) = (relay.url(), None);
+        relay.freeze_at_fetch(|| {
+            start = Some(scope.spawn(move || watched(&url, &["t"]).spawn().map(drop)))
+        });
+        db.sql("ALTER TABLE t ALTER v TYPE text; DROP TYPE old");
+        relay.freeze(false);
+        start.unwrap().join().unwrap().unwrap();
+    });
+}
+
+#[test]
 fn install_breaks_no_writer() {
     let db = Cluster::new("");
     for (definition, remedy) in [
