@@ -149,6 +149,7 @@ impl Connection {
             match self.receive().await {
                 Ok((b'Z' | b'W', _)) => return result,
                 Ok((b'D', mut row)) => visit(row.u16()?.into(), row)?,
+                Ok((b'V', value)) => visit(1, value)?,
                 Ok(_) => {}
                 Err(error @ Error::Server { .. }) => result = Err(error),
                 // A fatal error explains why the connection ends.
@@ -202,6 +203,18 @@ impl Connection {
         sql: &str,
     ) -> Result<[String; N], Error> {
         self.query(sql).await?.pop().ok_or_else(Error::malformed)
+    }
+
+    /// Calls the function with this OID, without arguments. The server need not parse or plan anything.
+    pub(crate) async fn call(&mut self, function: u32) -> Result<[String; 1], Error> {
+        // The length, the function, no formats, no arguments, and a result as text.
+        let call = [&b"F\0\0\0\x0e"[..], &function.to_be_bytes(), &[0; 6]].concat();
+        self.send(|out| {
+            out.extend_from_slice(&call);
+            Ok(())
+        })
+        .await?;
+        self.rows().await?.pop().ok_or_else(Error::malformed)
     }
 
     pub(crate) async fn execute(&mut self, sql: &str) -> Result<(), Error> {

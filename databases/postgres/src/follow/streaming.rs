@@ -21,6 +21,8 @@ use crate::error::Error;
 const FULL_CHECK: Duration = Duration::from_secs(1);
 /// A commit becomes visible within microseconds, far sooner than a timer fires.
 const EAGER_CHECKS: u32 = 4;
+/// The OID of this function, which no release changes.
+const PG_CURRENT_SNAPSHOT: u32 = 5061;
 
 /// Reads the tables and follows the stream, until the first doubt.
 pub(super) async fn stream(
@@ -138,9 +140,7 @@ impl Streaming<'_> {
                 self.checked = Instant::now();
                 [snapshot]
             } else {
-                self.db
-                    .query_one("SELECT pg_catalog.pg_current_snapshot()")
-                    .await?
+                self.db.call(PG_CURRENT_SNAPSHOT).await?
             };
             let now = Visible::parse(&snapshot)?;
             if transactions.iter().all(|it| now.sees(now.widen(it.xid))) {
