@@ -167,8 +167,7 @@ impl Connection {
         self.rows().await
     }
 
-    /// As [`query`](Self::query), and then runs `next`, even after an error of the server. Both go out together, so a
-    /// pooler cannot take the session away in between.
+    /// As [`query`](Self::query), and then runs `next`, even after an error of the server. Both go out in one write.
     pub(crate) async fn query_then<const N: usize>(
         &mut self,
         sql: &str,

@@ -67,14 +67,29 @@ async fn attempt(plan: &Plan, state: &mut State) -> Result<Infallible, Error> {
         limit,
         known: None,
     });
-    loop {
+    let (error, round) = loop {
         let round = Round::begin(&mut db, plan, state).await?;
-        match (open_slot(plan, &mut db, &round, state).await?, &mut poller) {
-            (Ok(slot), _) => return stream(&mut db, &round, slot, state, plan.limit(false)).await,
-            (Err(obstacle), Some(poller)) => poller.run(&mut db, &round, &obstacle, state).await?,
+        let result = match (open_slot(plan, &mut db, &round, state).await?, &mut poller) {
+            (Ok(slot), _) => {
+                let Err(error) = stream(&mut db, &round, slot, state, plan.limit(false)).await;
+                Err(error)
+            }
+            (Err(obstacle), Some(poller)) => poller.run(&mut db, &round, &obstacle, state).await,
             (Err(obstacle), None) => return Err(Error::NoSlot(obstacle)),
+        };
+        if let Err(error) = result {
+            break (error, round);
+        }
+    };
+    drop(db);
+    // A migration can fail a read in many ways, and none of them may end the start.
+    if state.starting.is_some() && matches!(error, Error::Server { .. }) {
+        let mut db = connect(&plan.config, plan.timeout).await?;
+        if !round.still_holds(&mut db).await? {
+            return Err(Error::schema_changed());
         }
     }
+    Err(error)
 }
 
 async fn open_slot(

@@ -3,6 +3,9 @@
 //! A migration that waits for our locks would block the application's queries behind it. So no lock waits for the
 //! link: one request takes the locks, copies the rows into cursors on the server, and commits. The rows are fetched
 //! afterwards.
+//!
+//! While it has cursors, the session is in a transaction. A pooler therefore keeps it for us, and discards it when we
+//! disconnect, which every failure leads to.
 
 use std::time::{Duration, Instant};
 
@@ -25,8 +28,6 @@ const PAGE_ROWS: usize = 1000;
 const COPY_MEMORY: usize = 32 << 10;
 /// The server is silent while it copies. It gets another timeout for so many bytes.
 const BYTES_PER_TIMEOUT: usize = 32 << 20;
-/// Ends a transaction that has failed. Cursors may outlast it.
-const CLEAN_UP: &str = "ROLLBACK; CLOSE ALL";
 
 /// The hashes of each table's rows, summed.
 pub(super) type Digest = Vec<String>;
@@ -60,7 +61,7 @@ impl<'a> Reader<'a> {
             waited: Duration::ZERO,
         };
         let sql = String::from_iter(round.tables.iter().map(|it| least_size(it, limit)));
-        let sizes = reader.locked(&sql, None).await?;
+        let sizes = reader.locked(&format!("{sql} COMMIT"), None).await?;
         for (table, size) in round.tables.iter().zip(sizes) {
             reader.bytes = reader.bytes.saturating_add(number(&size)?);
             if reader.bytes > limit {
@@ -71,7 +72,8 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) async fn digest(&mut self) -> Result<Digest, Error> {
-        self.locked(&digest(&self.round.tables), None).await
+        let sql = format!("{} COMMIT", digest(&self.round.tables));
+        self.locked(&sql, None).await
     }
 
     /// Returns the rows, and the transactions that they contain.
@@ -86,18 +88,6 @@ impl<'a> Reader<'a> {
 
     /// Returns the rows, and the values of these queries in the same snapshot.
     async fn rows_with(&mut self, queries: &str) -> Result<(Read, Vec<String>), Error> {
-        let read = self.copy_and_fetch(queries).await;
-        // Values become text during the fetch, when a migration may have dropped their types.
-        if matches!(read, Err(Error::Server { .. } | Error::Reloading { .. }))
-            && self.db.execute(CLEAN_UP).await.is_ok()
-            && !self.round.still_holds(self.db).await?
-        {
-            return Err(Error::schema_changed());
-        }
-        read
-    }
-
-    async fn copy_and_fetch(&mut self, queries: &str) -> Result<(Read, Vec<String>), Error> {
         let tables = &self.round.tables;
         let declare = |(nth, table)| {
             let select = select(table);
@@ -105,21 +95,24 @@ impl<'a> Reader<'a> {
         };
         let cursors = String::from_iter(tables.iter().enumerate().map(declare));
         let memory = (COPY_MEMORY / tables.len().max(1)).max(64);
-        let sql = format!("{queries} SET LOCAL work_mem = {memory}; CLOSE ALL; {cursors}");
-        // The next transaction keeps a pooler from handing out the session that has the cursors.
-        let values = self.locked(&sql, Some(&begin(self.db))).await?;
+        let sql = format!(
+            "{queries} SET LOCAL work_mem = {memory}; CLOSE ALL; {cursors} COMMIT AND CHAIN"
+        );
+        // A commit that fails begins no transaction, and may leave some of the cursors.
+        let next = format!("ROLLBACK; {}", begin(self.db));
+        let values = self.locked(&sql, Some(&next)).await?;
         let rows = fetch(self.db, tables, self.state.published(), self.limit).await?;
         Ok((rows, values))
     }
 
-    /// Runs statements in a transaction that has locked the tables, and then `next`. Returns their values.
+    /// Runs statements in a transaction that has locked the tables, which they must end. Returns their values.
     ///
     /// It never queues for a lock for long. In a deadlock with a migration, PostgreSQL might abort the migration.
     async fn locked(&mut self, statements: &str, next: Option<&str>) -> Result<Vec<String>, Error> {
         // LOCK TABLE would need a right on all columns.
         let lock = |table: &Table| format!("SELECT FROM {} LIMIT 0;", table.name.sql());
         let locks = String::from_iter(self.round.tables.iter().map(lock));
-        let sql = format!("{} {locks} {statements} COMMIT", begin(self.db));
+        let sql = format!("{} {locks} {statements}", begin(self.db));
         let timeouts = u32::try_from(1 + self.bytes / BYTES_PER_TIMEOUT).unwrap_or(u32::MAX);
         let (start, timeout) = (Instant::now(), self.db.timeout);
         loop {
@@ -131,7 +124,7 @@ impl<'a> Reader<'a> {
             };
             self.db.timeout = timeout;
             match values {
-                Err(error) if error.code() == "55P03" => self.db.execute(CLEAN_UP).await?,
+                Err(error) if error.code() == "55P03" => self.db.execute("ROLLBACK").await?,
                 values => {
                     self.waited += waited;
                     return Ok(values.map_err(explain)?.into_flattened());

@@ -136,18 +136,26 @@ fn stalled_read_holds_no_lock() {
 
 #[test]
 fn start_survives_a_type_dropped_during_its_fetch() {
-    let old = "CREATE TYPE old AS ENUM('a'); CREATE TABLE t(id int PRIMARY KEY, v old); INSERT INTO t VALUES(1, 'a')";
-    let db = installed("", old);
-    let relay = Relay::new(&db);
-    std::thread::scope(|scope| {
-        let (url, mut start) = (relay.url(), None);
-        relay.freeze_at_fetch(|| {
-            start = Some(scope.spawn(move || watched(&url, &["t"]).spawn().map(drop)))
+    for (definition, column, value) in [
+        ("TYPE old AS ENUM('a')", "old", "a"),
+        ("TYPE old AS (a int)", "old", "(1)"),
+        ("DOMAIN old AS text", "old[]", "{a}"),
+    ] {
+        let table = format!("CREATE TABLE t(id int PRIMARY KEY, v {column})");
+        let db = installed(
+            "",
+            &format!("CREATE {definition}; {table}; INSERT INTO t VALUES(1, '{value}')"),
+        );
+        let relay = Relay::new(&db);
+        std::thread::scope(|scope| {
+            let (url, mut start) = (relay.url(), None);
+            let spawn = move || watched(&url, &["t"]).spawn().map(drop);
+            relay.freeze_at_fetch(|| start = Some(scope.spawn(spawn)));
+            db.sql("ALTER TABLE t ALTER v TYPE text; DROP TYPE old");
+            relay.freeze(false);
+            start.unwrap().join().unwrap().unwrap();
         });
-        db.sql("ALTER TABLE t ALTER v TYPE text; DROP TYPE old");
-        relay.freeze(false);
-        start.unwrap().join().unwrap().unwrap();
-    });
+    }
 }
 
 #[test]
