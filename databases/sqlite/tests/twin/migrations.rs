@@ -86,7 +86,11 @@ impl Generator {
             self.sql(format!(
                 "UPDATE OR REPLACE {table} SET k = {value} WHERE k = {key}"
             ));
-            self.migrate(format!("ALTER TABLE {table} ADD COLUMN {column} DEFAULT 2"));
+            // A strict table needs a type.
+            let add = |kind| format!("ALTER TABLE {table} ADD COLUMN {column}{kind} DEFAULT 2");
+            if !self.migrate(add("")) {
+                self.migrate(add(" ANY"));
+            }
         }
     }
 
