@@ -84,8 +84,10 @@ async fn attempt(plan: &Plan, state: &mut State) -> Result<Infallible, Error> {
     drop(db);
     // A migration can fail a read in many ways, and none of them may end the start.
     if state.starting.is_some() && matches!(error, Error::Server { .. }) {
-        let mut db = connect(&plan.config, plan.timeout).await?;
-        if !round.still_holds(&mut db).await? {
+        let db = connect(&plan.config, plan.timeout).await;
+        if let Ok(mut db) = db
+            && let Ok(false) = round.still_holds(&mut db).await
+        {
             return Err(Error::schema_changed());
         }
     }

@@ -124,7 +124,10 @@ impl<'a> Reader<'a> {
             };
             self.db.timeout = timeout;
             match values {
-                Err(error) if error.code() == "55P03" => self.db.execute("ROLLBACK").await?,
+                // A copy may have left cursors, so it is repeated on a new connection.
+                Err(error) if error.code() == "55P03" && next.is_none() => {
+                    self.db.execute("ROLLBACK").await?;
+                }
                 values => {
                     self.waited += waited;
                     return Ok(values.map_err(explain)?.into_flattened());
