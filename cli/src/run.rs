@@ -149,7 +149,7 @@ impl Runner<'_> {
     }
 }
 
-/// Shows a command that hangs, ever less often.
+/// Warns that the command is still running, at doubling intervals.
 async fn report_long_run() -> Infallible {
     let (start, mut time) = (Instant::now(), LONG_RUN);
     loop {

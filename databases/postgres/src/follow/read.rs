@@ -4,8 +4,8 @@
 //! link: one request takes the locks, copies the rows into cursors on the server, and commits. The rows are fetched
 //! afterwards.
 //!
-//! While it has cursors, the session is in a transaction. A pooler therefore keeps it for us, and discards it when we
-//! disconnect, which every failure leads to.
+//! While it has cursors, the session is in a transaction. A pooler keeps such a session for us, and discards it when
+//! we disconnect. After any failure, we disconnect.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ use crate::error::Error;
 const PAGE_ROWS: usize = 1000;
 /// The server's memory for the copies of all tables, in KiB. The rest goes to temporary files.
 const COPY_MEMORY: usize = 32 << 10;
-/// The server is silent while it copies. It gets another timeout for so many bytes.
+/// The server is silent while it copies. Each multiple of this size adds one timeout.
 const BYTES_PER_TIMEOUT: usize = 32 << 20;
 
 /// The hashes of each table's rows, summed.
@@ -40,7 +40,7 @@ pub(super) struct Reader<'a> {
     limit: usize,
     /// A lower bound of the tables' size.
     bytes: usize,
-    /// The time that it has waited for locks.
+    /// The time spent waiting for locks.
     pub(super) waited: Duration,
 }
 
@@ -106,6 +106,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Runs statements in a transaction that has locked the tables, which they must end. Returns their values.
+    /// A copy passes `next`, the request that follows it even after an error.
     ///
     /// It never queues for a lock for long. In a deadlock with a migration, PostgreSQL might abort the migration.
     async fn locked(&mut self, statements: &str, next: Option<&str>) -> Result<Vec<String>, Error> {

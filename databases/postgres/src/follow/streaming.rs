@@ -21,7 +21,7 @@ use crate::error::Error;
 const FULL_CHECK: Duration = Duration::from_secs(1);
 /// A commit becomes visible within microseconds, far sooner than a timer fires.
 const EAGER_CHECKS: u32 = 4;
-/// The OID of this function, which no release changes.
+/// The OID of `pg_current_snapshot`. PostgreSQL keeps the OIDs of built-in functions across releases.
 const PG_CURRENT_SNAPSHOT: u32 = 5061;
 
 /// Reads the tables and follows the stream, until the first doubt.

@@ -22,9 +22,9 @@ use crate::upkeep::install;
 const DESPITE_COMMITS: u32 = 10;
 /// After so many, open transactions do not either: with a WAL, a reader may stay for ever.
 const DESPITE_READERS: u32 = 60;
-/// For so many delays, each change of the schema renews these waits. Migrations may never end.
+/// A schema change restarts these waits only within this many delays, because migrations may never end.
 const RENEWABLE: u32 = 60;
-/// Writers fail while the log is missing, so that repair waits only for this part of the delay, renewable for one.
+/// Writers fail while the log is missing, so that repair waits only for this part of the delay.
 const URGENT: u32 = 10;
 
 #[derive(Debug)]
@@ -109,6 +109,7 @@ impl Repairer {
         if self.due.as_ref().map(discriminant) != Some(discriminant(&due)) {
             self.outdated = now;
         }
+        // A missing log is urgent, so its wait restarts only within one delay.
         let renewable = if due == Due::Log { 1 } else { RENEWABLE };
         if now - self.outdated <= self.delay.saturating_mul(renewable) {
             self.changed = now;
