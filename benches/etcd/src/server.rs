@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::AnyError;
 
 /// How long a server may take to start.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]

@@ -46,18 +46,12 @@ pub(crate) async fn replay(server: &Server) -> Result<f64, AnyError> {
     Ok((REPLAYS * EVENTS) as f64 / start.elapsed().as_secs_f64())
 }
 
-/// With a million keys: puts a second in transactions of a hundred scattered keys, pages of ten keys a
-/// second, counts of 10,000 keys a second, and the seconds from a start after a kill to the first answer.
+/// With a million keys: the readings of [`scattered_puts`], pages of ten keys per second, counts of 10,000 keys
+/// per second, the resident bytes, and the seconds from a start after a kill to the first response.
 pub(crate) async fn million_keys(server: &mut Server) -> Result<Vec<f64>, AnyError> {
     let connections = connect(server).await?;
     fill(&connections, KEYS, KEYS).await?;
-    let transactions = rate(&connections, async |connection| {
-        // Far apart, and no two the same: etcd refuses that.
-        let first = fastrand::usize(..KEYS);
-        let keys = (0..PUTS).map(|nth| key((first + nth * 9973) % KEYS).into());
-        connection.put_all(keys, &value()).await
-    });
-    let transactions = transactions.await? * PUTS as f64;
+    let [first, sustained, slowest] = scattered_puts(&connections).await?;
     let pages = rate(&connections, async |connection| {
         let start = key(fastrand::usize(..KEYS));
         connection.range(start, key(KEYS), PAGE).await
@@ -69,12 +63,45 @@ pub(crate) async fn million_keys(server: &mut Server) -> Result<Vec<f64>, AnyErr
         connection.count(start, end).await
     });
     let counts = counts.await?;
+    let resident = server.resident()?;
     let start = Instant::now();
     server.restart().await?;
     let connection = Connection::connect(server.address).await?;
     connection.range(key(0), key(1), PAGE).await?;
     let started = start.elapsed().as_secs_f64();
-    Ok(vec![transactions, pages, counts, started])
+    Ok(vec![
+        first, sustained, slowest, pages, counts, resident, started,
+    ])
+}
+
+/// Makes a million puts, in transactions of scattered keys. Returns the puts per second at first and over the
+/// whole run, which includes the work that a server defers, and the seconds of the slowest transaction.
+async fn scattered_puts(connections: &[Connection]) -> Result<[f64; 3], AnyError> {
+    let start = Instant::now();
+    let clients = (0..CALLS).map(async |number| {
+        let connection = &connections[number % connections.len()];
+        let (mut early, mut slowest) = (0, Duration::ZERO);
+        for _ in 0..KEYS / PUTS / CALLS {
+            // Far apart, and no two the same: etcd refuses that.
+            let first = fastrand::usize(..KEYS);
+            let keys = (0..PUTS).map(|nth| key((first + nth * 9973) % KEYS).into());
+            let sent = Instant::now();
+            connection.put_all(keys, &value()).await?;
+            slowest = slowest.max(sent.elapsed());
+            if start.elapsed() < MEASURED_FOR {
+                early += PUTS;
+            }
+        }
+        Ok::<_, AnyError>((early, slowest))
+    });
+    let clients = try_join_all(clients).await?;
+    let early: usize = clients.iter().map(|(early, _)| early).sum();
+    let slowest = clients.iter().map(|(_, slowest)| *slowest).max();
+    Ok([
+        early as f64 / MEASURED_FOR.as_secs_f64(),
+        KEYS as f64 / start.elapsed().as_secs_f64(),
+        slowest.unwrap_or_default().as_secs_f64(),
+    ])
 }
 
 /// Makes a call again and again, some at a time. Returns how many it made a second.

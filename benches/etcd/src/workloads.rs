@@ -35,7 +35,7 @@ const CONCURRENT_HOT_PUTS: usize = 100;
 const IDLE: usize = 5000;
 
 /// A workload that takes longer hangs.
-const HANG: Duration = Duration::from_secs(120);
+const HANG: Duration = Duration::from_secs(300);
 
 /// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -148,8 +148,11 @@ impl Workload {
                     Unit::PutsPerSecond,
                     Some(1.0),
                 ),
+                row("  over a million puts", Unit::PutsPerSecond, Some(1.0)),
+                row("  the slowest txn", Unit::Seconds, None),
                 row("  pages of 10 keys", Unit::CallsPerSecond, Some(1.0)),
                 row("  counts of 10,000 keys", Unit::CallsPerSecond, Some(1.0)),
+                after("  resident after it"),
                 row(
                     "  from a start to the first answer",
                     Unit::Seconds,
