@@ -22,6 +22,7 @@
 //!   store/writer/transaction   gives the put its revision, and writes its rows to store/tables
 //!   store/journal              appends the commit and syncs it: the put is now durable
 //!   store/writer               shows it to readers, publishes it to watchers, and responds
+//!   store/writer/merge         later moves it from a memtable to its table, if the store is large
 //!   store/writer/checkpoint    later syncs the data file, so that the journal can start over
 //! ```
 //!
@@ -68,6 +69,16 @@
 //! If ext4 had no space for new pages, it may refuse to read them until it is remounted. The server reports this and does
 //! not start. macOS and some BSDs have no call that drops the cache. On those systems, reboot after a failed sync before
 //! you restart the server.
+//!
+//! ## Memtables
+//!
+//! The data file orders versions by key, so that the server needs no index in memory. A scattered put into a large
+//! store would therefore copy and write a whole page. From 250,000 versions on, small versions are appended to a table
+//! in revision order instead, and indexed in a memtable. At 48 MiB, the memtable is frozen and merged in key order, a
+//! step with each commit. Reads see the table and both memtables as one.
+//!
+//! A merge otherwise waits for writes, so an idle server does no work. A compaction or a shutdown finishes it. After a
+//! kill, the server loads the memtables from their tables.
 //!
 //! ## Format versions
 //!
@@ -118,6 +129,7 @@
 //! | --- | --- | --- | --- |
 //! | a cache of encoded events | encoding for each watch | encoding an event costs far more than copying its bytes | `streams10` |
 //! | a journal that is filled with zeros in advance | a durable redb commit per write | a commit becomes one sync of already allocated blocks | `latency` |
+//! | memtables | a larger cache, or an index of all keys in memory | a cache saves no page writes, and an index grows with the store and slows the start | `million` |
 //! | the caller commits a lone small write | handing it to the writer thread | this saves a thread handoff | `latency` |
 //! | one runtime thread per core (`--threads`) | a single thread | a single thread has lower latency for a lone event, but lower throughput in a fan-out | |
 

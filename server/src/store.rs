@@ -9,12 +9,15 @@
 //!   defragment   replaces the data file with a smaller copy
 //!   scrub        verifies a store that no server uses
 //!     current      the database that readers use
+//!     data_file    redb, and the versions that wait in memory
 //!     tables       the rows of the data file
+//!     used         the bytes in use
 //!     journal      the commits since the last checkpoint
 //!       disk         the directory, and its free space
 //! ```
 
 mod current;
+pub(crate) mod data_file;
 mod defragment;
 pub(crate) mod disk;
 pub(crate) mod export;
@@ -30,6 +33,7 @@ pub(crate) mod recovery;
 mod replay;
 pub(crate) mod scrub;
 pub(crate) mod tables;
+mod used;
 mod view;
 pub(crate) mod writer;
 
@@ -45,10 +49,10 @@ use kvwatch_etcd::{
     Answer, KeysHash, Leases, Operation, Query, Size, SnapshotFile, StoreError, SystemRecords,
     record,
 };
-use redb5::Database;
 use tokio::sync::watch;
 
 use self::current::CurrentDatabase;
+use self::data_file::DataFile;
 use self::disk::space::disk_usage;
 use self::disk::{DATA, Disk, Folder, require_finished_restore};
 use self::export::Turns;
@@ -91,7 +95,8 @@ pub struct Store {
 impl Store {
     /// Opens the store in `folder`, or creates it.
     ///
-    /// Starts two threads: the engine's dispatcher and the one that commits.
+    /// Starts two threads: the engine's dispatcher and the one that commits. In a large store, a large commit uses up
+    /// to two more while it runs.
     ///
     /// # Errors
     /// If the folder or a file in it cannot be used, is damaged, or is in use, or if a restore into the folder has
@@ -174,7 +179,7 @@ impl Store {
         self.state.conditions()
     }
 
-    pub(crate) fn database(&self) -> Arc<Database> {
+    pub(crate) fn database(&self) -> Arc<DataFile> {
         self.database.get()
     }
 
@@ -215,7 +220,8 @@ impl Store {
     /// Stops the store: commits everything accepted so far, then ends the watches. Later
     /// operations are refused with [`StoreError::Closed`].
     ///
-    /// Blocks until the last commit is done. Stopping twice does nothing more.
+    /// Blocks until the last commit is done and recent versions are merged, which can take seconds in a large store.
+    /// Stopping twice does nothing more.
     ///
     /// # Errors
     /// The reason why the store [failed](Self::failed), now or before. Every answered write is in its
@@ -238,7 +244,7 @@ impl Store {
 
 /// Runs a query on the newest state of the store. Returns its revision too.
 fn run(
-    database: &Database,
+    database: &DataFile,
     state: &WriterState,
     query: Query,
 ) -> Result<(Answer, Revision), StoreError> {
@@ -357,7 +363,7 @@ mod tests {
     use kvwatch_etcd::wire::etcdserverpb::kv_server::Kv as _;
     use kvwatch_etcd::wire::etcdserverpb::{CompactionRequest, RangeRequest};
     use kvwatch_etcd::{Etcd, Store as _};
-    use redb5::{ReadableDatabase, ReadableTableMetadata};
+    use redb5::ReadableTableMetadata;
     use tempfile::TempDir;
 
     use super::*;

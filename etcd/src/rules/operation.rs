@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use prost::Message;
 
 use super::answer::{Answer, Reply};
@@ -17,6 +18,7 @@ use crate::error::{Fault, RequestError, StoreError};
 use crate::leases::{MAX_TTL, MIN_TTL};
 use crate::limits::Limits;
 use crate::transaction::WriteTransaction;
+use crate::wire::etcdserverpb::request_op::Request;
 use crate::wire::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
 /// The memory of the keys that an expired lease deletes under one revision. Other writes wait meanwhile.
@@ -258,6 +260,31 @@ impl Operation {
         }
     }
 
+    /// The keys that the operation is likely to put: that of a put, or those of a transaction whose comparisons
+    /// hold, without nested ones. A put reads its key first, so a store can prefetch them.
+    ///
+    /// ```
+    /// use kvwatch_etcd::Operation;
+    /// use kvwatch_etcd::wire::etcdserverpb::PutRequest;
+    ///
+    /// let put = Operation::put(PutRequest { key: "a".into(), ..PutRequest::default() })?;
+    /// assert!(put.likely_puts().eq([&"a"]));
+    /// assert_eq!(Operation::revoke(7).likely_puts().count(), 0);
+    /// # Ok::<(), kvwatch_etcd::RequestError>(())
+    /// ```
+    pub fn likely_puts(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
+        let (put, requests) = match &self.kind {
+            OperationKind::Put(put) => (Some(put), &[][..]),
+            OperationKind::Txn(txn, _) => (None, &txn.success[..]),
+            _ => (None, &[][..]),
+        };
+        let puts = requests.iter().filter_map(|step| match &step.request {
+            Some(Request::RequestPut(put)) => Some(put),
+            _ => None,
+        });
+        put.into_iter().chain(puts).map(|put| &put.key)
+    }
+
     /// Whether the operation is a compaction whose caller wants the space to be free when it is
     /// answered.
     #[must_use]
@@ -360,7 +387,6 @@ mod tests {
     use super::*;
     use crate::keys::KeyRange;
     use crate::transaction::{KeyVisitor, ReadTransaction, Visitor};
-    use crate::wire::etcdserverpb::request_op::Request;
     use crate::wire::etcdserverpb::response_op::Response;
     use crate::wire::etcdserverpb::{RangeRequest, RangeResponse, RequestOp};
     use crate::wire::mvccpb::KeyValue;

@@ -7,11 +7,11 @@ use std::path::Path;
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, ReadTransaction, StoreError, SystemRecords};
-use redb5::Database;
 
 use super::input::{Input, unreadable};
 use crate::error::{AnyError, catch};
 use crate::progress::Progress;
+use crate::store::data_file::DataFile;
 use crate::store::disk::DATA;
 use crate::store::scrub::{open_untouched, scrub_records};
 use crate::store::{OpenError, ReadView};
@@ -80,7 +80,7 @@ fn check_store(folder: &Path, progress: &Progress) -> Result<Checked, AnyError> 
     })
 }
 
-fn count_store(database: &Database) -> Result<Checked, StoreError> {
+fn count_store(database: &DataFile) -> Result<Checked, StoreError> {
     let snapshot = ReadView::of(database)?;
     let mut users = 0;
     snapshot.system_records(SystemRecords::USERS, &mut |_, _| {

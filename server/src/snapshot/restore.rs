@@ -11,21 +11,23 @@ use kvwatch::Revision;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_etcd::{KeyRange, MAX_TTL, MIN_TTL, StoreError, record};
 use redb5::backends::FileBackend;
-use redb5::{Database, ReadableTable, WriteTransaction};
+use redb5::{ReadableTable, WriteTransaction};
 
 use super::contents::{Change, Contents};
 use super::input::{Input, unreadable};
 use super::site::Site;
 use crate::error::{AnyError, catch};
 use crate::progress::Progress;
+use crate::store::data_file::DataFile;
 use crate::store::format;
 use crate::store::recovery::create_tables;
 use crate::store::tables::counts::{self, COUNTS};
+use crate::store::tables::scan::scan_alive;
+use crate::store::tables::versions::Versions;
 use crate::store::tables::{
     ATTACHED, CLEANED, COMPACTED, FIRST, FORMAT, LEASES, LOG, REVISION, STATE, SYSTEM, VERSIONS,
-    failed, insert_version, scan_alive,
+    failed, insert_version,
 };
-use crate::store::writer::checkpoint::CACHE_BYTES;
 
 /// How to restore a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,11 +86,9 @@ fn fill(
     options: Options,
     progress: &Progress,
 ) -> Result<(Revision, u64), AnyError> {
-    let mut builder = Database::builder();
-    builder.set_cache_size(CACHE_BYTES);
-    let database = builder.create_with_backend(file).map_err(failed)?;
+    let database = DataFile::open(file, false)?;
     catch(|| create_tables(&database))?;
-    let transaction = database.begin_write().map_err(failed)?;
+    let transaction = database.begin_durable()?;
     let mut revision = put_changes(&transaction, contents)?.max(FIRST);
     put_leases(&transaction, contents)?;
     put_system(&transaction, contents)?;
@@ -188,7 +188,9 @@ fn put_system(transaction: &WriteTransaction, contents: &Contents<'_>) -> Result
 
 fn put_record(transaction: &WriteTransaction, name: &str, record: &[u8]) -> Result<(), StoreError> {
     let mut state = transaction.open_table(STATE).map_err(failed)?;
-    state.insert(FORMAT, format::NUMBER).map_err(failed)?;
+    state
+        .insert(FORMAT, format::SYSTEM_RECORDS)
+        .map_err(failed)?;
     let mut system = transaction.open_table(SYSTEM).map_err(failed)?;
     system.insert(name, record).map_err(failed)?;
     Ok(())
@@ -196,7 +198,7 @@ fn put_record(transaction: &WriteTransaction, name: &str, record: &[u8]) -> Resu
 
 /// Counts the keys, and attaches them to their leases. Returns how many there are.
 fn attach(transaction: &WriteTransaction) -> Result<u64, StoreError> {
-    let versions = transaction.open_table(VERSIONS).map_err(failed)?;
+    let versions = Versions::of(transaction.open_table(VERSIONS).map_err(failed)?);
     let leases = transaction.open_table(LEASES).map_err(failed)?;
     let mut attached = transaction.open_table(ATTACHED).map_err(failed)?;
     let mut counts = transaction.open_table(COUNTS).map_err(failed)?;

@@ -3,22 +3,23 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use redb5::Database;
+
+use super::data_file::DataFile;
 
 /// The database that is read. Those who began to read an earlier one finish there.
-pub(crate) struct CurrentDatabase(RwLock<Arc<Database>>);
+pub(crate) struct CurrentDatabase(RwLock<Arc<DataFile>>);
 
 impl CurrentDatabase {
-    pub(crate) fn new(database: Arc<Database>) -> Self {
+    pub(crate) fn new(database: Arc<DataFile>) -> Self {
         Self(RwLock::new(database))
     }
 
-    pub(crate) fn get(&self) -> Arc<Database> {
+    pub(crate) fn get(&self) -> Arc<DataFile> {
         Arc::clone(&self.0.read())
     }
 
     /// Has later readers read another one. Returns the earlier one.
-    pub(crate) fn replace(&self, database: Arc<Database>) -> Arc<Database> {
+    pub(crate) fn replace(&self, database: Arc<DataFile>) -> Arc<DataFile> {
         std::mem::replace(&mut self.0.write(), database)
     }
 }

@@ -9,6 +9,7 @@ mod damage;
 mod errors;
 mod failed_sync;
 mod full_disk;
+mod memtables;
 mod power;
 
 use std::collections::BTreeSet;

@@ -6,17 +6,20 @@
 //! | --- | --- |
 //! | 1 | The first releases wrote it without a number. |
 //! | 2 | system records |
+//! | 3 | the tables of the memtables |
 //!
-//! Each format only adds tables and rows. A store stays in format 1, which older releases can open, until it
-//! has a system record.
+//! Each format only adds tables and rows. A data file has the oldest format that describes it, so that older
+//! releases can open it. Closing a store merges its memtables, and so ends format 3.
 
 use bytes::{Buf, BufMut};
 
 /// The newest format. This release reads the earlier ones too.
-pub(crate) const NUMBER: u64 = 2;
+pub(crate) const NUMBER: u64 = MEMTABLES;
 
 /// The format of a new store.
 pub(crate) const FIRST: u64 = 1;
+pub(crate) const SYSTEM_RECORDS: u64 = 2;
+pub(crate) const MEMTABLES: u64 = 3;
 
 /// Appends the number, behind a checksum of its own.
 pub(crate) fn put_number(number: u64, bytes: &mut Vec<u8>) {

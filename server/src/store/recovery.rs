@@ -14,13 +14,15 @@ mod files;
 mod known_format;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend};
+use redb5::{ReadableTable, ReadableTableMetadata, StorageBackend};
 
 use self::files::open_files;
+use super::data_file::DataFile;
 use super::disk::space::has_space;
 use super::disk::{DATA, Disk, JOURNAL};
 use super::format;
@@ -28,11 +30,12 @@ use super::journal::{Journal, Replayed};
 use super::open_error::OpenError;
 use super::options::StoreOptions;
 use super::tables::counts::{self, COUNTS};
+use super::tables::versions::Versions;
 use super::tables::{
     ATTACHED, CLUSTER, COMMIT, COMPACTED, FIRST, FORMAT, IN_USE, LEASES, LOG, POSITIONS, REVISION,
     STATE, SYSTEM, VERSIONS, failed, is_full_error, number,
 };
-use super::writer::checkpoint::{begin, checkpoint};
+use super::writer::checkpoint::checkpoint;
 use super::writer::queue::BATCH;
 use super::writer::transaction::Transaction;
 use crate::error::{AnyError, catch};
@@ -46,7 +49,7 @@ const COMMIT_REVISIONS: u64 = 2 * BATCH as u64;
 
 /// The files of a store.
 pub(crate) struct Recovered {
-    pub(crate) database: Database,
+    pub(crate) database: DataFile,
     /// Full, unless a checkpoint has brought the data file up to date.
     pub(crate) journal: Journal,
     pub(crate) cluster_id: u64,
@@ -88,6 +91,7 @@ pub(crate) fn read(
     let (database, journal_file) = open_files(disk, folder, options.verify)?;
     let (data, journal) = (folder.join(DATA), folder.join(JOURNAL));
     let of_data = |error: StoreError| OpenError::of(&data, error);
+    catch(|| database.load_memtables()).map_err(of_data)?;
     let found = catch(|| create_tables(&database)).map_err(of_data)?;
     if found.is_new {
         tracing::info!(folder = %folder.display(), "created a new store");
@@ -125,9 +129,12 @@ pub(crate) struct Found {
 }
 
 /// Creates missing tables.
-pub(crate) fn create_tables(database: &Database) -> Result<Found, StoreError> {
-    let transaction = begin(database)?;
-    let versions = transaction.open_table(VERSIONS).map_err(failed)?;
+pub(crate) fn create_tables(database: &DataFile) -> Result<Found, StoreError> {
+    let transaction = database.begin_write()?;
+    let mut versions = Versions::of(transaction.open_table(VERSIONS).map_err(failed)?);
+    for memtable in database.memtables().iter() {
+        versions.add(Arc::clone(memtable), Revision::MAX);
+    }
     let mut counts = transaction.open_table(COUNTS).map_err(failed)?;
     if counts.is_empty().map_err(failed)? {
         counts::build(&mut counts, &versions)?;
@@ -164,33 +171,33 @@ pub(crate) fn create_tables(database: &Database) -> Result<Found, StoreError> {
 /// Runs the commits again that the journal has and the data file has not.
 fn replay(
     file: impl StorageBackend,
-    database: &Database,
+    database: &DataFile,
     found: Found,
 ) -> Result<(Journal, Replayed), AnyError> {
     Journal::open(file, found.cluster_id, found.commit, |commit, rows| {
         catch(|| {
-            let transaction = begin(database)?;
-            Transaction::new(&transaction)?.replay(commit, rows)?;
-            transaction.commit().map_err(failed)
+            let transaction = database.begin_write()?;
+            let outcome = Transaction::new(database, &transaction)?.replay(commit, rows, true)?;
+            database.commit(transaction, outcome.deferred.as_deref())
         })?;
         Ok(())
     })
 }
 
-fn last_revision(database: &Database) -> Result<Revision, StoreError> {
-    let transaction = database.begin_read().map_err(failed)?;
+fn last_revision(database: &DataFile) -> Result<Revision, StoreError> {
+    let transaction = database.begin_read()?;
     number(&transaction.open_table(STATE).map_err(failed)?, REVISION)
 }
 
 /// Sets the numbers after which the store goes on, so that none is used again. Logs what was found.
-fn go_on(database: &Database, replayed: &Replayed, lost: bool) -> Result<(), StoreError> {
+fn go_on(database: &DataFile, replayed: &Replayed, lost: bool) -> Result<(), StoreError> {
     let Replayed { last, end, .. } = *replayed;
     tracing::info!(
         commit = last,
         position = end,
         "the journal ends with this commit"
     );
-    let transaction = begin(database)?;
+    let transaction = database.begin_write()?;
     let mut state = transaction.open_table(STATE).map_err(failed)?;
     if lost {
         let written = replayed.written;

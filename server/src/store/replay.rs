@@ -5,12 +5,12 @@ use std::sync::Weak;
 use bytes::Bytes;
 use kvwatch::{Change, PrevValue, Replay, ReplayError, ReplayRequest, Replayed, Revision};
 use kvwatch_etcd::StoreError;
-use redb5::{ReadTransaction, ReadableDatabase, ReadableTable};
+use redb5::ReadableTable;
 
 use super::current::CurrentDatabase;
-use super::tables::{
-    COMPACTED, LOG, STATE, VERSIONS, VersionKey, alive, failed, newest, number, verified,
-};
+use super::data_file::FileState;
+use super::tables::versions::{Version, Versions};
+use super::tables::{COMPACTED, LOG, STATE, alive, failed, number};
 use crate::error::catch;
 
 /// The bytes of events after which watchers get the other changes of a transaction without previous
@@ -24,9 +24,9 @@ pub(crate) struct ReplayLog {
 }
 
 impl ReplayLog {
-    fn begin(&self) -> Result<ReadTransaction, StoreError> {
+    fn begin(&self) -> Result<FileState, StoreError> {
         let database = self.database.upgrade().ok_or(StoreError::Closed)?;
-        database.get().begin_read().map_err(failed)
+        database.get().begin_read()
     }
 }
 
@@ -56,7 +56,7 @@ impl Replay for ReplayLog {
     }
 }
 
-fn compacted(transaction: &ReadTransaction) -> Result<Revision, StoreError> {
+fn compacted(transaction: &FileState) -> Result<Revision, StoreError> {
     number(&transaction.open_table(STATE).map_err(failed)?, COMPACTED)
 }
 
@@ -65,12 +65,9 @@ fn compacted(transaction: &ReadTransaction) -> Result<Revision, StoreError> {
 const STEP_ROWS: usize = 16 * 1024;
 
 /// The transactions that the request asks for, less the keys that its selector does not match.
-fn replayed(
-    transaction: &ReadTransaction,
-    request: ReplayRequest<'_>,
-) -> Result<Replayed, StoreError> {
+fn replayed(transaction: &FileState, request: ReplayRequest<'_>) -> Result<Replayed, StoreError> {
     let log = transaction.open_table(LOG).map_err(failed)?;
-    let versions = transaction.open_table(VERSIONS).map_err(failed)?;
+    let versions = transaction.versions()?;
     let mut transactions: Vec<(Revision, Vec<Change>)> = Vec::new();
     let (mut events, mut bytes) = (0, 0);
     let mut upto = request.from;
@@ -115,14 +112,14 @@ fn held_bytes(change: &Change) -> usize {
 
 /// The change of this key that was published under this revision.
 fn published(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+    versions: &Versions,
     key: &[u8],
     revision: Revision,
     with_prev: bool,
 ) -> Result<Change, StoreError> {
-    let own = versions.get((key, revision)).map_err(failed)?;
+    let own = versions.get(key, revision)?;
     let own = own.ok_or_else(|| StoreError::damaged("the log names a missing version"))?;
-    let record = Bytes::copy_from_slice(verified(key, revision, own.value())?);
+    let record = Bytes::copy_from_slice(own.record()?);
     let prev = if with_prev {
         previous(versions, key, &record, revision)?
     } else {
@@ -139,14 +136,15 @@ fn published(
 
 /// The value of the key before this revision, whose record is `record`.
 fn previous(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+    versions: &Versions,
     key: &[u8],
     record: &Bytes,
     revision: Revision,
 ) -> Result<PrevValue, StoreError> {
-    let old = newest(versions, key, revision - 1)?.map(|(_, record)| record);
+    let old = versions.newest(key, revision - 1)?;
+    let old = old.as_ref().map(Version::record).transpose()?;
     Ok(match old.filter(|record| !record.is_empty()) {
-        Some(old) => PrevValue::Value(old),
+        Some(old) => PrevValue::Value(Bytes::copy_from_slice(old)),
         None if creates_key(key, record, revision)? => PrevValue::Absent,
         // A compaction up to this revision removed the previous version.
         None => PrevValue::Unavailable,

@@ -5,15 +5,17 @@ use std::path::Path;
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, StoreError};
-use redb5::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata};
+use redb5::{ReadableTable, ReadableTableMetadata};
 
+use super::data_file::DataFile;
 use super::disk::untouched::Untouched;
 use super::disk::{DATA, require_finished_restore};
 use super::open_error::OpenError;
 use super::options::StoreOptions;
 use super::recovery;
 use super::tables::counts::{COUNTS, count_now};
-use super::tables::{COMPACTED, LOG, STATE, VERSIONS, count_alive, failed, number, verified};
+use super::tables::scan::count_alive;
+use super::tables::{COMPACTED, LOG, STATE, failed, number};
 use crate::error::catch;
 use crate::progress::Progress;
 
@@ -74,7 +76,7 @@ pub(crate) fn scrub_with(folder: &Path, progress: &Progress) -> Result<Scrubbed,
 ///
 /// # Errors
 /// As [`scrub`].
-pub(crate) fn open_untouched(folder: &Path, progress: &Progress) -> Result<Database, OpenError> {
+pub(crate) fn open_untouched(folder: &Path, progress: &Progress) -> Result<DataFile, OpenError> {
     require_finished_restore(folder).map_err(|error| OpenError::of(folder, error))?;
     progress.begin("verifying the pages", None);
     let file = folder.join(DATA);
@@ -85,22 +87,20 @@ pub(crate) fn open_untouched(folder: &Path, progress: &Progress) -> Result<Datab
 
 /// Reads all records, and looks up what the log names.
 pub(crate) fn scrub_records(
-    database: &Database,
+    database: &DataFile,
     progress: &Progress,
 ) -> Result<Scrubbed, StoreError> {
-    let transaction = database.begin_read().map_err(failed)?;
-    let versions = transaction.open_table(VERSIONS).map_err(failed)?;
+    let transaction = database.begin_read()?;
+    let versions = transaction.versions()?;
     let log = transaction.open_table(LOG).map_err(failed)?;
     let state = transaction.open_table(STATE).map_err(failed)?;
-    let rows = versions.len().map_err(failed)? + log.len().map_err(failed)?;
+    let rows = versions.max_len()? + log.len().map_err(failed)?;
     progress.begin("verifying the records", Some(rows));
     let mut scrubbed = Scrubbed::default();
-    for row in versions.iter().map_err(failed)? {
-        let (version, value) = row.map_err(failed)?;
-        let (key, revision) = version.value();
+    for version in versions.all()? {
         scrubbed.versions += 1;
         progress.advance(1);
-        if let Err(damage) = verified(key, revision, value.value()) {
+        if let Err(damage) = version?.record() {
             scrubbed.note(&damage);
         }
     }
@@ -112,7 +112,7 @@ pub(crate) fn scrub_records(
         let (position, key) = row.map_err(failed)?;
         let (key, revision) = (key.value(), position.value().0);
         progress.advance(1);
-        if versions.get((key, revision)).map_err(failed)?.is_none() {
+        if versions.get(key, revision)?.is_none() {
             scrubbed.note(&StoreError::damaged(format!(
                 "key {} has no record of revision {revision}",
                 key.escape_ascii()
@@ -139,7 +139,7 @@ mod tests {
 
     use super::*;
     use crate::store::Store;
-    use crate::store::tables::insert_version;
+    use crate::store::tables::{VERSIONS, insert_version};
 
     /// A store with keys `0`, `1` and so on, under revisions from 2 on.
     async fn store(folder: &Path, keys: usize) -> Store {
@@ -210,7 +210,8 @@ mod tests {
     #[tokio::test]
     async fn a_hundred_damages_are_described() {
         let folder = tempfile::tempdir().unwrap();
-        let store = store(folder.path(), 150).await;
+        drop(store(folder.path(), 150).await);
+        let store = store(folder.path(), 0).await;
         let transaction = store.database().begin_write().unwrap();
         let mut versions = transaction.open_table(VERSIONS).unwrap();
         versions.retain(|_, _| false).unwrap();

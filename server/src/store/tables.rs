@@ -1,23 +1,24 @@
-//! The tables of the file, and how a key is found in them at a revision.
+//! The tables of the data file, and their records.
 
 pub(crate) mod counts;
+pub(crate) mod memtable;
 pub(crate) mod row;
-pub(crate) mod used;
+pub(crate) mod scan;
+pub(crate) mod versions;
 
 use std::io;
-use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::wire::mvccpb::KeyValue;
-use kvwatch_etcd::{End, KeyRange, KeyVisitor, RecordVisitor, StoreError, Visitor, record};
-use redb5::{Range, ReadableTable, Table, TableDefinition};
+use kvwatch_etcd::{KeyVisitor, RecordVisitor, StoreError, record};
+use redb5::{ReadableTable, TableDefinition};
 
 use super::disk::is_full;
 use crate::error::AnyError;
 
-/// Key and revision to record, behind its checksum. An empty record is a delete. [`insert_version`]
-/// writes it, [`verified`] reads it.
+/// Key and revision to record, behind its checksum. An empty record is a delete. [`with_checksum`]
+/// makes it, [`verified`] reads it.
 pub(crate) const VERSIONS: TableDefinition<VersionKey, &[u8]> = TableDefinition::new("versions");
 /// Revision and position in its transaction to the changed key.
 pub(crate) const LOG: TableDefinition<(Revision, u32), &[u8]> = TableDefinition::new("log");
@@ -52,14 +53,7 @@ pub(crate) const FORMAT: &str = "format";
 /// The revision of an empty store.
 pub(crate) const FIRST: Revision = 1;
 
-/// Called with each key and its record, until it breaks.
-pub(crate) type Visit<'s> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 's;
-
 pub(crate) type VersionKey = (&'static [u8], Revision);
-
-/// How many versions of one key a scan reads one by one before it looks the right one up and skips
-/// the rest.
-const VERSIONS_BEFORE_SKIP: usize = 8;
 
 /// The bytes of the checksum before each record.
 pub(crate) const CHECKSUM: usize = 4;
@@ -105,21 +99,21 @@ pub(crate) fn io_error(error: &AnyError) -> Option<&io::Error> {
     }
 }
 
+/// The value of a version: its record behind a checksum.
+pub(crate) fn with_checksum(key: &[u8], revision: Revision, record: &[u8]) -> Vec<u8> {
+    [&checksum(key, revision, record).to_le_bytes(), record].concat()
+}
+
 /// Writes a version of a key.
 pub(crate) fn insert_version(
-    versions: &mut Table<'_, VersionKey, &'static [u8]>,
+    versions: &mut redb5::Table<'_, VersionKey, &'static [u8]>,
     key: &[u8],
     revision: Revision,
     record: &[u8],
 ) -> Result<(), StoreError> {
-    let length = CHECKSUM + record.len();
-    let mut value = versions
-        .insert_reserve((key, revision), length)
-        .map_err(failed)?;
-    let (sum, rest) = value.as_mut().split_at_mut(CHECKSUM);
-    sum.copy_from_slice(&checksum(key, revision, record).to_le_bytes());
-    rest.copy_from_slice(record);
-    Ok(())
+    let value = with_checksum(key, revision, record);
+    let inserted = versions.insert((key, revision), &value[..]);
+    inserted.map(drop).map_err(failed)
 }
 
 /// The record in the value of a version, if it is the one that was written there.
@@ -155,33 +149,6 @@ pub(crate) fn number(
     Ok(found.map_or(0, |found| found.value()))
 }
 
-/// The newest record of a key up to `revision`, deletes included, with its own revision.
-pub(crate) fn newest(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
-    key: &[u8],
-    revision: Revision,
-) -> Result<Option<(Revision, Bytes)>, StoreError> {
-    let mut rows = versions.range((key, 0)..=(key, revision)).map_err(failed)?;
-    let Some(row) = rows.next_back() else {
-        return Ok(None);
-    };
-    let (version, value) = row.map_err(failed)?;
-    let found = version.value().1;
-    let record = verified(key, found, value.value())?;
-    Ok(Some((found, Bytes::copy_from_slice(record))))
-}
-
-/// Whether a key exists at `revision`. Does not verify its record.
-pub(crate) fn exists(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
-    key: &[u8],
-    revision: Revision,
-) -> Result<bool, StoreError> {
-    let mut rows = versions.range((key, 0)..=(key, revision)).map_err(failed)?;
-    let newest = rows.next_back().transpose().map_err(failed)?;
-    Ok(newest.is_some_and(|(_, value)| value.value().len() > CHECKSUM))
-}
-
 /// Decodes a record. `None` for a delete.
 pub(crate) fn alive(key: &[u8], record: Bytes) -> Result<Option<KeyValue>, StoreError> {
     if record.is_empty() {
@@ -190,42 +157,6 @@ pub(crate) fn alive(key: &[u8], record: Bytes) -> Result<Option<KeyValue>, Store
     let kv = record::decode(Bytes::copy_from_slice(key), record);
     kv.map(Some)
         .ok_or_else(|| StoreError::damaged("there is a record that is too short"))
-}
-
-/// Visits every key of the range that exists at `revision`, ascending, until `visit` breaks.
-pub(crate) fn scan_alive(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
-    keys: &KeyRange,
-    revision: Revision,
-    visit: Visitor<'_>,
-) -> Result<(), StoreError> {
-    let mut broken_record = None;
-    scan(versions, keys, revision, &mut |key, record| match alive(
-        key,
-        Bytes::copy_from_slice(record),
-    ) {
-        Ok(Some(kv)) => visit(kv),
-        Ok(None) => ControlFlow::Continue(()),
-        Err(error) => {
-            broken_record = Some(error);
-            ControlFlow::Break(())
-        }
-    })?;
-    broken_record.map_or(Ok(()), Err)
-}
-
-/// Counts the keys of the range that exist at `revision`.
-pub(crate) fn count_alive(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
-    keys: &KeyRange,
-    revision: Revision,
-) -> Result<u64, StoreError> {
-    let mut count = 0;
-    scan(versions, keys, revision, &mut |_, _| {
-        count += 1;
-        ControlFlow::Continue(())
-    })?;
-    Ok(count)
 }
 
 /// Visits every key attached to a lease, ascending, until `visit` breaks.
@@ -259,105 +190,4 @@ pub(crate) fn visit_system(
         }
     }
     Ok(())
-}
-
-/// Visits the record of every key of the range that exists at `revision`, ascending, until `visit`
-/// breaks.
-pub(crate) fn scan(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
-    keys: &KeyRange,
-    revision: Revision,
-    visit: &mut Visit<'_>,
-) -> Result<(), StoreError> {
-    if *keys.end() == End::Key {
-        let key = &keys.start()[..];
-        if let Some((_, record)) = newest(versions, key, revision)?
-            && !record.is_empty()
-        {
-            // There is no second key to break before.
-            let _ = visit(key, &record);
-        }
-        return Ok(());
-    }
-    let end = match keys.bounds().1 {
-        Bound::Excluded(end) => Bound::Excluded((end, 0)),
-        Bound::Included(end) => Bound::Included((end, Revision::MAX)),
-        Bound::Unbounded => Bound::Unbounded,
-    };
-    let mut rows = rows_from(versions, (keys.start(), 0), end)?;
-    let mut current = Current::default();
-    while let Some(row) = rows.next() {
-        let (version, value) = row.map_err(failed)?;
-        let (key, found) = version.value();
-        if key != current.key {
-            if current.visit(visit)?.is_break() {
-                return Ok(());
-            }
-            current.begin(key);
-        }
-        if found <= revision {
-            current.replace(found, value.value());
-        }
-        current.rows += 1;
-        if current.rows == VERSIONS_BEFORE_SKIP {
-            let key = &current.key;
-            let mut older = versions
-                .range((&key[..], 0)..=(&key[..], revision))
-                .map_err(failed)?;
-            if let Some(newest) = older.next_back() {
-                let (version, value) = newest.map_err(failed)?;
-                current.replace(version.value().1, value.value());
-            }
-            rows = rows_from(versions, (&current.key, Revision::MAX), end)?;
-        }
-    }
-    let _ = current.visit(visit)?;
-    Ok(())
-}
-
-/// The key that a scan is at.
-#[derive(Default)]
-struct Current {
-    key: Vec<u8>,
-    /// How many of its rows were read.
-    rows: usize,
-    /// The revision and the value of its newest version so far. Empty if there is none.
-    revision: Revision,
-    value: Vec<u8>,
-}
-
-impl Current {
-    fn begin(&mut self, key: &[u8]) {
-        self.key.clear();
-        self.key.extend_from_slice(key);
-        self.rows = 0;
-        self.value.clear();
-    }
-
-    fn replace(&mut self, revision: Revision, value: &[u8]) {
-        self.revision = revision;
-        self.value.clear();
-        self.value.extend_from_slice(value);
-    }
-
-    /// Visits the key, if it exists.
-    fn visit(&self, visit: &mut Visit<'_>) -> Result<ControlFlow<()>, StoreError> {
-        if self.value.is_empty() {
-            return Ok(ControlFlow::Continue(()));
-        }
-        let record = verified(&self.key, self.revision, &self.value)?;
-        if record.is_empty() {
-            return Ok(ControlFlow::Continue(()));
-        }
-        Ok(visit(&self.key, record))
-    }
-}
-
-fn rows_from<'v>(
-    versions: &'v impl ReadableTable<VersionKey, &'static [u8]>,
-    start: (&[u8], Revision),
-    end: Bound<(&[u8], Revision)>,
-) -> Result<Range<'v, VersionKey, &'static [u8]>, StoreError> {
-    let range = (Bound::Included(start), end);
-    versions.range(range).map_err(failed)
 }

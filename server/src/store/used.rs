@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvwatch_etcd::StoreError;
 use parking_lot::Mutex;
-use redb5::{Database, ReadableDatabase, ReadableTableMetadata, TableHandle};
+use redb5::{ReadableTableMetadata, TableHandle, Value as _};
 
-use super::{CHECKSUM, LOG, VERSIONS, failed};
+use super::data_file::DataFile;
+use super::tables::memtable::{ACTIVE, FROZEN};
+use super::tables::{CHECKSUM, LOG, VERSIONS, VersionKey, failed};
 use crate::error::run_blocking;
 
 /// A revision in a key.
@@ -63,13 +65,16 @@ impl Used {
     }
 
     /// Reads the whole file, and counts on from there.
-    pub(crate) fn measure(&self, database: &Database) -> Result<(), StoreError> {
+    pub(crate) fn measure(&self, database: &DataFile) -> Result<(), StoreError> {
         let mut measured = Measurement {
             changed: self.changed.load(Ordering::Relaxed),
             ..Measurement::default()
         };
-        let transaction = database.begin_read().map_err(failed)?;
+        let transaction = database.begin_read()?;
         for table in transaction.list_tables().map_err(failed)? {
+            if [ACTIVE.name(), FROZEN.name()].contains(&table.name()) {
+                continue;
+            }
             let has_rows = [VERSIONS.name(), LOG.name()].contains(&table.name());
             let table = transaction.open_untyped_table(table).map_err(failed)?;
             let stats = table.stats().map_err(failed)?;
@@ -80,12 +85,15 @@ impl Used {
                 measured.overhead += stats.stored_bytes();
             }
         }
+        transaction.versions()?.visit_unmerged(|key, value| {
+            measured.rows += (VersionKey::as_bytes(&(key, 0)).len() + value.len()) as u64;
+        })?;
         *self.last.lock() = Some(measured);
         Ok(())
     }
 
     /// The bytes of the versions and the log. Measures them if they are unknown.
-    pub(crate) async fn rows(self: Arc<Self>, database: Arc<Database>) -> Result<u64, StoreError> {
+    pub(crate) async fn rows(self: Arc<Self>, database: Arc<DataFile>) -> Result<u64, StoreError> {
         let _measuring = self.measuring.lock().await;
         if self.last.lock().is_none() {
             let used = Arc::clone(&self);
@@ -95,7 +103,7 @@ impl Used {
     }
 
     /// Starts a measurement in the background, once. Does nothing outside of a runtime.
-    pub(crate) fn request(self: &Arc<Self>, database: Arc<Database>) {
+    pub(crate) fn request(self: &Arc<Self>, database: Arc<DataFile>) {
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && !self.is_requested.swap(true, Ordering::Relaxed)
         {

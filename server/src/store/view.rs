@@ -2,32 +2,33 @@
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, KeyVisitor, ReadTransaction, RecordVisitor, StoreError, Visitor};
-use redb5::{
-    Database, ReadOnlyTable, ReadTransaction as RedbTransaction, ReadableDatabase, ReadableTable,
-};
+use redb5::{ReadOnlyTable, ReadableTable};
 
+use super::data_file::{DataFile, FileState};
 use super::tables::counts::{COUNTS, count_now};
+use super::tables::scan::{count_alive, scan_alive};
+use super::tables::versions::Versions;
 use super::tables::{
-    ATTACHED, COMPACTED, LEASES, REVISION, STATE, SYSTEM, VERSIONS, VersionKey, count_alive,
-    failed, number, scan_alive, visit_attached, visit_system,
+    ATTACHED, COMPACTED, LEASES, REVISION, STATE, SYSTEM, failed, number, visit_attached,
+    visit_system,
 };
 
 /// The store as it was after some commit.
 ///
 /// Most queries read the versions only, so the other tables are opened where they are needed.
 pub(crate) struct ReadView {
-    redb: RedbTransaction,
-    versions: ReadOnlyTable<VersionKey, &'static [u8]>,
+    redb: FileState,
+    versions: Versions,
     revision: Revision,
     compacted: Revision,
 }
 
 impl ReadView {
-    pub(crate) fn of(database: &Database) -> Result<Self, StoreError> {
-        let transaction = database.begin_read().map_err(failed)?;
+    pub(crate) fn of(database: &DataFile) -> Result<Self, StoreError> {
+        let transaction = database.begin_read()?;
         let state = transaction.open_table(STATE).map_err(failed)?;
         Ok(Self {
-            versions: transaction.open_table(VERSIONS).map_err(failed)?,
+            versions: transaction.versions()?,
             revision: number(&state, REVISION)?,
             compacted: number(&state, COMPACTED)?,
             redb: transaction,

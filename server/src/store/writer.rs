@@ -7,6 +7,7 @@
 //! | what fails | what becomes of the operations | the writer |
 //! | --- | --- | --- |
 //! | an operation, or it needs more room than the disk has | nothing was written | goes on |
+//! | a merge meets a damaged page | they run again without it | goes on, and merges no more |
 //! | the disk has no room | nothing was written | goes on, and succeeds once there is room |
 //! | a file was deleted or replaced | nothing was written | is broken |
 //! | the journal otherwise, or redb | unknown, until the next start reads the journal | is broken |
@@ -14,9 +15,13 @@
 //!
 //! A broken writer writes nothing more. The server ends, and its next start recovers.
 
+mod beside;
 pub(crate) mod checkpoint;
 mod clean;
 pub(crate) mod counters;
+mod merge;
+mod new_versions;
+mod prefetch;
 pub(crate) mod queue;
 pub(crate) mod state;
 pub(crate) mod transaction;
@@ -28,18 +33,19 @@ use std::time::{Duration, Instant};
 
 use kvwatch::Publisher;
 use kvwatch_etcd::{Answer, Leases, Operation, StoreError, SystemRecords};
-use redb5::{Database, ReadTransaction, ReadableDatabase};
 
-use self::checkpoint::{begin, checkpoint, close};
+use self::checkpoint::{checkpoint, close};
 use self::clean::Cleaning;
+use self::merge::Merge;
 use self::state::WriterState;
 use self::transaction::{Outcome, Transaction};
 use super::current::CurrentDatabase;
+use super::data_file::{DataFile, FileState};
 use super::disk::held::HeldFiles;
 use super::disk::space::{SpaceCheck, has_space, has_space_beside, needed_space};
 use super::disk::{DATA, Disk, JOURNAL, is_full};
 use super::journal::Journal;
-use super::tables::{failed, is_final};
+use super::tables::is_final;
 use crate::error::{AnyError, catch};
 
 /// How long a commit may remove rows that compactions left. Writes wait meanwhile.
@@ -48,10 +54,6 @@ const CLEANING_TIME: Duration = Duration::from_millis(5);
 /// The bytes that a compaction must remove to get a checkpoint of its own. redb reuses their pages only after one,
 /// and until then writes make the file grow.
 const RELEASE_BYTES: u64 = 1024 * 1024;
-
-/// The bytes in memory after which a commit takes no further operation. Small requests can have large
-/// effects: a put that keeps its key's value writes that value again.
-const COMMIT_BYTES: usize = 16 * 1024 * 1024;
 
 /// The most bytes of commits that wait for a copy of the database.
 const RECORDED_BYTES: usize = 256 * 1024 * 1024;
@@ -66,13 +68,14 @@ const QUICK: Duration = Duration::from_millis(1);
 pub(crate) struct Writer {
     disk: Box<dyn Disk>,
     files: Option<HeldFiles>,
-    database: Arc<Database>,
+    database: Arc<DataFile>,
     readers: Arc<CurrentDatabase>,
     journal: Journal,
     publisher: Publisher,
     leases: Arc<Leases>,
     system: Arc<SystemRecords>,
     state: Arc<WriterState>,
+    merge: Merge,
     cleaning: Cleaning,
     /// The file may hold rows that a compaction left.
     needs_cleaning: bool,
@@ -114,6 +117,7 @@ impl Writer {
             leases,
             system,
             state,
+            merge: Merge::default(),
             cleaning: Cleaning::default(),
             needs_cleaning: true,
             unreleased: 0,
@@ -141,13 +145,17 @@ impl Writer {
         self.last_was_quick && !self.needs_maintenance()
     }
 
-    /// Whether there is work that no operation asked for: rows to remove, or a checkpoint.
+    /// Whether there is work that no operation asked for: rows to remove, a checkpoint, or a rotation.
     fn needs_maintenance(&self) -> bool {
-        self.needs_cleaning || self.needs_checkpoint()
+        self.needs_cleaning || self.needs_checkpoint() || self.needs_rotation()
+    }
+
+    fn needs_rotation(&self) -> bool {
+        self.merge.needs_rotation(&self.database.memtables())
     }
 
     fn needs_checkpoint(&self) -> bool {
-        self.journal.is_full() || self.needs_release()
+        self.journal.is_full() || self.needs_release() || self.merge.needs_checkpoint()
     }
 
     /// Whether a compaction is done, but its space cannot be reused yet.
@@ -194,7 +202,11 @@ impl Writer {
         let start = Instant::now();
         let committed = catch(|| {
             self.prepare()?;
-            self.try_commit(operations)
+            let was_merging = !self.merge.has_failed;
+            match self.try_commit(operations) {
+                Err(_) if was_merging && self.merge.has_failed => self.try_commit(operations),
+                committed => committed,
+            }
         });
         self.last_was_quick = single && start.elapsed() < QUICK;
         let error = match committed {
@@ -212,6 +224,11 @@ impl Writer {
     fn prepare(&mut self) -> Result<(), StoreError> {
         let was_full = self.state.is_full();
         self.check_space(was_full)?;
+        if self.needs_rotation() {
+            self.is_half_way = true;
+            self.merge.rotate(&self.database)?;
+            self.is_half_way = false;
+        }
         if self.needs_checkpoint() {
             self.is_half_way = true;
             let start = Instant::now();
@@ -222,6 +239,7 @@ impl Writer {
                 .observe(start.elapsed().as_secs_f64());
             self.is_half_way = false;
             self.unreleased = 0;
+            self.merge.after_checkpoint();
             if !self.needs_cleaning {
                 // The commit may fail, and then no other one follows.
                 self.state.set_cleaning(false);
@@ -252,27 +270,30 @@ impl Writer {
     }
 
     fn try_commit(&mut self, operations: &[Operation]) -> Result<Vec<Answer>, StoreError> {
-        let transaction = begin(&self.database)?;
+        let transaction = self.database.begin_write()?;
         let space = SpaceCheck::new(&*self.disk);
-        let mut tables = Transaction::new(&transaction)?.with_space_check(space);
-        let mut answers = Vec::with_capacity(operations.len());
-        for operation in operations {
-            answers.push(operation.clone().run(&mut tables)?);
-            tables.end_operation();
-            if tables.held_bytes() >= COMMIT_BYTES {
-                break;
-            }
-        }
+        let mut tables = Transaction::new(&self.database, &transaction)?.with_space_check(space);
+        // A copy of the file has no memtables, and must catch up with the writer.
+        let may_defer = self.recorded.is_none() && !self.merge.has_failed;
+        let target = (&*self.database, &transaction, &*self.disk);
+        let run = || tables.run(operations, may_defer);
+        let (answers, merged) = self.merge.step_beside(target, operations, run)?;
+        let has_merged = merged.is_some();
+        let mut merge = merged.unwrap_or_else(|| self.merge.clone());
+        tables.insert_versions()?;
         let mut cleaning = self.cleaning;
         let is_clean = tables.clean(&mut cleaning, Instant::now() + CLEANING_TIME)?;
+        merge.is_urgent = tables.waits_for_merge() && !merge.has_failed;
+        let is_clean = is_clean && !merge.is_urgent;
         let mut outcome = tables.finish()?;
         if !outcome.rows.is_empty() {
             self.append(outcome.commit, &outcome.rows)?;
         }
         self.is_half_way = true;
-        if outcome.changed {
+        if outcome.changed || has_merged {
             let start = Instant::now();
-            transaction.commit().map_err(failed)?;
+            let deferred = outcome.deferred.as_deref();
+            self.database.commit(transaction, deferred)?;
             self.state
                 .durations
                 .commits
@@ -282,7 +303,8 @@ impl Writer {
         let removed = cleaning.removed - self.cleaning.removed;
         self.state.used.change(outcome.added, removed);
         self.record(outcome.commit, std::mem::take(&mut outcome.rows));
-        self.cleaning = cleaning;
+        merge.add_debt(outcome.versions);
+        (self.merge, self.cleaning) = (merge, cleaning);
         self.needs_cleaning = !is_clean;
         self.unreleased += removed;
         self.state.set_cleaning(!is_clean || self.needs_release());
@@ -389,11 +411,11 @@ impl Writer {
     ///
     /// # Errors
     /// [`StoreError::Busy`] if there is another copy under way.
-    pub(crate) fn begin_recording(&mut self) -> Result<(ReadTransaction, u64), StoreError> {
+    pub(crate) fn begin_recording(&mut self) -> Result<(FileState, u64), StoreError> {
         if self.recorded.is_some() {
             return Err(StoreError::Busy);
         }
-        let state = self.database.begin_read().map_err(failed)?;
+        let state = self.database.begin_read()?;
         self.recorded = Some(Recorded::default());
         Ok((state, self.cleaning.removed))
     }
@@ -433,10 +455,10 @@ impl Writer {
     /// If the place may not be durable. The writer is broken then.
     pub(crate) fn go_on_with(
         &mut self,
-        copy: Arc<Database>,
+        copy: Arc<DataFile>,
         removed: u64,
         synced: Result<(), StoreError>,
-    ) -> Result<[Arc<Database>; 2], StoreError> {
+    ) -> Result<[Arc<DataFile>; 2], StoreError> {
         self.end_recording();
         let followed = self
             .files
@@ -448,6 +470,7 @@ impl Writer {
         }
         // What the cleaning has removed since is in the copy.
         self.state.used.change(self.cleaning.removed - removed, 0);
+        self.merge = Merge::default();
         self.cleaning.restart();
         self.needs_cleaning = true;
         let read = self.readers.replace(Arc::clone(&copy));
@@ -456,9 +479,22 @@ impl Writer {
 
     /// Makes every commit durable in the data file, so that the store can be closed.
     pub(crate) fn close(mut self) {
+        if let Err(error) = catch(|| self.merge_all()) {
+            tracing::warn!(?error, "the memtables stay unmerged until the next start");
+        }
         if let Err(error) = self.close_database() {
             self.fail(&error);
         }
+    }
+
+    /// Leaves the data file without memtables, so that older releases can open it.
+    fn merge_all(&mut self) -> Result<(), StoreError> {
+        while !self.database.memtables().is_empty() && !self.merge.has_failed {
+            self.merge.is_urgent = true;
+            self.prepare()?;
+            self.try_commit(&[])?;
+        }
+        Ok(())
     }
 
     fn close_database(&self) -> Result<(), StoreError> {

@@ -1,21 +1,20 @@
 //! Copying one state of a database into another one.
 
 use kvwatch_etcd::StoreError;
-use redb5::{
-    Database, Key, ReadTransaction, ReadableTable, TableDefinition, TableHandle, Value,
-    WriteTransaction,
-};
+use redb5::{Key, ReadableTable, Table, TableDefinition, TableHandle, Value};
 
+use crate::store::data_file::{DataFile, FileState, lower_format};
 use crate::store::tables::counts::COUNTS;
+use crate::store::tables::memtable::{ACTIVE, FROZEN};
 use crate::store::tables::{ATTACHED, LEASES, LOG, POSITIONS, STATE, SYSTEM, VERSIONS, failed};
 
 /// The bytes after which a copy is written to disk. A longer write would have other writes wait for the disk.
 pub(super) const COMMIT_BYTES: usize = 16 * 1024 * 1024;
 
-/// Copies all tables. Calls `proceed` now and then, and stops if it fails.
+/// Copies all tables, and merges the memtables on the way. Calls `proceed` now and then, and stops if it fails.
 pub(super) fn copy_all(
-    from: &ReadTransaction,
-    to: &Database,
+    from: &FileState,
+    to: &DataFile,
     proceed: &dyn Fn() -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let tables = from.list_tables().map_err(failed)?;
@@ -25,7 +24,7 @@ pub(super) fn copy_all(
         proceed,
         left: tables.map(|table| table.name().to_owned()).collect(),
     };
-    copy.table(VERSIONS)?;
+    copy.versions()?;
     copy.table(LOG)?;
     copy.table(POSITIONS)?;
     copy.table(LEASES)?;
@@ -37,37 +36,59 @@ pub(super) fn copy_all(
         let table = format!("the table {table} is unknown, so nothing is defragmented");
         return Err(StoreError::failed(table));
     }
-    Ok(())
+    let transaction = to.begin_durable()?;
+    lower_format(&transaction)?;
+    transaction.commit().map_err(failed)
 }
 
 struct Copy<'c> {
-    from: &'c ReadTransaction,
-    to: &'c Database,
+    from: &'c FileState,
+    to: &'c DataFile,
     proceed: &'c dyn Fn() -> Result<(), StoreError>,
     /// The tables that were not copied.
     left: Vec<String>,
 }
 
 impl Copy<'_> {
+    fn versions(&mut self) -> Result<(), StoreError> {
+        let memtables = [ACTIVE.name(), FROZEN.name()];
+        self.left.retain(|name| !memtables.contains(&&name[..]));
+        let versions = self.from.versions()?;
+        self.fill(VERSIONS, versions.all()?, |table, version| {
+            let version = version?;
+            insert(table, &version.name(), &version.value())
+        })
+    }
+
     fn table<K: Key + 'static, V: Value + 'static>(
         &mut self,
         definition: TableDefinition<'_, K, V>,
     ) -> Result<(), StoreError> {
-        self.left.retain(|name| name != definition.name());
         let from = self.from.open_table(definition).map_err(failed)?;
-        let mut rows = from.iter().map_err(failed)?.peekable();
+        self.fill(definition, from.iter().map_err(failed)?, |table, row| {
+            let (key, value) = row.map_err(failed)?;
+            insert(table, &key.value(), &value.value())
+        })
+    }
+
+    /// Fills a table of the copy with `rows`. `insert` returns the bytes of a row.
+    fn fill<K: Key + 'static, V: Value + 'static, R>(
+        &mut self,
+        definition: TableDefinition<'_, K, V>,
+        rows: impl Iterator<Item = R>,
+        insert: impl Fn(&mut Table<'_, K, V>, R) -> Result<usize, StoreError>,
+    ) -> Result<(), StoreError> {
+        self.left.retain(|name| name != definition.name());
+        let mut rows = rows.peekable();
         loop {
             (self.proceed)()?;
-            let transaction: WriteTransaction = self.to.begin_write().map_err(failed)?;
+            let transaction = self.to.begin_durable()?;
             let mut table = transaction.open_table(definition).map_err(failed)?;
             let mut bytes = 0;
             while bytes < COMMIT_BYTES
                 && let Some(row) = rows.next()
             {
-                let (key, value) = row.map_err(failed)?;
-                let (key, value) = (key.value(), value.value());
-                bytes += K::as_bytes(&key).as_ref().len() + V::as_bytes(&value).as_ref().len();
-                table.insert(&key, &value).map_err(failed)?;
+                bytes += insert(&mut table, row)?;
             }
             drop(table);
             transaction.commit().map_err(failed)?;
@@ -76,4 +97,14 @@ impl Copy<'_> {
             }
         }
     }
+}
+
+/// Inserts a row, and returns its bytes.
+fn insert<K: Key + 'static, V: Value + 'static>(
+    table: &mut Table<'_, K, V>,
+    key: &K::SelfType<'_>,
+    value: &V::SelfType<'_>,
+) -> Result<usize, StoreError> {
+    table.insert(key, value).map_err(failed)?;
+    Ok(K::as_bytes(key).as_ref().len() + V::as_bytes(value).as_ref().len())
 }

@@ -8,13 +8,12 @@ use std::time::Instant;
 
 use kvwatch_etcd::StoreError;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use redb5::Database;
 
 use super::copy::{COMMIT_BYTES, copy_all};
+use crate::store::data_file::DataFile;
 use crate::store::disk::space::{disk_usage, require_space_for_copy};
 use crate::store::disk::{COPY, DATA, Disk};
 use crate::store::tables::failed;
-use crate::store::writer::checkpoint::CACHE_BYTES;
 use crate::store::writer::transaction::Transaction;
 use crate::store::writer::{Recorded, Writer};
 
@@ -54,9 +53,7 @@ pub(crate) fn defragment(
         };
         remove_copy(folder);
         let file = disk.open(COPY).map_err(StoreError::failed)?;
-        let mut builder = Database::builder();
-        builder.set_cache_size(CACHE_BYTES);
-        let copy = builder.create_with_backend(file).map_err(failed)?;
+        let copy = DataFile::open(file, false)?;
         copy_all(&state, &copy, &proceed)?;
         drop(state);
         for _ in 0..ROUNDS {
@@ -115,7 +112,7 @@ fn replace(
     disk: &dyn Disk,
     folder: &Path,
     writer: &Mutex<Option<Writer>>,
-    copy: Database,
+    copy: DataFile,
     removed: u64,
 ) -> Result<std::time::Duration, StoreError> {
     let mut writer = lock(writer)?;
@@ -134,15 +131,19 @@ fn replace(
 }
 
 /// Runs commits again on the copy, and makes them durable.
-fn apply(copy: &Database, recorded: &Recorded) -> Result<(), StoreError> {
-    if recorded.commits.is_empty() {
-        return Ok(());
+fn apply(copy: &DataFile, recorded: &Recorded) -> Result<(), StoreError> {
+    let mut commits = recorded.commits.iter().peekable();
+    let mut rows = Vec::new();
+    while let Some((number, next)) = commits.next() {
+        rows.extend_from_slice(next);
+        if rows.len() >= COMMIT_BYTES || commits.peek().is_none() {
+            let transaction = copy.begin_durable()?;
+            Transaction::new(copy, &transaction)?.replay(*number, &rows, false)?;
+            transaction.commit().map_err(failed)?;
+            rows.clear();
+        }
     }
-    let transaction = copy.begin_write().map_err(failed)?;
-    for (number, rows) in &recorded.commits {
-        Transaction::new(&transaction)?.replay(*number, rows)?;
-    }
-    transaction.commit().map_err(failed)
+    Ok(())
 }
 
 fn lock(writer: &Mutex<Option<Writer>>) -> Result<MappedMutexGuard<'_, Writer>, StoreError> {

@@ -10,7 +10,7 @@ use std::path::Path;
 use kvwatch_etcd::StoreError;
 
 use super::{DATA, Disk};
-use crate::store::writer::checkpoint::CACHE_BYTES;
+use crate::store::data_file::CACHE_BYTES;
 
 /// The most bytes of changed pages that redb keeps in memory: half of its cache.
 const CHANGED_BYTES: u64 = CACHE_BYTES as u64 / 2;

@@ -4,15 +4,14 @@
 
 use std::array;
 use std::cmp::Ordering;
-use std::ops::Range;
+use std::ops::{Bound, Range};
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{AccessGuard, ReadOnlyTable, ReadableTable};
 
 use super::version::{Version, Visit};
 use crate::bolt::Extent;
-use crate::store::tables::{VersionKey, failed, verified};
+use crate::store::tables::versions::{Rows, Version as Stored, Versions};
 
 /// The mean size from which records gain less from a batch than its copy costs.
 const LARGE_BYTES: u64 = 1024;
@@ -22,8 +21,6 @@ const VERSION_BYTES: usize = size_of::<Wanted>() + size_of::<Ranked>();
 const STEPS: u64 = 24;
 /// The words of 8 bytes by which keys are sorted before they are compared whole.
 const WORDS: usize = 8;
-
-pub(super) type Versions = ReadOnlyTable<VersionKey, &'static [u8]>;
 
 /// The next versions to visit.
 pub(super) struct Batch<'b, 'v> {
@@ -104,7 +101,7 @@ impl<'b, 'v> Batch<'b, 'v> {
                 Some(record) => part(&self.records, record),
                 None => {
                     value = look_up(self.versions, key, revision)?;
-                    verified(key, revision, value.value())?
+                    value.record()?
                 }
             };
             (self.visit)(Version {
@@ -127,18 +124,18 @@ impl<'b, 'v> Batch<'b, 'v> {
         // In a sparse batch, only keys that were written in order are neighbours.
         let is_dense = self.total <= sorted.len() as u64 * STEPS / 2;
         let steps = if is_dense { STEPS } else { 1 };
-        let mut rows = self.versions.iter().map_err(failed)?;
+        let mut rows = self.versions.all()?;
         for (_, nth) in sorted {
             let (key, revision) = version(&self.wanted[nth]);
             let mut found = step_to(&mut rows, (key, revision), steps)?;
             if found.is_none() {
-                rows = self.versions.range((key, revision)..).map_err(failed)?;
+                rows = self.versions.range((key, revision), Bound::Unbounded)?;
                 found = step_to(&mut rows, (key, revision), 1)?;
             }
             if let Some(value) = found
                 && self.records.len() + value.value().len() <= self.most_bytes
             {
-                let record = verified(key, revision, value.value())?;
+                let record = value.record()?;
                 self.wanted[nth].record = Some(append(&mut self.records, record));
             }
         }
@@ -167,19 +164,17 @@ fn sort<'k>(ranked: &mut [Ranked], depth: usize, version: &impl Fn(usize) -> (&'
     }
 }
 
-type Value<'t> = AccessGuard<'t, &'static [u8]>;
-
-/// The value of a version, if it is among the next `steps` rows.
+/// A version, if it is among the next `steps` rows.
 fn step_to<'t>(
-    rows: &mut redb5::Range<'t, VersionKey, &'static [u8]>,
+    rows: &mut Rows<'t>,
     wanted: (&[u8], Revision),
     steps: u64,
-) -> Result<Option<Value<'t>>, StoreError> {
+) -> Result<Option<Stored<'t>>, StoreError> {
     for row in rows.take(steps as usize) {
-        let (version, value) = row.map_err(failed)?;
-        match version.value().cmp(&wanted) {
+        let version = row?;
+        match version.name().cmp(&wanted) {
             Ordering::Less => {}
-            Ordering::Equal => return Ok(Some(value)),
+            Ordering::Equal => return Ok(Some(version)),
             Ordering::Greater => break,
         }
     }
@@ -190,8 +185,8 @@ fn look_up<'t>(
     versions: &'t Versions,
     key: &[u8],
     revision: Revision,
-) -> Result<Value<'t>, StoreError> {
-    let found = versions.get((key, revision)).map_err(failed)?;
+) -> Result<Stored<'t>, StoreError> {
+    let found = versions.get(key, revision)?;
     found.ok_or_else(|| {
         let key = key.escape_ascii();
         StoreError::damaged(format!("key {key} has no record of revision {revision}"))

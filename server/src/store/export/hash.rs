@@ -2,25 +2,26 @@
 
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, KeysHash, StoreError};
-use redb5::{Database, ReadableDatabase, ReadableTable};
 
 use super::{Buckets, EtcdRow, History, put_all};
-use crate::store::tables::{VERSIONS, VersionKey, count_alive, failed};
+use crate::store::data_file::DataFile;
+use crate::store::tables::scan::count_alive;
+use crate::store::tables::versions::Versions;
 
 /// The hash of the keys as they were at `revision`, with every change since the compacted one. `None` takes the
 /// newest revision.
 pub(crate) fn hash_keys(
-    database: &Database,
+    database: &DataFile,
     revision: Option<Revision>,
 ) -> Result<KeysHash, StoreError> {
-    let transaction = database.begin_read().map_err(failed)?;
+    let transaction = database.begin_read()?;
     let mut history = History::of(&transaction)?;
     let (current, compacted) = (history.revision(), history.compacted());
     let at = revision.unwrap_or(current);
     if revision.is_some_and(|at| at <= compacted || at > current) {
         return Ok(KeysHash::unreadable(current, compacted));
     }
-    let versions = transaction.open_table(VERSIONS).map_err(failed)?;
+    let versions = transaction.versions()?;
     // Without any key, etcd takes what the compaction left.
     let has_keys = count_alive(&versions, &KeyRange::all(), at)? > 0;
     let mut sum = crc32c::crc32c(b"key");
@@ -44,18 +45,17 @@ pub(crate) fn hash_keys(
 
 /// Whether a version is the one that a revision shows.
 fn shows(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+    versions: &Versions,
     key: &[u8],
     version: Revision,
     revision: Revision,
 ) -> Result<bool, StoreError> {
-    let mut rows = versions.range((key, 0)..=(key, revision)).map_err(failed)?;
-    let newest = rows.next_back().transpose().map_err(failed)?;
-    Ok(newest.is_some_and(|newest| newest.0.value().1 == version))
+    let newest = versions.newest(key, revision)?;
+    Ok(newest.is_some_and(|newest| newest.name().1 == version))
 }
 
 /// The hash of everything that a snapshot would have.
-pub(crate) fn hash_all(database: &Database) -> Result<u32, StoreError> {
+pub(crate) fn hash_all(database: &DataFile) -> Result<u32, StoreError> {
     struct Sum(u32);
 
     impl Buckets for Sum {
@@ -69,7 +69,7 @@ pub(crate) fn hash_all(database: &Database) -> Result<u32, StoreError> {
         }
     }
 
-    let transaction = database.begin_read().map_err(failed)?;
+    let transaction = database.begin_read()?;
     let mut sum = Sum(0);
     put_all(&transaction, &mut History::of(&transaction)?, &mut sum)?;
     Ok(sum.0)

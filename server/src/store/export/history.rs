@@ -6,13 +6,15 @@
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{ReadOnlyTable, ReadTransaction, ReadableTable};
+use redb5::{ReadOnlyTable, ReadableTable};
 
-use super::batch::{Batch, Versions};
+use super::batch::Batch;
 use super::survey::{Older, Positions, Survey};
 use super::version::Visit;
 use crate::bolt::Extent;
-use crate::store::tables::{COMPACTED, LOG, POSITIONS, REVISION, STATE, VERSIONS, failed, number};
+use crate::store::data_file::FileState;
+use crate::store::tables::versions::Versions;
+use crate::store::tables::{COMPACTED, LOG, POSITIONS, REVISION, STATE, failed, number};
 
 /// The most bytes of older keys in memory. With a batch of records they take twice as much.
 const MEMORY_BYTES: usize = 64 * 1024 * 1024;
@@ -32,13 +34,13 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn of(transaction: &ReadTransaction) -> Result<Self, StoreError> {
+    pub(crate) fn of(transaction: &FileState) -> Result<Self, StoreError> {
         let state = transaction.open_table(STATE).map_err(failed)?;
         let log = transaction.open_table(LOG).map_err(failed)?;
         let first = log.first().map_err(failed)?;
         let first_logged = first.map_or(Revision::MAX, |row| row.0.value().0);
         Ok(Self {
-            versions: transaction.open_table(VERSIONS).map_err(failed)?,
+            versions: transaction.versions()?,
             log,
             positions: transaction.open_table(POSITIONS).map_err(failed)?,
             revision: number(&state, REVISION)?,
@@ -160,7 +162,6 @@ mod tests {
     use std::sync::Arc;
 
     use kvwatch_etcd::Store as _;
-    use redb5::ReadableDatabase;
 
     use super::*;
     use crate::store::Store;

@@ -8,12 +8,12 @@ use bytes::{Bytes, BytesMut};
 use flume::r#async::RecvStream;
 use futures_core::Stream;
 use kvwatch_etcd::{SnapshotFile, StoreError};
-use redb5::Database;
 use tokio::sync::oneshot;
 
 use super::turns::Turns;
 use super::whole::Backup;
 use crate::error::{catch, run_blocking};
+use crate::store::data_file::DataFile;
 
 /// The bytes of a part.
 const PART: usize = 256 * 1024;
@@ -23,7 +23,7 @@ const PARTS: usize = 2;
 /// Makes a snapshot of the newest state, part by part as the client takes them. It ends with
 /// [`StoreError::Busy`] if the client stops reading, or is too slow while others wait.
 pub(crate) async fn stream(
-    database: Arc<Database>,
+    database: Arc<DataFile>,
     turns: Arc<Turns>,
 ) -> Result<SnapshotFile, StoreError> {
     let turn = turns.take().await?;

@@ -6,9 +6,9 @@ use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
 use redb5::{ReadOnlyTable, ReadableTable};
 
-use super::batch::Versions;
 use super::version::{NAME_BYTES, value_bytes};
 use crate::bolt::Extent;
+use crate::store::tables::versions::{Version, Versions};
 use crate::store::tables::{CHECKSUM, VersionKey, failed, verified};
 
 /// The memory for a key besides its bytes.
@@ -51,16 +51,16 @@ impl Survey {
             most_bytes,
             ..Self::default()
         };
-        let mut rows = versions.iter().map_err(failed)?.peekable();
+        let mut rows = versions.all()?.peekable();
         // Both tables have the same order.
         let mut positions = positions.iter().map_err(failed)?.peekable();
         while let Some(row) = rows.next() {
-            let (version, value) = row.map_err(failed)?;
-            let ((key, revision), value) = (version.value(), value.value());
+            let version = row?;
+            let ((key, revision), value) = (version.name(), version.value());
             let record = value.get(CHECKSUM..).unwrap_or_default();
             if revision < compacted {
                 let next = rows.peek().and_then(|next| next.as_ref().ok());
-                let next = next.map(|next| next.0.value());
+                let next = next.map(Version::name);
                 if next.is_some_and(|next| next.0 == key && next.1 <= compacted) {
                     continue;
                 }

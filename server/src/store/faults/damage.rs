@@ -13,6 +13,7 @@ use crate::store::disk::{DATA, Disk, JOURNAL};
 use crate::store::journal::Journal;
 use crate::store::open_error::OpenError;
 use crate::store::options::StoreOptions;
+use crate::store::tables::is_final;
 use crate::store::view::ReadView;
 
 const KEYS: usize = 400;
@@ -26,20 +27,22 @@ fn value(nth: usize) -> String {
     format!("{nth} ").repeat(1 + nth % 40)
 }
 
+/// Puts each key without the queue, whose scheduling would change the pages from run to run.
+fn put_all(store: &Store, value: fn(usize) -> String) {
+    let mut writer = store.queue.writer.lock();
+    let writer = writer.as_mut().unwrap();
+    for nth in 0..KEYS {
+        assert!(writer.commit(&[put(&key(nth), &value(nth))]).is_ok());
+    }
+}
+
 /// A store with two versions of each key. The second ones are in the journal only, unless it was
 /// closed.
-async fn written(closed: bool) -> Content {
+fn written(closed: bool) -> Content {
     let disk = MemoryDisk::default();
+    put_all(&open(&disk).unwrap(), |_| "old".to_owned());
     let store = open(&disk).unwrap();
-    for nth in 0..KEYS {
-        assert!(store.write(put(&key(nth), "old")).await.is_ok());
-    }
-    store.stop().unwrap();
-    drop(store);
-    let store = open(&disk).unwrap();
-    for nth in 0..KEYS {
-        assert!(store.write(put(&key(nth), &value(nth))).await.is_ok());
-    }
+    put_all(&store, value);
     if closed {
         drop(store);
     }
@@ -93,6 +96,8 @@ impl Expected {
                 Ok(Some(kv)) if self.with_hidden && kv.value == "old" => {}
                 Ok(None) if self.with_hidden => {}
                 Err(StoreError::Damaged(_)) => {}
+                // A damaged page number points beyond the file, which stops the store.
+                Err(error) if self.with_hidden && is_final(&error) => return Ok(()),
                 wrong => return Err(format!("{}: {wrong:?}", key(nth))),
             }
         }
@@ -117,9 +122,9 @@ impl Expected {
 
 /// Opens damaged stores, closed ones and killed ones in turns, and returns how many could be opened.
 /// `IMAGES=n` opens any number.
-async fn open_damaged(verify: bool, seed: u64) -> (usize, usize) {
+fn open_damaged(verify: bool, seed: u64) -> (usize, usize) {
     let images = std::env::var("IMAGES").map_or(500, |images| images.parse().expect("a number"));
-    let states = [written(false).await, written(true).await];
+    let states = [written(false), written(true)];
     let options = StoreOptions {
         verify,
         ..StoreOptions::default()
@@ -152,15 +157,15 @@ async fn open_damaged(verify: bool, seed: u64) -> (usize, usize) {
     (opened, images)
 }
 
-#[tokio::test]
-async fn a_damaged_store_is_refused_or_has_every_key() {
-    let (opened, images) = open_damaged(true, 9).await;
+#[test]
+fn a_damaged_store_is_refused_or_has_every_key() {
+    let (opened, images) = open_damaged(true, 9);
     assert!(opened > 0 && opened < images);
 }
 
-#[tokio::test]
-async fn a_damaged_record_is_told_and_never_gives_a_wrong_value() {
-    let (opened, images) = open_damaged(false, 10).await;
+#[test]
+fn a_damaged_record_is_told_and_never_gives_a_wrong_value() {
+    let (opened, images) = open_damaged(false, 10);
     assert!(opened > 0 && opened < images);
 }
 

@@ -13,16 +13,15 @@ use std::ops::Bound;
 use std::path::Path;
 
 use kvwatch_etcd::StoreError;
-use redb5::{Database, StorageBackend};
+use redb5::StorageBackend;
 
 use super::known_format::require_known_format;
 use crate::error::catch;
+use crate::store::data_file::DataFile;
 use crate::store::disk::staged::Staged;
 use crate::store::disk::{DATA, Disk, JOURNAL};
 use crate::store::journal::Label;
 use crate::store::open_error::OpenError;
-use crate::store::tables::failed;
-use crate::store::writer::checkpoint::CACHE_BYTES;
 
 /// Opens the data file and the journal, or creates them. `folder` is for messages.
 ///
@@ -32,7 +31,7 @@ pub(crate) fn open_files<D: Disk>(
     disk: &D,
     folder: &Path,
     verify: bool,
-) -> Result<(Database, D::File), OpenError> {
+) -> Result<(DataFile, D::File), OpenError> {
     let (data, journal) = (folder.join(DATA), folder.join(JOURNAL));
     let of_data = |error| OpenError::of(&data, error);
     let of_journal = |error| OpenError::of(&journal, error);
@@ -45,7 +44,7 @@ pub(crate) fn open_files<D: Disk>(
         return Err(OpenError::of(&data, StoreError::damaged(missing)));
     }
     let staged = Staged::new(data_file).map_err(of_data)?;
-    let database = catch(|| open_database(staged.clone(), verify));
+    let database = catch(|| DataFile::open(staged.clone(), verify));
     let database = database.map_err(|error| OpenError::of(&data, error))?;
     require_same_file(disk).map_err(of_data)?;
     let journal_file = open_stored(disk, JOURNAL).map_err(of_journal)?;
@@ -144,14 +143,6 @@ fn is_unfinished(file: &impl StorageBackend) -> io::Result<bool> {
     Ok(unwritten.all(|byte| *byte == 0))
 }
 
-fn open_database(file: impl StorageBackend, verify: bool) -> Result<Database, StoreError> {
-    let mut builder = Database::builder();
-    builder
-        .set_cache_size(CACHE_BYTES)
-        .set_check_integrity_on_open(verify);
-    builder.create_with_backend(file).map_err(failed)
-}
-
 #[cfg(test)]
 mod tests {
     use kvwatch_etcd::Store as _;
@@ -209,7 +200,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let running = Store::open(folder.path(), &StoreOptions::default()).unwrap();
         let disk = Defragmented(Folder::existing(folder.path()), running);
-        let refused = open_files(&disk, folder.path(), true).unwrap_err();
+        let refused = open_files(&disk, folder.path(), true).err().unwrap();
         assert!(refused.to_string().contains("another server"), "{refused}");
     }
 

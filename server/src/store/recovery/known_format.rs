@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use kvwatch_etcd::StoreError;
-use redb5::{Database, ReadableDatabase, ReadableTable, TableError};
+use redb5::{ReadableTable, TableError};
 
 use crate::error::catch;
+use crate::store::data_file::DataFile;
 use crate::store::disk::{DATA, JOURNAL};
 use crate::store::format::NUMBER;
 use crate::store::journal::Label;
@@ -17,7 +18,7 @@ use crate::store::tables::{FORMAT, IN_USE, STATE, failed};
 /// # Errors
 /// [`OpenError::UnknownFormat`], or if the data file cannot be read.
 pub(crate) fn require_known_format(
-    database: &Database,
+    database: &DataFile,
     journal: Label,
     folder: &Path,
 ) -> Result<(), OpenError> {
@@ -44,8 +45,8 @@ enum Found {
     Unused,
 }
 
-fn found(database: &Database) -> Result<Found, StoreError> {
-    let transaction = database.begin_read().map_err(failed)?;
+fn found(database: &DataFile) -> Result<Found, StoreError> {
+    let transaction = database.begin_read()?;
     let state = match transaction.open_table(STATE) {
         Err(TableError::TableDoesNotExist(_)) => return Ok(Found::Unused),
         state => state.map_err(failed)?,
@@ -62,6 +63,7 @@ mod tests {
     use std::fs;
 
     use kvwatch_etcd::Store as _;
+    use redb5::Database;
     use tempfile::TempDir;
 
     use super::*;

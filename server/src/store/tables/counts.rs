@@ -10,7 +10,9 @@ use kvwatch::Revision;
 use kvwatch_etcd::{End, KeyRange, StoreError};
 use redb5::{ReadableTable, Table, TableDefinition};
 
-use super::{VersionKey, count_alive, failed, scan};
+use super::failed;
+use super::scan::{count_alive, scan};
+use super::versions::{VersionTable, Versions};
 
 /// The first key of each block to the number of keys that exist in it. A block ends where the next
 /// one begins; the first begins at the empty key.
@@ -24,7 +26,7 @@ const BLOCK_KEYS: u64 = 1024;
 /// A block with a damaged record stays whole: keys beside it can be created all the same.
 pub(crate) fn add(
     counts: &mut Table<'_, &'static [u8], u64>,
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+    versions: &Versions<impl VersionTable>,
     key: &[u8],
 ) -> Result<(), StoreError> {
     let (start, count) = block_of(counts, key)?;
@@ -64,7 +66,7 @@ pub(crate) fn remove(
 /// Counts all keys of a store that has no blocks yet.
 pub(crate) fn build(
     counts: &mut Table<'_, &'static [u8], u64>,
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+    versions: &Versions<impl VersionTable>,
 ) -> Result<(), StoreError> {
     let mut blocks: Vec<(Vec<u8>, u64)> = vec![(Vec::new(), 0)];
     scan(versions, &KeyRange::all(), Revision::MAX, &mut |key, _| {
@@ -83,7 +85,7 @@ pub(crate) fn build(
 /// The number of keys of the range that exist now. Reads the blocks at its ends.
 pub(crate) fn count_now(
     counts: &impl ReadableTable<&'static [u8], u64>,
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+    versions: &Versions<impl VersionTable>,
     keys: &KeyRange,
 ) -> Result<u64, StoreError> {
     let count_part = |part: &KeyRange| {
@@ -139,7 +141,7 @@ fn block_of(
 
 /// The key that this number of others precede, from `start` on.
 fn key_after(
-    versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+    versions: &Versions<impl VersionTable>,
     start: &[u8],
     mut others: u64,
 ) -> Result<Option<Vec<u8>>, StoreError> {
@@ -173,7 +175,7 @@ mod tests {
     /// Creates and deletes keys at random, at first mostly the one and at last mostly the other.
     fn change_keys(database: &Database, rng: &mut fastrand::Rng) {
         let transaction = database.begin_write().unwrap();
-        let mut versions = transaction.open_table(VERSIONS).unwrap();
+        let mut versions = Versions::of(transaction.open_table(VERSIONS).unwrap());
         let mut counts = transaction.open_table(COUNTS).unwrap();
         let mut exists = vec![false; KEYS as usize];
         for revision in 1..=30_000 {
@@ -183,7 +185,13 @@ mod tests {
                 continue;
             }
             let (key, record) = (key(number), if creates { "it exists" } else { "" });
-            insert_version(&mut versions, key.as_bytes(), revision, record.as_bytes()).unwrap();
+            insert_version(
+                &mut versions.table,
+                key.as_bytes(),
+                revision,
+                record.as_bytes(),
+            )
+            .unwrap();
             if creates {
                 add(&mut counts, &versions, key.as_bytes()).unwrap();
             } else {
@@ -199,7 +207,7 @@ mod tests {
 
     fn check_range(
         counts: &impl ReadableTable<&'static [u8], u64>,
-        versions: &impl ReadableTable<VersionKey, &'static [u8]>,
+        versions: &Versions<impl VersionTable>,
         rng: &mut fastrand::Rng,
     ) {
         let (start, end) = (key(rng.u32(..KEYS)), key(rng.u32(..KEYS)));
@@ -219,15 +227,16 @@ mod tests {
     fn keys_are_created_beside_a_damaged_record() {
         let database = Database::builder().create_with_backend(InMemoryBackend::new());
         let transaction = database.unwrap().begin_write().unwrap();
-        let mut versions = transaction.open_table(VERSIONS).unwrap();
+        let mut versions = Versions::of(transaction.open_table(VERSIONS).unwrap());
         let mut counts = transaction.open_table(COUNTS).unwrap();
         versions
+            .table
             .insert((&b"0"[..], 1), &b"not a record"[..])
             .unwrap();
         let keys = 2 * BLOCK_KEYS;
         for number in 0..keys as u32 {
             let key = key(number);
-            insert_version(&mut versions, key.as_bytes(), 2, b"it exists").unwrap();
+            insert_version(&mut versions.table, key.as_bytes(), 2, b"it exists").unwrap();
             add(&mut counts, &versions, key.as_bytes()).unwrap();
         }
         let block = counts.get(&b""[..]).unwrap().unwrap();
@@ -241,7 +250,7 @@ mod tests {
         let rng = &mut fastrand::Rng::with_seed(7);
         change_keys(&database, rng);
         let transaction = database.begin_write().unwrap();
-        let versions = transaction.open_table(VERSIONS).unwrap();
+        let versions = Versions::of(transaction.open_table(VERSIONS).unwrap());
         let mut counts = transaction.open_table(COUNTS).unwrap();
         counts.retain(|_, _| false).unwrap();
         build(&mut counts, &versions).unwrap();

@@ -95,6 +95,21 @@ impl<'r> Row<'r> {
         }
     }
 
+    /// The versions among encoded rows: revision and position, key, and record.
+    pub(crate) fn versions(
+        mut rows: &'r [u8],
+    ) -> impl Iterator<Item = ((Revision, u32), &'r [u8], &'r [u8])> {
+        std::iter::from_fn(move || Self::decode(&mut rows)).filter_map(|row| match row {
+            Self::Version {
+                revision,
+                position,
+                key,
+                record,
+            } => Some(((revision, position), key, record)),
+            _ => None,
+        })
+    }
+
     /// Takes the next row off a frame. `None` if it is malformed, which the checksum rules out.
     pub(crate) fn decode(rows: &mut &'r [u8]) -> Option<Self> {
         fn bytes<'r>(rows: &mut &'r [u8]) -> Option<&'r [u8]> {

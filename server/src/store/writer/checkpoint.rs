@@ -1,23 +1,12 @@
 //! Bringing the data file up to date, so that the journal can start over.
 
 use kvwatch_etcd::StoreError;
-use redb5::{Database, Durability, ReadableDatabase, WriteTransaction};
 
 use crate::error::catch;
+use crate::store::data_file::DataFile;
 use crate::store::disk::{DATA, JOURNAL};
 use crate::store::journal::Journal;
 use crate::store::tables::{COMMIT, IN_USE, STATE, failed, number};
-
-/// Bytes of the file that redb caches in memory. Its default is 1 GiB.
-pub(crate) const CACHE_BYTES: usize = 128 * 1024 * 1024;
-
-/// Begins a transaction whose commit stays in memory until the next checkpoint.
-pub(crate) fn begin(database: &Database) -> Result<WriteTransaction, StoreError> {
-    let mut transaction = database.begin_write().map_err(failed)?;
-    let durability = transaction.set_durability(Durability::None);
-    durability.map_err(StoreError::failed)?;
-    Ok(transaction)
-}
 
 /// Makes every commit durable that redb keeps in memory, and starts the journal over.
 ///
@@ -27,12 +16,12 @@ pub(crate) fn begin(database: &Database) -> Result<WriteTransaction, StoreError>
 /// # Errors
 /// The name of the file too that cannot be written.
 pub(crate) fn checkpoint(
-    database: &Database,
+    database: &DataFile,
     journal: &mut Journal,
 ) -> Result<(), (&'static str, StoreError)> {
     let of_data = |error| (DATA, error);
     let last = catch(|| {
-        let transaction = database.begin_read().map_err(failed)?;
+        let transaction = database.begin_read()?;
         let last = number(&transaction.open_table(STATE).map_err(failed)?, COMMIT)?;
         write(database, COMMIT, last)?;
         Ok(last)
@@ -43,13 +32,13 @@ pub(crate) fn checkpoint(
 }
 
 /// Makes every commit durable before the store is closed. It can then do without its journal.
-pub(crate) fn close(database: &Database) -> Result<(), StoreError> {
+pub(crate) fn close(database: &DataFile) -> Result<(), StoreError> {
     write(database, IN_USE, 0)
 }
 
 /// Writes a number of the state in a durable commit. redb may skip a commit that writes nothing.
-fn write(database: &Database, name: &str, value: u64) -> Result<(), StoreError> {
-    let transaction = database.begin_write().map_err(failed)?;
+fn write(database: &DataFile, name: &str, value: u64) -> Result<(), StoreError> {
+    let transaction = database.begin_durable()?;
     let mut state = transaction.open_table(STATE).map_err(failed)?;
     state.insert(name, value).map_err(failed)?;
     drop(state);

@@ -14,8 +14,10 @@ use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
 use redb5::{ReadableTable, Table};
 
-use crate::store::tables::used::{log_bytes, record_bytes};
-use crate::store::tables::{VersionKey, failed, newest};
+use crate::error::catch;
+use crate::store::tables::versions::newest_in;
+use crate::store::tables::{VersionKey, failed};
+use crate::store::used::{log_bytes, record_bytes};
 
 /// How many rows are removed between two looks at the clock.
 const ROWS: usize = 64;
@@ -98,7 +100,11 @@ fn remove_versions(
     compacted: Revision,
     bytes: &mut u64,
 ) -> Result<bool, StoreError> {
-    let newest = match newest(versions, key, compacted) {
+    let newest = catch(|| match newest_in(versions, key, compacted)? {
+        Some(newest) => Ok(Some((newest.name().1, newest.record()?.is_empty()))),
+        None => Ok(None),
+    });
+    let newest = match newest {
         Ok(newest) => newest,
         Err(StoreError::Damaged(reason)) => {
             // Whether it is a delete is unknown, so everything stays that may be needed.
@@ -107,10 +113,10 @@ fn remove_versions(
         }
         Err(error) => return Err(error),
     };
-    let Some((last, record)) = newest else {
+    let Some((last, is_delete)) = newest else {
         return Ok(true);
     };
-    let first_kept = if record.is_empty() && last < compacted {
+    let first_kept = if is_delete && last < compacted {
         last + 1
     } else {
         last

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::counters::{Durations, Writes};
-use crate::store::tables::used::Used;
+use crate::store::used::Used;
 
 /// Whether the store can be written, and whether compactions still have work. Shared by the writer
 /// and the store.

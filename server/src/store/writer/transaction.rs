@@ -1,40 +1,60 @@
 //! One commit: the operations in it, each under a revision of its own.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use kvwatch::{Change, PrevValue, Revision};
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use kvwatch_etcd::{
-    KeyRange, KeyVisitor, Leases, ReadTransaction, RecordVisitor, StoreError, SystemRecords,
-    Visitor, WriteTransaction, record,
+    Answer, KeyRange, KeyVisitor, Leases, Operation, ReadTransaction, RecordVisitor, StoreError,
+    SystemRecords, Visitor, WriteTransaction, record,
 };
-use redb5::{ReadableTable, Table, WriteTransaction as RedbTransaction};
+use redb5::{ReadableTable, ReadableTableMetadata, Table, WriteTransaction as RedbTransaction};
 
+use super::beside::beside;
 use super::clean::Cleaning;
+use super::merge::should_defer;
+use super::new_versions::NewVersions;
+use super::prefetch::Prefetched;
+use crate::store::data_file::DataFile;
 use crate::store::disk::space::SpaceCheck;
 use crate::store::format;
 use crate::store::replay::PREV_BYTES;
 use crate::store::tables::counts::{self, COUNTS};
+use crate::store::tables::memtable::{Memtable, Memtables, name};
 use crate::store::tables::row::Row;
-use crate::store::tables::used::version_bytes;
+use crate::store::tables::scan::{count_alive, scan_alive};
+use crate::store::tables::versions::Versions;
 use crate::store::tables::{
     ATTACHED, CLEANED, COMMIT, COMPACTED, FORMAT, LEASES, LOG, POSITIONS, REVISION, STATE, SYSTEM,
-    VERSIONS, VersionKey, count_alive, exists, failed, insert_version, number, scan_alive,
-    visit_attached, visit_system,
+    VERSIONS, alive, failed, number, visit_attached, visit_system, with_checksum,
 };
+use crate::store::used::version_bytes;
 
 /// The most bytes of one operation's rows.
 const OPERATION_BYTES: usize = 1024 * 1024 * 1024;
+
+/// The bytes in memory after which a commit takes no further operation. Small requests can have large
+/// effects: a put that keeps its key's value writes that value again.
+const COMMIT_BYTES: usize = 16 * 1024 * 1024;
+
+/// The versions from which a store is large. The puts between two checkpoints share the pages of a smaller one.
+const LARGE_STORE: u64 = if cfg!(test) { 8 } else { 250_000 };
 
 /// The tables of one commit, and its effects outside the file.
 ///
 /// The tables of the leases and the counts are opened only where they are needed: redb writes back
 /// each open table at the commit, changed or not.
 pub(crate) struct Transaction<'t> {
+    file: &'t DataFile,
     redb: &'t RedbTransaction,
-    versions: Table<'t, VersionKey, &'static [u8]>,
-    log: Table<'t, (Revision, u32), &'static [u8]>,
+    /// Those of earlier commits, and `new`.
+    versions: Versions,
+    new: NewVersions<'t>,
+    is_large: bool,
+    memtables: Memtables,
+    prefetched: Arc<Prefetched>,
     state: Table<'t, &'static str, u64>,
     /// The last revision, of the file or of an operation that ended in this commit.
     revision: Revision,
@@ -43,8 +63,6 @@ pub(crate) struct Transaction<'t> {
     changes: Vec<Change>,
     /// The bytes of previous values in all changes of the commit.
     prev_bytes: usize,
-    /// `None` while the journal is replayed: a store on a full disk can be read.
-    space: Option<SpaceCheck<'t>>,
     outcome: Outcome,
 }
 
@@ -59,6 +77,10 @@ pub(crate) struct Outcome {
     pub(crate) rows: Vec<u8>,
     /// The commit's number in the journal.
     pub(crate) commit: u64,
+    /// The versions for the active memtable, if they are not in their table.
+    pub(crate) deferred: Option<Arc<Memtable>>,
+    /// The number of versions that were added.
+    pub(crate) versions: usize,
     /// The bytes of the rows that were added.
     pub(crate) added: u64,
     /// Whether redb has anything to commit; removing compacted rows counts.
@@ -90,26 +112,32 @@ impl Outcome {
 }
 
 impl<'t> Transaction<'t> {
-    pub(crate) fn new(redb: &'t RedbTransaction) -> Result<Self, StoreError> {
+    /// `redb` is a transaction of `file` that has written nothing yet.
+    pub(crate) fn new(file: &'t DataFile, redb: &'t RedbTransaction) -> Result<Self, StoreError> {
         let state = redb.open_table(STATE).map_err(failed)?;
+        let (mut versions, new) = (file.begin_read()?.versions()?, NewVersions::new(redb));
+        versions.add(Arc::clone(&new.memtable), Revision::MAX);
         Ok(Self {
+            file,
             redb,
-            versions: redb.open_table(VERSIONS).map_err(failed)?,
-            log: redb.open_table(LOG).map_err(failed)?,
+            is_large: versions.table.len().map_err(failed)? >= LARGE_STORE,
+            versions,
+            new,
+            memtables: file.memtables(),
+            prefetched: Arc::default(),
             revision: number(&state, REVISION)?,
             compacted: number(&state, COMPACTED)?,
             state,
             changes: Vec::new(),
             prev_bytes: 0,
-            space: None,
             outcome: Outcome::default(),
         })
     }
 
     /// Has the operations fail with [`StoreError::Full`] where redb may have no room for them.
-    pub(crate) fn with_space_check(self, space: SpaceCheck<'t>) -> Self {
-        let space = Some(space);
-        Self { space, ..self }
+    pub(crate) fn with_space_check(mut self, space: SpaceCheck<'t>) -> Self {
+        self.new.space = Some(space);
+        self
     }
 
     fn leases(&self) -> Result<Table<'t, i64, i64>, StoreError> {
@@ -137,33 +165,101 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    /// Ends the current operation. If it changed anything, it gets the next revision.
-    pub(crate) fn end_operation(&mut self) {
-        if !self.changes.is_empty() {
-            self.revision += 1;
-            let changes = std::mem::take(&mut self.changes);
-            self.outcome.transactions.push((self.revision, changes));
+    /// Runs the first of these operations, as many as one commit takes. Each that changes anything gets the
+    /// next revision. With `may_defer`, their versions may go to the active memtable.
+    pub(crate) fn run(
+        &mut self,
+        operations: &[Operation],
+        may_defer: bool,
+    ) -> Result<Vec<Answer>, StoreError> {
+        let answers = if self.is_large && Prefetched::pays_for(operations) {
+            let (prefetched, file) = (Arc::clone(&self.prefetched), self.file);
+            let fill = |is_wanted: &dyn Fn() -> bool| prefetched.fill(file, operations, is_wanted);
+            beside("prefetch", fill, || self.run_each(operations))?.0
+        } else {
+            self.run_each(operations)?
+        };
+        self.append_versions(may_defer)?;
+        Ok(answers)
+    }
+
+    fn run_each(&mut self, operations: &[Operation]) -> Result<Vec<Answer>, StoreError> {
+        let mut answers = Vec::with_capacity(operations.len());
+        for operation in operations {
+            answers.push(operation.clone().run(self)?);
+            if !self.changes.is_empty() {
+                self.revision += 1;
+                let changes = std::mem::take(&mut self.changes);
+                self.outcome.transactions.push((self.revision, changes));
+            }
+            if self.outcome.rows.len() + self.prev_bytes >= COMMIT_BYTES {
+                break;
+            }
         }
+        Ok(answers)
     }
 
-    /// The bytes that the commit holds in memory, besides what is in the tables.
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.outcome.rows.len() + self.prev_bytes
+    /// Appends the versions of all operations to the log. With `may_defer`, they may go to the active memtable.
+    fn append_versions(&mut self, may_defer: bool) -> Result<(), StoreError> {
+        self.outcome.versions = self.new.memtable.len();
+        if self.outcome.versions == 0 {
+            return Ok(());
+        }
+        self.new.log(&self.outcome.rows)?;
+        if may_defer && self.is_large && should_defer(&self.new.memtable, &self.memtables) {
+            self.new.defer(&self.outcome.rows)?;
+            self.outcome.deferred = Some(Arc::clone(&self.new.memtable));
+            self.require_format(format::MEMTABLES)?;
+        }
+        Ok(())
     }
 
-    /// Removes rows that compactions left, until `deadline`. Returns whether none is left.
+    /// Inserts the versions that were not deferred into their table. Only a merge may use it before this.
+    pub(crate) fn insert_versions(&mut self) -> Result<(), StoreError> {
+        if self.outcome.versions > 0 && self.outcome.deferred.is_none() {
+            self.new.insert()?;
+        }
+        Ok(())
+    }
+
+    fn require_format(&mut self, format: u64) -> Result<(), StoreError> {
+        if number(&self.state, FORMAT)? < format {
+            self.state.insert(FORMAT, format).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// The revision up to which compacted rows can be removed: no memtable has a version up to it.
+    fn cleanable(&self) -> Revision {
+        let memtables = self.memtables.iter().chain(&self.outcome.deferred);
+        let oldest = memtables.filter_map(|memtable| memtable.oldest());
+        oldest.fold(self.compacted, |last, oldest| {
+            last.min(oldest.saturating_sub(1))
+        })
+    }
+
+    /// Whether compacted rows can only be removed after a merge.
+    pub(crate) fn waits_for_merge(&self) -> bool {
+        self.cleanable() < self.compacted
+    }
+
+    /// Removes rows that compactions left, until `deadline`. Returns whether none is left that
+    /// can be removed without a merge.
     pub(crate) fn clean(
         &mut self,
         cleaning: &mut Cleaning,
         deadline: Instant,
     ) -> Result<bool, StoreError> {
-        if number(&self.state, CLEANED)? >= self.compacted {
+        let compacted = self.cleanable();
+        if number(&self.state, CLEANED)? >= compacted {
             return Ok(true);
         }
         self.outcome.changed = true;
+        let mut versions = self.redb.open_table(VERSIONS).map_err(failed)?;
+        let mut log = self.redb.open_table(LOG).map_err(failed)?;
         let mut positions = self.redb.open_table(POSITIONS).map_err(failed)?;
-        let tables = (&mut self.versions, &mut self.log, &mut positions);
-        match cleaning.step(tables, self.compacted, deadline) {
+        let tables = (&mut versions, &mut log, &mut positions);
+        match cleaning.step(tables, compacted, deadline) {
             Ok(false) => return Ok(false),
             Ok(true) => {}
             Err(StoreError::Damaged(reason)) => {
@@ -172,7 +268,6 @@ impl<'t> Transaction<'t> {
             }
             Err(error) => return Err(error),
         }
-        let compacted = self.compacted;
         self.state.insert(CLEANED, compacted).map_err(failed)?;
         Ok(true)
     }
@@ -186,8 +281,14 @@ impl<'t> Transaction<'t> {
         Ok(self.outcome)
     }
 
-    /// Runs a commit again, from its rows in the journal.
-    pub(crate) fn replay(mut self, commit: u64, mut rows: &[u8]) -> Result<(), StoreError> {
+    /// Runs commits again, from their `rows` in the journal. `commit` is the number of the last one.
+    pub(crate) fn replay(
+        mut self,
+        commit: u64,
+        mut rows: &[u8],
+        may_defer: bool,
+    ) -> Result<Outcome, StoreError> {
+        self.outcome.rows = rows.to_vec();
         while !rows.is_empty() {
             let row = Row::decode(&mut rows);
             let row = row.ok_or_else(|| StoreError::damaged("the journal holds an unknown row"))?;
@@ -201,12 +302,16 @@ impl<'t> Transaction<'t> {
                 self.apply(row)?;
                 continue;
             };
-            let existed = exists(&self.versions, key, revision)?;
+            let old = self.versions.newest(key, revision)?;
+            let existed = old.is_some_and(|old| old.is_put());
             self.apply(row)?;
             self.count_key(key, existed, !record.is_empty())?;
             self.revision = revision;
         }
-        self.write_state(commit)
+        self.append_versions(may_defer)?;
+        self.insert_versions()?;
+        self.write_state(commit)?;
+        Ok(self.outcome)
     }
 
     fn write_state(&mut self, commit: u64) -> Result<(), StoreError> {
@@ -226,9 +331,7 @@ impl<'t> Transaction<'t> {
         if after > OPERATION_BYTES {
             return Err(StoreError::failed("an operation changes more than 1 GiB"));
         }
-        if let Some(space) = &mut self.space {
-            space.add_row(after - before)?;
-        }
+        self.new.check_space(after - before)?;
         self.apply(row)
     }
 
@@ -236,13 +339,13 @@ impl<'t> Transaction<'t> {
         match row {
             Row::Version {
                 revision,
-                position,
                 key,
                 record,
+                ..
             } => {
                 self.outcome.added += version_bytes(key.len(), record.len());
-                insert_version(&mut self.versions, key, revision, record)?;
-                self.log.insert((revision, position), key).map_err(failed)?;
+                let value = with_checksum(key, revision, record);
+                self.new.memtable.insert((key, revision), value.into());
             }
             Row::Attach { lease, key } => {
                 self.attached()?.insert((lease, key), ()).map_err(failed)?;
@@ -261,8 +364,7 @@ impl<'t> Transaction<'t> {
                 self.state.insert(COMPACTED, revision).map_err(failed)?;
             }
             Row::SetSystem { name, record } => {
-                let format = format::NUMBER;
-                self.state.insert(FORMAT, format).map_err(failed)?;
+                self.require_format(format::SYSTEM_RECORDS)?;
                 self.system()?.insert(name, record).map_err(failed)?;
             }
             Row::RemoveSystem { name } => {
@@ -329,6 +431,19 @@ impl ReadTransaction for Transaction<'_> {
         visit: Visitor<'_>,
     ) -> Result<(), StoreError> {
         scan_alive(&self.versions, keys, revision, visit)
+    }
+
+    fn get(&self, key: &Bytes, revision: Revision) -> Result<Option<KeyValue>, StoreError> {
+        if revision >= self.revision
+            && let Some(kv) = self.prefetched.take(key)
+            && self.new.memtable.newest(&name((key, revision))).is_none()
+        {
+            return Ok(kv);
+        }
+        match self.versions.newest(key, revision)? {
+            Some(version) => alive(key, Bytes::copy_from_slice(version.record()?)),
+            None => Ok(None),
+        }
     }
 
     fn count(&self, keys: &KeyRange, revision: Revision) -> Result<u64, StoreError> {

@@ -1,0 +1,166 @@
+//! Merging memtables into the table of versions, a step with each commit.
+//!
+//! ```text
+//!   small versions of a large store ─▶ active memtable ─ full ─▶ frozen memtable ─ in key order ─▶ table
+//!   other versions, and all while both memtables are full ───────────────────────────────────────▶ table
+//! ```
+//!
+//! Each version that is written pays for merging one, so the frozen memtable is done when the active one is full.
+//! Beside a large commit, a second thread merges for as long as the operations run.
+
+use std::error::Error;
+use std::ops::{Bound, ControlFlow};
+use std::time::{Duration, Instant};
+
+use kvwatch_etcd::{Operation, StoreError};
+use redb5::WriteTransaction;
+
+use super::beside::beside;
+use crate::error::catch;
+use crate::store::data_file::DataFile;
+use crate::store::disk::Disk;
+use crate::store::disk::space::SpaceCheck;
+use crate::store::tables::memtable::{Memtable, Memtables, Name};
+use crate::store::tables::{VERSIONS, failed, is_final};
+
+/// The memory of a full memtable. A larger one has more versions for each page of the table.
+///
+/// This crate's tests use small limits, so that all of them run on memtables.
+const FULL_BYTES: usize = if cfg!(test) { 8 << 10 } else { 48 << 20 };
+
+/// The mean memory up to which versions are small. Few larger ones would share a page.
+const SMALL_BYTES: usize = 768;
+
+/// The versions after which a merge needs a checkpoint. redb reuses the pages that it replaced only after one.
+const CHECKPOINT_VERSIONS: usize = 64 * 1024;
+
+/// The bytes of operations that take longer than starting a thread to merge beside them.
+const PARALLEL_BYTES: usize = if cfg!(test) { 256 } else { 4096 };
+
+/// How long a step of an urgent merge takes. Writes wait meanwhile.
+const URGENT_TIME: Duration = Duration::from_millis(5);
+
+/// Whether the versions of a commit in a large store go to the active memtable.
+pub(crate) fn should_defer(new: &Memtable, memtables: &Memtables) -> bool {
+    let active = memtables.active.as_ref().map_or(0, |active| active.bytes());
+    new.bytes() < new.len() * SMALL_BYTES && active + new.bytes() <= FULL_BYTES + FULL_BYTES / 4
+}
+
+/// The progress of merging.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Merge {
+    /// The last version of the frozen memtable that is merged.
+    last: Option<Name>,
+    is_done: bool,
+    /// The versions that were written less those that were merged, since the memtable was frozen.
+    debt: isize,
+    /// The versions that were merged since the last checkpoint.
+    unreleased: usize,
+    /// Something waits for the merge, so that it does not wait for writes or for a full memtable.
+    pub(crate) is_urgent: bool,
+    /// The table is damaged. The memtables stay as they are.
+    pub(crate) has_failed: bool,
+}
+
+impl Merge {
+    /// Counts the versions of a commit.
+    pub(crate) fn add_debt(&mut self, versions: usize) {
+        self.debt += versions.cast_signed();
+    }
+
+    pub(crate) fn needs_checkpoint(&self) -> bool {
+        self.unreleased >= CHECKPOINT_VERSIONS
+    }
+
+    pub(crate) fn after_checkpoint(&mut self) {
+        self.unreleased = 0;
+    }
+
+    /// Whether [`rotate`](Self::rotate) has work to do.
+    pub(crate) fn needs_rotation(&self, memtables: &Memtables) -> bool {
+        match (&memtables.frozen, &memtables.active) {
+            (Some(_), _) => self.is_done,
+            (None, Some(active)) => self.is_urgent || active.bytes() >= FULL_BYTES,
+            (None, None) => false,
+        }
+    }
+
+    /// Releases the frozen memtable if it is merged, or else freezes the active one.
+    pub(crate) fn rotate(&mut self, file: &DataFile) -> Result<(), StoreError> {
+        if self.is_done {
+            file.release_frozen()?;
+        } else {
+            file.freeze()?;
+        }
+        (self.last, self.is_done, self.debt) = (None, false, 0);
+        Ok(())
+    }
+
+    /// Runs `work` together with a step of the merge, in `transaction`. `work` runs `operations`,
+    /// and must not open the table of versions. Returns the progress too, if there is any, which counts once the
+    /// transaction is committed.
+    ///
+    /// # Errors
+    /// That of `work` or of the merge, which [has failed](Self::has_failed) if the file is still usable.
+    pub(crate) fn step_beside<T>(
+        &mut self,
+        (file, transaction, disk): (&DataFile, &WriteTransaction, &dyn Disk),
+        operations: &[Operation],
+        work: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<(T, Option<Self>), StoreError> {
+        let frozen = file.memtables().frozen;
+        let Some(frozen) = frozen.filter(|_| !self.is_done && !self.has_failed) else {
+            return Ok((work()?, None));
+        };
+        let (next, start) = (self.clone(), Instant::now());
+        let is_urgent = self.is_urgent;
+        let step = |is_working: &dyn Fn() -> bool| {
+            let has_time = || is_working() || (is_urgent && start.elapsed() < URGENT_TIME);
+            catch(|| next.step(&frozen, transaction, SpaceCheck::new(disk), has_time))
+        };
+        if operations.iter().map(Operation::size).sum::<usize>() >= PARALLEL_BYTES {
+            let (done, next) = beside("merge", step, work)?;
+            Ok((done, next.transpose().map_err(|error| self.fail(error))?))
+        } else {
+            let next = step(&|| false).map_err(|error| self.fail(error))?;
+            Ok((work()?, Some(next)))
+        }
+    }
+
+    /// Merges until the debt is paid and `has_time` is false, or until the disk is nearly full.
+    fn step(
+        mut self,
+        frozen: &Memtable,
+        transaction: &WriteTransaction,
+        mut space: SpaceCheck<'_>,
+        has_time: impl Fn() -> bool,
+    ) -> Result<Self, StoreError> {
+        let mut table = transaction.open_table(VERSIONS).map_err(failed)?;
+        let last = self.last.take();
+        let start = last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let ended = frozen.visit(start, |name, value| {
+            if let Err(error) = table.insert((&name.0[..], name.1), &value[..]) {
+                return ControlFlow::Break(Err(failed(error)));
+            }
+            self.debt -= 1;
+            self.unreleased += 1;
+            let has_space = space.add_row(name.0.len() + value.len()).is_ok();
+            if has_space && (self.debt > 0 || has_time()) {
+                return ControlFlow::Continue(());
+            }
+            ControlFlow::Break(Ok(name.clone()))
+        });
+        self.last = ended.break_value().transpose()?;
+        self.is_done = self.last.is_none();
+        Ok(self)
+    }
+
+    fn fail(&mut self, error: StoreError) -> StoreError {
+        if !is_final(&error) {
+            let reason = error.source().unwrap_or(&error);
+            tracing::error!(%reason, "recent versions cannot be merged: restore a snapshot");
+            self.has_failed = true;
+        }
+        error
+    }
+}
