@@ -77,8 +77,9 @@
 //! in revision order instead, and indexed in a memtable. At 48 MiB, the memtable is frozen and merged in key order, a
 //! step with each commit. Reads see the table and both memtables as one.
 //!
-//! A merge otherwise waits for writes, so an idle server does no work. A compaction or a shutdown finishes it. After a
-//! kill, the server loads the memtables from their tables.
+//! A merge otherwise waits for writes, so an idle server does no work. A compaction finishes it, and so does a shutdown
+//! unless the disk is nearly full. Otherwise the next start loads the memtables from their tables. A slow reader, such as a
+//! snapshot, keeps the memtables of its state in memory.
 //!
 //! ## Format versions
 //!
@@ -106,7 +107,8 @@
 //!
 //! ## Large operations
 //!
-//! - A commit groups waiting writes until their effects reach 16 MiB.
+//! - A commit groups waiting writes until their effects take 16 MiB of memory. Until it is written, each change takes
+//!   about 300 bytes and three copies of its key and value.
 //! - If an operation deletes more than 64 MiB, watches get the remaining deletes without previous values.
 //! - An expired lease with more than about 9,000 keys is revoked in parts, under several revisions, so that other writes
 //!   can run in between. If the server stops midway, the lease comes back with its remaining keys, like

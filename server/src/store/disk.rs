@@ -34,7 +34,7 @@ pub(crate) const COPY: &str = "kvwatch.redb.copy";
 pub(crate) const RESTORING: &str = "kvwatch.redb.part";
 
 /// Where the files of a store are.
-pub(crate) trait Disk: Send + Sync + 'static {
+pub(crate) trait Disk: Send + 'static {
     /// One file.
     type File: StorageBackend
     where

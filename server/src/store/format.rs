@@ -9,7 +9,7 @@
 //! | 3 | the tables of the memtables |
 //!
 //! Each format only adds tables and rows. A data file has the oldest format that describes it, so that older
-//! releases can open it. Closing a store merges its memtables, and so ends format 3.
+//! releases can open it. Closing a store merges its memtables, unless the disk is nearly full or damaged.
 
 use bytes::{Buf, BufMut};
 

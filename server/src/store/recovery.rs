@@ -14,7 +14,6 @@ mod files;
 mod known_format;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvwatch::Revision;
@@ -131,10 +130,8 @@ pub(crate) struct Found {
 /// Creates missing tables.
 pub(crate) fn create_tables(database: &DataFile) -> Result<Found, StoreError> {
     let transaction = database.begin_write()?;
-    let mut versions = Versions::of(transaction.open_table(VERSIONS).map_err(failed)?);
-    for memtable in database.memtables().iter() {
-        versions.add(Arc::clone(memtable), Revision::MAX);
-    }
+    // A file with memtables has its counts.
+    let versions = Versions::of(transaction.open_table(VERSIONS).map_err(failed)?);
     let mut counts = transaction.open_table(COUNTS).map_err(failed)?;
     if counts.is_empty().map_err(failed)? {
         counts::build(&mut counts, &versions)?;

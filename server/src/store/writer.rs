@@ -42,7 +42,7 @@ use self::transaction::{Outcome, Transaction};
 use super::current::CurrentDatabase;
 use super::data_file::{DataFile, FileState};
 use super::disk::held::HeldFiles;
-use super::disk::space::{SpaceCheck, has_space, has_space_beside, needed_space};
+use super::disk::space::{SpaceCheck, has_ample_space, has_space, has_space_beside, needed_space};
 use super::disk::{DATA, Disk, JOURNAL, is_full};
 use super::journal::Journal;
 use super::tables::is_final;
@@ -155,7 +155,7 @@ impl Writer {
     }
 
     fn needs_checkpoint(&self) -> bool {
-        self.journal.is_full() || self.needs_release() || self.merge.needs_checkpoint()
+        self.journal.is_full() || self.needs_release() || self.merge.needs_checkpoint(&*self.disk)
     }
 
     /// Whether a compaction is done, but its space cannot be reused yet.
@@ -204,7 +204,10 @@ impl Writer {
             self.prepare()?;
             let was_merging = !self.merge.has_failed;
             match self.try_commit(operations) {
-                Err(_) if was_merging && self.merge.has_failed => self.try_commit(operations),
+                Err(_) if was_merging && self.merge.has_failed => {
+                    self.state.set_unmergeable();
+                    self.try_commit(operations)
+                }
                 committed => committed,
             }
         });
@@ -479,22 +482,26 @@ impl Writer {
 
     /// Makes every commit durable in the data file, so that the store can be closed.
     pub(crate) fn close(mut self) {
-        if let Err(error) = catch(|| self.merge_all()) {
-            tracing::warn!(?error, "the memtables stay unmerged until the next start");
-        }
-        if let Err(error) = self.close_database() {
+        self.merge_all();
+        if !self.is_broken
+            && let Err(error) = self.close_database()
+        {
             self.fail(&error);
         }
     }
 
     /// Leaves the data file without memtables, so that older releases can open it.
-    fn merge_all(&mut self) -> Result<(), StoreError> {
-        while !self.database.memtables().is_empty() && !self.merge.has_failed {
+    fn merge_all(&mut self) {
+        while !self.database.memtables().is_empty() {
             self.merge.is_urgent = true;
-            self.prepare()?;
-            self.try_commit(&[])?;
+            if self.merge.has_failed || !has_ample_space(&*self.disk) || self.commit(&[]).is_err() {
+                tracing::warn!(
+                    "the disk is nearly full or damaged, so recent versions stay unmerged: \
+                     earlier releases cannot open the store"
+                );
+                return;
+            }
         }
-        Ok(())
     }
 
     fn close_database(&self) -> Result<(), StoreError> {

@@ -46,6 +46,19 @@ pub(crate) fn has_space(disk: &dyn Disk) -> bool {
     has_free(disk, needed_space(disk))
 }
 
+/// How many scattered rows redb can write before the disk has too little space for it.
+pub(crate) fn rows_that_fit(disk: &dyn Disk) -> usize {
+    let spare = |free: u64| free.saturating_sub(needed_space(disk));
+    let rows = disk.free().map(|free| spare(free) / ROW_BYTES as u64);
+    rows.and_then(|rows| rows.try_into().ok())
+        .unwrap_or(usize::MAX)
+}
+
+/// Whether redb may still write after a checkpoint has written all that it holds in memory.
+pub(crate) fn has_ample_space(disk: &dyn Disk) -> bool {
+    has_free(disk, 2 * needed_space(disk))
+}
+
 /// Requires space for so many bytes of a copy, beside the space that writes to the store need.
 ///
 /// # Errors

@@ -20,6 +20,7 @@ use redb5::{ReadableTableMetadata, TableHandle};
 use super::{MemoryDisk, compact, get, open, open_with, put};
 use crate::progress::Progress;
 use crate::store::disk::DATA;
+use crate::store::disk::space::needed_space;
 use crate::store::scrub::scrub_records;
 use crate::store::tables::{FORMAT, STATE, VERSIONS, number};
 use crate::store::view::ReadView;
@@ -240,7 +241,32 @@ async fn writes_continue_when_a_merge_meets_damage() {
     let store = open_with(&MemoryDisk::of(files), &options).unwrap();
     put_keys(&store, "other", 200).await;
     assert!(store.write(Operation::compact(500, true)).await.is_ok());
+    assert!(store.errors()[0].contains("damaged"));
     assert!(get(&store, "other 0000", None).unwrap().is_some());
     store.stop().unwrap();
     assert_eq!(format_of(&store), (format::MEMTABLES, true));
+}
+
+#[tokio::test]
+async fn stops_cleanly_without_space_to_merge() {
+    let disk = MemoryDisk::default();
+    let store = open(&disk).unwrap();
+    put_keys(&store, "key", 20).await;
+    disk.leave(needed_space(&disk) + 1024 * 1024);
+    store.stop().unwrap();
+    assert_eq!(format_of(&store), (format::MEMTABLES, true));
+}
+
+#[tokio::test]
+async fn stopping_keeps_the_journal_of_a_replaced_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Store::open(folder.path(), &StoreOptions::default()).unwrap();
+    let store = open();
+    put_keys(&store, "key", 20).await;
+    let (data, copy) = (folder.path().join(DATA), folder.path().join("copy"));
+    std::fs::copy(&data, &copy).unwrap();
+    std::fs::rename(copy, data).unwrap();
+    assert!(store.stop().unwrap_err().contains("replaced"));
+    drop(store);
+    assert!(get(&open(), "key 0019", None).unwrap().is_some());
 }

@@ -2,7 +2,7 @@
 //!
 //! A put into a large table copies and writes a whole page. A merge writes that page once for many puts. Until
 //! then, each memtable has a table of its own in the data file, in the order of the revisions, so that the file
-//! is complete after any commit. That table is only read when the file is opened.
+//! is complete after any commit. No query reads that table.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};

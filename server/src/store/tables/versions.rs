@@ -106,12 +106,13 @@ impl<T: VersionTable> Versions<T> {
         mut visit: impl FnMut(&[u8], &[u8]),
     ) -> Result<(), StoreError> {
         for mut rows in self.all()?.recent {
-            while rows.peek().is_some()
-                && let Some(((key, revision), value)) = rows.batch.pop_front()
-            {
-                let merged = self.table.get((&key[..], revision)).map_err(failed)?;
-                if merged.is_none() {
-                    visit(&key, &value);
+            while rows.start.is_some() {
+                rows.fetch();
+                for ((key, revision), value) in rows.batch.drain(..) {
+                    let merged = self.table.get((&key[..], revision)).map_err(failed)?;
+                    if merged.is_none() {
+                        visit(&key, &value);
+                    }
                 }
             }
         }
@@ -186,19 +187,27 @@ impl<'v> Iterator for Rows<'v> {
                 None => None,
             };
         }
-        // No version is in two memtables.
-        let heads = self.recent.iter_mut().enumerate();
-        let first = heads.filter_map(|(nth, rows)| Some((rows.peek()?, nth)));
-        let Some((first, nth)) = first.min() else {
-            return self.held.take().map(Ok);
-        };
-        match self.held.as_ref().map(|held| held.name().cmp(&first)) {
-            Some(Ordering::Less) => return self.held.take().map(Ok),
-            Some(Ordering::Equal) => self.held = None,
-            Some(Ordering::Greater) | None => {}
+        // A memtable may have many versions after this state. Only the one that may come next is read further.
+        loop {
+            let bounds = self.recent.iter().enumerate();
+            let bounds = bounds.filter_map(|(nth, rows)| Some((rows.lower_bound()?, nth)));
+            let Some((first, nth)) = bounds.min() else {
+                return self.held.take().map(Ok);
+            };
+            let order = self.held.as_ref().map(|held| held.name().cmp(&first));
+            if order == Some(Ordering::Less) {
+                return self.held.take().map(Ok);
+            }
+            let Some((name, value)) = self.recent[nth].batch.pop_front() else {
+                self.recent[nth].fetch();
+                continue;
+            };
+            // A merged version is in the table too. None is in two memtables.
+            if order == Some(Ordering::Equal) {
+                self.held = None;
+            }
+            return Some(Ok(Version::Recent(name, value)));
         }
-        let (name, value) = self.recent[nth].batch.pop_front()?;
-        Some(Ok(Version::Recent(name, value)))
     }
 }
 
@@ -215,20 +224,24 @@ struct RecentRows<'v> {
 }
 
 impl RecentRows<'_> {
+    /// No further version is below this. `None` if there is none.
     #[inline]
-    fn peek(&mut self) -> Option<(&[u8], Revision)> {
-        while self.batch.is_empty() {
-            let start = self.start.take()?;
-            self.fetch(start.as_ref());
+    fn lower_bound(&self) -> Option<(&[u8], Revision)> {
+        match (self.batch.front(), &self.start) {
+            (Some((name, _)), _) | (None, Some(Bound::Included(name) | Bound::Excluded(name))) => {
+                Some((&name.0, name.1))
+            }
+            (None, _) => None,
         }
-        let ((key, revision), _) = self.batch.front()?;
-        Some((key, *revision))
     }
 
-    fn fetch(&mut self, start: Bound<&Name>) {
+    fn fetch(&mut self) {
+        let Some(start) = self.start.take() else {
+            return;
+        };
         self.batch_length = BATCH.min(2 * self.batch_length);
         let mut left = self.batch_length;
-        let _ended = self.memtable.visit(start, |name, value| {
+        let _ended = self.memtable.visit(start.as_ref(), |name, value| {
             if !(Bound::Unbounded, self.end).contains(&(&name.0[..], name.1)) {
                 return ControlFlow::Break(());
             }
@@ -242,5 +255,35 @@ impl RecentRows<'_> {
             }
             ControlFlow::Continue(())
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redb5::Database;
+    use redb5::backends::InMemoryBackend;
+
+    use super::*;
+    use crate::store::tables::{VERSIONS, insert_version};
+
+    #[test]
+    fn seeks_do_not_walk_over_later_revisions() {
+        let database = Database::builder().create_with_backend(InMemoryBackend::new());
+        let transaction = database.unwrap().begin_write().unwrap();
+        let mut versions = Versions::of(transaction.open_table(VERSIONS).unwrap());
+        insert_version(&mut versions.table, b"m", 2, b"").unwrap();
+        let [active, frozen] = [(); 2].map(|()| Arc::new(Memtable::default()));
+        frozen.insert((b"n", 3), Bytes::new());
+        for revision in 4..1000 {
+            active.insert((b"z", revision), Bytes::new());
+        }
+        versions.add(active, 3);
+        versions.add(frozen, 3);
+        let mut rows = versions.all().unwrap();
+        for expected in [(&b"m"[..], 2), (b"n", 3)] {
+            assert_eq!(rows.next().unwrap().unwrap().name(), expected);
+            assert!(rows.recent[0].lower_bound().unwrap() < (b"z", 10));
+        }
+        assert!(rows.next().is_none());
     }
 }

@@ -5,11 +5,11 @@
 //!   other versions, and all while both memtables are full ───────────────────────────────────────▶ table
 //! ```
 //!
-//! Each version that is written pays for merging one, so the frozen memtable is done when the active one is full.
+//! Each version that is written pays for merging one, so the merge keeps pace with the active memtable.
 //! Beside a large commit, a second thread merges for as long as the operations run.
 
 use std::error::Error;
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, RangeInclusive};
 use std::time::{Duration, Instant};
 
 use kvwatch_etcd::{Operation, StoreError};
@@ -19,7 +19,7 @@ use super::beside::beside;
 use crate::error::catch;
 use crate::store::data_file::DataFile;
 use crate::store::disk::Disk;
-use crate::store::disk::space::SpaceCheck;
+use crate::store::disk::space::rows_that_fit;
 use crate::store::tables::memtable::{Memtable, Memtables, Name};
 use crate::store::tables::{VERSIONS, failed, is_final};
 
@@ -31,8 +31,12 @@ const FULL_BYTES: usize = if cfg!(test) { 8 << 10 } else { 48 << 20 };
 /// The mean memory up to which versions are small. Few larger ones would share a page.
 const SMALL_BYTES: usize = 768;
 
-/// The versions after which a merge needs a checkpoint. redb reuses the pages that it replaced only after one.
-const CHECKPOINT_VERSIONS: usize = 64 * 1024;
+/// The versions that a merge writes between two checkpoints, depending on the free space. redb reuses the pages
+/// that it has replaced only after one.
+const CHECKPOINT_VERSIONS: RangeInclusive<usize> = 64..=64 * 1024;
+
+/// The most versions that writes wait for in one step.
+const STEP_DEBT: isize = if cfg!(test) { 16 } else { 4096 };
 
 /// The bytes of operations that take longer than starting a thread to merge beside them.
 const PARALLEL_BYTES: usize = if cfg!(test) { 256 } else { 4096 };
@@ -68,8 +72,14 @@ impl Merge {
         self.debt += versions.cast_signed();
     }
 
-    pub(crate) fn needs_checkpoint(&self) -> bool {
-        self.unreleased >= CHECKPOINT_VERSIONS
+    pub(crate) fn needs_checkpoint(&self, disk: &dyn Disk) -> bool {
+        self.unreleased > 0 && self.until_checkpoint(disk) == 0
+    }
+
+    fn until_checkpoint(&self, disk: &dyn Disk) -> usize {
+        let (least, most) = CHECKPOINT_VERSIONS.into_inner();
+        let versions = rows_that_fit(disk).clamp(least, most);
+        versions.saturating_sub(self.unreleased)
     }
 
     pub(crate) fn after_checkpoint(&mut self) {
@@ -113,10 +123,10 @@ impl Merge {
             return Ok((work()?, None));
         };
         let (next, start) = (self.clone(), Instant::now());
-        let is_urgent = self.is_urgent;
+        let (is_urgent, most) = (self.is_urgent, self.until_checkpoint(disk));
         let step = |is_working: &dyn Fn() -> bool| {
             let has_time = || is_working() || (is_urgent && start.elapsed() < URGENT_TIME);
-            catch(|| next.step(&frozen, transaction, SpaceCheck::new(disk), has_time))
+            catch(|| next.step(&frozen, transaction, most, has_time))
         };
         if operations.iter().map(Operation::size).sum::<usize>() >= PARALLEL_BYTES {
             let (done, next) = beside("merge", step, work)?;
@@ -127,16 +137,17 @@ impl Merge {
         }
     }
 
-    /// Merges until the debt is paid and `has_time` is false, or until the disk is nearly full.
+    /// Merges until it has paid its debt and `has_time` is false: at least one version, and otherwise up to `most`.
     fn step(
         mut self,
         frozen: &Memtable,
         transaction: &WriteTransaction,
-        mut space: SpaceCheck<'_>,
+        most: usize,
         has_time: impl Fn() -> bool,
     ) -> Result<Self, StoreError> {
         let mut table = transaction.open_table(VERSIONS).map_err(failed)?;
-        let last = self.last.take();
+        let (last, end) = (self.last.take(), self.unreleased + most);
+        let paid = (self.debt - STEP_DEBT).max(0);
         let start = last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let ended = frozen.visit(start, |name, value| {
             if let Err(error) = table.insert((&name.0[..], name.1), &value[..]) {
@@ -144,8 +155,7 @@ impl Merge {
             }
             self.debt -= 1;
             self.unreleased += 1;
-            let has_space = space.add_row(name.0.len() + value.len()).is_ok();
-            if has_space && (self.debt > 0 || has_time()) {
+            if self.unreleased < end && (self.debt > paid || has_time()) {
                 return ControlFlow::Continue(());
             }
             ControlFlow::Break(Ok(name.clone()))
@@ -158,9 +168,35 @@ impl Merge {
     fn fail(&mut self, error: StoreError) -> StoreError {
         if !is_final(&error) {
             let reason = error.source().unwrap_or(&error);
-            tracing::error!(%reason, "recent versions cannot be merged: restore a snapshot");
+            tracing::error!(%reason, "recent versions cannot be merged");
             self.has_failed = true;
         }
         error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use redb5::backends::InMemoryBackend;
+
+    use super::*;
+
+    #[test]
+    fn a_step_pays_a_bounded_debt() {
+        let file = DataFile::open(InMemoryBackend::new(), false).unwrap();
+        let frozen = Memtable::default();
+        for revision in 0..100 {
+            frozen.insert((b"key", revision), Bytes::new());
+        }
+        let merged = |debt, most, has_time| {
+            let mut merge = Merge::default();
+            merge.add_debt(debt);
+            let next = merge.step(&frozen, &file.begin_write().unwrap(), most, || has_time);
+            next.unwrap().unreleased
+        };
+        assert_eq!(merged(5, 64, false), 5);
+        assert_eq!(merged(300_000, 64, false).cast_signed(), STEP_DEBT);
+        assert_eq!(merged(0, 64, true), 64);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
@@ -14,6 +15,7 @@ use crate::store::used::Used;
 pub(crate) struct WriterState {
     condition: watch::Sender<Condition>,
     is_cleaning: watch::Sender<bool>,
+    is_unmergeable: AtomicBool,
     pub(crate) used: Arc<Used>,
     pub(crate) writes: Writes,
     pub(crate) durations: Durations,
@@ -66,6 +68,11 @@ impl WriterState {
         });
     }
 
+    /// A merge has met a damaged page.
+    pub(crate) fn set_unmergeable(&self) {
+        self.is_unmergeable.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         matches!(*self.condition.borrow(), Condition::Full(_))
     }
@@ -78,6 +85,10 @@ impl WriterState {
     /// What is wrong, for operators. Empty if nothing is.
     pub(crate) fn errors(&self) -> Vec<String> {
         match &*self.condition.borrow() {
+            Condition::Working if self.is_unmergeable.load(Ordering::Relaxed) => vec![
+                "the data file is damaged, and compactions free no more space: restore a snapshot"
+                    .to_owned(),
+            ],
             Condition::Working => Vec::new(),
             Condition::Full(needed) => vec![format!(
                 "NOSPACE: the disk is full. Writes, compactions too, go on once {} MiB are free",

@@ -192,7 +192,8 @@ impl<'t> Transaction<'t> {
                 let changes = std::mem::take(&mut self.changes);
                 self.outcome.transactions.push((self.revision, changes));
             }
-            if self.outcome.rows.len() + self.prev_bytes >= COMMIT_BYTES {
+            if self.outcome.rows.len() + self.new.memtable.bytes() + self.prev_bytes >= COMMIT_BYTES
+            {
                 break;
             }
         }
