@@ -113,7 +113,7 @@
 //! - An expired lease with more than about 9,000 keys is revoked in parts, under several revisions, so that other writes
 //!   can run in between. If the server stops midway, the lease comes back with its remaining keys, like
 //!   any lease after a restart.
-//! - Compaction removes rows in 5 ms steps, each committed together with the waiting writes. Only a caller that asks for a
+//! - Compaction removes rows in key order, in 5 ms steps, each committed together with the waiting writes. Only a caller that asks for a
 //!   physical compaction waits for the last step.
 //! - A snapshot is a bbolt file, whose first page names its last. One scan in key order gives an upper bound for the page
 //!   count, and the unused pages, about 3 %, become free pages. The server then reads the versions in batches sorted by

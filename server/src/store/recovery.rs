@@ -36,7 +36,7 @@ use super::tables::{
 };
 use super::writer::checkpoint::checkpoint;
 use super::writer::queue::BATCH;
-use super::writer::transaction::Transaction;
+use super::writer::transaction;
 use crate::error::{AnyError, catch};
 
 /// How far numbers jump when lost writes are accepted: more commits, and more revisions, than a
@@ -172,11 +172,7 @@ fn replay(
     found: Found,
 ) -> Result<(Journal, Replayed), AnyError> {
     Journal::open(file, found.cluster_id, found.commit, |commit, rows| {
-        catch(|| {
-            let transaction = database.begin_write()?;
-            let outcome = Transaction::new(database, &transaction)?.replay(commit, rows, true)?;
-            database.commit(transaction, outcome.deferred.as_deref())
-        })?;
+        catch(|| transaction::replay(database, database.begin_write()?, commit, rows))?;
         Ok(())
     })
 }

@@ -86,6 +86,7 @@ pub(crate) struct Writer {
     /// Something may be in one of the files and not in the other: an error now breaks the writer.
     is_half_way: bool,
     is_broken: bool,
+    is_closing: bool,
     /// The commits since a copy of the database was begun.
     recorded: Option<Recorded>,
 }
@@ -124,6 +125,7 @@ impl Writer {
             last_was_quick: false,
             is_half_way: false,
             is_broken: false,
+            is_closing: false,
             recorded: None,
         };
         if writer.journal.is_full() {
@@ -276,16 +278,17 @@ impl Writer {
         let transaction = self.database.begin_write()?;
         let space = SpaceCheck::new(&*self.disk);
         let mut tables = Transaction::new(&self.database, &transaction)?.with_space_check(space);
-        // A copy of the file has no memtables, and must catch up with the writer.
-        let may_defer = self.recorded.is_none() && !self.merge.has_failed;
+        let may_defer = !self.merge.has_failed;
         let target = (&*self.database, &transaction, &*self.disk);
         let run = || tables.run(operations, may_defer);
         let (answers, merged) = self.merge.step_beside(target, operations, run)?;
         let has_merged = merged.is_some();
         let mut merge = merged.unwrap_or_else(|| self.merge.clone());
         tables.insert_versions()?;
-        let mut cleaning = self.cleaning;
-        let is_clean = tables.clean(&mut cleaning, Instant::now() + CLEANING_TIME)?;
+        // If the commit fails, the cleaning starts over.
+        let mut cleaning = self.cleaning.take();
+        let deadline = Instant::now() + CLEANING_TIME;
+        let is_clean = !self.is_closing && tables.clean(&mut cleaning, deadline)?;
         merge.is_urgent = tables.waits_for_merge() && !merge.has_failed;
         let is_clean = is_clean && !merge.is_urgent;
         let mut outcome = tables.finish()?;
@@ -420,6 +423,7 @@ impl Writer {
         }
         let state = self.database.begin_read()?;
         self.recorded = Some(Recorded::default());
+        self.merge.is_paused = true;
         Ok((state, self.cleaning.removed))
     }
 
@@ -449,6 +453,7 @@ impl Writer {
 
     pub(crate) fn end_recording(&mut self) {
         self.recorded = None;
+        self.merge.is_paused = false;
     }
 
     /// Goes on with a copy that has every commit, and has taken the place of the data file. `removed` is what
@@ -474,7 +479,7 @@ impl Writer {
         // What the cleaning has removed since is in the copy.
         self.state.used.change(self.cleaning.removed - removed, 0);
         self.merge = Merge::default();
-        self.cleaning.restart();
+        self.cleaning.take();
         self.needs_cleaning = true;
         let read = self.readers.replace(Arc::clone(&copy));
         Ok([read, std::mem::replace(&mut self.database, copy)])
@@ -482,6 +487,7 @@ impl Writer {
 
     /// Makes every commit durable in the data file, so that the store can be closed.
     pub(crate) fn close(mut self) {
+        self.is_closing = true;
         self.merge_all();
         if !self.is_broken
             && let Err(error) = self.close_database()

@@ -13,8 +13,7 @@ use super::copy::{COMMIT_BYTES, copy_all};
 use crate::store::data_file::DataFile;
 use crate::store::disk::space::{disk_usage, require_space_for_copy};
 use crate::store::disk::{COPY, DATA, Disk};
-use crate::store::tables::failed;
-use crate::store::writer::transaction::Transaction;
+use crate::store::writer::transaction::replay;
 use crate::store::writer::{Recorded, Writer};
 
 /// A bound of the bytes that pages take for each byte of their rows.
@@ -137,9 +136,7 @@ fn apply(copy: &DataFile, recorded: &Recorded) -> Result<(), StoreError> {
     while let Some((number, next)) = commits.next() {
         rows.extend_from_slice(next);
         if rows.len() >= COMMIT_BYTES || commits.peek().is_none() {
-            let transaction = copy.begin_durable()?;
-            Transaction::new(copy, &transaction)?.replay(*number, &rows, false)?;
-            transaction.commit().map_err(failed)?;
+            replay(copy, copy.begin_durable()?, *number, &rows)?;
             rows.clear();
         }
     }

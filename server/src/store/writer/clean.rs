@@ -5,16 +5,20 @@
 //! the newest one by then is removed, and that one too if it is a delete. The compacted revision's
 //! own changes stay, because a watch may start there.
 //!
+//! The log is taken in batches. A batch is read, its keys are cleaned in key order, so that they share pages, and
+//! then its rows leave the log. Any part of that can be repeated.
+//!
 //! A step ends at a deadline, wherever it is: writes wait for it.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
-use bytes::Bytes;
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
 use redb5::{ReadableTable, Table};
 
 use crate::error::catch;
+use crate::store::tables::memtable::{Name, name};
 use crate::store::tables::versions::newest_in;
 use crate::store::tables::{VersionKey, failed};
 use crate::store::used::{log_bytes, record_bytes};
@@ -22,84 +26,148 @@ use crate::store::used::{log_bytes, record_bytes};
 /// How many rows are removed between two looks at the clock.
 const ROWS: usize = 64;
 
-/// The versions, the log, and the positions that the log has lost.
-type Tables<'r, 't> = (
-    &'r mut Table<'t, VersionKey, &'static [u8]>,
-    &'r mut Table<'t, (Revision, u32), &'static [u8]>,
-    &'r mut Table<'t, VersionKey, u32>,
-);
+/// The memory of a batch.
+const BATCH_BYTES: usize = if cfg!(test) { 8 << 10 } else { 24 << 20 };
+
+/// The memory of a row in a batch, besides its key.
+const ROW_BYTES: usize = 80;
+
+/// A revision, and a position in its transaction.
+type Position = (Revision, u32);
+
+/// The tables that a compaction leaves rows in.
+pub(crate) struct Tables<'t> {
+    pub(crate) versions: Table<'t, VersionKey, &'static [u8]>,
+    pub(crate) log: Table<'t, Position, &'static [u8]>,
+    /// The positions that the log has lost.
+    pub(crate) positions: Table<'t, VersionKey, u32>,
+}
 
 /// How far the cleaning of a compaction is.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Cleaning {
-    /// The compaction.
+    /// The compaction that the batch belongs to.
     compacted: Revision,
-    /// The next row of the log.
-    next: (Revision, u32),
+    /// The first row of the log after the batch.
+    next: Position,
+    /// The versions of the batch whose keys are not clean yet, with their positions.
+    batch: BTreeSet<(Name, u32)>,
+    stage: Stage,
     /// The bytes of the rows that were removed, for all compactions.
     pub(crate) removed: u64,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    #[default]
+    BetweenBatches,
+    /// The batch takes so many bytes.
+    Reading(usize),
+    CleaningKeys,
+    TrimmingLog,
+}
+
 impl Cleaning {
-    /// Begins again with the last compaction.
-    pub(crate) fn restart(&mut self) {
-        self.compacted = 0;
+    /// Returns the progress, and leaves a cleaning that starts over.
+    pub(crate) fn take(&mut self) -> Self {
+        let taken = std::mem::take(self);
+        self.removed = taken.removed;
+        taken
     }
 
-    /// Goes on until `deadline`. Returns whether nothing is left to remove.
+    /// Continues until `deadline`. Returns whether nothing is left to remove.
     pub(crate) fn step(
         &mut self,
-        (versions, log, positions): Tables<'_, '_>,
+        tables: &mut Tables<'_>,
         compacted: Revision,
         deadline: Instant,
     ) -> Result<bool, StoreError> {
-        if self.compacted != compacted {
-            self.next = (0, 0);
-            self.compacted = compacted;
-        }
         loop {
-            let mut rows = Vec::with_capacity(ROWS);
-            let range = self.next..=(compacted, u32::MAX);
-            for row in log.range(range).map_err(failed)?.take(ROWS) {
-                let (position, key) = row.map_err(failed)?;
-                rows.push((position.value(), Bytes::copy_from_slice(key.value())));
-            }
-            if rows.is_empty() {
-                return Ok(true);
-            }
-            for (position, key) in rows {
-                let removed = &mut self.removed;
-                while !remove_versions(versions, positions, &key, compacted, removed)? {
-                    if Instant::now() >= deadline {
-                        return Ok(false);
+            self.stage = match self.stage {
+                Stage::BetweenBatches => {
+                    // A later compaction waits for the end of a batch, which frequent ones would otherwise prevent.
+                    if self.compacted != compacted {
+                        (self.compacted, self.next) = (compacted, (0, 0));
                     }
-                }
-                if position.0 < compacted {
-                    log.remove(position).map_err(failed)?;
-                    self.removed += log_bytes(key.len());
-                    let version = (&key[..], position.0);
-                    if position.1 > 0 && versions.get(version).map_err(failed)?.is_some() {
-                        positions.insert(version, position.1).map_err(failed)?;
+                    let stage = self.read_log(tables, 0)?;
+                    if self.batch.is_empty() {
+                        return Ok(true);
                     }
+                    stage
                 }
-                self.next = (position.0, position.1 + 1);
-            }
+                Stage::Reading(bytes) => self.read_log(tables, bytes)?,
+                Stage::CleaningKeys => self.clean_key(tables)?,
+                Stage::TrimmingLog => self.trim_log(tables)?,
+            };
             if Instant::now() >= deadline {
                 return Ok(false);
             }
         }
     }
+
+    /// Adds up to [`ROWS`] rows to the batch, which takes `bytes`.
+    fn read_log(&mut self, tables: &Tables<'_>, mut bytes: usize) -> Result<Stage, StoreError> {
+        let rows = tables.log.range(self.next..=(self.compacted, u32::MAX));
+        let mut count = 0;
+        for row in rows.map_err(failed)?.take(ROWS) {
+            let (position, key) = row.map_err(failed)?;
+            let ((revision, position), key) = (position.value(), key.value());
+            self.batch.insert((name((key, revision)), position));
+            self.next = (revision, position + 1);
+            bytes += ROW_BYTES + key.len();
+            count += 1;
+        }
+        Ok(match count == ROWS && bytes < BATCH_BYTES {
+            true => Stage::Reading(bytes),
+            false => Stage::CleaningKeys,
+        })
+    }
+
+    /// Removes some versions of the batch's first key. Once it is clean, takes it off the batch.
+    fn clean_key(&mut self, tables: &mut Tables<'_>) -> Result<Stage, StoreError> {
+        let Some(((key, _), _)) = self.batch.first().cloned() else {
+            return Ok(Stage::TrimmingLog);
+        };
+        let Some(first_kept) = remove_versions(tables, &key, self.compacted, &mut self.removed)?
+        else {
+            return Ok(Stage::CleaningKeys);
+        };
+        while self.batch.first().is_some_and(|(name, _)| name.0 == key)
+            && let Some(((_, revision), position)) = self.batch.pop_first()
+        {
+            if position > 0 && (first_kept..self.compacted).contains(&revision) {
+                let inserted = tables.positions.insert((&key[..], revision), position);
+                inserted.map_err(failed)?;
+            }
+        }
+        Ok(Stage::CleaningKeys)
+    }
+
+    /// Removes up to [`ROWS`] rows of the batch from the log.
+    fn trim_log(&mut self, tables: &mut Tables<'_>) -> Result<Stage, StoreError> {
+        let end = self.next.min((self.compacted, 0));
+        let removed = tables.log.extract_if(..end, |_, _| true).map_err(failed)?;
+        let mut count = 0;
+        for row in removed.take(ROWS) {
+            self.removed += log_bytes(row.map_err(failed)?.1.value().len());
+            count += 1;
+        }
+        Ok(match count == ROWS {
+            true => Stage::TrimmingLog,
+            false => Stage::BetweenBatches,
+        })
+    }
 }
 
 /// Removes up to [`ROWS`] versions of one key that no revision from `compacted` on shows, and adds up their
-/// `bytes`. Returns whether none is left.
+/// `bytes`. Once none is left, returns the revision from which the key's versions stay.
 fn remove_versions(
-    versions: &mut Table<'_, VersionKey, &'static [u8]>,
-    positions: &mut Table<'_, VersionKey, u32>,
-    key: &Bytes,
+    tables: &mut Tables<'_>,
+    key: &[u8],
     compacted: Revision,
     bytes: &mut u64,
-) -> Result<bool, StoreError> {
+) -> Result<Option<Revision>, StoreError> {
+    let (versions, positions) = (&mut tables.versions, &mut tables.positions);
     let newest = catch(|| match newest_in(versions, key, compacted)? {
         Some(newest) => Ok(Some((newest.name().1, newest.record()?.is_empty()))),
         None => Ok(None),
@@ -109,19 +177,19 @@ fn remove_versions(
         Err(StoreError::Damaged(reason)) => {
             // Whether it is a delete is unknown, so everything stays that may be needed.
             tracing::warn!(%reason, "a compaction keeps the versions of a damaged key");
-            return Ok(true);
+            return Ok(Some(0));
         }
         Err(error) => return Err(error),
     };
     let Some((last, is_delete)) = newest else {
-        return Ok(true);
+        return Ok(Some(compacted));
     };
     let first_kept = if is_delete && last < compacted {
         last + 1
     } else {
         last
     };
-    let range = (&key[..], 0)..(&key[..], first_kept);
+    let range = (key, 0)..(key, first_kept);
     positions
         .retain_in(range.clone(), |_, _| false)
         .map_err(failed)?;
@@ -132,7 +200,7 @@ fn remove_versions(
         *bytes += record_bytes(key.len(), value.value().len());
         count += 1;
     }
-    Ok(count < ROWS)
+    Ok((count < ROWS).then_some(first_kept))
 }
 
 #[cfg(test)]
@@ -143,31 +211,43 @@ mod tests {
     use super::*;
     use crate::store::tables::{LOG, POSITIONS, VERSIONS, insert_version};
 
-    /// Runs steps that end at once, and returns how many it takes.
-    fn clean(versions: &[(&str, Revision, &str)], compacted: Revision) -> (usize, Vec<Revision>) {
+    /// Runs steps that end at once, and returns how many it takes. `compacted` gives the revision for each step.
+    fn clean_with(
+        versions: &[(&str, Revision, &str)],
+        compacted: impl Fn(usize) -> Revision,
+    ) -> (usize, Vec<Revision>) {
         let database = Database::builder().create_with_backend(InMemoryBackend::new());
         let transaction = database.unwrap().begin_write().unwrap();
-        let mut records = transaction.open_table(VERSIONS).unwrap();
-        let mut log = transaction.open_table(LOG).unwrap();
-        let mut positions = transaction.open_table(POSITIONS).unwrap();
+        let mut tables = Tables {
+            versions: transaction.open_table(VERSIONS).unwrap(),
+            log: transaction.open_table(LOG).unwrap(),
+            positions: transaction.open_table(POSITIONS).unwrap(),
+        };
         for (key, revision, record) in versions {
             let key = key.as_bytes();
-            insert_version(&mut records, key, *revision, record.as_bytes()).unwrap();
-            log.insert((*revision, 0), key).unwrap();
+            insert_version(&mut tables.versions, key, *revision, record.as_bytes()).unwrap();
+            tables.log.insert((*revision, 0), key).unwrap();
         }
         let mut cleaning = Cleaning::default();
-        let mut steps = 1;
-        let mut step = || {
-            let tables = (&mut records, &mut log, &mut positions);
-            cleaning.step(tables, compacted, Instant::now())
-        };
-        while !step().unwrap() {
-            steps += 1;
-        }
+        let mut step = |nth| cleaning.step(&mut tables, compacted(nth), Instant::now());
+        let steps = (1..).find(|nth| step(*nth).unwrap()).unwrap();
+        let compacted = compacted(steps);
         let later = versions.iter().filter(|version| version.1 >= compacted);
-        assert_eq!(log.len().unwrap(), later.count() as u64);
-        let rows = records.iter().unwrap();
+        assert_eq!(tables.log.len().unwrap(), later.count() as u64);
+        let rows = tables.versions.iter().unwrap();
         (steps, rows.map(|row| row.unwrap().0.value().1).collect())
+    }
+
+    fn clean(versions: &[(&str, Revision, &str)], compacted: Revision) -> (usize, Vec<Revision>) {
+        clean_with(versions, |_| compacted)
+    }
+
+    #[test]
+    fn progresses_while_compactions_keep_coming() {
+        let keys = ["a", "b", "c"].into_iter().cycle();
+        let many: Vec<_> = keys.zip(2..=1001).map(|(key, at)| (key, at, "1")).collect();
+        let (_, kept) = clean_with(&many, |step| 2000 + step as Revision);
+        assert_eq!(kept, [1001, 999, 1000]);
     }
 
     #[test]

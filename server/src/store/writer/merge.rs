@@ -62,6 +62,9 @@ pub(crate) struct Merge {
     unreleased: usize,
     /// Something waits for the merge, so that it does not wait for writes or for a full memtable.
     pub(crate) is_urgent: bool,
+    /// The file is being copied. A merge would grow it, because the copy keeps the replaced pages in use. Once the
+    /// active memtable is full, writes slow down, so that the copy can catch up. An urgent merge runs anyway.
+    pub(crate) is_paused: bool,
     /// The table is damaged. The memtables stay as they are.
     pub(crate) has_failed: bool,
 }
@@ -90,7 +93,9 @@ impl Merge {
     pub(crate) fn needs_rotation(&self, memtables: &Memtables) -> bool {
         match (&memtables.frozen, &memtables.active) {
             (Some(_), _) => self.is_done,
-            (None, Some(active)) => self.is_urgent || active.bytes() >= FULL_BYTES,
+            (None, Some(active)) => {
+                self.is_urgent || (!self.is_paused && active.bytes() >= FULL_BYTES)
+            }
             (None, None) => false,
         }
     }
@@ -119,7 +124,8 @@ impl Merge {
         work: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<(T, Option<Self>), StoreError> {
         let frozen = file.memtables().frozen;
-        let Some(frozen) = frozen.filter(|_| !self.is_done && !self.has_failed) else {
+        let is_due = !self.is_done && !self.has_failed && (self.is_urgent || !self.is_paused);
+        let Some(frozen) = frozen.filter(|_| is_due) else {
             return Ok((work()?, None));
         };
         let (next, start) = (self.clone(), Instant::now());

@@ -13,7 +13,7 @@ use kvwatch_etcd::{
 use redb5::{ReadableTable, ReadableTableMetadata, Table, WriteTransaction as RedbTransaction};
 
 use super::beside::beside;
-use super::clean::Cleaning;
+use super::clean::{Cleaning, Tables};
 use super::merge::should_defer;
 use super::new_versions::NewVersions;
 use super::prefetch::Prefetched;
@@ -109,6 +109,17 @@ impl Outcome {
             }
         }
     }
+}
+
+/// Runs commits again from their `rows` in the journal, and commits `redb`. `commit` is the number of the last one.
+pub(crate) fn replay(
+    file: &DataFile,
+    redb: RedbTransaction,
+    commit: u64,
+    rows: &[u8],
+) -> Result<(), StoreError> {
+    let outcome = Transaction::new(file, &redb)?.replay(commit, rows)?;
+    file.commit(redb, outcome.deferred.as_deref())
 }
 
 impl<'t> Transaction<'t> {
@@ -256,16 +267,18 @@ impl<'t> Transaction<'t> {
             return Ok(true);
         }
         self.outcome.changed = true;
-        let mut versions = self.redb.open_table(VERSIONS).map_err(failed)?;
-        let mut log = self.redb.open_table(LOG).map_err(failed)?;
-        let mut positions = self.redb.open_table(POSITIONS).map_err(failed)?;
-        let tables = (&mut versions, &mut log, &mut positions);
-        match cleaning.step(tables, compacted, deadline) {
+        let mut tables = Tables {
+            versions: self.redb.open_table(VERSIONS).map_err(failed)?,
+            log: self.redb.open_table(LOG).map_err(failed)?,
+            positions: self.redb.open_table(POSITIONS).map_err(failed)?,
+        };
+        match cleaning.step(&mut tables, compacted, deadline) {
             Ok(false) => return Ok(false),
             Ok(true) => {}
             Err(StoreError::Damaged(reason)) => {
                 // Operations must not fail by it. The rows stay until the next compaction.
                 tracing::error!(%reason, "a compaction ends before it has removed everything");
+                cleaning.take();
             }
             Err(error) => return Err(error),
         }
@@ -282,13 +295,7 @@ impl<'t> Transaction<'t> {
         Ok(self.outcome)
     }
 
-    /// Runs commits again, from their `rows` in the journal. `commit` is the number of the last one.
-    pub(crate) fn replay(
-        mut self,
-        commit: u64,
-        mut rows: &[u8],
-        may_defer: bool,
-    ) -> Result<Outcome, StoreError> {
+    fn replay(mut self, commit: u64, mut rows: &[u8]) -> Result<Outcome, StoreError> {
         self.outcome.rows = rows.to_vec();
         while !rows.is_empty() {
             let row = Row::decode(&mut rows);
@@ -309,7 +316,7 @@ impl<'t> Transaction<'t> {
             self.count_key(key, existed, !record.is_empty())?;
             self.revision = revision;
         }
-        self.append_versions(may_defer)?;
+        self.append_versions(true)?;
         self.insert_versions()?;
         self.write_state(commit)?;
         Ok(self.outcome)
