@@ -74,10 +74,11 @@
 //!
 //! The data file orders versions by key, so that the server needs no index in memory. A scattered put into a large
 //! store would therefore copy and write a whole page. From 250,000 versions on, small versions are appended to a table
-//! in revision order instead, and indexed in a memtable. At 48 MiB, the memtable is frozen and merged in key order, a
+//! in revision order instead, and indexed in a memtable. At a third of the table's versions, or 96 MiB, it is frozen and merged in key order, a
 //! step with each commit. Reads see the table and both memtables as one.
 //!
-//! A merge otherwise waits for writes, so an idle server does no work. A compaction finishes it, and so does a shutdown
+//! A merge otherwise waits for writes, so an idle server does no work. A compaction that reaches its versions finishes it,
+//! and so does a shutdown
 //! unless the disk is nearly full. Otherwise the next start loads the memtables from their tables. A slow reader, such as a
 //! snapshot, keeps the memtables of its state in memory.
 //!
@@ -113,7 +114,7 @@
 //! - An expired lease with more than about 9,000 keys is revoked in parts, under several revisions, so that other writes
 //!   can run in between. If the server stops midway, the lease comes back with its remaining keys, like
 //!   any lease after a restart.
-//! - Compaction removes rows in key order, in 5 ms steps, each committed together with the waiting writes. Only a caller that asks for a
+//! - Compaction removes rows in key order, in 5 ms steps, between the commits of writes. Only a caller that asks for a
 //!   physical compaction waits for the last step.
 //! - A snapshot is a bbolt file, whose first page names its last. One scan in key order gives an upper bound for the page
 //!   count, and the unused pages, about 3 %, become free pages. The server then reads the versions in batches sorted by

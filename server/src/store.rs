@@ -202,7 +202,10 @@ impl Store {
             defragment::defragment(&disk, &folder, &writer, rows)?;
             used.measure(&database.get())
         })
-        .await
+        .await?;
+        // The copy has the rows that were compacted meanwhile.
+        self.queue.wake().await;
+        Ok(())
     }
 
     /// The hub to register watchers at.

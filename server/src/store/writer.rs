@@ -1,7 +1,7 @@
 //! The writer: operations that are made durable, committed and published together.
 //!
 //! ```text
-//!   room? ─▶ run the operations in order ─▶ journal, synced ─▶ commit ─▶ publish
+//!   room? ─▶ clean, checkpoint ─▶ run the operations, and merge ─▶ journal, synced ─▶ commit ─▶ publish
 //! ```
 //!
 //! | what fails | what becomes of the operations | the writer |
@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use kvwatch::Publisher;
 use kvwatch_etcd::{Answer, Leases, Operation, StoreError, SystemRecords};
 
-use self::checkpoint::{checkpoint, close};
+use self::checkpoint::{Unreleased, checkpoint, close};
 use self::clean::Cleaning;
 use self::merge::Merge;
 use self::state::WriterState;
@@ -47,9 +47,6 @@ use super::disk::{DATA, Disk, JOURNAL, is_full};
 use super::journal::Journal;
 use super::tables::is_final;
 use crate::error::{AnyError, catch};
-
-/// How long a commit may remove rows that compactions left. Writes wait meanwhile.
-const CLEANING_TIME: Duration = Duration::from_millis(5);
 
 /// The bytes that a compaction must remove to get a checkpoint of its own. redb reuses their pages only after one,
 /// and until then writes make the file grow.
@@ -79,8 +76,9 @@ pub(crate) struct Writer {
     cleaning: Cleaning,
     /// The file may hold rows that a compaction left.
     needs_cleaning: bool,
-    /// The bytes of the rows that were removed since the last checkpoint.
-    unreleased: u64,
+    /// The bytes of the rows that were removed, for all compactions.
+    removed: u64,
+    unreleased: Unreleased,
     /// The last commit was of one operation, and quick.
     pub(crate) last_was_quick: bool,
     /// Something may be in one of the files and not in the other: an error now breaks the writer.
@@ -121,7 +119,8 @@ impl Writer {
             merge: Merge::default(),
             cleaning: Cleaning::default(),
             needs_cleaning: true,
-            unreleased: 0,
+            removed: 0,
+            unreleased: Unreleased::default(),
             last_was_quick: false,
             is_half_way: false,
             is_broken: false,
@@ -157,12 +156,12 @@ impl Writer {
     }
 
     fn needs_checkpoint(&self) -> bool {
-        self.journal.is_full() || self.needs_release() || self.merge.needs_checkpoint(&*self.disk)
+        self.journal.is_full() || self.needs_release() || self.unreleased.is_full(&*self.disk)
     }
 
     /// Whether a compaction is done, but its space cannot be reused yet.
     fn needs_release(&self) -> bool {
-        !self.needs_cleaning && self.unreleased >= RELEASE_BYTES
+        !self.needs_cleaning && self.unreleased.removed >= RELEASE_BYTES
     }
 
     /// How long the writer has nothing to do without an operation. Then it needs an empty commit.
@@ -206,8 +205,8 @@ impl Writer {
             self.prepare()?;
             let was_merging = !self.merge.has_failed;
             match self.try_commit(operations) {
-                Err(_) if was_merging && self.merge.has_failed => {
-                    self.state.set_unmergeable();
+                Err(error) if was_merging && self.merge.has_failed => {
+                    self.state.set_damaged(&error);
                     self.try_commit(operations)
                 }
                 committed => committed,
@@ -225,35 +224,48 @@ impl Writer {
         Err(error)
     }
 
-    /// Makes sure that the disk has room, and the journal too.
+    /// Makes sure that the disk has room, and does the work that no operation asked for.
     fn prepare(&mut self) -> Result<(), StoreError> {
         let was_full = self.state.is_full();
         self.check_space(was_full)?;
+        self.is_half_way = true;
         if self.needs_rotation() {
-            self.is_half_way = true;
             self.merge.rotate(&self.database)?;
-            self.is_half_way = false;
         }
-        if self.needs_checkpoint() {
-            self.is_half_way = true;
+        if self.needs_cleaning && !self.is_closing {
+            self.clean()?;
+        }
+        let needs_checkpoint = self.needs_checkpoint();
+        if needs_checkpoint {
             let start = Instant::now();
             checkpoint(&self.database, &mut self.journal).map_err(|error| error.1)?;
-            self.state
-                .durations
-                .commits
-                .observe(start.elapsed().as_secs_f64());
-            self.is_half_way = false;
-            self.unreleased = 0;
-            self.merge.after_checkpoint();
-            if !self.needs_cleaning {
-                // The commit may fail, and then no other one follows.
-                self.state.set_cleaning(false);
-            }
+            let commits = &self.state.durations.commits;
+            commits.observe(start.elapsed().as_secs_f64());
+            self.unreleased = Unreleased::default();
+        }
+        self.is_half_way = false;
+        self.state.set_cleaning(self.needs_cleaning);
+        if needs_checkpoint {
             self.check_space(was_full)?;
         }
         if was_full {
             self.state.set_working();
         }
+        Ok(())
+    }
+
+    /// Removes some of the rows that compactions left.
+    fn clean(&mut self) -> Result<(), StoreError> {
+        let step = self.cleaning.step(&self.database)?;
+        if let Some(damage) = &step.damage {
+            self.state.set_damaged(damage);
+        }
+        self.state.used.change(0, step.removed);
+        self.removed += step.removed;
+        self.unreleased.removed += step.removed;
+        self.unreleased.rows += step.keys;
+        self.merge.is_urgent = step.needs_merge && !self.merge.has_failed;
+        self.needs_cleaning = !step.is_last || self.merge.is_urgent;
         Ok(())
     }
 
@@ -278,42 +290,36 @@ impl Writer {
         let transaction = self.database.begin_write()?;
         let space = SpaceCheck::new(&*self.disk);
         let mut tables = Transaction::new(&self.database, &transaction)?.with_space_check(space);
-        let may_defer = !self.merge.has_failed;
-        let target = (&*self.database, &transaction, &*self.disk);
-        let run = || tables.run(operations, may_defer);
-        let (answers, merged) = self.merge.step_beside(target, operations, run)?;
-        let has_merged = merged.is_some();
-        let mut merge = merged.unwrap_or_else(|| self.merge.clone());
+        let target = (&*self.database, &transaction);
+        let most = || self.unreleased.rows_left(&*self.disk);
+        let run = || tables.run(operations);
+        let (answers, merge) = self.merge.step_beside(target, most, operations, run)?;
         tables.insert_versions()?;
-        // If the commit fails, the cleaning starts over.
-        let mut cleaning = self.cleaning.take();
-        let deadline = Instant::now() + CLEANING_TIME;
-        let is_clean = !self.is_closing && tables.clean(&mut cleaning, deadline)?;
-        merge.is_urgent = tables.waits_for_merge() && !merge.has_failed;
-        let is_clean = is_clean && !merge.is_urgent;
         let mut outcome = tables.finish()?;
         if !outcome.rows.is_empty() {
             self.append(outcome.commit, &outcome.rows)?;
         }
         self.is_half_way = true;
-        if outcome.changed || has_merged {
+        if !outcome.rows.is_empty() || merge.is_some() {
             let start = Instant::now();
             let deferred = outcome.deferred.as_deref();
             self.database.commit(transaction, deferred)?;
-            self.state
-                .durations
-                .commits
-                .observe(start.elapsed().as_secs_f64());
+            let commits = &self.state.durations.commits;
+            commits.observe(start.elapsed().as_secs_f64());
         }
         self.is_half_way = false;
-        let removed = cleaning.removed - self.cleaning.removed;
-        self.state.used.change(outcome.added, removed);
+        self.state.used.change(outcome.added, 0);
         self.record(outcome.commit, std::mem::take(&mut outcome.rows));
-        merge.add_debt(outcome.versions);
-        (self.merge, self.cleaning) = (merge, cleaning);
-        self.needs_cleaning = !is_clean;
-        self.unreleased += removed;
-        self.state.set_cleaning(!is_clean || self.needs_release());
+        if let Some(merge) = merge {
+            self.unreleased.rows += merge.merged;
+            self.merge = merge;
+        }
+        self.merge.full_bytes = Some(outcome.full_bytes);
+        self.merge.add_debt(outcome.versions);
+        if outcome.compacted.is_some() {
+            self.needs_cleaning = true;
+            self.state.set_cleaning(true);
+        }
         if let Err(error) = self.announce(outcome) {
             // The operations are durable and readable, whatever became of the watches.
             self.fail(&*error);
@@ -424,7 +430,7 @@ impl Writer {
         let state = self.database.begin_read()?;
         self.recorded = Some(Recorded::default());
         self.merge.is_paused = true;
-        Ok((state, self.cleaning.removed))
+        Ok((state, self.removed))
     }
 
     /// Whether the copy can still catch up.
@@ -477,9 +483,9 @@ impl Writer {
             return Err(error);
         }
         // What the cleaning has removed since is in the copy.
-        self.state.used.change(self.cleaning.removed - removed, 0);
+        self.state.used.change(self.removed - removed, 0);
         self.merge = Merge::default();
-        self.cleaning.take();
+        self.cleaning = Cleaning::default();
         self.needs_cleaning = true;
         let read = self.readers.replace(Arc::clone(&copy));
         Ok([read, std::mem::replace(&mut self.database, copy)])

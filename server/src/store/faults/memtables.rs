@@ -216,6 +216,35 @@ async fn compaction_removes_versions_that_were_in_memtables() {
     assert_eq!(format_of(&store), (format::FIRST, false));
 }
 
+fn has(page: &[u8], text: &str) -> bool {
+    page.windows(text.len()).any(|at| at == text.as_bytes())
+}
+
+/// Zeroes some pages of a closed store, and opens it without verifying them.
+fn open_damaged(disk: &MemoryDisk, is_damaged: impl Fn(&[u8]) -> bool) -> Arc<Store> {
+    let mut files = disk.content();
+    let pages = files.get_mut(DATA).unwrap().chunks_mut(4096);
+    for page in pages.filter(|page| is_damaged(page)) {
+        page.fill(0);
+    }
+    let options = StoreOptions {
+        verify: false,
+        ..StoreOptions::default()
+    };
+    Arc::new(open_with(&MemoryDisk::of(files), &options).unwrap())
+}
+
+#[tokio::test]
+async fn writes_continue_when_cleaning_meets_damage() {
+    let disk = MemoryDisk::default();
+    put_keys(&open(&disk).unwrap(), "key", 800).await;
+    // Only the log has keys side by side.
+    let store = open_damaged(&disk, |page| has(page, "key 0200key 0201"));
+    compact(&store, 800).await;
+    assert!(store.errors()[0].contains("damaged"));
+    put_keys(&store, "other", 20).await;
+}
+
 #[tokio::test]
 async fn writes_continue_when_a_merge_meets_damage() {
     let disk = MemoryDisk::default();
@@ -227,18 +256,7 @@ async fn writes_continue_when_a_merge_meets_damage() {
     // Without free space, the stop merges nothing.
     disk.leave(1024 * 1024);
     drop(store);
-    let mut files = disk.content();
-    let has = |page: &[u8], text: &str| page.windows(text.len()).any(|at| at == text.as_bytes());
-    for page in files.get_mut(DATA).unwrap().chunks_mut(4096) {
-        if has(page, "key 0200") && has(page, "value") {
-            page.fill(0);
-        }
-    }
-    let options = StoreOptions {
-        verify: false,
-        ..StoreOptions::default()
-    };
-    let store = open_with(&MemoryDisk::of(files), &options).unwrap();
+    let store = open_damaged(&disk, |page| has(page, "key 0200") && has(page, "value"));
     put_keys(&store, "other", 200).await;
     assert!(store.write(Operation::compact(500, true)).await.is_ok());
     assert!(store.errors()[0].contains("damaged"));

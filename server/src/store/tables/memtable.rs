@@ -4,7 +4,8 @@
 //! then, each memtable has a table of its own in the data file, in the order of the revisions, so that the file
 //! is complete after any commit. No query reads that table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::hash::BuildHasher;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
@@ -68,18 +69,21 @@ pub(crate) struct Memtable(RwLock<Content>);
 #[derive(Default)]
 struct Content {
     versions: BTreeMap<Name, Bytes>,
+    /// The hashes of the keys. Most lookups find nothing, and a search of the tree misses the CPU's cache often.
+    keys: HashSet<u32>,
     bytes: usize,
     oldest: Option<Revision>,
 }
 
 impl Content {
-    fn count(&mut self, (key, revision): &Name, value: &[u8]) {
-        self.bytes += ENTRY_BYTES + key.len() + value.len();
-        self.oldest = Some(self.oldest.unwrap_or(Revision::MAX).min(*revision));
+    fn hash(&self, key: &[u8]) -> u32 {
+        self.keys.hasher().hash_one(key) as u32
     }
 
     fn insert(&mut self, name: Name, value: Bytes) {
-        self.count(&name, &value);
+        self.bytes += ENTRY_BYTES + name.0.len() + value.len();
+        self.oldest = Some(self.oldest.unwrap_or(Revision::MAX).min(name.1));
+        self.keys.insert(self.hash(&name.0));
         self.versions.insert(name, value);
     }
 }
@@ -133,6 +137,7 @@ impl Memtable {
     /// The newest version of the key of `last`, up to its revision.
     pub(crate) fn newest(&self, last: &Name) -> Option<(Name, Bytes)> {
         let content = self.0.read();
+        content.keys.get(&content.hash(&last.0))?;
         let (name, value) = content.versions.range(..=last).next_back()?;
         (name.0 == last.0).then(|| (name.clone(), value.clone()))
     }

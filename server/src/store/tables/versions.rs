@@ -63,8 +63,16 @@ impl<T: VersionTable> Versions<T> {
         key: &[u8],
         revision: Revision,
     ) -> Result<Option<Version<'_>>, StoreError> {
-        let newest = self.newest(key, revision)?;
-        Ok(newest.filter(|version| version.name().1 == revision))
+        for (memtable, last) in &self.memtables {
+            if revision <= *last
+                && let Some((name, value)) = memtable.newest(&name((key, revision)))
+                && name.1 == revision
+            {
+                return Ok(Some(Version::Recent(name, value)));
+            }
+        }
+        let value = self.table.get((key, revision)).map_err(failed)?;
+        Ok(value.map(|value| Version::Found(name((key, revision)), value)))
     }
 
     /// All versions, ascending by key and revision.
@@ -135,6 +143,8 @@ pub(crate) fn newest_in<'t>(
 /// A version of a key.
 pub(crate) enum Version<'t> {
     Merged(AccessGuard<'t, VersionKey>, AccessGuard<'t, &'static [u8]>),
+    /// A merged version that was looked up by its name.
+    Found(Name, AccessGuard<'t, &'static [u8]>),
     Recent(Name, Bytes),
 }
 
@@ -143,14 +153,14 @@ impl Version<'_> {
     pub(crate) fn name(&self) -> (&[u8], Revision) {
         match self {
             Self::Merged(name, _) => name.value(),
-            Self::Recent((key, revision), _) => (key, *revision),
+            Self::Found((key, revision), _) | Self::Recent((key, revision), _) => (key, *revision),
         }
     }
 
     /// Its record behind the checksum, which is not verified.
     pub(crate) fn value(&self) -> &[u8] {
         match self {
-            Self::Merged(_, value) => value.value(),
+            Self::Merged(_, value) | Self::Found(_, value) => value.value(),
             Self::Recent(_, value) => value,
         }
     }

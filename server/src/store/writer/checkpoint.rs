@@ -1,12 +1,40 @@
 //! Bringing the data file up to date, so that the journal can start over.
 
+use std::ops::RangeInclusive;
+
 use kvwatch_etcd::StoreError;
 
 use crate::error::catch;
 use crate::store::data_file::DataFile;
-use crate::store::disk::{DATA, JOURNAL};
+use crate::store::disk::space::rows_that_fit;
+use crate::store::disk::{DATA, Disk, JOURNAL};
 use crate::store::journal::Journal;
 use crate::store::tables::{COMMIT, IN_USE, STATE, failed, number};
+
+/// The rows that merging and cleaning write between two checkpoints, depending on the free space.
+const ROWS: RangeInclusive<usize> = 64..=64 * 1024;
+
+/// What merging and cleaning have done since the last checkpoint. They do not fill the journal, and redb reuses
+/// the pages that they replace only after a checkpoint.
+#[derive(Debug, Default)]
+pub(crate) struct Unreleased {
+    /// The rows that were written, each of which may have replaced a page.
+    pub(crate) rows: usize,
+    /// The bytes of the rows that were removed.
+    pub(crate) removed: u64,
+}
+
+impl Unreleased {
+    /// The rows that may still be written before the next checkpoint.
+    pub(crate) fn rows_left(&self, disk: &dyn Disk) -> usize {
+        let rows = rows_that_fit(disk).clamp(*ROWS.start(), *ROWS.end());
+        rows.saturating_sub(self.rows)
+    }
+
+    pub(crate) fn is_full(&self, disk: &dyn Disk) -> bool {
+        self.rows > 0 && self.rows_left(disk) == 0
+    }
+}
 
 /// Makes every commit durable that redb keeps in memory, and starts the journal over.
 ///

@@ -8,20 +8,26 @@
 //! The log is taken in batches. A batch is read, its keys are cleaned in key order, so that they share pages, and
 //! then its rows leave the log. Any part of that can be repeated.
 //!
-//! A step ends at a deadline, wherever it is: writes wait for it.
+//! Each step is a short transaction of its own, so that it and the operations of clients cannot fail each other.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kvwatch::Revision;
 use kvwatch_etcd::StoreError;
-use redb5::{ReadableTable, Table};
+use redb5::{ReadableTable, Table, WriteTransaction};
 
 use crate::error::catch;
+use crate::store::data_file::DataFile;
 use crate::store::tables::memtable::{Name, name};
 use crate::store::tables::versions::newest_in;
-use crate::store::tables::{VersionKey, failed};
+use crate::store::tables::{
+    CLEANED, COMPACTED, LOG, POSITIONS, STATE, VERSIONS, VersionKey, failed, is_final, number,
+};
 use crate::store::used::{log_bytes, record_bytes};
+
+/// How long a step takes. Writes wait meanwhile.
+const STEP_TIME: Duration = Duration::from_millis(5);
 
 /// How many rows are removed between two looks at the clock.
 const ROWS: usize = 64;
@@ -36,11 +42,36 @@ const ROW_BYTES: usize = 80;
 type Position = (Revision, u32);
 
 /// The tables that a compaction leaves rows in.
-pub(crate) struct Tables<'t> {
-    pub(crate) versions: Table<'t, VersionKey, &'static [u8]>,
-    pub(crate) log: Table<'t, Position, &'static [u8]>,
+struct Tables<'t> {
+    versions: Table<'t, VersionKey, &'static [u8]>,
+    log: Table<'t, Position, &'static [u8]>,
     /// The positions that the log has lost.
-    pub(crate) positions: Table<'t, VersionKey, u32>,
+    positions: Table<'t, VersionKey, u32>,
+}
+
+impl<'t> Tables<'t> {
+    fn open(transaction: &'t WriteTransaction) -> Result<Self, StoreError> {
+        Ok(Self {
+            versions: transaction.open_table(VERSIONS).map_err(failed)?,
+            log: transaction.open_table(LOG).map_err(failed)?,
+            positions: transaction.open_table(POSITIONS).map_err(failed)?,
+        })
+    }
+}
+
+/// What a step has done.
+#[derive(Debug, Default)]
+pub(crate) struct Step {
+    /// The bytes of the rows that it has removed.
+    pub(crate) removed: u64,
+    /// The keys that it has cleaned.
+    pub(crate) keys: usize,
+    /// Nothing is left that can be removed without a merge.
+    pub(crate) is_last: bool,
+    /// Memtables have compacted versions, which only their table can lose.
+    pub(crate) needs_merge: bool,
+    /// The damage that has ended the cleaning. The rows stay until the next compaction.
+    pub(crate) damage: Option<StoreError>,
 }
 
 /// How far the cleaning of a compaction is.
@@ -53,8 +84,7 @@ pub(crate) struct Cleaning {
     /// The versions of the batch whose keys are not clean yet, with their positions.
     batch: BTreeSet<(Name, u32)>,
     stage: Stage,
-    /// The bytes of the rows that were removed, for all compactions.
-    pub(crate) removed: u64,
+    step: Step,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,15 +98,48 @@ enum Stage {
 }
 
 impl Cleaning {
-    /// Returns the progress, and leaves a cleaning that starts over.
-    pub(crate) fn take(&mut self) -> Self {
-        let taken = std::mem::take(self);
-        self.removed = taken.removed;
-        taken
+    /// Runs and commits a step.
+    ///
+    /// # Errors
+    /// If the file can no longer be written.
+    pub(crate) fn step(&mut self, file: &DataFile) -> Result<Step, StoreError> {
+        let (compacted, cleaned) = {
+            let state = file.begin_read()?.open_table(STATE).map_err(failed)?;
+            (number(&state, COMPACTED)?, number(&state, CLEANED)?)
+        };
+        let memtables = file.memtables();
+        let unmerged = memtables.iter().filter_map(|memtable| memtable.oldest());
+        let last = unmerged.fold(compacted, |last, oldest| last.min(oldest.saturating_sub(1)));
+        self.step.is_last = cleaned >= last || self.commit_step(file, last)?;
+        self.step.needs_merge = last < compacted;
+        Ok(std::mem::take(&mut self.step))
+    }
+
+    /// Returns whether the step was the last one up to `compacted`.
+    fn commit_step(&mut self, file: &DataFile, compacted: Revision) -> Result<bool, StoreError> {
+        let mut transaction = file.begin_write()?;
+        let deadline = Instant::now() + STEP_TIME;
+        let is_last =
+            match catch(|| self.run(&mut Tables::open(&transaction)?, compacted, deadline)) {
+                Err(damage) if !is_final(&damage) => {
+                    drop(transaction);
+                    transaction = file.begin_write()?;
+                    *self = Self::default();
+                    self.step.damage = Some(damage);
+                    true
+                }
+                is_last => is_last?,
+            };
+        if is_last {
+            let mut state = transaction.open_table(STATE).map_err(failed)?;
+            state.insert(CLEANED, compacted).map_err(failed)?;
+        }
+        transaction.commit().map_err(failed)?;
+        Ok(is_last)
     }
 
     /// Continues until `deadline`. Returns whether nothing is left to remove.
-    pub(crate) fn step(
+    fn run(
         &mut self,
         tables: &mut Tables<'_>,
         compacted: Revision,
@@ -123,18 +186,19 @@ impl Cleaning {
         })
     }
 
-    /// Removes some versions of the batch's first key. Once it is clean, takes it off the batch.
+    /// Removes some versions of the batch's first key. Once it is clean, takes some of its rows off the batch.
     fn clean_key(&mut self, tables: &mut Tables<'_>) -> Result<Stage, StoreError> {
         let Some(((key, _), _)) = self.batch.first().cloned() else {
             return Ok(Stage::TrimmingLog);
         };
-        let Some(first_kept) = remove_versions(tables, &key, self.compacted, &mut self.removed)?
+        let Some(first_kept) =
+            remove_versions(tables, &key, self.compacted, &mut self.step.removed)?
         else {
             return Ok(Stage::CleaningKeys);
         };
-        while self.batch.first().is_some_and(|(name, _)| name.0 == key)
-            && let Some(((_, revision), position)) = self.batch.pop_first()
-        {
+        self.step.keys += 1;
+        let of_key = ..=((key.clone(), Revision::MAX), u32::MAX);
+        for ((_, revision), position) in self.batch.extract_if(of_key, |_| true).take(ROWS) {
             if position > 0 && (first_kept..self.compacted).contains(&revision) {
                 let inserted = tables.positions.insert((&key[..], revision), position);
                 inserted.map_err(failed)?;
@@ -146,12 +210,13 @@ impl Cleaning {
     /// Removes up to [`ROWS`] rows of the batch from the log.
     fn trim_log(&mut self, tables: &mut Tables<'_>) -> Result<Stage, StoreError> {
         let end = self.next.min((self.compacted, 0));
-        let removed = tables.log.extract_if(..end, |_, _| true).map_err(failed)?;
+        let mut removed = tables.log.extract_if(..end, |_, _| true).map_err(failed)?;
         let mut count = 0;
-        for row in removed.take(ROWS) {
-            self.removed += log_bytes(row.map_err(failed)?.1.value().len());
+        for row in removed.by_ref().take(ROWS) {
+            self.step.removed += log_bytes(row.map_err(failed)?.1.value().len());
             count += 1;
         }
+        removed.close().map_err(failed)?;
         Ok(match count == ROWS {
             true => Stage::TrimmingLog,
             false => Stage::BetweenBatches,
@@ -193,13 +258,14 @@ fn remove_versions(
     positions
         .retain_in(range.clone(), |_, _| false)
         .map_err(failed)?;
-    let removed = versions.extract_if(range, |_, _| true).map_err(failed)?;
+    let mut removed = versions.extract_if(range, |_, _| true).map_err(failed)?;
     let mut count = 0;
-    for row in removed.take(ROWS) {
+    for row in removed.by_ref().take(ROWS) {
         let (_, value) = row.map_err(failed)?;
         *bytes += record_bytes(key.len(), value.value().len());
         count += 1;
     }
+    removed.close().map_err(failed)?;
     Ok((count < ROWS).then_some(first_kept))
 }
 
@@ -209,7 +275,7 @@ mod tests {
     use redb5::{Database, ReadableTableMetadata};
 
     use super::*;
-    use crate::store::tables::{LOG, POSITIONS, VERSIONS, insert_version};
+    use crate::store::tables::insert_version;
 
     /// Runs steps that end at once, and returns how many it takes. `compacted` gives the revision for each step.
     fn clean_with(
@@ -218,18 +284,14 @@ mod tests {
     ) -> (usize, Vec<Revision>) {
         let database = Database::builder().create_with_backend(InMemoryBackend::new());
         let transaction = database.unwrap().begin_write().unwrap();
-        let mut tables = Tables {
-            versions: transaction.open_table(VERSIONS).unwrap(),
-            log: transaction.open_table(LOG).unwrap(),
-            positions: transaction.open_table(POSITIONS).unwrap(),
-        };
+        let mut tables = Tables::open(&transaction).unwrap();
         for (key, revision, record) in versions {
             let key = key.as_bytes();
             insert_version(&mut tables.versions, key, *revision, record.as_bytes()).unwrap();
             tables.log.insert((*revision, 0), key).unwrap();
         }
         let mut cleaning = Cleaning::default();
-        let mut step = |nth| cleaning.step(&mut tables, compacted(nth), Instant::now());
+        let mut step = |nth| cleaning.run(&mut tables, compacted(nth), Instant::now());
         let steps = (1..).find(|nth| step(*nth).unwrap()).unwrap();
         let compacted = compacted(steps);
         let later = versions.iter().filter(|version| version.1 >= compacted);

@@ -8,8 +8,7 @@
 //! Each version that is written pays for merging one, so the merge keeps pace with the active memtable.
 //! Beside a large commit, a second thread merges for as long as the operations run.
 
-use std::error::Error;
-use std::ops::{Bound, ControlFlow, RangeInclusive};
+use std::ops::{Bound, ControlFlow};
 use std::time::{Duration, Instant};
 
 use kvwatch_etcd::{Operation, StoreError};
@@ -18,22 +17,19 @@ use redb5::WriteTransaction;
 use super::beside::beside;
 use crate::error::catch;
 use crate::store::data_file::DataFile;
-use crate::store::disk::Disk;
-use crate::store::disk::space::rows_that_fit;
 use crate::store::tables::memtable::{Memtable, Memtables, Name};
 use crate::store::tables::{VERSIONS, failed, is_final};
 
-/// The memory of a full memtable. A larger one has more versions for each page of the table.
+/// The most memory of a full memtable. A larger one has more versions for each page of the table.
 ///
 /// This crate's tests use small limits, so that all of them run on memtables.
-const FULL_BYTES: usize = if cfg!(test) { 8 << 10 } else { 48 << 20 };
+const MOST_BYTES: usize = if cfg!(test) { 8 << 10 } else { 96 << 20 };
+
+/// The memory of a full memtable for each version in the table. It then has about a third as many.
+const BYTES_PER_VERSION: usize = if cfg!(test) { 1024 } else { 96 };
 
 /// The mean memory up to which versions are small. Few larger ones would share a page.
 const SMALL_BYTES: usize = 768;
-
-/// The versions that a merge writes between two checkpoints, depending on the free space. redb reuses the pages
-/// that it has replaced only after one.
-const CHECKPOINT_VERSIONS: RangeInclusive<usize> = 64..=64 * 1024;
 
 /// The most versions that writes wait for in one step.
 const STEP_DEBT: isize = if cfg!(test) { 16 } else { 4096 };
@@ -44,10 +40,16 @@ const PARALLEL_BYTES: usize = if cfg!(test) { 256 } else { 4096 };
 /// How long a step of an urgent merge takes. Writes wait meanwhile.
 const URGENT_TIME: Duration = Duration::from_millis(5);
 
-/// Whether the versions of a commit in a large store go to the active memtable.
-pub(crate) fn should_defer(new: &Memtable, memtables: &Memtables) -> bool {
+/// The memory at which a memtable is full, beside a table with so many versions.
+pub(crate) fn full_bytes(versions: u64) -> usize {
+    let versions = usize::try_from(versions).unwrap_or(usize::MAX);
+    MOST_BYTES.min(versions.saturating_mul(BYTES_PER_VERSION))
+}
+
+/// Whether the versions of a commit in a large store go to the active memtable, which is `full` at so many bytes.
+pub(crate) fn should_defer(new: &Memtable, memtables: &Memtables, full: usize) -> bool {
     let active = memtables.active.as_ref().map_or(0, |active| active.bytes());
-    new.bytes() < new.len() * SMALL_BYTES && active + new.bytes() <= FULL_BYTES + FULL_BYTES / 4
+    new.bytes() < new.len() * SMALL_BYTES && active < full
 }
 
 /// The progress of merging.
@@ -58,8 +60,10 @@ pub(crate) struct Merge {
     is_done: bool,
     /// The versions that were written less those that were merged, since the memtable was frozen.
     debt: isize,
-    /// The versions that were merged since the last checkpoint.
-    unreleased: usize,
+    /// The versions that the last step has merged.
+    pub(crate) merged: usize,
+    /// The memory at which the active memtable is full. Unknown before the first commit.
+    pub(crate) full_bytes: Option<usize>,
     /// Something waits for the merge, so that it does not wait for writes or for a full memtable.
     pub(crate) is_urgent: bool,
     /// The file is being copied. A merge would grow it, because the copy keeps the replaced pages in use. Once the
@@ -75,27 +79,13 @@ impl Merge {
         self.debt += versions.cast_signed();
     }
 
-    pub(crate) fn needs_checkpoint(&self, disk: &dyn Disk) -> bool {
-        self.unreleased > 0 && self.until_checkpoint(disk) == 0
-    }
-
-    fn until_checkpoint(&self, disk: &dyn Disk) -> usize {
-        let (least, most) = CHECKPOINT_VERSIONS.into_inner();
-        let versions = rows_that_fit(disk).clamp(least, most);
-        versions.saturating_sub(self.unreleased)
-    }
-
-    pub(crate) fn after_checkpoint(&mut self) {
-        self.unreleased = 0;
-    }
-
     /// Whether [`rotate`](Self::rotate) has work to do.
     pub(crate) fn needs_rotation(&self, memtables: &Memtables) -> bool {
+        let is_full =
+            |active: &Memtable| self.full_bytes.is_some_and(|full| active.bytes() >= full);
         match (&memtables.frozen, &memtables.active) {
             (Some(_), _) => self.is_done,
-            (None, Some(active)) => {
-                self.is_urgent || (!self.is_paused && active.bytes() >= FULL_BYTES)
-            }
+            (None, Some(active)) => self.is_urgent || (!self.is_paused && is_full(active)),
             (None, None) => false,
         }
     }
@@ -111,7 +101,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Runs `work` together with a step of the merge, in `transaction`. `work` runs `operations`,
+    /// Runs `work` together with a step of at most `most` versions, in `transaction`. `work` runs `operations`,
     /// and must not open the table of versions. Returns the progress too, if there is any, which counts once the
     /// transaction is committed.
     ///
@@ -119,7 +109,8 @@ impl Merge {
     /// That of `work` or of the merge, which [has failed](Self::has_failed) if the file is still usable.
     pub(crate) fn step_beside<T>(
         &mut self,
-        (file, transaction, disk): (&DataFile, &WriteTransaction, &dyn Disk),
+        (file, transaction): (&DataFile, &WriteTransaction),
+        most: impl FnOnce() -> usize,
         operations: &[Operation],
         work: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<(T, Option<Self>), StoreError> {
@@ -129,7 +120,7 @@ impl Merge {
             return Ok((work()?, None));
         };
         let (next, start) = (self.clone(), Instant::now());
-        let (is_urgent, most) = (self.is_urgent, self.until_checkpoint(disk));
+        let (is_urgent, most) = (self.is_urgent, most());
         let step = |is_working: &dyn Fn() -> bool| {
             let has_time = || is_working() || (is_urgent && start.elapsed() < URGENT_TIME);
             catch(|| next.step(&frozen, transaction, most, has_time))
@@ -152,7 +143,8 @@ impl Merge {
         has_time: impl Fn() -> bool,
     ) -> Result<Self, StoreError> {
         let mut table = transaction.open_table(VERSIONS).map_err(failed)?;
-        let (last, end) = (self.last.take(), self.unreleased + most);
+        let last = self.last.take();
+        self.merged = 0;
         let paid = (self.debt - STEP_DEBT).max(0);
         let start = last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let ended = frozen.visit(start, |name, value| {
@@ -160,8 +152,8 @@ impl Merge {
                 return ControlFlow::Break(Err(failed(error)));
             }
             self.debt -= 1;
-            self.unreleased += 1;
-            if self.unreleased < end && (self.debt > paid || has_time()) {
+            self.merged += 1;
+            if self.merged < most && (self.debt > paid || has_time()) {
                 return ControlFlow::Continue(());
             }
             ControlFlow::Break(Ok(name.clone()))
@@ -172,11 +164,7 @@ impl Merge {
     }
 
     fn fail(&mut self, error: StoreError) -> StoreError {
-        if !is_final(&error) {
-            let reason = error.source().unwrap_or(&error);
-            tracing::error!(%reason, "recent versions cannot be merged");
-            self.has_failed = true;
-        }
+        self.has_failed = !is_final(&error);
         error
     }
 }
@@ -199,7 +187,7 @@ mod tests {
             let mut merge = Merge::default();
             merge.add_debt(debt);
             let next = merge.step(&frozen, &file.begin_write().unwrap(), most, || has_time);
-            next.unwrap().unreleased
+            next.unwrap().merged
         };
         assert_eq!(merged(5, 64, false), 5);
         assert_eq!(merged(300_000, 64, false).cast_signed(), STEP_DEBT);

@@ -134,6 +134,12 @@ impl Queue {
         }
     }
 
+    /// Wakes the commit thread, so that it notices work of the writer's own.
+    pub(crate) async fn wake(&self) {
+        // No lease has the id 0, so nothing is written.
+        drop(self.write(Operation::revoke(0)).await);
+    }
+
     /// Commits the operation if the writer is free and quick, else gives it back.
     fn commit_here(&self, operation: Operation) -> Result<Result<Answer, StoreError>, Operation> {
         let Some(mut slot) = self.writer.try_lock() else {

@@ -1,5 +1,6 @@
 //! What the writer tells the rest of the server.
 
+use std::error::Error;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,13 +10,16 @@ use tokio::sync::watch;
 use super::counters::{Durations, Writes};
 use crate::store::used::Used;
 
+const DAMAGED: &str =
+    "the data file is damaged, and compactions free no more space: restore a snapshot";
+
 /// Whether the store can be written, and whether compactions still have work. Shared by the writer
 /// and the store.
 #[derive(Debug, Default)]
 pub(crate) struct WriterState {
     condition: watch::Sender<Condition>,
     is_cleaning: watch::Sender<bool>,
-    is_unmergeable: AtomicBool,
+    is_damaged: AtomicBool,
     pub(crate) used: Arc<Used>,
     pub(crate) writes: Writes,
     pub(crate) durations: Durations,
@@ -68,9 +72,11 @@ impl WriterState {
         });
     }
 
-    /// A merge has met a damaged page.
-    pub(crate) fn set_unmergeable(&self) {
-        self.is_unmergeable.store(true, Ordering::Relaxed);
+    /// Merging or cleaning has met a damaged page.
+    pub(crate) fn set_damaged(&self, error: &dyn Error) {
+        let reason = error.source().unwrap_or(error);
+        tracing::error!(%reason, "{DAMAGED}");
+        self.is_damaged.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -85,10 +91,9 @@ impl WriterState {
     /// What is wrong, for operators. Empty if nothing is.
     pub(crate) fn errors(&self) -> Vec<String> {
         match &*self.condition.borrow() {
-            Condition::Working if self.is_unmergeable.load(Ordering::Relaxed) => vec![
-                "the data file is damaged, and compactions free no more space: restore a snapshot"
-                    .to_owned(),
-            ],
+            Condition::Working if self.is_damaged.load(Ordering::Relaxed) => {
+                vec![DAMAGED.to_owned()]
+            }
             Condition::Working => Vec::new(),
             Condition::Full(needed) => vec![format!(
                 "NOSPACE: the disk is full. Writes, compactions too, go on once {} MiB are free",

@@ -1,7 +1,6 @@
 //! One commit: the operations in it, each under a revision of its own.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use kvwatch::{Change, PrevValue, Revision};
@@ -13,8 +12,7 @@ use kvwatch_etcd::{
 use redb5::{ReadableTable, ReadableTableMetadata, Table, WriteTransaction as RedbTransaction};
 
 use super::beside::beside;
-use super::clean::{Cleaning, Tables};
-use super::merge::should_defer;
+use super::merge::{full_bytes, should_defer};
 use super::new_versions::NewVersions;
 use super::prefetch::Prefetched;
 use crate::store::data_file::DataFile;
@@ -27,8 +25,8 @@ use crate::store::tables::row::Row;
 use crate::store::tables::scan::{count_alive, scan_alive};
 use crate::store::tables::versions::Versions;
 use crate::store::tables::{
-    ATTACHED, CLEANED, COMMIT, COMPACTED, FORMAT, LEASES, LOG, POSITIONS, REVISION, STATE, SYSTEM,
-    VERSIONS, alive, failed, number, visit_attached, visit_system, with_checksum,
+    ATTACHED, COMMIT, COMPACTED, FORMAT, LEASES, REVISION, STATE, SYSTEM, alive, failed, number,
+    visit_attached, visit_system, with_checksum,
 };
 use crate::store::used::version_bytes;
 
@@ -79,12 +77,12 @@ pub(crate) struct Outcome {
     pub(crate) commit: u64,
     /// The versions for the active memtable, if they are not in their table.
     pub(crate) deferred: Option<Arc<Memtable>>,
+    /// The memory at which the active memtable is full.
+    pub(crate) full_bytes: usize,
     /// The number of versions that were added.
     pub(crate) versions: usize,
     /// The bytes of the rows that were added.
     pub(crate) added: u64,
-    /// Whether redb has anything to commit; removing compacted rows counts.
-    pub(crate) changed: bool,
 }
 
 enum LeaseChange {
@@ -128,10 +126,11 @@ impl<'t> Transaction<'t> {
         let state = redb.open_table(STATE).map_err(failed)?;
         let (mut versions, new) = (file.begin_read()?.versions()?, NewVersions::new(redb));
         versions.add(Arc::clone(&new.memtable), Revision::MAX);
+        let merged = versions.table.len().map_err(failed)?;
         Ok(Self {
             file,
             redb,
-            is_large: versions.table.len().map_err(failed)? >= LARGE_STORE,
+            is_large: merged >= LARGE_STORE,
             versions,
             new,
             memtables: file.memtables(),
@@ -141,7 +140,10 @@ impl<'t> Transaction<'t> {
             state,
             changes: Vec::new(),
             prev_bytes: 0,
-            outcome: Outcome::default(),
+            outcome: Outcome {
+                full_bytes: full_bytes(merged),
+                ..Outcome::default()
+            },
         })
     }
 
@@ -177,12 +179,8 @@ impl<'t> Transaction<'t> {
     }
 
     /// Runs the first of these operations, as many as one commit takes. Each that changes anything gets the
-    /// next revision. With `may_defer`, their versions may go to the active memtable.
-    pub(crate) fn run(
-        &mut self,
-        operations: &[Operation],
-        may_defer: bool,
-    ) -> Result<Vec<Answer>, StoreError> {
+    /// next revision.
+    pub(crate) fn run(&mut self, operations: &[Operation]) -> Result<Vec<Answer>, StoreError> {
         let answers = if self.is_large && Prefetched::pays_for(operations) {
             let (prefetched, file) = (Arc::clone(&self.prefetched), self.file);
             let fill = |is_wanted: &dyn Fn() -> bool| prefetched.fill(file, operations, is_wanted);
@@ -190,7 +188,7 @@ impl<'t> Transaction<'t> {
         } else {
             self.run_each(operations)?
         };
-        self.append_versions(may_defer)?;
+        self.append_versions()?;
         Ok(answers)
     }
 
@@ -211,14 +209,16 @@ impl<'t> Transaction<'t> {
         Ok(answers)
     }
 
-    /// Appends the versions of all operations to the log. With `may_defer`, they may go to the active memtable.
-    fn append_versions(&mut self, may_defer: bool) -> Result<(), StoreError> {
+    /// Appends the versions of all operations to the log, and to the active memtable if they are deferred.
+    fn append_versions(&mut self) -> Result<(), StoreError> {
         self.outcome.versions = self.new.memtable.len();
         if self.outcome.versions == 0 {
             return Ok(());
         }
         self.new.log(&self.outcome.rows)?;
-        if may_defer && self.is_large && should_defer(&self.new.memtable, &self.memtables) {
+        if self.is_large
+            && should_defer(&self.new.memtable, &self.memtables, self.outcome.full_bytes)
+        {
             self.new.defer(&self.outcome.rows)?;
             self.outcome.deferred = Some(Arc::clone(&self.new.memtable));
             self.require_format(format::MEMTABLES)?;
@@ -239,51 +239,6 @@ impl<'t> Transaction<'t> {
             self.state.insert(FORMAT, format).map_err(failed)?;
         }
         Ok(())
-    }
-
-    /// The revision up to which compacted rows can be removed: no memtable has a version up to it.
-    fn cleanable(&self) -> Revision {
-        let memtables = self.memtables.iter().chain(&self.outcome.deferred);
-        let oldest = memtables.filter_map(|memtable| memtable.oldest());
-        oldest.fold(self.compacted, |last, oldest| {
-            last.min(oldest.saturating_sub(1))
-        })
-    }
-
-    /// Whether compacted rows can only be removed after a merge.
-    pub(crate) fn waits_for_merge(&self) -> bool {
-        self.cleanable() < self.compacted
-    }
-
-    /// Removes rows that compactions left, until `deadline`. Returns whether none is left that
-    /// can be removed without a merge.
-    pub(crate) fn clean(
-        &mut self,
-        cleaning: &mut Cleaning,
-        deadline: Instant,
-    ) -> Result<bool, StoreError> {
-        let compacted = self.cleanable();
-        if number(&self.state, CLEANED)? >= compacted {
-            return Ok(true);
-        }
-        self.outcome.changed = true;
-        let mut tables = Tables {
-            versions: self.redb.open_table(VERSIONS).map_err(failed)?,
-            log: self.redb.open_table(LOG).map_err(failed)?,
-            positions: self.redb.open_table(POSITIONS).map_err(failed)?,
-        };
-        match cleaning.step(&mut tables, compacted, deadline) {
-            Ok(false) => return Ok(false),
-            Ok(true) => {}
-            Err(StoreError::Damaged(reason)) => {
-                // Operations must not fail by it. The rows stay until the next compaction.
-                tracing::error!(%reason, "a compaction ends before it has removed everything");
-                cleaning.take();
-            }
-            Err(error) => return Err(error),
-        }
-        self.state.insert(CLEANED, compacted).map_err(failed)?;
-        Ok(true)
     }
 
     /// Writes the commit's number and revision, and returns its effects outside the file.
@@ -316,7 +271,7 @@ impl<'t> Transaction<'t> {
             self.count_key(key, existed, !record.is_empty())?;
             self.revision = revision;
         }
-        self.append_versions(true)?;
+        self.append_versions()?;
         self.insert_versions()?;
         self.write_state(commit)?;
         Ok(self.outcome)
@@ -327,7 +282,6 @@ impl<'t> Transaction<'t> {
         self.state.insert(REVISION, revision).map_err(failed)?;
         self.state.insert(COMMIT, commit).map_err(failed)?;
         self.outcome.commit = commit;
-        self.outcome.changed = true;
         Ok(())
     }
 
