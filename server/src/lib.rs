@@ -54,8 +54,9 @@
 //! over the journal are never read as a frame. At startup, the server replays the frames that the data file lacks. An
 //! interrupted recovery can be repeated.
 //!
-//! A checkpoint makes the data file durable and resets the journal. It happens when the journal is full, and after a
-//! compaction that removed at least 1 MiB, because redb reuses the freed pages only after a durable commit.
+//! A checkpoint makes the data file durable and resets the journal. It happens when the journal is full. redb reuses
+//! replaced pages only after a durable commit, so it also happens after a compaction that removed at least 1 MiB, and
+//! after 65,536 merged or cleaned rows, or fewer on a nearly full disk.
 //!
 //! An incomplete frame is either a torn write or later corruption. The marks tell the two apart, because only the last
 //! commit can have been in progress. If acknowledged writes are missing, the server refuses to start. `--accept-loss`
@@ -74,13 +75,12 @@
 //!
 //! The data file orders versions by key, so that the server needs no index in memory. A scattered put into a large
 //! store would therefore copy and write a whole page. From 250,000 versions on, small versions are appended to a table
-//! in revision order instead, and indexed in a memtable. At a third of the table's versions, or 96 MiB, it is frozen and merged in key order, a
-//! step with each commit. Reads see the table and both memtables as one.
+//! in revision order instead, and indexed in a memtable. At a third of the store's versions, or at 96 MiB, the memtable
+//! is frozen and merged in key order, a step with each commit. Reads see the table and both memtables as one.
 //!
-//! A merge otherwise waits for writes, so an idle server does no work. A compaction that reaches its versions finishes it,
-//! and so does a shutdown
-//! unless the disk is nearly full. Otherwise the next start loads the memtables from their tables. A slow reader, such as a
-//! snapshot, keeps the memtables of its state in memory.
+//! A merge waits for writes, so an idle server does no work. A compaction that reaches its versions finishes it, and so
+//! does a shutdown unless the disk is nearly full. Otherwise the next start loads the memtables from their tables. A slow
+//! reader, such as a snapshot, keeps the memtables of its state in memory.
 //!
 //! ## Format versions
 //!

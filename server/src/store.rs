@@ -198,14 +198,15 @@ impl Store {
         let rows = kvwatch_etcd::Store::used(self).await?;
         let (folder, writer) = (self.folder.clone(), Arc::clone(&self.queue.writer));
         let (database, used) = (Arc::clone(&self.database), Arc::clone(&self.state.used));
+        let wake = self.queue.waker();
         run_blocking(move || {
-            defragment::defragment(&disk, &folder, &writer, rows)?;
+            let defragmented = defragment::defragment(&disk, &folder, &writer, rows);
+            // The copy has the rows that were compacted meanwhile.
+            wake();
+            defragmented?;
             used.measure(&database.get())
         })
-        .await?;
-        // The copy has the rows that were compacted meanwhile.
-        self.queue.wake().await;
-        Ok(())
+        .await
     }
 
     /// The hub to register watchers at.

@@ -17,7 +17,8 @@ impl Health for Store {
             Condition::Failed(_) => (Severity::Failed, &[][..]),
             // A liveness probe that excludes NOSPACE must not restart a server whose disk is full.
             Condition::Full(_) => (Severity::Unhealthy, NO_SPACE),
-            Condition::Working => (Severity::Unhealthy, &[][..]),
+            // Damage that leaves writes working.
+            Condition::Working => (Severity::Unhealthy, CORRUPT),
         };
         let errors = kvwatch_etcd::Store::errors(self).into_iter();
         let errors = errors.map(|reason| Problem {

@@ -68,6 +68,7 @@ const STEP_ROWS: usize = 16 * 1024;
 fn replayed(transaction: &FileState, request: ReplayRequest<'_>) -> Result<Replayed, StoreError> {
     let log = transaction.open_table(LOG).map_err(failed)?;
     let versions = transaction.versions()?;
+    let compacted = compacted(transaction)?;
     let mut transactions: Vec<(Revision, Vec<Change>)> = Vec::new();
     let (mut events, mut bytes) = (0, 0);
     let mut upto = request.from;
@@ -87,7 +88,7 @@ fn replayed(transaction: &FileState, request: ReplayRequest<'_>) -> Result<Repla
             continue;
         }
         let with_prev = request.prev_values && bytes < PREV_BYTES;
-        let change = published(&versions, key.value(), revision, with_prev)?;
+        let change = published(&versions, key.value(), revision, with_prev, compacted)?;
         events += 1;
         bytes += held_bytes(&change);
         match transactions.last_mut() {
@@ -116,12 +117,13 @@ fn published(
     key: &[u8],
     revision: Revision,
     with_prev: bool,
+    compacted: Revision,
 ) -> Result<Change, StoreError> {
     let own = versions.get(key, revision)?;
     let own = own.ok_or_else(|| StoreError::damaged("the log names a missing version"))?;
     let record = Bytes::copy_from_slice(own.record()?);
     let prev = if with_prev {
-        previous(versions, key, &record, revision)?
+        previous(versions, key, &record, revision, compacted)?
     } else {
         PrevValue::Unavailable
     };
@@ -140,8 +142,11 @@ fn previous(
     key: &[u8],
     record: &Bytes,
     revision: Revision,
+    compacted: Revision,
 ) -> Result<PrevValue, StoreError> {
+    // A compacted version counts as removed, however far the cleaning is.
     let old = versions.newest(key, revision - 1)?;
+    let old = old.filter(|_| revision > compacted);
     let old = old.as_ref().map(Version::record).transpose()?;
     Ok(match old.filter(|record| !record.is_empty()) {
         Some(old) => PrevValue::Value(Bytes::copy_from_slice(old)),

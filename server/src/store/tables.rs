@@ -38,7 +38,7 @@ pub(crate) const STATE: TableDefinition<&str, u64> = TableDefinition::new("state
 pub(crate) const REVISION: &str = "revision";
 /// In [`STATE`]: the revision up to which the store is compacted.
 pub(crate) const COMPACTED: &str = "compacted";
-/// In [`STATE`]: the last compaction whose rows were all removed.
+/// In [`STATE`]: the revision up to which compacted rows were removed, or left because of damage.
 pub(crate) const CLEANED: &str = "cleaned";
 /// In [`STATE`]: the journal's number of the last commit.
 pub(crate) const COMMIT: &str = "commit";

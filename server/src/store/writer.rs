@@ -8,6 +8,7 @@
 //! | --- | --- | --- |
 //! | an operation, or it needs more room than the disk has | nothing was written | goes on |
 //! | a merge meets a damaged page | they run again without it | goes on, and merges no more |
+//! | a cleaning meets a damaged page | they are not affected | goes on, and cleans after the next compaction |
 //! | the disk has no room | nothing was written | goes on, and succeeds once there is room |
 //! | a file was deleted or replaced | nothing was written | is broken |
 //! | the journal otherwise, or redb | unknown, until the next start reads the journal | is broken |
@@ -256,7 +257,8 @@ impl Writer {
 
     /// Removes some of the rows that compactions left.
     fn clean(&mut self) -> Result<(), StoreError> {
-        let step = self.cleaning.step(&self.database)?;
+        let keys = self.unreleased.rows_left(&*self.disk);
+        let step = self.cleaning.step(&self.database, keys)?;
         if let Some(damage) = &step.damage {
             self.state.set_damaged(damage);
         }
@@ -463,7 +465,8 @@ impl Writer {
     }
 
     /// Goes on with a copy that has every commit, and has taken the place of the data file. `removed` is what
-    /// [`begin_recording`](Self::begin_recording) returned. Returns the old database.
+    /// [`begin_recording`](Self::begin_recording) returned. Returns the old database. The caller must wake the
+    /// commit thread, which cleans the copy.
     ///
     /// # Errors
     /// If the place may not be durable. The writer is broken then.
@@ -487,6 +490,7 @@ impl Writer {
         self.merge = Merge::default();
         self.cleaning = Cleaning::default();
         self.needs_cleaning = true;
+        self.state.set_cleaning(true);
         let read = self.readers.replace(Arc::clone(&copy));
         Ok([read, std::mem::replace(&mut self.database, copy)])
     }

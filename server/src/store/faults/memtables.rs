@@ -17,7 +17,7 @@ use kvwatch_etcd::wire::etcdserverpb::{
 use kvwatch_etcd::{Etcd, KeyRange, Operation, ReadTransaction, Store as _};
 use redb5::{ReadableTableMetadata, TableHandle};
 
-use super::{MemoryDisk, compact, get, open, open_with, put};
+use super::{MemoryDisk, compact, get, open, open_with, put, put_all};
 use crate::progress::Progress;
 use crate::store::disk::DATA;
 use crate::store::disk::space::needed_space;
@@ -38,7 +38,7 @@ fn key(nth: usize) -> Bytes {
 
 /// Puts and deletes of distinct keys. The first is a put, so that the transaction gets a revision.
 fn transaction(rng: &mut Rng) -> Vec<(Bytes, Option<Bytes>)> {
-    let (first, count) = (rng.usize(..KEYS), rng.choice([1, 1, 3, 12]).unwrap());
+    let (first, count) = (rng.usize(..KEYS), rng.choice([1, 1, 3, 7]).unwrap());
     let change = |nth: usize| {
         // A large value makes the commit bypass the memtable.
         let length = if rng.u8(..60) == 0 { 9000 } else { 8 };
@@ -287,4 +287,13 @@ async fn stopping_keeps_the_journal_of_a_replaced_file() {
     assert!(store.stop().unwrap_err().contains("replaced"));
     drop(store);
     assert!(get(&open(), "key 0019", None).unwrap().is_some());
+}
+
+#[tokio::test]
+async fn a_large_operation_bypasses_the_memtable() {
+    let store = Arc::new(open(&MemoryDisk::default()).unwrap());
+    put_keys(&store, "key", 8).await;
+    let etcd = Etcd::builder(store.hub(), Arc::clone(&store)).build();
+    etcd.txn(put_all(0..128, false)).await.unwrap();
+    assert!(store.database().memtables().is_empty());
 }

@@ -32,7 +32,7 @@ impl Unreleased {
     }
 
     pub(crate) fn is_full(&self, disk: &dyn Disk) -> bool {
-        self.rows > 0 && self.rows_left(disk) == 0
+        self.rows >= *ROWS.start() && self.rows_left(disk) == 0
     }
 }
 

@@ -98,11 +98,11 @@ enum Stage {
 }
 
 impl Cleaning {
-    /// Runs and commits a step.
+    /// Runs and commits a step, which cleans at most `keys`, but at least one.
     ///
     /// # Errors
     /// If the file can no longer be written.
-    pub(crate) fn step(&mut self, file: &DataFile) -> Result<Step, StoreError> {
+    pub(crate) fn step(&mut self, file: &DataFile, keys: usize) -> Result<Step, StoreError> {
         let (compacted, cleaned) = {
             let state = file.begin_read()?.open_table(STATE).map_err(failed)?;
             (number(&state, COMPACTED)?, number(&state, CLEANED)?)
@@ -110,26 +110,32 @@ impl Cleaning {
         let memtables = file.memtables();
         let unmerged = memtables.iter().filter_map(|memtable| memtable.oldest());
         let last = unmerged.fold(compacted, |last, oldest| last.min(oldest.saturating_sub(1)));
-        self.step.is_last = cleaned >= last || self.commit_step(file, last)?;
+        self.step.is_last = cleaned >= last || self.commit_step(file, last, keys)?;
         self.step.needs_merge = last < compacted;
         Ok(std::mem::take(&mut self.step))
     }
 
     /// Returns whether the step was the last one up to `compacted`.
-    fn commit_step(&mut self, file: &DataFile, compacted: Revision) -> Result<bool, StoreError> {
+    fn commit_step(
+        &mut self,
+        file: &DataFile,
+        compacted: Revision,
+        keys: usize,
+    ) -> Result<bool, StoreError> {
         let mut transaction = file.begin_write()?;
         let deadline = Instant::now() + STEP_TIME;
-        let is_last =
-            match catch(|| self.run(&mut Tables::open(&transaction)?, compacted, deadline)) {
-                Err(damage) if !is_final(&damage) => {
-                    drop(transaction);
-                    transaction = file.begin_write()?;
-                    *self = Self::default();
-                    self.step.damage = Some(damage);
-                    true
-                }
-                is_last => is_last?,
-            };
+        let is_over = |step: &Step| step.keys >= keys.max(1) || Instant::now() >= deadline;
+        let is_last = match catch(|| self.run(&mut Tables::open(&transaction)?, compacted, is_over))
+        {
+            Err(damage) if !is_final(&damage) => {
+                drop(transaction);
+                transaction = file.begin_write()?;
+                *self = Self::default();
+                self.step.damage = Some(damage);
+                true
+            }
+            is_last => is_last?,
+        };
         if is_last {
             let mut state = transaction.open_table(STATE).map_err(failed)?;
             state.insert(CLEANED, compacted).map_err(failed)?;
@@ -138,12 +144,12 @@ impl Cleaning {
         Ok(is_last)
     }
 
-    /// Continues until `deadline`. Returns whether nothing is left to remove.
+    /// Continues until the step `is_over`. Returns whether nothing is left to remove.
     fn run(
         &mut self,
         tables: &mut Tables<'_>,
         compacted: Revision,
-        deadline: Instant,
+        is_over: impl Fn(&Step) -> bool,
     ) -> Result<bool, StoreError> {
         loop {
             self.stage = match self.stage {
@@ -162,7 +168,7 @@ impl Cleaning {
                 Stage::CleaningKeys => self.clean_key(tables)?,
                 Stage::TrimmingLog => self.trim_log(tables)?,
             };
-            if Instant::now() >= deadline {
+            if is_over(&self.step) {
                 return Ok(false);
             }
         }
@@ -291,7 +297,7 @@ mod tests {
             tables.log.insert((*revision, 0), key).unwrap();
         }
         let mut cleaning = Cleaning::default();
-        let mut step = |nth| cleaning.run(&mut tables, compacted(nth), Instant::now());
+        let mut step = |nth| cleaning.run(&mut tables, compacted(nth), |_| true);
         let steps = (1..).find(|nth| step(*nth).unwrap()).unwrap();
         let compacted = compacted(steps);
         let later = versions.iter().filter(|version| version.1 >= compacted);

@@ -49,7 +49,7 @@ pub(crate) fn full_bytes(versions: u64) -> usize {
 /// Whether the versions of a commit in a large store go to the active memtable, which is `full` at so many bytes.
 pub(crate) fn should_defer(new: &Memtable, memtables: &Memtables, full: usize) -> bool {
     let active = memtables.active.as_ref().map_or(0, |active| active.bytes());
-    new.bytes() < new.len() * SMALL_BYTES && active < full
+    new.bytes() < new.len() * SMALL_BYTES && new.bytes() <= full / 4 && active < full
 }
 
 /// The progress of merging.

@@ -134,10 +134,18 @@ impl Queue {
         }
     }
 
-    /// Wakes the commit thread, so that it notices work of the writer's own.
-    pub(crate) async fn wake(&self) {
-        // No lease has the id 0, so nothing is written.
-        drop(self.write(Operation::revoke(0)).await);
+    /// Returns a function that wakes the commit thread, so that it notices work of the writer's own.
+    pub(crate) fn waker(&self) -> impl FnOnce() + Send + use<> {
+        let jobs = self.jobs.lock().as_ref().map(flume::Sender::downgrade);
+        let permit = Arc::clone(&self.free_bytes).try_acquire_many_owned(0);
+        move || {
+            if let (Some(jobs), Ok(permit)) = (jobs.and_then(|jobs| jobs.upgrade()), permit) {
+                let answer = oneshot::channel().0;
+                // No lease has the id 0, so nothing is written.
+                let (operation, caller) = (Operation::revoke(0), Caller { answer, permit });
+                drop(jobs.send(Job { operation, caller }));
+            }
+        }
     }
 
     /// Commits the operation if the writer is free and quick, else gives it back.
