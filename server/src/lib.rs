@@ -56,7 +56,7 @@
 //!
 //! A checkpoint makes the data file durable and resets the journal. It happens when the journal is full. redb reuses
 //! replaced pages only after a durable commit, so it also happens after a compaction that removed at least 1 MiB, and
-//! after 65,536 merged or cleaned rows, or fewer on a nearly full disk.
+//! after 65,536 merged or cleaned rows, or fewer during a compaction, at shutdown and on a nearly full disk.
 //!
 //! An incomplete frame is either a torn write or later corruption. The marks tell the two apart, because only the last
 //! commit can have been in progress. If acknowledged writes are missing, the server refuses to start. `--accept-loss`

@@ -157,7 +157,14 @@ impl Writer {
     }
 
     fn needs_checkpoint(&self) -> bool {
-        self.journal.is_full() || self.needs_release() || self.unreleased.is_full(&*self.disk)
+        self.journal.is_full()
+            || self.needs_release()
+            || self.unreleased.is_full(&*self.disk, self.is_frugal())
+    }
+
+    /// Whether saving disk space matters more than the speed of puts.
+    fn is_frugal(&self) -> bool {
+        self.needs_cleaning || self.is_closing
     }
 
     /// Whether a compaction is done, but its space cannot be reused yet.
@@ -257,7 +264,7 @@ impl Writer {
 
     /// Removes some of the rows that compactions left.
     fn clean(&mut self) -> Result<(), StoreError> {
-        let keys = self.unreleased.rows_left(&*self.disk);
+        let keys = self.unreleased.rows_left(&*self.disk, self.is_frugal());
         let step = self.cleaning.step(&self.database, keys)?;
         if let Some(damage) = &step.damage {
             self.state.set_damaged(damage);
@@ -293,7 +300,8 @@ impl Writer {
         let space = SpaceCheck::new(&*self.disk);
         let mut tables = Transaction::new(&self.database, &transaction)?.with_space_check(space);
         let target = (&*self.database, &transaction);
-        let most = || self.unreleased.rows_left(&*self.disk);
+        let is_frugal = self.is_frugal();
+        let most = || self.unreleased.rows_left(&*self.disk, is_frugal);
         let run = || tables.run(operations);
         let (answers, merge) = self.merge.step_beside(target, most, operations, run)?;
         tables.insert_versions()?;

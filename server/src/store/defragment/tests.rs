@@ -79,6 +79,23 @@ async fn writes_go_on_while_the_file_gets_smaller() {
 }
 
 #[tokio::test]
+async fn compacting_a_dense_file_grows_it_little() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(folder.path());
+    let value = "v".repeat(900);
+    for chunk in (0..16).chain(0..16) {
+        let put = |nth| store.write(put(&format!("{chunk}/{nth}"), &value));
+        let answers = futures::future::join_all((0..1000).map(put)).await;
+        assert!(answers.iter().all(Result::is_ok));
+    }
+    store.defragment().await.unwrap();
+    let size = || disk_usage(&folder.path().join(DATA));
+    let before = size();
+    compact(&store, 32_001).await;
+    assert!(size() < before + before / 4, "{} after {before}", size());
+}
+
+#[tokio::test]
 async fn a_store_that_is_stopped_is_not_defragmented() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path());

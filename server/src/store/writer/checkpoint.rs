@@ -14,6 +14,10 @@ use crate::store::tables::{COMMIT, IN_USE, STATE, failed, number};
 /// The rows that merging and cleaning write between two checkpoints, depending on the free space.
 const ROWS: RangeInclusive<usize> = 64..=64 * 1024;
 
+/// Frugal work writes a row for so many bytes of the file, which are 16 pages, but at least [`FRUGAL_ROWS`].
+const FILE_BYTES_PER_ROW: u64 = 64 * 1024;
+const FRUGAL_ROWS: usize = 1024;
+
 /// What merging and cleaning have done since the last checkpoint. They do not fill the journal, and redb reuses
 /// the pages that they replace only after a checkpoint.
 #[derive(Debug, Default)]
@@ -25,14 +29,19 @@ pub(crate) struct Unreleased {
 }
 
 impl Unreleased {
-    /// The rows that may still be written before the next checkpoint.
-    pub(crate) fn rows_left(&self, disk: &dyn Disk) -> usize {
-        let rows = rows_that_fit(disk).clamp(*ROWS.start(), *ROWS.end());
+    /// The rows that may still be written before the next checkpoint. With `is_frugal`, they make the file grow
+    /// by a small part of it, because a compaction or a shutdown should not push a store over its quota.
+    pub(crate) fn rows_left(&self, disk: &dyn Disk, is_frugal: bool) -> usize {
+        let mut rows = rows_that_fit(disk).clamp(*ROWS.start(), *ROWS.end());
+        if is_frugal {
+            let share = usize::try_from(disk.length(DATA) / FILE_BYTES_PER_ROW).unwrap_or(rows);
+            rows = rows.min(share.max(FRUGAL_ROWS));
+        }
         rows.saturating_sub(self.rows)
     }
 
-    pub(crate) fn is_full(&self, disk: &dyn Disk) -> bool {
-        self.rows >= *ROWS.start() && self.rows_left(disk) == 0
+    pub(crate) fn is_full(&self, disk: &dyn Disk, is_frugal: bool) -> bool {
+        self.rows >= *ROWS.start() && self.rows_left(disk, is_frugal) == 0
     }
 }
 
