@@ -260,8 +260,8 @@ impl Operation {
         }
     }
 
-    /// The keys that the operation is likely to put: that of a put, or those of a transaction whose comparisons
-    /// hold, without nested ones. A put reads its key first, so a store can prefetch them.
+    /// The keys that the operation is likely to put. For a transaction, these are the puts of its success branch,
+    /// without nested transactions. A put reads its key first, so a store can prefetch these keys.
     ///
     /// ```
     /// use kvwatch_etcd::Operation;

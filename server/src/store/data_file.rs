@@ -33,7 +33,7 @@ pub(crate) struct DataFile {
 }
 
 impl DataFile {
-    /// A file that is not new needs [`load_memtables`](Self::load_memtables) too.
+    /// Opens or creates the file. For an existing file, call [`load_memtables`](Self::load_memtables) next.
     pub(crate) fn open(file: impl StorageBackend, verify: bool) -> Result<Self, StoreError> {
         let mut builder = Database::builder();
         builder
@@ -93,7 +93,7 @@ impl DataFile {
         transaction.commit().map_err(failed)
     }
 
-    /// Makes the active memtable the frozen one. There must be none yet.
+    /// Freezes the active memtable. Requires that no memtable is frozen.
     pub(crate) fn freeze(&self) -> Result<(), StoreError> {
         let transaction = self.begin_write()?;
         transaction.rename_table(ACTIVE, FROZEN).map_err(failed)?;

@@ -102,7 +102,7 @@ impl<T: VersionTable> Versions<T> {
         })
     }
 
-    /// The number of versions at most. During a merge, some count twice.
+    /// An upper bound of the number of versions. During a merge, some count twice.
     pub(crate) fn max_len(&self) -> Result<u64, StoreError> {
         let recent = self.memtables.iter().map(|(memtable, _)| memtable.len());
         Ok(self.table.len().map_err(failed)? + recent.sum::<usize>() as u64)

@@ -14,7 +14,8 @@ use crate::store::tables::{COMMIT, IN_USE, STATE, failed, number};
 /// The rows that merging and cleaning write between two checkpoints, depending on the free space.
 const ROWS: RangeInclusive<usize> = 64..=64 * 1024;
 
-/// Frugal work writes a row for so many bytes of the file, which are 16 pages, but at least [`FRUGAL_ROWS`].
+/// A compaction or a shutdown writes one row per 16 pages of the file between checkpoints, but at least
+/// [`FRUGAL_ROWS`].
 const FILE_BYTES_PER_ROW: u64 = 64 * 1024;
 const FRUGAL_ROWS: usize = 1024;
 

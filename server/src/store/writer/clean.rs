@@ -68,7 +68,7 @@ pub(crate) struct Step {
     pub(crate) keys: usize,
     /// Nothing is left that can be removed without a merge.
     pub(crate) is_last: bool,
-    /// Memtables have compacted versions, which only their table can lose.
+    /// Memtables hold compacted versions, which must be merged before they can be removed.
     pub(crate) needs_merge: bool,
     /// The damage that has ended the cleaning. The rows stay until the next compaction.
     pub(crate) damage: Option<StoreError>,

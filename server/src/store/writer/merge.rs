@@ -64,7 +64,7 @@ pub(crate) struct Merge {
     pub(crate) merged: usize,
     /// The memory at which the active memtable is full. Unknown before the first commit.
     pub(crate) full_bytes: Option<usize>,
-    /// Something waits for the merge, so that it does not wait for writes or for a full memtable.
+    /// A compaction or a shutdown needs the merge, which then runs without writes and freezes a partial memtable.
     pub(crate) is_urgent: bool,
     /// The file is being copied. A merge would grow it, because the copy keeps the replaced pages in use. Once the
     /// active memtable is full, writes slow down, so that the copy can catch up. An urgent merge runs anyway.

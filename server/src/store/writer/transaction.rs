@@ -47,7 +47,7 @@ const LARGE_STORE: u64 = if cfg!(test) { 8 } else { 250_000 };
 pub(crate) struct Transaction<'t> {
     file: &'t DataFile,
     redb: &'t RedbTransaction,
-    /// Those of earlier commits, and `new`.
+    /// The versions of earlier commits and of `new`.
     versions: Versions,
     new: NewVersions<'t>,
     is_large: bool,
