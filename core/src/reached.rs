@@ -62,7 +62,10 @@ impl Reached {
         }
         let engine = &self.engine;
         engine.wake_one(engine.waiters.wait(self.revision, self.ticket, waiter()));
-        engine.wake_dispatcher();
+        // A running dispatcher reaches the end by itself. A `select!` polls this wait whenever another branch wakes.
+        if self.revision != Revision::MAX || engine.is_callers_job() {
+            engine.wake_dispatcher();
+        }
         self.outcome()
     }
 
