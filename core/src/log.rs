@@ -3,6 +3,7 @@
 
 pub(crate) mod entry;
 pub(crate) mod history;
+mod key_hashes;
 pub(crate) mod key_order;
 pub(crate) mod records;
 pub(crate) mod runs;

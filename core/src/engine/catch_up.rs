@@ -1,5 +1,6 @@
 //! How a watcher that is behind catches up: from the history, or from the store's own log.
 
+use std::mem;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -10,10 +11,16 @@ use crate::engine::log_reads::step::Answer;
 use crate::lagged::Lagged;
 use crate::log::history::Step;
 use crate::log::runs::Runs;
-use crate::log::segment::Run;
+use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
 use crate::registry::queue::Queue;
-use crate::selector::Selector;
+use crate::selector::{Part, Selector};
 use crate::sync::trace::emit;
+
+/// A watcher of one key stops gathering steps after this many records, or once its matches hold this much memory.
+const MAX_SEARCHED: usize = 64 * SEGMENT_EVENTS;
+const MAX_GATHERED_BYTES: usize = 8 * 1024;
+/// Reaching a segment costs about as much as searching this many records.
+const SEGMENT_COST: usize = 32;
 
 /// The outcome of one step.
 pub(crate) enum CatchUp {
@@ -90,11 +97,7 @@ impl HistoryCursor {
         let (lagged, upto) = match step {
             Step::Head(head) => (None, head),
             Step::Segments(segments, skip) => {
-                let upto = segments[segments.len() - 1].last();
-                let skips = std::iter::once(skip).chain(std::iter::repeat(0));
-                for (segment, skip) in segments.iter().zip(skips) {
-                    deliver(segment.select(queue.filter, selector, skip));
-                }
+                let upto = self.gather((engine, queue), selector, (segments, skip), ready);
                 (None, upto)
             }
             Step::Resync(resync) => {
@@ -139,6 +142,45 @@ impl HistoryCursor {
             engine.request_dispatch(engine.revisions.claimed());
         }
         lagged.map_or(CatchUp::Advanced, |it| self.report(engine, queue, it))
+    }
+
+    /// Adds the matches of a step in the history to `ready`, and returns the last revision that it has covered.
+    ///
+    /// Searching a step for one key takes less time than waking the watcher for the next step. Such a watcher
+    /// therefore takes several steps at once, while they have little for it.
+    fn gather(
+        &mut self,
+        (engine, queue): (&Engine, &Queue),
+        selector: &Selector,
+        (mut segments, mut skip): (Vec<Segment>, usize),
+        ready: &mut Runs,
+    ) -> Revision {
+        let is_one_key = matches!(selector.as_parts(), [Part::Exact(_)]);
+        let mut searched = 0;
+        let mut bytes = 0;
+        loop {
+            for segment in &segments {
+                searched += segment.records.len() + SEGMENT_COST;
+                if let Some(run) = segment.select(queue.filter, selector, mem::take(&mut skip)) {
+                    let run = run.detach_if_sparse(queue.capacity_bytes);
+                    bytes += run.bytes();
+                    ready.push_back(run);
+                }
+            }
+            let upto = segments[segments.len() - 1].last();
+            if !is_one_key || searched >= MAX_SEARCHED || bytes >= MAX_GATHERED_BYTES {
+                return upto;
+            }
+            let mut entry = self.entry;
+            let step = engine.history.read().read(upto + 1, &mut entry);
+            // A gap must follow the delivery of these events, so the next call reads it again.
+            let Step::Segments(next, first) = step else {
+                return upto;
+            };
+            segments = next;
+            skip = first;
+            self.entry = entry;
+        }
     }
 
     fn report(&mut self, engine: &Engine, queue: &Queue, lagged: Lagged) -> CatchUp {

@@ -331,7 +331,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::SpinCredit;
-    use crate::{Builder, Change, RecvTimeoutError};
+    use crate::{Builder, Change, RecvTimeoutError, WatchOptions};
 
     #[test]
     fn receiver_spins_until_a_batch_waits_or_its_own_wait_ends() {
@@ -374,6 +374,23 @@ mod tests {
         assert!(!spin(), "enough receivers spin");
         drop(others);
         assert!(finds(), "they have ended");
+    }
+
+    #[test]
+    fn rare_key_catches_up_in_few_polls() {
+        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        for revision in 1..=40 {
+            let keys = (0..200).map(|key| Change::put(format!("{key}"), "v"));
+            publisher.publish_transactions([(revision, keys)]).unwrap();
+        }
+        let mut watcher = hub
+            .watch_with("7", WatchOptions::new().start_revision(3))
+            .unwrap();
+        watcher.receiver.handle.engine.drain();
+        let batch = watcher.try_recv_batch().unwrap();
+        let revisions = Vec::from_iter(batch.iter().map(|event| event.revision()));
+        assert!(revisions.len() >= 10, "{revisions:?}");
+        assert_eq!(revisions, Vec::from_iter((3..).take(revisions.len())));
     }
 
     #[test]

@@ -18,10 +18,13 @@ use std::sync::Arc;
 use crate::change::Revision;
 use crate::log::records::{Record, Records};
 use crate::options::Filter;
-use crate::selector::Selector;
+use crate::selector::{Part, Selector};
 
 /// The number of events gathered into one segment, unless one transaction is larger.
 pub(crate) const SEGMENT_EVENTS: usize = 256;
+
+/// The records from which a search for one key is faster than a scan.
+const MIN_SEARCHED: usize = 4;
 
 /// An immutable sequence of records with growing revisions.
 #[derive(Clone, Debug)]
@@ -70,6 +73,15 @@ impl Segment {
     /// The records that a watcher wants, from index `skip` on.
     pub(crate) fn select(&self, filter: Filter, selector: &Selector, skip: usize) -> Option<Run> {
         let records = &*self.records;
+        // A key that comes first probably fills the segment, and then has few spans.
+        if let [Part::Exact(key)] = selector.as_parts()
+            && records.len() >= MIN_SEARCHED
+            && *records.key(&records[0]) != **key
+        {
+            let found = records.find_key(key);
+            let found = found.filter(|&nth| nth >= skip && filter.passes(records[nth].kind()));
+            return self.pick(found.map(|nth| nth as u32..nth as u32 + 1));
+        }
         self.pick(records.spans(skip).filter(|span| {
             let (key, kind) = records.head(&records[span.start as usize]);
             filter.passes(kind) && selector.matches(key)
@@ -362,6 +374,23 @@ mod tests {
 
     fn revisions(run: &Run) -> Vec<Revision> {
         (0..run.len()).map(|nth| run.revision(nth)).collect()
+    }
+
+    #[test]
+    fn finds_keys_in_reused_records() {
+        let mut records = Records::default();
+        for (keys, expected) in [
+            (["a", "b", "c", "b"], [2, 4]),
+            (["c", "a", "b", "b"], [3, 4]),
+        ] {
+            for (revision, key) in (1..).zip(keys) {
+                records.push(revision, &Change::put(key, "v"));
+            }
+            let segment = Segment::new(0, records);
+            let found = segment.select(Filter::All, &Selector::exact("b"), 0);
+            assert_eq!(revisions(&found.unwrap()), expected);
+            records = segment.into_spare().unwrap();
+        }
     }
 
     #[test]
