@@ -322,7 +322,7 @@ impl kvwatch_etcd::Store for Store {
     }
 
     async fn snapshot(&self) -> Result<SnapshotFile, StoreError> {
-        export::stream(self.database.get(), Arc::clone(&self.snapshots)).await
+        export::stream(self.database(), self.snapshots.clone(), self.folder.clone()).await
     }
 
     async fn hash_keys(&self, revision: Option<Revision>) -> Result<KeysHash, StoreError> {

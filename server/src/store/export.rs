@@ -3,6 +3,8 @@
 //! ```text
 //!   stream    a snapshot on its way to a client
 //!     turns     how many are made at a time
+//!     delivery  sends its parts
+//!       spool     those that wait for a slow client
 //!     whole     the snapshot from its start to its end
 //!       logins    whether anybody can administer it
 //!   hash      etcd's hashes of the same rows
@@ -15,11 +17,13 @@
 //! ```
 
 mod batch;
+mod delivery;
 pub(crate) mod hash;
 mod history;
 mod leases;
 mod logins;
 mod rows;
+mod spool;
 mod stream;
 mod survey;
 mod turns;

@@ -12,7 +12,7 @@ mod full_disk;
 mod migration;
 mod model;
 mod power;
-mod upkeep;
+pub(crate) mod upkeep;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -40,11 +40,11 @@ use super::view::ReadView;
 use crate::error::catch;
 
 /// A file takes room on the disk in blocks of so many bytes, once something is written there.
-const BLOCK: usize = 4096;
+pub(crate) const BLOCK: usize = 4096;
 
 /// A disk in memory. Its clones are the same disk.
 #[derive(Clone, Debug, Default)]
-struct MemoryDisk(Arc<Mutex<State>>);
+pub(crate) struct MemoryDisk(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -114,7 +114,7 @@ impl MemoryDisk {
     }
 
     /// Other programs leave room for so many bytes.
-    fn leave(&self, bytes: u64) {
+    pub(crate) fn leave(&self, bytes: u64) {
         let mut state = self.0.lock();
         state.max_blocks = Some(state.blocks.len() + (bytes as usize).div_ceil(BLOCK));
     }
@@ -251,7 +251,7 @@ impl Disk for MemoryDisk {
 }
 
 #[derive(Debug)]
-struct MemoryFile {
+pub(crate) struct MemoryFile {
     disk: MemoryDisk,
     name: String,
 }

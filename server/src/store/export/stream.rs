@@ -1,33 +1,35 @@
 //! A snapshot on its way to a client.
 
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flume::r#async::RecvStream;
 use futures_core::Stream;
 use kvwatch_etcd::{SnapshotFile, StoreError};
 use tokio::sync::oneshot;
 
+use super::delivery::Delivery;
 use super::turns::Turns;
 use super::whole::Backup;
 use crate::error::{catch, run_blocking};
 use crate::store::data_file::DataFile;
+use crate::store::disk::Folder;
 
-/// The bytes of a part.
-const PART: usize = 256 * 1024;
-/// The parts that wait for a slow client.
+/// The parts that wait in memory for a slow client.
 const PARTS: usize = 2;
 
-/// Makes a snapshot of the newest state, part by part as the client takes them. It ends with
+/// Makes a snapshot of the newest state, part by part. It ends with
 /// [`StoreError::Busy`] if the client stops reading, or is too slow while others wait.
 pub(crate) async fn stream(
     database: Arc<DataFile>,
     turns: Arc<Turns>,
+    directory: PathBuf,
 ) -> Result<SnapshotFile, StoreError> {
     let turn = turns.take().await?;
-    let (backup, mut turn) = run_blocking(move || Ok((Backup::of(&database)?, turn))).await?;
+    let (backup, turn) = run_blocking(move || Ok((Backup::of(&database)?, turn))).await?;
     if let Some(warning) = backup.warning() {
         tracing::warn!("{warning}");
     }
@@ -35,34 +37,15 @@ pub(crate) async fn stream(
     let (sender, parts) = flume::bounded(PARTS);
     let (fail, failure) = oneshot::channel();
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = catch(|| write(backup, |part| turn.send(&sender, part))) {
+        let mut delivery = Delivery::new(sender, turn, Folder::existing(&directory), directory);
+        if let Err(error) = catch(|| delivery.write(backup)).and_then(|()| delivery.flush()) {
             // If the client has left, nobody needs to know.
             drop(fail.send(error));
         }
-        drop((sender, turn));
+        drop(delivery);
     });
     let parts = parts.into_stream();
     Ok(SnapshotFile::new(bytes, Parts { parts, failure }))
-}
-
-fn write(
-    backup: Backup,
-    mut send: impl FnMut(Bytes) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
-    let mut part = BytesMut::with_capacity(PART);
-    backup.write(&mut |mut bytes| {
-        while !bytes.is_empty() {
-            let (next, rest) = bytes.split_at(bytes.len().min(PART - part.len()));
-            part.extend_from_slice(next);
-            bytes = rest;
-            if part.len() == PART {
-                send(part.split().freeze())?;
-                part.reserve(PART);
-            }
-        }
-        Ok(())
-    })?;
-    send(part.freeze())
 }
 
 struct Parts {

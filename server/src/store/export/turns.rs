@@ -16,7 +16,7 @@ const SNAPSHOTS: usize = 2;
 const LEAST_RATE: f64 = 4.0 * 1024.0 * 1024.0;
 /// How far it may fall behind that rate.
 const MOST_SLACK: Duration = Duration::from_secs(5);
-/// How long it may read nothing otherwise. The data file cannot reuse the pages of its snapshot meanwhile.
+/// How long it may read nothing otherwise. Its snapshot takes disk space meanwhile.
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 /// How often a snapshot that waits for its client checks for others.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,6 +27,8 @@ pub(crate) struct Turns {
     waiting: AtomicUsize,
     /// A snapshot is giving up its turn, so the other one can keep its own.
     is_yielding: AtomicBool,
+    /// No write to a spool has failed.
+    may_spool: AtomicBool,
 }
 
 impl Default for Turns {
@@ -35,6 +37,7 @@ impl Default for Turns {
             permits: Arc::new(Semaphore::new(SNAPSHOTS)),
             waiting: AtomicUsize::new(0),
             is_yielding: AtomicBool::new(false),
+            may_spool: AtomicBool::new(true),
         }
     }
 }
@@ -82,21 +85,50 @@ impl Turn {
         parts: &Sender<Bytes>,
         mut part: Bytes,
     ) -> Result<(), StoreError> {
-        let earned = Duration::from_secs_f64(part.len() as f64 / LEAST_RATE);
-        let (start, slack) = (Instant::now(), MOST_SLACK.min(self.slack + earned));
-        loop {
-            let sent = parts.send_timeout(part, CHECK_INTERVAL);
-            let waited = start.elapsed();
-            self.slack = slack.saturating_sub(waited);
-            if waited >= LONGEST_PAUSE || (self.slack.is_zero() && self.turns.wants_turn()) {
-                tracing::warn!("cancelled a snapshot whose client reads too slowly");
-                return Err(StoreError::Busy);
+        let start = Instant::now();
+        while let Some(unsent) = self.offer(parts, part)? {
+            if start.elapsed() >= LONGEST_PAUSE {
+                return Err(too_slow());
             }
-            part = match sent {
-                Ok(()) => return Ok(()),
-                Err(SendTimeoutError::Disconnected(_)) => return Err(StoreError::Closed),
-                Err(SendTimeoutError::Timeout(part)) => part,
-            };
+            part = unsent;
+        }
+        Ok(())
+    }
+
+    /// Like [`send`](Self::send), but returns the part after a short wait.
+    pub(super) fn offer(
+        &mut self,
+        parts: &Sender<Bytes>,
+        part: Bytes,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let earned = Duration::from_secs_f64(part.len() as f64 / LEAST_RATE);
+        let start = Instant::now();
+        let sent = parts.send_timeout(part, CHECK_INTERVAL);
+        self.slack = self.slack.saturating_sub(start.elapsed());
+        if self.slack.is_zero() && self.turns.wants_turn() {
+            return Err(too_slow());
+        }
+        match sent {
+            Ok(()) => {
+                self.slack = MOST_SLACK.min(self.slack + earned);
+                Ok(None)
+            }
+            Err(SendTimeoutError::Timeout(part)) => Ok(Some(part)),
+            Err(SendTimeoutError::Disconnected(_)) => Err(StoreError::Closed),
         }
     }
+
+    pub(super) fn may_spool(&self) -> bool {
+        self.turns.may_spool.load(Relaxed)
+    }
+
+    /// Makes all later snapshots wait for their clients.
+    pub(super) fn forbid_spools(&self) {
+        self.turns.may_spool.store(false, Relaxed);
+    }
+}
+
+fn too_slow() -> StoreError {
+    tracing::warn!("cancelled a snapshot whose client reads too slowly");
+    StoreError::Busy
 }

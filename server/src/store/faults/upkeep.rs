@@ -17,7 +17,7 @@ const MIB: u64 = 1024 * 1024;
 /// A value of which four fill a page, so that few keys make a large file.
 const LARGE: usize = 900;
 
-fn puts(keys: impl Iterator<Item = usize>, bytes: usize) -> Vec<Operation> {
+pub(crate) fn puts(keys: impl Iterator<Item = usize>, bytes: usize) -> Vec<Operation> {
     let value = "v".repeat(bytes);
     keys.map(|nth| put(&format!("{nth:06}"), &value)).collect()
 }
@@ -32,7 +32,7 @@ fn commit(store: &Store, operations: &[Operation]) {
 }
 
 /// A store with these puts, whose journal is empty.
-fn filled(disk: &MemoryDisk, puts: &[Operation]) -> Store {
+pub(crate) fn filled(disk: &MemoryDisk, puts: &[Operation]) -> Store {
     commit(&open(disk).unwrap(), puts);
     open(disk).unwrap()
 }
@@ -157,14 +157,14 @@ async fn watches_end_before_the_file_is_closed() {
 }
 
 #[tokio::test]
-async fn a_paused_snapshot_costs_three_pages_per_put() {
+async fn long_read_costs_three_pages_per_put() {
     const PUTS: usize = 500;
     let disk = MemoryDisk::default();
     let store = filled(&disk, &puts(0..20_000, 64));
     assert!(store.write(put("key", "value")).await.is_ok());
     let blocks = || disk.0.lock().blocks.len();
     let before = blocks();
-    let _paused = store.snapshot().await.unwrap();
+    let _reading = store.database().begin_long_read().unwrap();
     let mut rng = fastrand::Rng::with_seed(1);
     for put in puts((0..PUTS).map(|_| rng.usize(..20_000)), 64) {
         assert!(store.write(put).await.is_ok());
