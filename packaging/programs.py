@@ -17,7 +17,7 @@ BUILD = ROOT / "target"
 # The server needs a Unix system.
 IS_UNIX = os.name == "posix"
 # Each shell looks for its own file name.
-COMPLETIONS = {"bash": "kvwatch.bash", "fish": "kvwatch.fish", "powershell": "_kvwatch.ps1", "zsh": "_kvwatch"}
+COMPLETIONS = {"bash": "{}.bash", "fish": "{}.fish", "powershell": "_{}.ps1", "zsh": "_{}"}
 
 
 def stage(name: str, crate: str, notices: str) -> Path:
@@ -53,7 +53,7 @@ def build_wheel(directory: Path, target: str) -> Path:
 def write_completions(program: Path, directory: Path) -> None:
     directory.mkdir()
     for shell, name in COMPLETIONS.items():
-        (directory / name).write_bytes(subprocess.check_output([program, "completions", shell]))
+        (directory / name.format(program.stem)).write_bytes(subprocess.check_output([program, "completions", shell]))
 
 
 def owned_by_root(entry: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -65,6 +65,7 @@ def owned_by_root(entry: tarfile.TarInfo) -> tarfile.TarInfo:
 
 def write_archive(program: Path, directory: Path) -> None:
     shutil.copy(program, directory)
+    write_completions(program, directory / "completions")
     with tarfile.open(DIST / f"{directory.name}.tar.gz", "w:gz", compresslevel=6) as archive:
         archive.add(directory, directory.name, filter=owned_by_root)
 
@@ -77,9 +78,7 @@ def main() -> None:
 
     # `package.metadata.binstall` in each crate's manifest describes these names.
     command = programs / ("kvwatch" if IS_UNIX else "kvwatch.exe")
-    directory = stage(f"archives/kvwatch-cli-{target}", "cli", notices)
-    write_completions(command, directory / "completions")
-    write_archive(command, directory)
+    write_archive(command, stage(f"archives/kvwatch-cli-{target}", "cli", notices))
     if IS_UNIX:
         write_archive(programs / "kvwatch-server", stage(f"archives/kvwatch-server-{target}", "server", notices))
 

@@ -78,11 +78,11 @@ class Packages(CommandTest):
         self.assertCountEqual([file.name for file in licenses], LICENSES)
 
     def test_archives_have_licences_and_completions(self):
-        command = self.unpack("cli", "kvwatch").parent
-        for directory in [command, self.unpack("server", "kvwatch-server").parent]:
+        for crate, name in [("cli", "kvwatch"), ("server", "kvwatch-server")]:
+            directory = self.unpack(crate, name).parent
             self.assertCountEqual([file.name for file in directory.glob("LICENSE*")], LICENSES)
             self.assertRegex((directory / "LICENSE-THIRD-PARTY").read_text(), r"\nring \d")
-        self.assertIn("-F _kvwatch", self.shell(f"source {command}/completions/kvwatch.bash; complete -p kvwatch"))
+            self.assertIn("-F _kvwatch", self.shell(f"source {directory}/completions/{name}.bash; complete -p {name}"))
 
     def test_programs_need_only_an_old_glibc(self):
         for program in [self.unpack("cli", "kvwatch"), self.unpack("server", "kvwatch-server")]:

@@ -39,7 +39,7 @@ pub fn main() -> ExitCode {
         tracing::warn!("{note}");
     }
     let ended = match line.command {
-        Some(command) => command.run(),
+        Some(command) => command.run(CommandLine::whole_command()),
         None => run(line.serve, &line.log),
     };
     match ended {

@@ -64,7 +64,7 @@ impl CommandLine {
         }
     }
 
-    fn whole_command() -> clap::Command {
+    pub(crate) fn whole_command() -> clap::Command {
         Self::command().mut_arg(LISTEN, listen_anywhere)
     }
 

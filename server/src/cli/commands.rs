@@ -1,8 +1,10 @@
 //! What the program does instead of serving.
 
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use clap_complete::Shell;
 
 use super::restore::{self, RestoreArgs};
 use crate::error::AnyError;
@@ -38,10 +40,14 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE|DIR")]
         path: PathBuf,
     },
+    /// Print the completions that the release archive contains
+    #[command(hide = true)]
+    Completions { shell: Shell },
 }
 
 impl Command {
-    pub(crate) fn run(self) -> Result<(), AnyError> {
+    /// Runs the command. `program` describes the whole command line.
+    pub(crate) fn run(self, mut program: clap::Command) -> Result<(), AnyError> {
         match self {
             Self::Scrub { data } => print_scrubbed(&data),
             Self::Backup { data, file } if file.as_os_str() == "-" => {
@@ -56,6 +62,12 @@ impl Command {
                 }
                 println!("{checked}");
                 Ok(())
+            }
+            Self::Completions { shell } => {
+                // The generator panics if a write fails.
+                let mut script = Vec::new();
+                clap_complete::generate(shell, &mut program, "kvwatch-server", &mut script);
+                Ok(io::stdout().write_all(&script)?)
             }
         }
     }
