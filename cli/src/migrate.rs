@@ -1,16 +1,19 @@
 //! The command `migrate`.
 
 #[cfg(unix)]
+mod steps;
+#[cfg(unix)]
 pub(crate) mod watchdog;
 
 use std::ffi::OsString;
 use std::io;
 use std::path::Path;
-use std::process::{Child, Command, ExitCode, ExitStatus};
+use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Duration;
 
 use kvwatch_sqlite::Migration;
 use tokio::runtime::Builder;
+use tokio::time::sleep;
 
 use crate::database::Database;
 use crate::error::Error;
@@ -69,64 +72,76 @@ pub(crate) fn run(file: &Path, command: &[OsString]) -> Result<ExitCode, Error> 
 /// Runs the program with our input and output. From then on, signals that ask for a stop end only the program.
 fn execute(command: &[OsString], locked: Option<&Path>) -> Result<ExitCode, Error> {
     let (program, arguments) = command.split_first().ok_or("name a program after --")?;
-    let supervise = async {
-        #[cfg(unix)]
-        let watchdog = watchdog::Watchdog::spawn();
-        let (mut child, mut forward) = spawn(
-            Command::new(program)
-                .args(arguments)
-                .envs(locked.map(|file| (migrating::VARIABLE, file))),
-        )?;
-        #[cfg(unix)]
-        let _watchdog = watchdog.and_then(|watchdog| watchdog.watch(&child)).inspect_err(|error| {
-            say(format_args!("warning: no watchdog ({error}), so the migration would outlast a kill of this process"));
-        });
-        loop {
-            if let Some(status) = child.try_wait()? {
-                return Ok(exit_code(status));
-            }
-            _ = tokio::time::timeout(POLL, forward(&child)).await;
-        }
-    };
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .envs(locked.map(|file| (migrating::VARIABLE, file)));
     let runtime = Builder::new_current_thread().enable_all().build();
-    let status = runtime.and_then(|runtime| runtime.block_on(supervise));
-    status.map_err(|error| format!("cannot run {}: {error}", program.display()).into())
+    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&mut command)));
+    status
+        .map(exit_code)
+        .map_err(|error| format!("cannot run {}: {error}", program.display()).into())
 }
 
-/// Starts the program, and catches signals. The returned function waits for one, and passes it on.
+/// Runs the program to its end, and passes signals on.
 #[cfg(unix)]
-fn spawn(command: &mut Command) -> io::Result<(Child, impl AsyncFnMut(&Child) + use<>)> {
+async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
     use std::io::IsTerminal as _;
 
-    use rustix::process::{Pid, Signal, kill_process};
+    use rustix::process::Signal;
     use tokio::signal::unix::{SignalKind, signal};
 
+    let watchdog = watchdog::Watchdog::spawn();
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut quit = signal(SignalKind::quit())?;
-    let child = command.spawn()?;
+    let mut child = command.spawn()?;
     // This comes later, so that the program inherits the effect of `nohup`.
     let mut hangup = signal(SignalKind::hangup())?;
+    let watchdog = watchdog.and_then(|watchdog| watchdog.watch(&child));
+    if let Err(error) = &watchdog {
+        say(format_args!(
+            "warning: no watchdog ({error}), so the migration would outlast a kill of this process"
+        ));
+    }
     // A terminal sends Ctrl-C to the program too, and a second one could interrupt its rollback.
     let has_terminal = io::stdin().is_terminal() || io::stderr().is_terminal();
-    Ok((child, async move |child: &Child| {
+    let mut steps = steps::Steps::default();
+    let status = loop {
+        if let Some(status) = child.try_wait()? {
+            break status;
+        }
         let signal = tokio::select! {
             _ = interrupt.recv(), if !has_terminal => Signal::INT,
             _ = quit.recv(), if !has_terminal => Signal::QUIT,
             _ = hangup.recv() => Signal::HUP,
             _ = terminate.recv() => Signal::TERM,
+            () = sleep(POLL) => continue,
         };
-        _ = kill_process(Pid::from_child(child), signal);
-    }))
+        steps.signal(child.id(), signal);
+    };
+    // The system may reuse the program's id from now on.
+    drop(watchdog);
+    if steps.terminate_orphans() {
+        say("waiting for the migration's remaining steps to end");
+        while steps.terminate_orphans() {
+            sleep(10 * POLL).await;
+        }
+    }
+    Ok(status)
 }
 
-/// Starts the program, and catches Ctrl-C, which the console sends to the program too.
+/// Runs the program to its end, and catches Ctrl-C, which the console sends to the program too.
 #[cfg(windows)]
-fn spawn(command: &mut Command) -> io::Result<(Child, impl AsyncFnMut(&Child) + use<>)> {
-    let mut interrupt = tokio::signal::windows::ctrl_c()?;
-    Ok((command.spawn()?, async move |_: &Child| {
-        _ = interrupt.recv().await
-    }))
+async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
+    let _interrupt = tokio::signal::windows::ctrl_c()?;
+    let mut child = command.spawn()?;
+    loop {
+        if let Some(status) = child.try_wait()? {
+            return Ok(status);
+        }
+        sleep(POLL).await;
+    }
 }
 
 /// The status as a shell reports it.

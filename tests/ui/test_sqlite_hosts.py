@@ -98,6 +98,23 @@ class HostTest(CommandTest):
         self.kvwatch("migrate", self.file, "--", "sh", "-c", script, status=3)
         self.assertTrue(self.triggers("users"))
 
+    def test_migrate_ends_the_step_of_a_script(self):
+        self.install("users")
+        gate = self.directory / "gate"
+        gate.touch()
+        step = """trap 'echo rolling back' TERM; echo begun; while [ -e "$0" ]; do sleep 0.02; done"""
+        wrapper = ["sh", "-c", '"$@"; echo next step', "wrapper"]
+        migrate = self.start(KVWATCH, "migrate", self.file, "--", *wrapper, *wrapper, "sh", "-c", step, gate)
+        self.addCleanup(gate.unlink, missing_ok=True)
+        migrate.line()
+        migrate.process.terminate()
+        self.assertEqual(migrate.line(), "rolling back\n")
+        self.assertEqual(self.triggers("users"), [])
+        gate.unlink()
+        self.assertEqual(migrate.wait(), 128 + signal.SIGTERM)
+        self.assertTrue(self.triggers("users"))
+        self.assertTrue(migrate.lines.empty())
+
     def test_nested_migrate_waits_for_no_parent(self):
         self.install("users")
         self.kvwatch("migrate", self.file, "--", KVWATCH, *self.migration(REPLACE_COLUMN))
