@@ -79,7 +79,7 @@ pub(super) async fn open(connection: &str, keys: &Keys, start: &Start) -> Result
     }
     let driver = match watched.spawn_async().await {
         Ok((_, driver)) => driver,
-        Err(error @ PostgresError::TooLarge { .. }) => {
+        Err(error @ PostgresError::TooLarge { .. }) if keys.max_size.is_none() => {
             return Err(explain_size(error, connection, &tables));
         }
         Err(error) => return Err(explain(error)),
