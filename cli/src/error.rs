@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 pub(crate) enum Error {
     /// The user has to change something.
     Failed(String),
-    /// The source is unreachable. Another attempt may succeed.
+    /// The source is unreachable, or a disk is full. Another attempt may succeed.
     Unavailable(String),
     /// A database refuses the login or a right. Grants and passwords may arrive late.
     Refused(String),

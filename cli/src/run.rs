@@ -144,9 +144,11 @@ impl Runner<'_> {
     /// Runs the command once, with all work that waits.
     async fn attempt(&mut self) -> Result<Outcome, Error> {
         self.work.borrow_mut().schedule().note_start();
-        let created = match self.work.borrow_mut().begin()? {
-            Some(lines) => Input::create(self.position.as_deref(), &lines),
-            None => return Ok(Outcome::Succeeded),
+        let created = match self.work.borrow_mut().begin() {
+            Ok(Some(lines)) => Input::create(self.position.as_deref(), &lines),
+            Ok(None) => return Ok(Outcome::Succeeded),
+            Err(Error::Unavailable(reason)) => Err(reason),
+            Err(error) => return Err(error),
         };
         let (input, stdin) = match created {
             Ok(created) => created,

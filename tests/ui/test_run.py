@@ -7,6 +7,7 @@ import os
 import pathlib
 import random
 import re
+import resource
 import signal
 import sys
 import time
@@ -66,6 +67,25 @@ class RulesTest(RunTest):
         self.set("next", 1)
         self.end()
         self.assertEqual(self.next_input(run), ["next", "commit"])
+
+    def test_a_full_disk_postpones_the_next_run(self):
+        line = [KVWATCH, "run", self.serve(self.file).url, "--position", self.position, "--", "sh", "-c", STEPPED]
+        run = self.start("sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh", *line)
+        self.addCleanup(self.stop, run)
+        run.says("watching")
+        self.set("a", 1)
+        self.assertEqual(self.next_input(run), ["a"])
+        usual = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.prlimit(run.process.pid, resource.RLIMIT_FSIZE, (0, usual[1]))
+        self.end()
+        self.set("b", 1)
+        run.says("free some space on its disk: trying again")
+        resource.prlimit(run.process.pid, resource.RLIMIT_FSIZE, usual)
+        self.assertEqual(self.next_input(run), ["b"])
+        self.kill_with_command(run)
+        run = self.start(*line)
+        self.addCleanup(self.stop, run)
+        self.assertEqual(self.next_input(run), ["b"])
 
     def test_the_maximum_delay_ends_the_settling(self):
         run = self.run_script(*self.resumable, "--settle", "1h", "--max-delay", "10ms")

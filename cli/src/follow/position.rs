@@ -137,7 +137,7 @@ impl PositionFile {
         }
     }
 
-    /// Replaces the file. A crash leaves the old position or the new one.
+    /// Replaces the file. A crash leaves the old position or the new one. A full disk gives [`Error::Unavailable`].
     pub(crate) fn store(&mut self, progress: Progress, selector: &Selector) -> Result<(), Error> {
         let Progress {
             ref position,
@@ -174,11 +174,20 @@ impl PositionFile {
             }
             Ok(held)
         };
-        let file =
-            replace().map_err(|error| format!("--position {}: {error}", self.path.display()))?;
+        let file = replace().map_err(|error| self.explain(&error))?;
         self.held = cfg!(unix).then_some(file);
         self.stored = Some((progress, stored.keys));
         Ok(())
+    }
+
+    fn explain(&self, error: &io::Error) -> Error {
+        let cause = format!("--position {}: {error}", self.path.display());
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
+                Error::Unavailable(format!("{cause}: free some space on its disk"))
+            }
+            _ => Error::Failed(cause),
+        }
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) struct Backlog {
     state_bytes: usize,
     /// The progress after all lines.
     end: Option<(Progress, Selector)>,
+    /// The progress that a full disk has kept out of the file. No run starts before it is stored.
+    unstored: Option<(Progress, Selector)>,
     attempt: Option<Attempt>,
     schedule: Schedule,
 }
@@ -44,6 +46,7 @@ impl Backlog {
             reset_end: 0,
             state_bytes: 0,
             end: None,
+            unstored: None,
             attempt: None,
             schedule: Schedule::new(args),
         }
@@ -55,6 +58,9 @@ impl Backlog {
 
     /// Stores that the command gets all lines, so that a later start detects a restore.
     fn store_begun(&mut self) -> Result<(), Error> {
+        if let Some((progress, keys)) = self.unstored.clone() {
+            self.store(progress, &keys)?;
+        }
         let stored = self.file.as_ref().and_then(PositionFile::progress);
         let (Some(stored), Some((mut begun, keys))) = (stored, self.end.clone()) else {
             return Ok(());
@@ -70,9 +76,28 @@ impl Backlog {
     }
 
     fn store(&mut self, progress: Progress, keys: &Selector) -> Result<(), Error> {
-        match &mut self.file {
-            Some(file) if !file.has(&progress, keys) => file.store(progress, keys),
-            _ => Ok(()),
+        if let Some(file) = &mut self.file
+            && !file.has(&progress, keys)
+        {
+            file.store(progress, keys)?;
+        }
+        self.unstored = None;
+        Ok(())
+    }
+
+    /// Stores the progress, or postpones that on a full disk. An older position only repeats lines, but a missing one
+    /// would skip them.
+    fn advance(&mut self, progress: Progress, keys: &Selector) -> Result<(), Error> {
+        let has_position = self.file().and_then(PositionFile::progress).is_some();
+        match self.store(progress.clone(), keys) {
+            Err(Error::Unavailable(reason)) if has_position => {
+                if self.unstored.is_none() {
+                    say(reason);
+                }
+                self.unstored = Some((progress, keys.clone()));
+                Ok(())
+            }
+            stored => stored,
         }
     }
 
@@ -129,7 +154,7 @@ impl Work for Backlog {
             return Ok(());
         };
         self.remove(bytes);
-        end.map_or(Ok(()), |(progress, keys)| self.store(progress, &keys))
+        end.map_or(Ok(()), |(progress, keys)| self.advance(progress, &keys))
     }
 }
 
@@ -165,9 +190,9 @@ impl Output for Backlog {
 
     fn record(&mut self, progress: Progress, keys: &Selector) -> Result<(), Error> {
         self.end = Some((progress.clone(), keys.clone()));
-        match self.lines().is_empty() && self.attempt.is_none() {
-            true => self.store(progress, keys),
-            false => Ok(()),
+        if self.lines().is_empty() && self.attempt.is_none() {
+            self.advance(progress, keys)?;
         }
+        Ok(())
     }
 }
