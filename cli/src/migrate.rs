@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kvwatch_sqlite::Migration;
 use tokio::runtime::Builder;
-use tokio::time::sleep;
+use tokio::time;
 
 use crate::database::Database;
 use crate::error::Error;
@@ -77,7 +77,7 @@ fn execute(command: &[OsString], locked: Option<&Path>) -> Result<ExitCode, Erro
         .args(arguments)
         .envs(locked.map(|file| (migrating::VARIABLE, file)));
     let runtime = Builder::new_current_thread().enable_all().build();
-    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&mut command)));
+    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&mut command, locked)));
     status
         .map(exit_code)
         .map_err(|error| format!("cannot run {}: {error}", program.display()).into())
@@ -85,10 +85,11 @@ fn execute(command: &[OsString], locked: Option<&Path>) -> Result<ExitCode, Erro
 
 /// Runs the program to its end, and passes signals on.
 #[cfg(unix)]
-async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
+async fn supervise(command: &mut Command, locked: Option<&Path>) -> io::Result<ExitStatus> {
     use std::io::IsTerminal as _;
+    use std::os::unix::process::ExitStatusExt as _;
 
-    use rustix::process::Signal;
+    use rustix::process::{Pid, Signal, kill_process};
     use tokio::signal::unix::{SignalKind, signal};
 
     let watchdog = watchdog::Watchdog::spawn();
@@ -98,7 +99,7 @@ async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
     let mut child = command.spawn()?;
     // This comes later, so that the program inherits the effect of `nohup`.
     let mut hangup = signal(SignalKind::hangup())?;
-    let watchdog = watchdog.and_then(|watchdog| watchdog.watch(&child));
+    let watchdog = watchdog.and_then(|watchdog| watchdog.watch(&[child.id()]));
     if let Err(error) = &watchdog {
         say(format_args!(
             "warning: no watchdog ({error}), so the migration would outlast a kill of this process"
@@ -106,41 +107,40 @@ async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
     }
     // A terminal sends Ctrl-C to the program too, and a second one could interrupt its rollback.
     let has_terminal = io::stdin().is_terminal() || io::stderr().is_terminal();
-    let mut steps = steps::Steps::default();
-    let status = loop {
-        if let Some(status) = child.try_wait()? {
-            break status;
-        }
-        let signal = tokio::select! {
+    let mut next_signal = async || {
+        tokio::select! {
             _ = interrupt.recv(), if !has_terminal => Signal::INT,
             _ = quit.recv(), if !has_terminal => Signal::QUIT,
             _ = hangup.recv() => Signal::HUP,
             _ = terminate.recv() => Signal::TERM,
-            () = sleep(POLL) => continue,
-        };
-        steps.signal(child.id(), signal);
-    };
-    // The system may reuse the program's id from now on.
-    drop(watchdog);
-    if steps.terminate_orphans() {
-        say("waiting for the migration's remaining steps to end");
-        while steps.terminate_orphans() {
-            sleep(10 * POLL).await;
         }
+    };
+    let steps = locked.and_then(|file| steps::Steps::new(&child, file));
+    let status = loop {
+        if let Some(status) = child.try_wait()? {
+            break status;
+        }
+        if let Ok(signal) = time::timeout(POLL, next_signal()).await {
+            _ = kill_process(Pid::from_child(&child), signal);
+        }
+    };
+    // A program that has exited by itself may leave background jobs on purpose.
+    if let Some(steps) = steps.filter(|_| status.signal().is_some()) {
+        steps.end(watchdog.ok(), next_signal).await;
     }
     Ok(status)
 }
 
 /// Runs the program to its end, and catches Ctrl-C, which the console sends to the program too.
 #[cfg(windows)]
-async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
+async fn supervise(command: &mut Command, _: Option<&Path>) -> io::Result<ExitStatus> {
     let _interrupt = tokio::signal::windows::ctrl_c()?;
     let mut child = command.spawn()?;
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(status);
         }
-        sleep(POLL).await;
+        time::sleep(POLL).await;
     }
 }
 

@@ -115,6 +115,16 @@ class HostTest(CommandTest):
         self.assertTrue(self.triggers("users"))
         self.assertTrue(migrate.lines.empty())
 
+    def test_a_killed_migrate_takes_orphaned_steps_along(self):
+        self.install("users")
+        lock = self.directory / "lock"
+        step = f"trap '' TERM; exec 9>$0; flock 9; kill $PPID; sleep {2 * LIMIT} >&- 2>&-"
+        migrate = self.start(KVWATCH, "migrate", self.file, "--", "sh", "-c", '"$@"; true', "sh", "sh", "-c", step, lock)
+        migrate.says("remaining processes")
+        self.assertTrue(is_locked(lock))
+        migrate.process.kill()
+        eventually(lambda: not is_locked(lock))
+
     def test_nested_migrate_waits_for_no_parent(self):
         self.install("users")
         self.kvwatch("migrate", self.file, "--", KVWATCH, *self.migration(REPLACE_COLUMN))

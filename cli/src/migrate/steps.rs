@@ -3,70 +3,78 @@
 //! A signal ends a shell script at once, while its current step keeps running. The triggers must not return before that
 //! step has ended too.
 
+use std::path::Path;
+use std::process::Child;
+use std::time::{Duration, Instant};
+
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::timeout;
 
+use super::watchdog::Watchdog;
+use crate::migrating;
 use crate::procfs::Process;
+use crate::terminal::say;
 
-struct Step {
-    process: Process,
-    is_signalled: bool,
+/// The steps may have received the signal too, and a second one could interrupt their rollback.
+const GRACE: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(50);
+
+/// The processes that a command has started, even after they have lost their parent.
+pub(super) struct Steps {
+    command: Process,
+    assignment: String,
 }
 
-/// A signalled command and its visible descendants. Empty until the first signal.
-#[derive(Default)]
-pub(super) struct Steps(Vec<Step>);
-
 impl Steps {
-    /// Sends a signal to one process, and remembers its descendants, which lose their parent when it ends.
-    pub(super) fn signal(&mut self, id: u32, signal: Signal) {
-        self.0.retain(|step| step.process.id != id);
-        self.0.extend(Process::find(id).map(|process| Step {
-            process,
-            is_signalled: true,
-        }));
-        self.refresh();
-        if let Some(pid) = id.try_into().ok().and_then(Pid::from_raw) {
-            _ = kill_process(pid, signal);
-        }
+    /// The steps of the command that migrates `file`. `None` if processes are not visible.
+    pub(super) fn new(command: &Child, file: &Path) -> Option<Self> {
+        Some(Self {
+            command: Process::find(command.id())?,
+            assignment: format!("{}={}", migrating::VARIABLE, file.display()),
+        })
     }
 
-    /// Sends SIGTERM once to each step whose parent has ended. Returns whether any step still runs.
-    ///
-    /// A parent that still runs may stop its steps itself, and a second signal could interrupt their rollback.
-    pub(super) fn terminate_orphans(&mut self) -> bool {
-        if self.0.is_empty() {
-            return false;
-        }
-        self.refresh();
-        while let Some(id) = self.next_orphan() {
-            self.signal(id, Signal::TERM);
-        }
-        !self.0.is_empty()
-    }
-
-    fn next_orphan(&self) -> Option<u32> {
-        let is_orphan = |step: &&Step| !step.is_signalled && !self.has(step.process.parent);
-        Some(self.0.iter().find(is_orphan)?.process.id)
-    }
-
-    fn has(&self, id: u32) -> bool {
-        self.0.iter().any(|step| step.process.id == id)
-    }
-
-    /// Forgets the steps that have ended, and adds new descendants.
-    fn refresh(&mut self) {
-        let mut running = Vec::from_iter(Process::all().filter(|process| !process.has_exited));
-        self.0.retain(|Step { process, .. }| {
-            running
-                .iter()
-                .any(|found| found.id == process.id && found.started == process.started)
+    /// Daemons have another session, and the background jobs of earlier migrations are older.
+    fn running(&self) -> Vec<u32> {
+        let steps = Process::all().filter(|process| {
+            process.session == self.command.session
+                && process.started >= self.command.started
+                && process.has_variable(&self.assignment)
         });
-        running.retain(|process| !self.has(process.id));
-        while let Some(child) = running.iter().position(|process| self.has(process.parent)) {
-            self.0.push(Step {
-                process: running.swap_remove(child),
-                is_signalled: false,
-            });
+        steps.map(|step| step.id).collect()
+    }
+
+    /// Waits until all steps have ended. After a grace period, they get SIGTERM and each later signal.
+    pub(super) async fn end(
+        &self,
+        mut watchdog: Option<Watchdog>,
+        mut next_signal: impl AsyncFnMut() -> Signal,
+    ) {
+        let start = Instant::now();
+        let mut is_grace_over = false;
+        let mut signal = None;
+        loop {
+            let steps = self.running();
+            if steps.is_empty() {
+                return;
+            }
+            watchdog = watchdog.and_then(|watchdog| watchdog.watch(&steps).ok());
+            if !is_grace_over && start.elapsed() >= GRACE {
+                say(format_args!(
+                    "stopping the migration's remaining processes {steps:?}"
+                ));
+                is_grace_over = true;
+                signal = Some(Signal::TERM);
+            }
+            if is_grace_over && let Some(signal) = signal {
+                for pid in steps
+                    .iter()
+                    .filter_map(|id| Pid::from_raw(id.cast_signed()))
+                {
+                    _ = kill_process(pid, signal);
+                }
+            }
+            signal = timeout(POLL, next_signal()).await.ok();
         }
     }
 }

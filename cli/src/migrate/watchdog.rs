@@ -3,7 +3,7 @@
 //! The lock ends with `migrate`, and followers then install the triggers. A migration that kept running could fail because
 //! of them, or overlap with the next one.
 //!
-//! The watchdog is this program under another name. It reads the id of the migration from a pipe, which closes when
+//! The watchdog is this program under another name. It reads the migration's process ids from a pipe, which closes when
 //! `migrate` dies. Linux's parent-death signal would reach a shell, but not the shell's children.
 
 use std::env;
@@ -33,9 +33,11 @@ impl Watchdog {
             .map(Self)
     }
 
-    pub(super) fn watch(mut self, migration: &Child) -> io::Result<Self> {
+    /// Replaces the processes to kill.
+    pub(super) fn watch(mut self, ids: &[u32]) -> io::Result<Self> {
         let pipe = self.0.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
-        pipe.write_all(migration.id().to_string().as_bytes())?;
+        let line = Vec::from_iter(ids.iter().map(u32::to_string)).join(" ") + "\n";
+        pipe.write_all(line.as_bytes())?;
         Ok(self)
     }
 }
@@ -55,9 +57,9 @@ pub(crate) fn is_requested() -> bool {
 
 /// Waits for the death of `migrate`, and kills its migration.
 pub(crate) fn run() -> ExitCode {
-    let input = io::read_to_string(io::stdin()).unwrap_or_default();
-    if let Ok(migration) = input.parse() {
-        kill_tree(migration);
+    let last = io::stdin().lines().map_while(Result::ok).last();
+    for id in last.unwrap_or_default().split(' ').flat_map(str::parse) {
+        kill_tree(id);
     }
     ExitCode::SUCCESS
 }
