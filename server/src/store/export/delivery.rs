@@ -3,6 +3,7 @@
 //! While the snapshot reads the store, redb reuses no replaced page, and each put adds about three to the data file. So
 //! once a client pauses, the rest of its snapshot goes into a [`Spool`] at full speed, and the read ends.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use bytes::{Bytes, BytesMut};
@@ -42,7 +43,7 @@ impl<D: Disk> Delivery<D> {
     /// Sends or spools the whole snapshot, and ends its read of the store.
     pub(super) fn write(&mut self, backup: Backup) -> Result<(), StoreError> {
         // A complete spool leaves the snapshot's size free once more, for a client that saves it on the same disk.
-        let mut needed = 2 * backup.bytes();
+        let needed = 2 * backup.bytes();
         let mut part = BytesMut::with_capacity(PART);
         backup.write(&mut |mut bytes| {
             while !bytes.is_empty() {
@@ -51,7 +52,6 @@ impl<D: Disk> Delivery<D> {
                 bytes = rest;
                 if part.len() == PART {
                     self.push(part.split().freeze(), needed)?;
-                    needed -= PART as u64;
                     part.reserve(PART);
                 }
             }
@@ -64,43 +64,61 @@ impl<D: Disk> Delivery<D> {
     pub(super) fn flush(&mut self) -> Result<(), StoreError> {
         if let Some(mut spool) = self.spool.take() {
             while let Some(part) = spool.pop().map_err(StoreError::failed)? {
-                self.turn.send(&self.client, part)?;
+                self.turn
+                    .send(&self.client, part, || check_space(&self.disk))?;
             }
         }
         Ok(())
     }
 
-    /// Sends a part. It may be spooled if `needed` bytes are free beside the space for writes.
+    /// Sends a part. A spool begins only if `needed` bytes are free beside the [`reserve`].
     fn push(&mut self, mut part: Bytes, needed: u64) -> Result<(), StoreError> {
         if self.spool.is_none() {
             let Some(unsent) = self.turn.offer(&self.client, part)? else {
                 return Ok(());
             };
             part = unsent;
+            if self.turn.may_spool() && has_free(&self.disk, needed + reserve(&self.disk)) {
+                self.spool = Spool::create_in(&self.directory).ok();
+            }
         }
-        let has_space = has_free(&self.disk, needed + needed_space(&self.disk));
-        if has_space && self.spool.is_none() && self.turn.may_spool() {
-            self.spool = Spool::create_in(&self.directory).ok();
-        }
-        let Some(spool) = self.spool.as_mut().filter(|_| has_space) else {
-            self.flush()?;
-            return self.turn.send(&self.client, part);
+        let Some(spool) = &mut self.spool else {
+            return self.turn.send(&self.client, part, || Ok(()));
         };
+        check_space(&self.disk)?;
         if let Err(error) = spool.push(&part) {
             // The system does not report every limit, such as a user's quota. Writes need this space back at once.
             self.turn.forbid_spools();
-            return Err(StoreError::failed(format!(
-                "cannot buffer the snapshot on disk ({error}): request it again, to get it unbuffered"
-            )));
+            return Err(cannot_spool(error));
         }
         // Sending also notices a client that has left.
         while (!self.client.is_full() || self.client.is_disconnected())
             && let Some(part) = spool.pop().map_err(StoreError::failed)?
         {
-            self.turn.send(&self.client, part)?;
+            self.turn
+                .send(&self.client, part, || check_space(&self.disk))?;
         }
         Ok(())
     }
+}
+
+/// The free space that a spool leaves to writes: enough for their next checkpoint, and to continue after it.
+fn reserve(disk: &dyn Disk) -> u64 {
+    2 * needed_space(disk)
+}
+
+/// Fails if the spool must give its space back.
+fn check_space(disk: &dyn Disk) -> Result<(), StoreError> {
+    if has_free(disk, reserve(disk)) {
+        return Ok(());
+    }
+    Err(cannot_spool("writes need the space"))
+}
+
+fn cannot_spool(cause: impl Display) -> StoreError {
+    StoreError::failed(format!(
+        "cannot buffer the snapshot on disk ({cause}): request it again"
+    ))
 }
 
 #[cfg(test)]
@@ -156,19 +174,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn low_space_ends_the_spool_in_order() {
+    async fn spool_gives_its_space_back_to_writes() {
         let disk = MemoryDisk::default();
-        disk.leave(needed_space(&disk) + (1 << 20));
-        let (mut delivery, client) = delivery(&disk).await;
-        for part in ["a", "b", "c"] {
+        let (mut delivery, _paused) = delivery(&disk).await;
+        for part in ["a", "b"] {
             delivery.push(part.into(), 0).unwrap();
         }
-        assert!(delivery.spool.is_some());
-        let client = thread::spawn(|| Vec::from_iter(client));
-        delivery.push("d".into(), 2 << 20).unwrap();
+        disk.leave(needed_space(&disk));
+        assert!(matches!(
+            delivery.push("c".into(), 0),
+            Err(StoreError::Failed(_))
+        ));
+        assert!(matches!(delivery.flush(), Err(StoreError::Failed(_))));
         assert!(delivery.spool.is_none());
-        drop(delivery);
-        assert_eq!(client.join().unwrap(), ["a", "b", "c", "d"]);
     }
 
     #[tokio::test]

@@ -79,17 +79,19 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// Sends a part, unless the client has left or loses its turn.
+    /// Sends a part, unless the client has left or loses its turn, or `check` fails during the wait.
     pub(super) fn send(
         &mut self,
         parts: &Sender<Bytes>,
         mut part: Bytes,
+        check: impl Fn() -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let start = Instant::now();
         while let Some(unsent) = self.offer(parts, part)? {
             if start.elapsed() >= LONGEST_PAUSE {
                 return Err(too_slow());
             }
+            check()?;
             part = unsent;
         }
         Ok(())
