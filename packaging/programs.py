@@ -53,7 +53,11 @@ def build_wheel(directory: Path, target: str) -> Path:
 def write_completions(program: Path, directory: Path) -> None:
     directory.mkdir()
     for shell, name in COMPLETIONS.items():
-        (directory / name.format(program.stem)).write_bytes(subprocess.check_output([program, "completions", shell]))
+        script = subprocess.check_output([program, "completions", shell])
+        if shell == "bash":
+            # clap_complete spells a hyphen in the program's name in two ways, so no subcommand would match.
+            script = script.replace(b"kvwatch__subcmd__server", b"kvwatch__server")
+        (directory / name.format(program.stem)).write_bytes(script)
 
 
 def owned_by_root(entry: tarfile.TarInfo) -> tarfile.TarInfo:

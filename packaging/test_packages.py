@@ -78,11 +78,12 @@ class Packages(CommandTest):
         self.assertCountEqual([file.name for file in licenses], LICENSES)
 
     def test_archives_have_licences_and_completions(self):
-        for crate, name in [("cli", "kvwatch"), ("server", "kvwatch-server")]:
+        for crate, name, command in [("cli", "kvwatch", "serve"), ("server", "kvwatch-server", "restore")]:
             directory = self.unpack(crate, name).parent
             self.assertCountEqual([file.name for file in directory.glob("LICENSE*")], LICENSES)
             self.assertRegex((directory / "LICENSE-THIRD-PARTY").read_text(), r"\nring \d")
-            self.assertIn("-F _kvwatch", self.shell(f"source {directory}/completions/{name}.bash; complete -p {name}"))
+            typing = f"COMP_WORDS=({name} {command} --he); COMP_CWORD=2; _{name} {name} --he {command}; echo $COMPREPLY"
+            self.assertIn("--help", self.shell(f"source {directory}/completions/{name}.bash; {typing}"))
 
     def test_programs_need_only_an_old_glibc(self):
         for program in [self.unpack("cli", "kvwatch"), self.unpack("server", "kvwatch-server")]:
