@@ -285,8 +285,8 @@ impl<D: LogDatabase> ChangeLog<D> {
     }
 
     /// Ends the engine, waits for reads of the log that are under way, and returns the database. Watchers still
-    /// get what is in their queues and in the engine's history. For the rest they get a lag, and can go on from
-    /// their bookmarks once the database is watched again.
+    /// get what is in their queues and in the engine's history. For the rest they get a lag, which moves their
+    /// bookmarks. Once the database is watched again, resume from the bookmark before that lag.
     #[must_use = "dropping it closes the database"]
     pub fn into_database(mut self) -> D {
         self.end();

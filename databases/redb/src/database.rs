@@ -278,8 +278,8 @@ impl WatchedDatabase {
     /// Ends all watchers, and returns the database, for example to compact it, to restore a backup or to open
     /// the file again. Returns `None` if it was [followed](Self::follow).
     ///
-    /// Watchers still receive what is in memory. They get a lag for the rest, and can go on from their
-    /// bookmarks once the database is watched again.
+    /// Watchers still receive what is in memory. They get a lag for the rest, which moves their bookmarks. Once the
+    /// database is watched again, resume from the bookmark before that lag.
     ///
     /// ```
     /// # use kvwatch_redb::{Options, WatchedDatabase};
