@@ -246,10 +246,10 @@ async fn report_status(
             say("the source is live again");
         }
         known = status;
-        // A mirror that falls behind wakes nobody.
+        // A mirror that falls behind wakes nobody. This only logs, so it checks less often than for a refusal.
         tokio::select! {
             _ = source.status_after_async(&own) => {}
-            () = sleep(CHECK), if served.is_some() => {}
+            () = sleep(4 * CHECK), if served.is_some() => {}
         }
     }
 }
