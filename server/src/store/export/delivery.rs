@@ -176,7 +176,7 @@ mod tests {
     #[tokio::test]
     async fn spool_gives_its_space_back_to_writes() {
         let disk = MemoryDisk::default();
-        let (mut delivery, _paused) = delivery(&disk).await;
+        let (mut delivery, client) = delivery(&disk).await;
         for part in ["a", "b"] {
             delivery.push(part.into(), 0).unwrap();
         }
@@ -185,6 +185,7 @@ mod tests {
             delivery.push("c".into(), 0),
             Err(StoreError::Failed(_))
         ));
+        assert_eq!(client.recv().unwrap(), "a");
         assert!(matches!(delivery.flush(), Err(StoreError::Failed(_))));
         assert!(delivery.spool.is_none());
     }

@@ -79,7 +79,7 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// Sends a part, unless the client has left or loses its turn, or `check` fails during the wait.
+    /// Sends a part, unless the client has left or loses its turn. `check` must pass before each attempt.
     pub(super) fn send(
         &mut self,
         parts: &Sender<Bytes>,
@@ -87,14 +87,16 @@ impl Turn {
         check: impl Fn() -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let start = Instant::now();
-        while let Some(unsent) = self.offer(parts, part)? {
+        loop {
+            check()?;
+            let Some(unsent) = self.offer(parts, part)? else {
+                return Ok(());
+            };
             if start.elapsed() >= LONGEST_PAUSE {
                 return Err(too_slow());
             }
-            check()?;
             part = unsent;
         }
-        Ok(())
     }
 
     /// Like [`send`](Self::send), but returns the part after a short wait.
