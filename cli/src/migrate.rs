@@ -77,7 +77,7 @@ fn execute(command: &[OsString], locked: Option<&Path>) -> Result<ExitCode, Erro
         .args(arguments)
         .envs(locked.map(|file| (migrating::VARIABLE, file)));
     let runtime = Builder::new_current_thread().enable_all().build();
-    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&mut command, locked)));
+    let status = runtime.and_then(|runtime| runtime.block_on(supervise(&mut command)));
     status
         .map(exit_code)
         .map_err(|error| format!("cannot run {}: {error}", program.display()).into())
@@ -85,7 +85,7 @@ fn execute(command: &[OsString], locked: Option<&Path>) -> Result<ExitCode, Erro
 
 /// Runs the program to its end, and passes signals on.
 #[cfg(unix)]
-async fn supervise(command: &mut Command, locked: Option<&Path>) -> io::Result<ExitStatus> {
+async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
     use std::io::IsTerminal as _;
     use std::os::unix::process::ExitStatusExt as _;
 
@@ -96,7 +96,8 @@ async fn supervise(command: &mut Command, locked: Option<&Path>) -> io::Result<E
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut quit = signal(SignalKind::quit())?;
-    let mut child = command.spawn()?;
+    let steps = steps::Steps::adopt();
+    let child = command.spawn()?;
     // This comes later, so that the program inherits the effect of `nohup`.
     let mut hangup = signal(SignalKind::hangup())?;
     let watchdog = watchdog.and_then(|watchdog| watchdog.watch(&[child.id()]));
@@ -115,17 +116,18 @@ async fn supervise(command: &mut Command, locked: Option<&Path>) -> io::Result<E
             _ = terminate.recv() => Signal::TERM,
         }
     };
-    let steps = locked.and_then(|file| steps::Steps::new(&child, file));
+    let mut is_signalled = false;
     let status = loop {
-        if let Some(status) = child.try_wait()? {
+        if let Some(status) = steps::try_wait(&child)? {
             break status;
         }
         if let Ok(signal) = time::timeout(POLL, next_signal()).await {
             _ = kill_process(Pid::from_child(&child), signal);
+            is_signalled = true;
         }
     };
     // A program that has exited by itself may leave background jobs on purpose.
-    if let Some(steps) = steps.filter(|_| status.signal().is_some()) {
+    if status.signal().is_some() || (is_signalled && !status.success()) {
         steps.end(watchdog.ok(), next_signal).await;
     }
     Ok(status)
@@ -133,7 +135,7 @@ async fn supervise(command: &mut Command, locked: Option<&Path>) -> io::Result<E
 
 /// Runs the program to its end, and catches Ctrl-C, which the console sends to the program too.
 #[cfg(windows)]
-async fn supervise(command: &mut Command, _: Option<&Path>) -> io::Result<ExitStatus> {
+async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
     let _interrupt = tokio::signal::windows::ctrl_c()?;
     let mut child = command.spawn()?;
     loop {

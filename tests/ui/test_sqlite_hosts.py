@@ -120,10 +120,21 @@ class HostTest(CommandTest):
         lock = self.directory / "lock"
         step = f"trap '' TERM; exec 9>$0; flock 9; kill $PPID; sleep {2 * LIMIT} >&- 2>&-"
         migrate = self.start(KVWATCH, "migrate", self.file, "--", "sh", "-c", '"$@"; true', "sh", "sh", "-c", step, lock)
-        migrate.says("remaining processes")
+        migrate.says("remaining process")
         self.assertTrue(is_locked(lock))
         migrate.process.kill()
         eventually(lambda: not is_locked(lock))
+
+    def test_migrate_finds_steps_without_its_environment(self):
+        self.install("users")
+        lock = self.directory / "lock"
+        script = f"trap 'exit 3' TERM; exec 9>$0; flock 9; env -i sleep {LIMIT} >&- 2>&- & kill $PPID; wait"
+        self.kvwatch("migrate", self.file, "--", "sh", "-c", script, lock, status=3)
+        self.assertFalse(is_locked(lock))
+
+    def test_migrate_leaves_no_zombies(self):
+        script = "orphan=$(sleep 0.1 >&- & echo $!); while kill -0 $orphan; do sleep 0.02; done"
+        self.kvwatch("migrate", self.file, "--", "sh", "-c", script)
 
     def test_nested_migrate_waits_for_no_parent(self):
         self.install("users")

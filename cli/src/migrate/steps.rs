@@ -1,17 +1,17 @@
 //! The steps of an interrupted migration.
 //!
 //! A signal ends a shell script at once, while its current step keeps running. The triggers must not return before that
-//! step has ended too.
+//! step has ended too. On Linux, this process adopts such orphans, so none can get out of sight.
 
-use std::path::Path;
-use std::process::Child;
+use std::io;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{self, Child, ExitStatus};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait, waitpid};
 use tokio::time::timeout;
 
 use super::watchdog::Watchdog;
-use crate::migrating;
 use crate::procfs::Process;
 use crate::terminal::say;
 
@@ -19,62 +19,79 @@ use crate::terminal::say;
 const GRACE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(50);
 
-/// The processes that a command has started, even after they have lost their parent.
 pub(super) struct Steps {
-    command: Process,
-    assignment: String,
+    /// The children from before the command, such as the watchdog.
+    others: Vec<u32>,
 }
 
 impl Steps {
-    /// The steps of the command that migrates `file`. `None` if processes are not visible.
-    pub(super) fn new(command: &Child, file: &Path) -> Option<Self> {
-        Some(Self {
-            command: Process::find(command.id())?,
-            assignment: format!("{}={}", migrating::VARIABLE, file.display()),
-        })
+    /// Adopts orphans from now on. Call it before the command starts.
+    pub(super) fn adopt() -> Self {
+        #[cfg(target_os = "linux")]
+        let _unsupported = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+        Self { others: children() }
     }
 
-    /// Daemons have another session, and the background jobs of earlier migrations are older.
-    fn running(&self) -> Vec<u32> {
-        let steps = Process::all().filter(|process| {
-            process.session == self.command.session
-                && process.started >= self.command.started
-                && process.has_variable(&self.assignment)
-        });
-        steps.map(|step| step.id).collect()
-    }
-
-    /// Waits until all steps have ended. After a grace period, they get SIGTERM and each later signal.
+    /// Waits until all steps have ended. After a grace period, each gets one SIGTERM, and every later signal.
     pub(super) async fn end(
         &self,
         mut watchdog: Option<Watchdog>,
         mut next_signal: impl AsyncFnMut() -> Signal,
     ) {
         let start = Instant::now();
-        let mut is_grace_over = false;
+        let mut terminated = Vec::new();
         let mut signal = None;
         loop {
-            let steps = self.running();
+            // A step stays in this list until it is reaped, and by then its own children have joined the list.
+            let mut steps = children();
+            steps.retain(|id| !self.others.contains(id));
             if steps.is_empty() {
                 return;
             }
             watchdog = watchdog.and_then(|watchdog| watchdog.watch(&steps).ok());
-            if !is_grace_over && start.elapsed() >= GRACE {
-                say(format_args!(
-                    "stopping the migration's remaining processes {steps:?}"
-                ));
-                is_grace_over = true;
-                signal = Some(Signal::TERM);
-            }
-            if is_grace_over && let Some(signal) = signal {
-                for pid in steps
-                    .iter()
-                    .filter_map(|id| Pid::from_raw(id.cast_signed()))
-                {
+            for pid in steps
+                .iter()
+                .filter_map(|id| Pid::from_raw(id.cast_signed()))
+            {
+                let is_running = matches!(waitpid(Some(pid), WaitOptions::NOHANG), Ok(None));
+                if !is_running || start.elapsed() < GRACE {
+                    continue;
+                }
+                if !terminated.contains(&pid) {
+                    say(format_args!(
+                        "stopping the migration's remaining process {}",
+                        pid.as_raw_nonzero()
+                    ));
+                    terminated.push(pid);
+                    _ = kill_process(pid, Signal::TERM);
+                } else if let Some(signal) = signal {
                     _ = kill_process(pid, signal);
                 }
             }
             signal = timeout(POLL, next_signal()).await.ok();
         }
     }
+}
+
+/// Like [`Child::try_wait`], but also reaps adopted processes. To a script, a zombie would look alive.
+pub(super) fn try_wait(command: &Child) -> io::Result<Option<ExitStatus>> {
+    while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
+        if pid == Pid::from_child(command) {
+            return Ok(Some(ExitStatus::from_raw(status.as_raw())));
+        }
+    }
+    Ok(None)
+}
+
+/// The children of this process, except for running daemons, which have another session.
+fn children() -> Vec<u32> {
+    let Some(own) = Process::find(process::id()) else {
+        return Vec::new();
+    };
+    Process::all()
+        .filter(|other| {
+            other.parent == own.id && (other.session == own.session || other.has_exited)
+        })
+        .map(|child| child.id)
+        .collect()
 }

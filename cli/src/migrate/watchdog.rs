@@ -44,8 +44,10 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        // The kill comes first, because the wait closes the pipe.
-        _ = self.0.kill();
+        // The kill comes first, because the wait closes the pipe. A reaped watchdog no longer owns its id.
+        if let Ok(None) = self.0.try_wait() {
+            _ = self.0.kill();
+        }
         _ = self.0.wait();
     }
 }
