@@ -87,7 +87,6 @@ fn execute(command: &[OsString], locked: Option<&Path>) -> Result<ExitCode, Erro
 #[cfg(unix)]
 async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
     use std::io::IsTerminal as _;
-    use std::os::unix::process::ExitStatusExt as _;
 
     use rustix::process::{Pid, Signal, kill_process};
     use tokio::signal::unix::{SignalKind, signal};
@@ -116,18 +115,16 @@ async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
             _ = terminate.recv() => Signal::TERM,
         }
     };
-    let mut is_signalled = false;
     let status = loop {
         if let Some(status) = steps::try_wait(&child)? {
             break status;
         }
         if let Ok(signal) = time::timeout(POLL, next_signal()).await {
             _ = kill_process(Pid::from_child(&child), signal);
-            is_signalled = true;
         }
     };
-    // A program that has exited by itself may leave background jobs on purpose.
-    if status.signal().is_some() || (is_signalled && !status.success()) {
+    // A program that has succeeded may leave background jobs on purpose.
+    if !status.success() {
         steps.end(watchdog.ok(), next_signal).await;
     }
     Ok(status)

@@ -125,10 +125,10 @@ class HostTest(CommandTest):
         migrate.process.kill()
         eventually(lambda: not is_locked(lock))
 
-    def test_migrate_finds_steps_without_its_environment(self):
+    def test_migrate_ends_the_steps_after_a_failure(self):
         self.install("users")
         lock = self.directory / "lock"
-        script = f"trap 'exit 3' TERM; exec 9>$0; flock 9; env -i sleep {LIMIT} >&- 2>&- & kill $PPID; wait"
+        script = f"exec 9>$0; flock 9; env -i sleep {LIMIT} >&- 2>&- & exit 3"
         self.kvwatch("migrate", self.file, "--", "sh", "-c", script, lock, status=3)
         self.assertFalse(is_locked(lock))
 

@@ -1,4 +1,4 @@
-//! The steps of an interrupted migration.
+//! The steps of a failed or interrupted migration.
 //!
 //! A signal ends a shell script at once, while its current step keeps running. The triggers must not return before that
 //! step has ended too. On Linux, this process adopts such orphans, so none can get out of sight.

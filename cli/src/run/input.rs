@@ -52,8 +52,9 @@ impl Input {
     pub(super) fn create(position: Option<&Path>, lines: &[u8]) -> Result<(Self, File), String> {
         let failed = |place: &Path, error| {
             format!(
-                "cannot write the command's input to {} ({error})",
-                place.display()
+                "cannot write the command's input to {} ({} bytes: {error})",
+                place.display(),
+                lines.len()
             )
         };
         let paths = position.map(Paths::beside);
