@@ -13,7 +13,8 @@ use super::copy::{COMMIT_BYTES, copy_all};
 use crate::error::catch;
 use crate::store::data_file::DataFile;
 use crate::store::disk::space::{ROW_BYTES, disk_usage, require_space_for_copy};
-use crate::store::disk::{COPY, DATA, Disk};
+use crate::store::disk::{COPY, DATA, Disk, is_full};
+use crate::store::tables::io_error;
 use crate::store::tables::row::Row;
 use crate::store::writer::transaction::replay;
 use crate::store::writer::{Recorded, Writer};
@@ -76,7 +77,11 @@ pub(crate) fn defragment(
         }
         remove_copy(folder);
     }
-    let waited = replaced?;
+    // Another program can fill the disk between two checks.
+    let waited = replaced.map_err(|error| match &error {
+        StoreError::Failed(cause) if io_error(cause).is_some_and(is_full) => StoreError::Full,
+        _ => error,
+    })?;
     tracing::info!(
         before,
         after = disk_usage(&data),

@@ -1,9 +1,9 @@
 //! Sending a snapshot without making the store wait for its client.
 //!
 //! While the snapshot reads the store, redb reuses no replaced page, and each put adds about three to the data file. So
-//! once a client pauses, the rest of its snapshot goes into a [`Spool`] at full speed, and the read ends.
+//! once a client pauses, the rest of its snapshot goes into a [`Spool`] at full speed, and the read ends. Either way, a
+//! snapshot is cancelled before it takes the space that writes need.
 
-use std::fmt::Display;
 use std::path::PathBuf;
 
 use bytes::{Bytes, BytesMut};
@@ -13,8 +13,8 @@ use kvwatch_etcd::StoreError;
 use super::spool::Spool;
 use super::turns::Turn;
 use super::whole::Backup;
-use crate::store::disk::Disk;
-use crate::store::disk::space::{has_free, needed_space};
+use crate::store::disk::space::{disk_usage, has_free, needed_space};
+use crate::store::disk::{DATA, Disk, is_full};
 
 /// The bytes of a part.
 const PART: usize = 256 * 1024;
@@ -23,19 +23,22 @@ const PART: usize = 256 * 1024;
 pub(super) struct Delivery<D> {
     client: Sender<Bytes>,
     turn: Turn,
-    disk: D,
-    directory: PathBuf,
+    space: Space<D>,
     spool: Option<Spool>,
 }
 
 impl<D: Disk> Delivery<D> {
-    /// `directory` is the place for a spool, on `disk`.
+    /// `directory` holds the store, on `disk`.
     pub(super) fn new(client: Sender<Bytes>, turn: Turn, disk: D, directory: PathBuf) -> Self {
+        let space = Space {
+            disk,
+            data_bytes: disk_usage(&directory.join(DATA)),
+            directory,
+        };
         Self {
             client,
             turn,
-            disk,
-            directory,
+            space,
             spool: None,
         }
     }
@@ -65,66 +68,89 @@ impl<D: Disk> Delivery<D> {
         if let Some(mut spool) = self.spool.take() {
             while let Some(part) = spool.pop().map_err(StoreError::failed)? {
                 self.turn
-                    .send(&self.client, part, || check_space(&self.disk))?;
+                    .send(&self.client, part, || self.space.check_spool())?;
             }
         }
         Ok(())
     }
 
-    /// Sends a part. A spool begins only if `needed` bytes are free beside the [`reserve`].
+    /// Sends a part. A spool begins only if `needed` bytes are spare.
     fn push(&mut self, mut part: Bytes, needed: u64) -> Result<(), StoreError> {
         if self.spool.is_none() {
+            self.space.check_read()?;
             let Some(unsent) = self.turn.offer(&self.client, part)? else {
                 return Ok(());
             };
             part = unsent;
-            if self.turn.may_spool() && has_free(&self.disk, needed + reserve(&self.disk)) {
-                self.spool = Spool::create_in(&self.directory).ok();
+            if self.turn.may_spool() && self.space.has_spare(needed) {
+                self.spool = Spool::create_in(&self.space.directory).ok();
             }
         }
         let Some(spool) = &mut self.spool else {
-            return self.turn.send(&self.client, part, || Ok(()));
+            return self
+                .turn
+                .send(&self.client, part, || self.space.check_read());
         };
-        check_space(&self.disk)?;
+        self.space.check_spool()?;
         if let Err(error) = spool.push(&part) {
             // The system does not report every limit, such as a user's quota. Writes need this space back at once.
             self.turn.forbid_spools();
-            return Err(cannot_spool(error));
+            return Err(if is_full(&error) {
+                no_space()
+            } else {
+                StoreError::failed(error)
+            });
         }
         // Sending also notices a client that has left.
         while (!self.client.is_full() || self.client.is_disconnected())
             && let Some(part) = spool.pop().map_err(StoreError::failed)?
         {
             self.turn
-                .send(&self.client, part, || check_space(&self.disk))?;
+                .send(&self.client, part, || self.space.check_spool())?;
         }
         Ok(())
     }
 }
 
-/// The free space that a spool leaves to writes: enough for their next checkpoint, and to continue after it.
-fn reserve(disk: &dyn Disk) -> u64 {
-    2 * needed_space(disk)
+/// The disk that a snapshot shares with writes.
+struct Space<D> {
+    disk: D,
+    directory: PathBuf,
+    /// The size of the data file when the delivery began.
+    data_bytes: u64,
 }
 
-/// Fails if the spool must give its space back.
-fn check_space(disk: &dyn Disk) -> Result<(), StoreError> {
-    if has_free(disk, reserve(disk)) {
-        return Ok(());
+impl<D: Disk> Space<D> {
+    /// Whether so many bytes are free, beside enough for the next checkpoint and for writes after it.
+    fn has_spare(&self, bytes: u64) -> bool {
+        has_free(&self.disk, bytes + 2 * needed_space(&self.disk))
     }
-    Err(cannot_spool("writes need the space"))
+
+    /// Fails if the spool must give its space back.
+    fn check_spool(&self) -> Result<(), StoreError> {
+        self.has_spare(0).then_some(()).ok_or_else(no_space)
+    }
+
+    /// Fails if the read of the store must end. Without writes it takes no space, so a full store can be backed up.
+    fn check_read(&self) -> Result<(), StoreError> {
+        if self.has_spare(0) || disk_usage(&self.directory.join(DATA)) <= self.data_bytes {
+            return Ok(());
+        }
+        Err(no_space())
+    }
 }
 
-fn cannot_spool(cause: impl Display) -> StoreError {
-    StoreError::failed(format!(
-        "cannot buffer the snapshot on disk ({cause}): request it again"
-    ))
+fn no_space() -> StoreError {
+    tracing::warn!(
+        "cancelled a snapshot, because writes need the disk's space: free some, or request it again"
+    );
+    StoreError::Full
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::{env, thread};
+    use std::{env, fs, thread};
 
     use flume::Receiver;
     use kvwatch_etcd::Store as _;
@@ -183,11 +209,27 @@ mod tests {
         disk.leave(needed_space(&disk));
         assert!(matches!(
             delivery.push("c".into(), 0),
-            Err(StoreError::Failed(_))
+            Err(StoreError::Full)
         ));
         assert_eq!(client.recv().unwrap(), "a");
-        assert!(matches!(delivery.flush(), Err(StoreError::Failed(_))));
+        assert!(matches!(delivery.flush(), Err(StoreError::Full)));
         assert!(delivery.spool.is_none());
+    }
+
+    #[tokio::test]
+    async fn growth_on_a_full_disk_ends_the_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = MemoryDisk::default();
+        disk.leave(0);
+        let turn = Arc::new(Turns::default()).take().await.unwrap();
+        let (sender, _client) = flume::unbounded();
+        let mut delivery = Delivery::new(sender, turn, disk, directory.path().to_owned());
+        delivery.push("a".into(), 0).unwrap();
+        fs::write(directory.path().join(DATA), [1; BLOCK]).unwrap();
+        assert!(matches!(
+            delivery.push("b".into(), 0),
+            Err(StoreError::Full)
+        ));
     }
 
     #[tokio::test]
