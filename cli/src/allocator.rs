@@ -3,6 +3,7 @@
 //! Rows are allocated on one thread and freed on another. glibc's allocator keeps that memory in an arena per thread,
 //! so the process would stay near its peak size.
 
+use std::ffi::c_long;
 use std::time::Duration;
 use std::{env, thread};
 
@@ -14,13 +15,16 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// The time after which an idle process has returned its free pages.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Keeps small free pages for a moment, because a stream of changes reuses them. Large ones would add to the peak.
-pub(crate) fn configure() {
-    if env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
-        // The units are 4 ms and KiB.
-        mimalloc::option_set(sys::mi_option_purge_delay, 25);
-        mimalloc::option_set(sys::mi_option_arena_purge_immediate_size, 1024);
-    }
+/// Returns free pages at once. With a delay, they add a twelfth to the peak of a large transaction.
+pub(crate) fn favor_memory() {
+    set_purge_delay(0);
+}
+
+/// Keeps small free pages for a moment, which halves the page faults in a stream of changes.
+pub(crate) fn favor_speed() {
+    set_purge_delay(25);
+    // In KiB.
+    mimalloc::option_set(sys::mi_option_arena_purge_immediate_size, 1024);
     // mimalloc checks the delay only while the process allocates. Without this thread, pages merely stay longer.
     _ = thread::Builder::new()
         .name("kvwatch-purge".to_owned())
@@ -30,4 +34,11 @@ pub(crate) fn configure() {
                 mimalloc::collect(true);
             }
         });
+}
+
+/// Sets the delay in units of 4 ms, unless the user has chosen one.
+fn set_purge_delay(delay: c_long) {
+    if env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
+        mimalloc::option_set(sys::mi_option_purge_delay, delay);
+    }
 }

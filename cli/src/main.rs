@@ -63,8 +63,11 @@ fn main() -> ExitCode {
     if migrate::watchdog::is_requested() {
         return migrate::watchdog::run();
     }
-    allocator::configure();
     let command = Command::try_parse().unwrap_or_else(|error| typed::usage(error).exit());
+    match command {
+        Command::Tail(_) | Command::Run(_) => allocator::favor_speed(),
+        _ => allocator::favor_memory(),
+    }
     tracing_subscriber::fmt()
         .with_max_level(tracing::Level::WARN)
         .with_writer(io::stderr)
