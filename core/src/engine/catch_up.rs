@@ -16,11 +16,8 @@ use crate::registry::queue::Queue;
 use crate::selector::{Part, Selector};
 use crate::sync::trace::emit;
 
-/// A watcher of one key stops gathering steps after this many records, or once its matches hold this much memory.
-const MAX_SEARCHED: usize = 64 * SEGMENT_EVENTS;
+/// A watcher of one key stops gathering steps once its matches hold this much memory.
 const MAX_GATHERED_BYTES: usize = 8 * 1024;
-/// Reaching a segment costs about as much as searching this many records.
-const SEGMENT_COST: usize = 32;
 
 /// The outcome of one step.
 pub(crate) enum CatchUp {
@@ -146,8 +143,8 @@ impl HistoryCursor {
 
     /// Adds the matches of a step in the history to `ready`, and returns the last revision that it has covered.
     ///
-    /// Searching a step for one key takes less time than waking the watcher for the next step. Such a watcher
-    /// therefore takes several steps at once, while they have little for it.
+    /// Once a step's keys are hashed, searching it for one key takes less time than waking the watcher again. Such a
+    /// watcher therefore continues until it has done the work of scanning one step.
     fn gather(
         &mut self,
         (engine, queue): (&Engine, &Queue),
@@ -156,11 +153,11 @@ impl HistoryCursor {
         ready: &mut Runs,
     ) -> Revision {
         let is_one_key = matches!(selector.as_parts(), [Part::Exact(_)]);
-        let mut searched = 0;
+        let mut cost = 0;
         let mut bytes = 0;
         loop {
             for segment in &segments {
-                searched += segment.records.len() + SEGMENT_COST;
+                cost += segment.search_cost();
                 if let Some(run) = segment.select(queue.filter, selector, mem::take(&mut skip)) {
                     let run = run.detach_if_sparse(queue.capacity_bytes);
                     bytes += run.bytes();
@@ -168,7 +165,7 @@ impl HistoryCursor {
                 }
             }
             let upto = segments[segments.len() - 1].last();
-            if !is_one_key || searched >= MAX_SEARCHED || bytes >= MAX_GATHERED_BYTES {
+            if !is_one_key || cost >= SEGMENT_EVENTS || bytes >= MAX_GATHERED_BYTES {
                 return upto;
             }
             let mut entry = self.entry;

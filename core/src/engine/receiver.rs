@@ -377,17 +377,21 @@ mod tests {
     }
 
     #[test]
-    fn rare_key_catches_up_in_few_polls() {
+    fn second_watcher_catches_up_in_few_polls() {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         for revision in 1..=40 {
             let keys = (0..200).map(|key| Change::put(format!("{key}"), "v"));
             publisher.publish_transactions([(revision, keys)]).unwrap();
         }
-        let mut watcher = hub
-            .watch_with("7", WatchOptions::new().start_revision(3))
-            .unwrap();
-        watcher.receiver.handle.engine.drain();
-        let batch = watcher.try_recv_batch().unwrap();
+        let [mut first, mut second] = ["6", "7"].map(|key| {
+            let options = WatchOptions::new().start_revision(3);
+            hub.watch_with(key, options).unwrap()
+        });
+        first.receiver.handle.engine.drain();
+        for revision in 3..=40 {
+            assert_eq!(first.try_recv().unwrap().revision(), revision);
+        }
+        let batch = second.try_recv_batch().unwrap();
         let revisions = Vec::from_iter(batch.iter().map(|event| event.revision()));
         assert!(revisions.len() >= 10, "{revisions:?}");
         assert_eq!(revisions, Vec::from_iter((3..).take(revisions.len())));

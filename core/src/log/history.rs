@@ -118,7 +118,7 @@ impl History {
         self.events += segment.records.len();
         self.bytes += segment.bytes();
         self.entries
-            .push_back(HistoryEntry::Segment(segment.clone()));
+            .push_back(HistoryEntry::Segment(segment.searchable()));
         if segment.first() < self.floor {
             self.remove_below(self.floor, retired);
         }

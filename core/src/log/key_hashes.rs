@@ -1,28 +1,33 @@
 //! Short hashes of a segment's keys, for watchers of one key that catch up.
 //!
 //! A scan of the keys misses the CPU's cache at each record. The watchers of a crowd scan the same few bytes instead.
+//!
+//! The hashes are not part of [`Records`], because clippy would then warn users that an `Event` is a mutable key.
 
 use std::hash::BuildHasher;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use foldhash::quality::FixedState;
 
-/// Empty until the first search, so publishing costs nothing.
-#[derive(Debug, Default)]
-pub(crate) struct KeyHashes(OnceLock<Box<[u16]>>);
+use crate::log::records::Records;
+
+/// Empty until the first search, so publishing hashes nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyHashes(Arc<OnceLock<Box<[u16]>>>);
 
 impl KeyHashes {
-    /// The indexes of the `keys` that may equal `wanted`. Each call must pass the same keys.
-    pub(crate) fn candidates<'k>(
-        &self,
-        keys: impl ExactSizeIterator<Item = &'k [u8]>,
-        wanted: &[u8],
-    ) -> impl Iterator<Item = usize> {
-        let count = keys.len();
+    pub(crate) fn are_computed(&self) -> bool {
+        self.0.get().is_some()
+    }
+
+    /// The indexes of the records of one key, in order. Each call must pass the same records.
+    pub(crate) fn find(&self, records: &Records, key: &[u8]) -> impl Iterator<Item = usize> {
+        let keys = records.iter().map(|record| records.key(record));
         let hashes = self.0.get_or_init(|| keys.map(hash).collect());
-        debug_assert_eq!(hashes.len(), count);
-        let wanted = hash(wanted);
-        (0..hashes.len()).filter(move |&nth| hashes[nth] == wanted)
+        let wanted = hash(key);
+        (0..hashes.len())
+            .filter(move |&nth| hashes[nth] == wanted)
+            .filter(move |&nth| records.key(&records[nth]) == key)
     }
 }
 

@@ -18,7 +18,6 @@ use std::ops::{Deref, Range};
 use bytes::Bytes;
 
 use crate::change::{Change, EventKind, PrevValue, Revision};
-use crate::log::key_hashes::KeyHashes;
 use crate::sync::trace::emit;
 use crate::sync::unwind::catch_panic;
 
@@ -124,8 +123,6 @@ pub(crate) struct Records {
     shared_bytes: usize,
     /// The ends of all [spans](Self::spans), if they were found in advance; otherwise empty.
     span_ends: Vec<u32>,
-    /// A hash of each key, once a watcher has [searched](Self::find_key) the shared records.
-    key_hashes: KeyHashes,
     /// The epoch of the engine that the events come from, once they are shared.
     epoch: u64,
 }
@@ -347,7 +344,6 @@ impl Records {
         self.shared.clear();
         self.shared_bytes = 0;
         self.span_ends.clear();
-        self.key_hashes = KeyHashes::default();
     }
 
     /// The number of events that fit into the allocated memory.
@@ -445,13 +441,6 @@ impl Records {
             let end = ends.next().or_else(|| self.span_end(start))?;
             Some(mem::replace(&mut start, end)..end)
         })
-    }
-
-    /// The indexes of the records of one key, in order. Call it only after the last record.
-    pub(crate) fn find_key(&self, key: &[u8]) -> impl Iterator<Item = usize> {
-        let keys = self.iter().map(|record| self.key(record));
-        let candidates = self.key_hashes.candidates(keys, key);
-        candidates.filter(move |&nth| self.key(&self[nth]) == key)
     }
 
     /// The end of the span that starts with this record. `None` if there is no such record.

@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::change::Revision;
+use crate::log::key_hashes::KeyHashes;
 use crate::log::records::{Record, Records};
 use crate::options::Filter;
 use crate::selector::{Part, Selector};
@@ -24,12 +25,15 @@ use crate::selector::{Part, Selector};
 pub(crate) const SEGMENT_EVENTS: usize = 256;
 
 /// The records from which a search for one key is faster than a scan.
-const MIN_SEARCHED: usize = 4;
+const MIN_SEARCHED: usize = 8;
+/// A scan of keys costs roughly this many times as much as a scan of their hashes.
+const SEARCH_SPEEDUP: usize = 64;
 
 /// An immutable sequence of records with growing revisions.
 #[derive(Clone, Debug)]
 pub(crate) struct Segment {
     pub(crate) records: Arc<Records>,
+    key_hashes: Option<KeyHashes>,
 }
 
 impl Segment {
@@ -39,8 +43,30 @@ impl Segment {
     /// If `records` is empty: an empty segment has no revision.
     pub(crate) fn new(epoch: u64, records: Records) -> Self {
         assert!(!records.is_empty());
+        Self::of_shared(Arc::new(records.with_epoch(epoch)))
+    }
+
+    /// The segment of another segment's records.
+    pub(crate) fn of_shared(records: Arc<Records>) -> Self {
         Self {
-            records: Arc::new(records.with_epoch(epoch)),
+            records,
+            key_hashes: None,
+        }
+    }
+
+    /// A clone for the history, whose readers share the work of searching it for single keys.
+    pub(crate) fn searchable(&self) -> Self {
+        Self {
+            records: Arc::clone(&self.records),
+            key_hashes: (self.records.len() >= MIN_SEARCHED).then(KeyHashes::default),
+        }
+    }
+
+    /// The cost of selecting one key, as the number of records that a scan covers in the same time.
+    pub(crate) fn search_cost(&self) -> usize {
+        match &self.key_hashes {
+            Some(hashes) if hashes.are_computed() => self.records.len().div_ceil(SEARCH_SPEEDUP),
+            _ => self.records.len(),
         }
     }
 
@@ -75,10 +101,10 @@ impl Segment {
         let records = &*self.records;
         // A key that comes first probably fills the segment, and then has few spans.
         if let [Part::Exact(key)] = selector.as_parts()
-            && records.len() >= MIN_SEARCHED
+            && let Some(hashes) = &self.key_hashes
             && *records.key(&records[0]) != **key
         {
-            let found = records.find_key(key);
+            let found = hashes.find(records, key);
             let found = found.filter(|&nth| nth >= skip && filter.passes(records[nth].kind()));
             return self.pick(found.map(|nth| nth as u32..nth as u32 + 1));
         }
@@ -374,23 +400,6 @@ mod tests {
 
     fn revisions(run: &Run) -> Vec<Revision> {
         (0..run.len()).map(|nth| run.revision(nth)).collect()
-    }
-
-    #[test]
-    fn finds_keys_in_reused_records() {
-        let mut records = Records::default();
-        for (keys, expected) in [
-            (["a", "b", "c", "b"], [2, 4]),
-            (["c", "a", "b", "b"], [3, 4]),
-        ] {
-            for (revision, key) in (1..).zip(keys) {
-                records.push(revision, &Change::put(key, "v"));
-            }
-            let segment = Segment::new(0, records);
-            let found = segment.select(Filter::All, &Selector::exact("b"), 0);
-            assert_eq!(revisions(&found.unwrap()), expected);
-            records = segment.into_spare().unwrap();
-        }
     }
 
     #[test]

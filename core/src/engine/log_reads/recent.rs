@@ -33,7 +33,7 @@ impl RecentSteps {
                 let records = records.upgrade()?;
                 Some(Step {
                     extent: extent.clone(),
-                    segment: Some(Segment { records }),
+                    segment: Some(Segment::of_shared(records)),
                     order: None,
                 })
             })
