@@ -132,6 +132,12 @@ class HostTest(CommandTest):
         self.kvwatch("migrate", self.file, "--", "sh", "-c", script, lock, status=3)
         self.assertFalse(is_locked(lock))
 
+    def test_migrate_ends_a_suspended_step(self):
+        lock = self.directory / "lock"
+        script = f"exec 9>$0; flock 9; sleep {LIMIT} >&- 2>&- & kill -STOP $!; exit 3"
+        self.kvwatch("migrate", self.file, "--", "sh", "-c", script, lock, status=3)
+        self.assertFalse(is_locked(lock))
+
     def test_migrate_leaves_no_zombies(self):
         script = "orphan=$(sleep 0.1 >&- & echo $!); while kill -0 $orphan; do sleep 0.02; done"
         self.kvwatch("migrate", self.file, "--", "sh", "-c", script)

@@ -63,14 +63,20 @@ impl Steps {
                         pid.as_raw_nonzero()
                     ));
                     terminated.push(pid);
-                    _ = kill_process(pid, Signal::TERM);
+                    send(pid, Signal::TERM);
                 } else if let Some(signal) = signal {
-                    _ = kill_process(pid, signal);
+                    send(pid, signal);
                 }
             }
             signal = timeout(POLL, next_signal()).await.ok();
         }
     }
+}
+
+/// Also resumes the step, because a suspended process handles no signal.
+fn send(step: Pid, signal: Signal) {
+    _ = kill_process(step, signal);
+    _ = kill_process(step, Signal::CONT);
 }
 
 /// Like [`Child::try_wait`], but also reaps adopted processes. To a script, a zombie would look alive.
