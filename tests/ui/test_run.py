@@ -69,7 +69,8 @@ class RulesTest(RunTest):
         self.assertEqual(self.next_input(run), ["next", "commit"])
 
     def test_a_full_disk_postpones_the_next_run(self):
-        line = [KVWATCH, "run", self.serve(self.file).url, "--position", self.position, "--", "sh", "-c", STEPPED]
+        server = self.serve(self.file, "--table", "settings")
+        line = [KVWATCH, "run", server.url, "--position", self.position, "--", "sh", "-c", STEPPED]
         run = self.start("sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh", *line)
         self.addCleanup(self.stop, run)
         run.says("watching")

@@ -168,14 +168,16 @@ impl PositionFile {
                 ErrorKind::AlreadyExists => io::Error::other(IN_USE),
                 _ => failed.error,
             })?;
-            // Without the first position, a restart would begin later. An old one only repeats lines.
-            if cfg!(unix) && (self.stored.is_none() || unfinished.is_some()) {
-                File::open(directory(&self.path))?.sync_all()?;
-            }
             Ok(held)
         };
         let file = replace().map_err(|error| self.explain(&error))?;
         self.held = cfg!(unix).then_some(file);
+        // Without the first position, a restart would begin later. An old one only repeats lines.
+        if cfg!(unix) && (self.stored.is_none() || unfinished.is_some()) {
+            File::open(directory(&self.path))
+                .and_then(|directory| directory.sync_all())
+                .map_err(|error| self.explain(&error))?;
+        }
         self.stored = Some((progress, stored.keys));
         Ok(())
     }
