@@ -18,11 +18,11 @@ mod strangers;
 pub(super) mod versions;
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use kvwatch::{EndReason, Hub, Mirror, Selector, Watcher};
-use kvwatch_etcd::source::{ConnectError, EtcdSource, SourceEnd, SourceHandle};
+use kvwatch_etcd::source::{ConnectError, EtcdSource, SourceDriver, SourceEnd, SourceHandle};
 use kvwatch_etcd::wire::etcdserverpb::WatchCreateRequest;
 use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::{
@@ -69,6 +69,19 @@ pub(super) async fn replay(client: &Client, first: u64, last: u64) -> Vec<Seen> 
     // A write that was given up may come later.
     seen.retain(|seen| seen.0 <= last);
     seen
+}
+
+/// Connects to a cluster of several members. On a busy machine, it can lose its leader at any time.
+async fn connect_to_cluster(source: impl Fn() -> EtcdSource) -> (Hub, SourceHandle, SourceDriver) {
+    let deadline = Instant::now() + HANG;
+    loop {
+        match source().connect().await {
+            Err(ConnectError::Failed { .. }) if Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            connected => return connected.expect("the cluster elects a leader"),
+        }
+    }
 }
 
 /// How often a test repeats what `variable` may raise.

@@ -8,7 +8,7 @@ use kvwatch_tests::etcd::{Client, Cluster, Link, Writer};
 use kvwatch_tests::{HANG, Rng};
 use tokio::task::JoinHandle;
 
-use super::{address, receive_up_to, replay};
+use super::{address, connect_to_cluster, receive_up_to, replay};
 
 /// The longest silence and backoff that the source is set to.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -164,12 +164,15 @@ async fn reliable_a_hub_delivers_what_etcd_replays_when_members_fail() {
     let seconds = std::env::var("CHAOS_SECONDS").map(|text| text.parse().expect("a number"));
     let mut chaos = Chaos::start(5).await;
     chaos.writer.write().await;
-    let source = EtcdSource::to(chaos.links.iter().map(Link::url)).everything();
-    // The watcher is read at the end.
-    let source = source.builder(|| Builder::new().history_events(100_000_000));
-    let source = source.silence(SILENCE);
-    let source = source.backoff(Duration::from_millis(100), BACKOFF);
-    let (hub, handle, driver) = source.connect().await.expect("it serves");
+    let source = || {
+        EtcdSource::to(chaos.links.iter().map(Link::url))
+            .everything()
+            // The watcher is read at the end.
+            .builder(|| Builder::new().history_events(100_000_000))
+            .silence(SILENCE)
+            .backoff(Duration::from_millis(100), BACKOFF)
+    };
+    let (hub, handle, driver) = connect_to_cluster(source).await;
     let first = hub.revision() + 1;
     let driving = tokio::spawn(driver.run());
     let watcher = hub.watch(Selector::all()).unwrap();

@@ -10,7 +10,7 @@ use kvwatch_tests::etcd::{
     Client, Cluster, Link, Writer, patient_source, put_in_txn, until_answered,
 };
 
-use super::address;
+use super::{address, connect_to_cluster};
 
 /// The most changes that etcd takes in one transaction, and the size of each value.
 const CHANGES: usize = 128;
@@ -65,10 +65,13 @@ async fn atomic_a_transaction_that_is_cut_between_its_fragments_arrives_whole() 
     Writer::new(endpoints.clone(), 1).put("outside").await;
     let client = Client::connect(address(&endpoints[0])).await;
     let link = Link::to(address(&endpoints[1])).await;
-    let source = patient_source([link.url()]).prefix("k/");
-    let source = source.backoff(Duration::ZERO, Duration::ZERO);
-    let source = source.message_bytes(16 * 1024 * 1024);
-    let (hub, handle, driver) = source.connect().await.unwrap();
+    let source = || {
+        patient_source([link.url()])
+            .prefix("k/")
+            .backoff(Duration::ZERO, Duration::ZERO)
+            .message_bytes(16 * 1024 * 1024)
+    };
+    let (hub, handle, driver) = connect_to_cluster(source).await;
     let mut watcher = hub.watch(Selector::all()).unwrap();
     // The source asks for fragments once a response was too large for it, as these are together.
     let first = put_large(&client, 0).await;

@@ -7,7 +7,7 @@ use kvwatch_etcd::wire::etcdserverpb::RangeRequest;
 use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::{Client, Cluster, Link, Writer, patient_source};
 
-use super::{address, repeats};
+use super::{address, connect_to_cluster, repeats};
 
 /// Writes that a follower misses each time.
 const MISSED: usize = 10;
@@ -53,9 +53,12 @@ async fn reliable_a_member_that_is_behind_is_not_taken_for_a_restored_backup() {
     writer.write().await;
 
     behind.refuse().await;
-    let source = patient_source([other.url(), behind.url()]).everything();
-    let source = source.backoff(Duration::ZERO, Duration::ZERO);
-    let (hub, mut handle, driver) = source.connect().await.unwrap();
+    let source = || {
+        patient_source([other.url(), behind.url()])
+            .everything()
+            .backoff(Duration::ZERO, Duration::ZERO)
+    };
+    let (hub, mut handle, driver) = connect_to_cluster(source).await;
     let _driving = tokio::spawn(driver.run());
     let mut were_behind = 0;
     for _ in 0..connects {
