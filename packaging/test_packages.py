@@ -82,7 +82,8 @@ class Packages(CommandTest):
             directory = self.unpack(crate, name).parent
             self.assertCountEqual([file.name for file in directory.glob("LICENSE*")], LICENSES)
             self.assertRegex((directory / "LICENSE-THIRD-PARTY").read_text(), r"\nring \d")
-            typing = f"COMP_WORDS=({name} {command} --he); COMP_CWORD=2; _{name} {name} --he {command}; echo $COMPREPLY"
+            complete = f"$(complete -p {name} | grep -o ' _[^ ]*') {name} --he {command}"
+            typing = f"COMP_WORDS=({name} {command} --he); COMP_CWORD=2; {complete}; echo $COMPREPLY"
             self.assertIn("--help", self.shell(f"source {directory}/completions/{name}.bash; {typing}"))
 
     def test_programs_need_only_an_old_glibc(self):
