@@ -490,7 +490,7 @@ impl Watcher {
 
     /// Whether the watcher must read the history, because its queue overflowed or it started in the
     /// past. In that state, a receive may read for a long time without finding an event, and a poll
-    /// reads one step.
+    /// does a bounded amount of work.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, WatchOptions};

@@ -71,7 +71,7 @@ impl HistoryCursor {
         }
     }
 
-    /// Reads one bounded step at `next`, and adds what matches to `ready`.
+    /// Does one step of bounded work at `next`, and adds what matches to `ready`.
     ///
     /// The history is locked only while its segments' reference counts are raised. Matching, and reading
     /// from the store, happen without a lock.
@@ -157,8 +157,9 @@ impl HistoryCursor {
         let mut bytes = 0;
         loop {
             for segment in &segments {
-                cost += segment.search_cost();
-                if let Some(run) = segment.select(queue.filter, selector, mem::take(&mut skip)) {
+                let (found, scanned) = segment.search(queue.filter, selector, mem::take(&mut skip));
+                cost += scanned;
+                if let Some(run) = found {
                     let run = run.detach_if_sparse(queue.capacity_bytes);
                     bytes += run.bytes();
                     ready.push_back(run);

@@ -383,7 +383,7 @@ mod tests {
             let keys = (0..200).map(|key| Change::put(format!("{key}"), "v"));
             publisher.publish_transactions([(revision, keys)]).unwrap();
         }
-        let [mut first, mut second] = ["6", "7"].map(|key| {
+        let [mut first, mut second, mut scanning] = ["6", "7", "0"].map(|key| {
             let options = WatchOptions::new().start_revision(3);
             hub.watch_with(key, options).unwrap()
         });
@@ -391,6 +391,7 @@ mod tests {
         for revision in 3..=40 {
             assert_eq!(first.try_recv().unwrap().revision(), revision);
         }
+        assert!(scanning.try_recv_batch().unwrap().len() <= 2);
         let batch = second.try_recv_batch().unwrap();
         let revisions = Vec::from_iter(batch.iter().map(|event| event.revision()));
         assert!(revisions.len() >= 10, "{revisions:?}");

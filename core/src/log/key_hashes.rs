@@ -11,23 +11,28 @@ use foldhash::quality::FixedState;
 
 use crate::log::records::Records;
 
+/// A scan of keys costs roughly this many times as much as a scan of their hashes.
+const SPEEDUP: usize = 64;
+
 /// Empty until the first search, so publishing hashes nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyHashes(Arc<OnceLock<Box<[u16]>>>);
 
 impl KeyHashes {
-    pub(crate) fn are_computed(&self) -> bool {
-        self.0.get().is_some()
+    /// The cost of the next search, in scanned records.
+    pub(crate) fn cost(&self, records: &Records) -> usize {
+        match self.0.get() {
+            Some(hashes) => hashes.len().div_ceil(SPEEDUP),
+            None => records.len(),
+        }
     }
 
-    /// The indexes of the records of one key, in order. Each call must pass the same records.
-    pub(crate) fn find(&self, records: &Records, key: &[u8]) -> impl Iterator<Item = usize> {
+    /// The indexes of the records that may have this key, in order. Each call must pass the same records.
+    pub(crate) fn candidates(&self, records: &Records, key: &[u8]) -> impl Iterator<Item = usize> {
         let keys = records.iter().map(|record| records.key(record));
         let hashes = self.0.get_or_init(|| keys.map(hash).collect());
         let wanted = hash(key);
-        (0..hashes.len())
-            .filter(move |&nth| hashes[nth] == wanted)
-            .filter(move |&nth| records.key(&records[nth]) == key)
+        (0..hashes.len()).filter(move |&nth| hashes[nth] == wanted)
     }
 }
 

@@ -26,8 +26,6 @@ pub(crate) const SEGMENT_EVENTS: usize = 256;
 
 /// The records from which a search for one key is faster than a scan.
 const MIN_SEARCHED: usize = 8;
-/// A scan of keys costs roughly this many times as much as a scan of their hashes.
-const SEARCH_SPEEDUP: usize = 64;
 
 /// An immutable sequence of records with growing revisions.
 #[derive(Clone, Debug)]
@@ -62,14 +60,6 @@ impl Segment {
         }
     }
 
-    /// The cost of selecting one key, as the number of records that a scan covers in the same time.
-    pub(crate) fn search_cost(&self) -> usize {
-        match &self.key_hashes {
-            Some(hashes) if hashes.are_computed() => self.records.len().div_ceil(SEARCH_SPEEDUP),
-            _ => self.records.len(),
-        }
-    }
-
     /// [`new`](Self::new), if there are records.
     pub(crate) fn non_empty(epoch: u64, records: Records) -> Option<Self> {
         (!records.is_empty()).then(|| Self::new(epoch, records))
@@ -99,19 +89,35 @@ impl Segment {
     /// The records that a watcher wants, from index `skip` on.
     pub(crate) fn select(&self, filter: Filter, selector: &Selector, skip: usize) -> Option<Run> {
         let records = &*self.records;
-        // A key that comes first probably fills the segment, and then has few spans.
-        if let [Part::Exact(key)] = selector.as_parts()
-            && let Some(hashes) = &self.key_hashes
-            && *records.key(&records[0]) != **key
-        {
-            let found = hashes.find(records, key);
-            let found = found.filter(|&nth| nth >= skip && filter.passes(records[nth].kind()));
-            return self.pick(found.map(|nth| nth as u32..nth as u32 + 1));
-        }
         self.pick(records.spans(skip).filter(|span| {
             let (key, kind) = records.head(&records[span.start as usize]);
             filter.passes(kind) && selector.matches(key)
         }))
+    }
+
+    /// Like [`select`](Self::select), but faster for one key. Also returns the cost, in scanned records.
+    pub(crate) fn search(
+        &self,
+        filter: Filter,
+        selector: &Selector,
+        skip: usize,
+    ) -> (Option<Run>, usize) {
+        let records = &*self.records;
+        // A key that comes first probably fills the segment, and then has few spans to scan.
+        if let [Part::Exact(key)] = selector.as_parts()
+            && let Some(hashes) = &self.key_hashes
+            && *records.key(&records[0]) != **key
+        {
+            let mut cost = hashes.cost(records);
+            let found = hashes
+                .candidates(records, key)
+                .inspect(|_| cost += 1)
+                .filter(|&nth| nth >= skip && filter.passes(records[nth].kind()))
+                .filter(|&nth| *records.key(&records[nth]) == **key);
+            let run = self.pick(found.map(|nth| nth as u32..nth as u32 + 1));
+            return (run, cost);
+        }
+        (self.select(filter, selector, skip), records.len())
     }
 
     /// The records of these spans, which ascend.
