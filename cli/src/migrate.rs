@@ -88,7 +88,7 @@ fn execute(command: &[OsString], locked: Option<&Path>) -> Result<ExitCode, Erro
 async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
     use std::io::IsTerminal as _;
 
-    use rustix::process::{Pid, Signal, kill_process};
+    use rustix::process::{Pid, Signal};
     use tokio::signal::unix::{SignalKind, signal};
 
     let watchdog = watchdog::Watchdog::spawn();
@@ -120,7 +120,7 @@ async fn supervise(command: &mut Command) -> io::Result<ExitStatus> {
             break status;
         }
         if let Ok(signal) = time::timeout(POLL, next_signal()).await {
-            _ = kill_process(Pid::from_child(&child), signal);
+            steps::send(Pid::from_child(&child), signal);
         }
     };
     // A program that has succeeded may leave background jobs on purpose.

@@ -138,6 +138,12 @@ class HostTest(CommandTest):
         self.kvwatch("migrate", self.file, "--", "sh", "-c", script, lock, status=3)
         self.assertFalse(is_locked(lock))
 
+    def test_migrate_resumes_its_command_for_a_signal(self):
+        migrate = self.start(KVWATCH, "migrate", self.file, "--", "sh", "-c", "(kill -STOP $$; echo stopped) & wait")
+        migrate.line()
+        migrate.process.terminate()
+        self.assertEqual(migrate.wait(), 128 + signal.SIGTERM)
+
     def test_migrate_leaves_no_zombies(self):
         script = "orphan=$(sleep 0.1 >&- & echo $!); while kill -0 $orphan; do sleep 0.02; done"
         self.kvwatch("migrate", self.file, "--", "sh", "-c", script)

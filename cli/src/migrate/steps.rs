@@ -73,8 +73,8 @@ impl Steps {
     }
 }
 
-/// Also resumes the step, because a suspended process handles no signal.
-fn send(step: Pid, signal: Signal) {
+/// Sends a signal and resumes the step, because a suspended process handles none.
+pub(super) fn send(step: Pid, signal: Signal) {
     _ = kill_process(step, signal);
     _ = kill_process(step, Signal::CONT);
 }
