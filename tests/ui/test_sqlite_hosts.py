@@ -139,10 +139,11 @@ class HostTest(CommandTest):
         self.assertFalse(is_locked(lock))
 
     def test_migrate_resumes_its_command_for_a_signal(self):
-        migrate = self.start(KVWATCH, "migrate", self.file, "--", "sh", "-c", "(kill -STOP $$; echo stopped) & wait")
+        script = "trap 'exit 3' TERM; (kill -STOP $$; echo stopped); while sleep 0.02; do :; done"
+        migrate = self.start(KVWATCH, "migrate", self.file, "--", "sh", "-c", script)
         migrate.line()
         migrate.process.terminate()
-        self.assertEqual(migrate.wait(), 128 + signal.SIGTERM)
+        self.assertEqual(migrate.wait(), 3)
 
     def test_migrate_leaves_no_zombies(self):
         script = "orphan=$(sleep 0.1 >&- & echo $!); while kill -0 $orphan; do sleep 0.02; done"
