@@ -18,7 +18,7 @@ mod strangers;
 pub(super) mod versions;
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::executor::block_on;
 use kvwatch::{EndReason, Hub, Mirror, Selector, Watcher};
@@ -26,7 +26,7 @@ use kvwatch_etcd::source::{ConnectError, EtcdSource, SourceDriver, SourceEnd, So
 use kvwatch_etcd::wire::etcdserverpb::WatchCreateRequest;
 use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::{
-    Client, Cluster, Etcdctl, Link, ServerProcess, free_port, patient_source,
+    Client, Cluster, Etcdctl, Link, ServerProcess, free_port, patient_source, until_answered,
 };
 use tonic::transport::ClientTlsConfig;
 
@@ -73,15 +73,11 @@ pub(super) async fn replay(client: &Client, first: u64, last: u64) -> Vec<Seen> 
 
 /// Connects to a cluster of several members. On a busy machine, it can lose its leader at any time.
 async fn connect_to_cluster(source: impl Fn() -> EtcdSource) -> (Hub, SourceHandle, SourceDriver) {
-    let deadline = Instant::now() + HANG;
-    loop {
-        match source().connect().await {
-            Err(ConnectError::Failed { .. }) if Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            connected => return connected.expect("the cluster elects a leader"),
-        }
-    }
+    until_answered(async || match source().connect().await {
+        Err(ConnectError::Failed { status, .. }) => Err(*status),
+        connected => Ok(connected.expect("the options are valid")),
+    })
+    .await
 }
 
 /// How often a test repeats what `variable` may raise.
