@@ -227,8 +227,8 @@ impl Watcher {
     /// Polls for the next event. If none is available, the waker from the most recent call is woken
     /// when one arrives. A blocking receive in between replaces that waker.
     ///
-    /// Cancel safe: only the call that returns an event consumes it. A watcher that is behind reads one
-    /// step of the history per call, and wakes itself if that step had no matching event.
+    /// Cancel safe: only the call that returns an event consumes it. A watcher that is behind reads a
+    /// bounded part of the history per call, and wakes itself if that part had no matching event.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
