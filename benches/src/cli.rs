@@ -35,11 +35,14 @@ struct Args {
     #[arg(long)]
     summary: bool,
     /// The folder of the pages for readers: renews the summary, and without --summary also the appendix
-    #[arg(long, conflicts_with_all = ["workloads", "peer", "quick", "options"])]
+    #[arg(long, conflicts_with_all = ["workloads", "peer", "rows", "quick", "options"])]
     page: Option<PathBuf>,
     /// Measure only this peer, by its name in the table (may be repeated)
     #[arg(long)]
     peer: Vec<String>,
+    /// Measure only the groups with a row whose name contains this text (may be repeated)
+    #[arg(long, value_name = "TEXT")]
+    rows: Vec<String>,
     /// Also measure kvwatch with options other than its defaults
     #[arg(long)]
     options: bool,
@@ -166,6 +169,9 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
             if args.summary {
                 group.rows.retain(|row| row.headline.is_some());
             }
+            if !args.rows.is_empty() && !args.rows.iter().any(|text| group.has_row(text)) {
+                continue;
+            }
             if let Some(row) = group.rows.first() {
                 eprintln!("{}: {} ...", group.workload, row.name);
             }
@@ -177,6 +183,9 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
             })?;
             rows.extend(measured);
         }
+    }
+    if rows.is_empty() && !args.rows.is_empty() {
+        return Err(format!("no row's name contains any of {:?}", args.rows));
     }
     let report = Report::new(rows, rounds, args.quick, &machine);
     println!("{}", report.markdown(peers));

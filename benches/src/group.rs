@@ -70,6 +70,11 @@ impl Group {
             .row(second)
     }
 
+    /// Whether the name of a row contains this text.
+    pub(crate) fn has_row(&self, text: &str) -> bool {
+        self.rows.iter().any(|row| row.name.contains(text))
+    }
+
     /// Runs all rounds. `run_case` runs the case with an index once and returns its readings.
     pub(crate) fn run(
         &self,
