@@ -8,6 +8,7 @@ mod kvwatch;
 pub mod names;
 mod pipe;
 mod raw;
+mod router;
 mod sled;
 
 use std::fmt;
@@ -17,6 +18,7 @@ pub use broadcast::{Broadcast, Shared};
 pub use kvwatch::Kvwatch;
 pub use pipe::Pipe;
 pub use raw::{Crossbeam, Flume, Rtrb, Single, TokioMpsc};
+pub use router::Router;
 pub use sled::Sled;
 
 use crate::events::Event;
@@ -53,6 +55,7 @@ impl Peers {
             .with(Kvwatch::not_inline())
             .with(Broadcast::<Event>::default())
             .with(Broadcast::<Shared>::default())
+            .with(Router)
             .with(AsyncBroadcast)
             .with(Sled)
             .with(Rtrb)

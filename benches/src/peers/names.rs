@@ -17,6 +17,8 @@ pub const D_ENGINE: &str = "d-engine";
 pub const BROADCAST: &str = "broadcast";
 /// tokio's broadcast channel, with events behind an `Arc`.
 pub const BROADCAST_ARC: &str = "broadcast Arc";
+/// tokio's broadcast channel to one task, which forwards to a channel per watcher.
+pub const ROUTER: &str = "router";
 /// The async-broadcast channel, with events by value.
 pub const ASYNC_BROADCAST: &str = "async-broadcast";
 /// sled's `watch_prefix`.

@@ -4,10 +4,11 @@ use crate::peers::{Peers, names};
 use crate::row::{Estimate, Goal, Row, Unit, Verdict};
 
 /// The peers' columns, from left to right.
-const PEERS: [&str; 14] = [
+const PEERS: [&str; 15] = [
     names::D_ENGINE,
     names::BROADCAST,
     names::BROADCAST_ARC,
+    names::ROUTER,
     names::ASYNC_BROADCAST,
     names::SLED,
     names::BUS,
