@@ -12,6 +12,7 @@ use crate::peer::Setup;
 use crate::peers::Peers;
 use crate::progress::OUTSTANDING;
 use crate::report::Report;
+use crate::work;
 use crate::workloads::{Scale, Workload};
 
 /// Measures kvwatch beside its peers, and reports which goals are met.
@@ -67,6 +68,9 @@ enum Child {
         group: usize,
         /// The index of the group's case
         case: usize,
+        /// The parent's calibration of a store's work
+        #[arg(long)]
+        steps_per_ms: Option<u64>,
         #[arg(long)]
         quick: bool,
     },
@@ -85,8 +89,16 @@ pub fn run(peers: Peers) -> ExitCode {
             workload,
             group,
             case,
+            steps_per_ms,
             quick,
-        }) => run_case(&peers, workload, (group, case), quick),
+        }) => {
+            let steps_per_ms = steps_per_ms.unwrap_or_else(work::calibrate);
+            let scale = Scale {
+                quick,
+                steps_per_ms,
+            };
+            run_case(&peers, workload, (group, case), scale)
+        }
         None => peers
             .only(&args.peer)
             .and_then(|peers| run_groups(&peers, &args)),
@@ -105,7 +117,7 @@ fn run_case(
     peers: &Peers,
     workload: Workload,
     (group, case): (usize, usize),
-    quick: bool,
+    scale: Scale,
 ) -> Result<(), String> {
     let runtime = runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -116,7 +128,7 @@ fn run_case(
         // Twice as many, because a peer may queue markers of its own beside the events.
         capacity: 2 * OUTSTANDING,
     };
-    let groups = workload.groups(Scale { quick });
+    let groups = workload.groups(scale);
     let group = groups.get(group).ok_or("there is no such group")?;
     let case = group.cases.get(case).ok_or("there is no such case")?;
     let readings = peers.run(case.peer, &case.job, &setup);
@@ -149,7 +161,11 @@ fn run_in_child(arguments: &[&str]) -> Result<Vec<f64>, String> {
 }
 
 fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
-    let scale = Scale { quick: args.quick };
+    let scale = Scale {
+        quick: args.quick,
+        steps_per_ms: work::calibrate(),
+    };
+    let calibration = format!("--steps-per-ms={}", scale.steps_per_ms);
     let workloads = match &args.workloads[..] {
         [] => {
             eprintln!(
@@ -177,7 +193,7 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
             }
             let measured = group.run(peers, rounds, |case| {
                 let (group, case) = (index.to_string(), case.to_string());
-                let mut arguments = vec![value.get_name(), &group, &case];
+                let mut arguments = vec![value.get_name(), &group, &case, &calibration];
                 arguments.extend(args.quick.then_some("--quick"));
                 run_in_child(&arguments)
             })?;

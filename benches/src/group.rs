@@ -118,9 +118,17 @@ impl Group {
             (case.peer, estimate(label))
         };
         let ours = estimate(&row.ours);
+        let is_judged = row.judged_below.is_none_or(|limit| {
+            let mut peers = row.peers.iter().filter_map(|label| estimate(label));
+            peers.any(|peer| peer.median < limit)
+        });
         let verdicts = row.goals.iter().map(|goal| {
             let ours = ours.as_ref().map(|estimate| estimate.median);
-            Verdict::new(goal, row.unit, ours, &estimate)
+            let mut verdict = Verdict::new(goal, row.unit, ours, &estimate);
+            if !is_judged {
+                verdict.met = None;
+            }
+            verdict
         });
         Row {
             workload: self.workload,
@@ -129,6 +137,7 @@ impl Group {
             verdicts: verdicts.collect(),
             peers: row.peers.iter().map(peer).collect(),
             ours,
+            cell: row.cell,
             plot: row.plot,
             headline: row.headline,
         }

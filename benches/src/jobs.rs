@@ -10,6 +10,7 @@ mod many_keys;
 mod memory;
 mod publish;
 mod receivers;
+mod sweep;
 mod tasks;
 mod throughput;
 mod turns;
@@ -25,6 +26,7 @@ pub(crate) use many_keys::ManyKeys;
 pub(crate) use memory::Memory;
 pub(crate) use publish::{Load, Publish, TimedUntil};
 pub(crate) use receivers::{ReceiverKind, WatchKind};
+pub(crate) use sweep::Sweep;
 pub(crate) use tasks::Tasks;
 pub(crate) use throughput::{Allocation, Throughput};
 pub(crate) use turns::Turns;
@@ -43,6 +45,7 @@ pub(crate) enum Job {
     Publish(Publish),
     Latency(Latency),
     Tasks(Tasks),
+    Sweep(Sweep),
     Churn(Churn),
     Behind(Behind),
     Memory(Memory),
@@ -64,6 +67,7 @@ impl Job {
             Self::Publish(job) => job.run(peer, setup),
             Self::Latency(job) => job.run(peer, setup),
             Self::Tasks(job) => job.run(peer, setup),
+            Self::Sweep(job) => job.run(peer),
             Self::Churn(job) => job.run(peer, setup),
             Self::Behind(job) => job.run(peer, setup),
             Self::Memory(job) => job.run(peer),

@@ -1,7 +1,7 @@
 //! Measurements of kvwatch beside its peers, in one run.
 //!
 //! ```text
-//!   workloads   the comparison groups of w1 .. w8, growth, memory: cases, rows, goals
+//!   workloads   the comparison groups of w1 .. w8, sweep, growth, memory: cases, rows, goals
 //!      │
 //!    group      runs its cases in interleaved rounds and takes medians
 //!      │
@@ -15,6 +15,7 @@
 //! These rules hold for every measurement:
 //!
 //! * Keys have 16 bytes and values 64. Each is allocated separately, before the clock starts.
+//!   The sweep and some rows of w1 allocate them as they publish.
 //! * At most [`OUTSTANDING`] events are published and not yet received.
 //! * Every receiver asserts that it gets each event, in order.
 //! * A figure is the median over all rounds.
@@ -24,6 +25,7 @@
 //! [`cli::run`] is the whole program. A peer whose dependencies this workspace does not want to
 //! build has a package of its own, implements [`Peer`] and joins the list with [`Peers::with`].
 
+mod cell;
 pub mod cli;
 mod events;
 mod group;
@@ -35,6 +37,7 @@ mod progress;
 mod report;
 mod row;
 mod statistics;
+mod work;
 mod workloads;
 
 pub use events::Event;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 pub const OUTSTANDING: usize = 8192;
 
 /// After this long without progress, an event is lost or the peer hangs.
-const HANG: Duration = Duration::from_secs(60);
+pub(crate) const HANG: Duration = Duration::from_secs(60);
 
 /// A receiver reports its position once in this many events. A report for each event would add
 /// contention on a cache line to every peer's cost.
@@ -75,7 +75,7 @@ impl Progress {
     }
 
     /// The position of the slowest receiver.
-    fn slowest(&self) -> u64 {
+    pub(crate) fn slowest(&self) -> u64 {
         let positions = self.positions.iter();
         let slowest = positions.map(|position| position.0.load(SeqCst)).min();
         slowest.expect("there are receivers")

@@ -4,6 +4,7 @@ mod json;
 mod page;
 mod plots;
 mod summary;
+mod sweep;
 mod table;
 
 use std::fs;
@@ -40,10 +41,11 @@ impl Report {
             ""
         };
         format!(
-            "Medians over {} rounds, in which the peers of a row took turns, on {}{quick}\n\n{}",
+            "Medians over {} rounds, in which the peers of a row took turns, on {}{quick}\n\n{}{}",
             self.rounds,
             self.machine,
-            table::markdown(&self.rows, peers)
+            table::markdown(&self.rows, peers),
+            sweep::means(&self.rows)
         )
     }
 
@@ -55,6 +57,9 @@ impl Report {
         let readings = json::render(&self.rows, self.rounds, self.quick);
         let mut files = plots::render(&self.rows)?;
         files.push(("bench.md".to_owned(), self.markdown(peers)));
+        if self.rows.iter().any(|row| row.cell.is_some()) {
+            files.push(("sweep.md".to_owned(), sweep::section(&self.rows)));
+        }
         files.push(("bench.json".to_owned(), readings));
         write_all(folder, files)
     }

@@ -1,5 +1,6 @@
 //! The rows of the table: first what they compare and the goals, then the measured estimates.
 
+use crate::cell::Cell;
 use crate::peers::names;
 use crate::statistics;
 
@@ -85,6 +86,10 @@ pub(crate) struct RowSpec {
     pub(crate) goals: Vec<Goal>,
     /// The plot that shows it, and its number of watchers there.
     pub(crate) plot: Option<(&'static str, usize)>,
+    /// The cell of the sweep that it belongs to.
+    pub(crate) cell: Option<Cell>,
+    /// The goals apply only if a peer's median is below this.
+    pub(crate) judged_below: Option<f64>,
     /// Its name in the summary of the page, if it is there.
     pub(crate) headline: Option<&'static str>,
 }
@@ -99,6 +104,8 @@ impl RowSpec {
             peers: Vec::new(),
             goals: Vec::new(),
             plot: None,
+            cell: None,
+            judged_below: None,
             headline: None,
         }
     }
@@ -127,6 +134,16 @@ impl RowSpec {
 
     pub(crate) fn limit(mut self, limit: f64) -> Self {
         self.goals.push(Goal::Limit(limit));
+        self
+    }
+
+    pub(crate) fn judged_below(mut self, limit: f64) -> Self {
+        self.judged_below = Some(limit);
+        self
+    }
+
+    pub(crate) fn cell(mut self, cell: Cell) -> Self {
+        self.cell = Some(cell);
         self
     }
 
@@ -169,7 +186,7 @@ pub(crate) struct Verdict {
     pub(crate) goal: Goal,
     /// Our median divided by the best peer's median, and that peer's label.
     pub(crate) ratio: Option<(f64, String)>,
-    /// `None` if one of the two was not measured.
+    /// `None` if one of the two was not measured, or if the goal does not apply.
     pub(crate) met: Option<bool>,
 }
 
@@ -232,6 +249,7 @@ pub(crate) struct Row {
     /// By the peer's name. `None` for a peer that is not built or not selected.
     pub(crate) peers: Vec<(&'static str, Option<Estimate>)>,
     pub(crate) verdicts: Vec<Verdict>,
+    pub(crate) cell: Option<Cell>,
     pub(crate) plot: Option<(&'static str, usize)>,
     pub(crate) headline: Option<&'static str>,
 }

@@ -38,6 +38,12 @@ pub(crate) fn periodic_mean(readings: &[f64], period: usize) -> f64 {
     medians.sum::<f64>() / period as f64
 }
 
+/// The geometric mean of one or more positive ratios.
+pub(crate) fn geometric_mean(ratios: &[f64]) -> f64 {
+    let logarithms = ratios.iter().map(|ratio| ratio.ln());
+    (logarithms.sum::<f64>() / ratios.len() as f64).exp()
+}
+
 fn sorted(readings: &[f64]) -> Vec<f64> {
     assert!(!readings.is_empty(), "there are readings");
     let mut sorted = readings.to_vec();

@@ -4,6 +4,7 @@ mod behind;
 mod growth;
 mod memory;
 mod scale;
+mod sweep;
 mod tasks;
 mod w1;
 mod w2;
@@ -40,6 +41,8 @@ pub(crate) enum Workload {
     W8,
     /// From task to task, on an idle and on a busy runtime
     Tasks,
+    /// From a quiet store to a saturated one
+    Sweep,
     /// A watcher that catches up from the history
     Behind,
     /// Events beside watchers that do not match
@@ -60,6 +63,7 @@ impl Workload {
             Self::W7 => w7::groups(scale),
             Self::W8 => w8::groups(scale),
             Self::Tasks => tasks::groups(scale),
+            Self::Sweep => sweep::groups(scale),
             Self::Behind => behind::groups(scale),
             Self::Growth => growth::groups(scale),
             Self::Memory => memory::groups(scale),

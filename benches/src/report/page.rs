@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-use super::summary;
+use super::{summary, sweep};
 use crate::peers::names;
 use crate::row::{Estimate, Row, Unit};
 use crate::workloads::Workload;
@@ -66,17 +66,21 @@ pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &st
     for workload in Workload::value_variants() {
         let value = workload.to_possible_value().expect("none is skipped");
         let is_its = |row: &&Row| row.workload.eq_ignore_ascii_case(value.get_name());
-        let lines: String = rows.iter().filter(is_its).map(line).collect();
-        if !lines.is_empty() {
-            let title = value.get_help().map(ToString::to_string);
-            page.push_str(&format!(
-                "\n## {}\n\n`make bench W={}`\n\n\
-                 | | kvwatch | best peers | bare channel |\n\
-                 | --- | --- | --- | --- |\n{lines}",
-                title.unwrap_or_default(),
-                value.get_name(),
-            ));
+        if !rows.iter().any(|row| is_its(&row)) {
+            continue;
         }
+        let body = if *workload == Workload::Sweep {
+            sweep::section(rows)
+        } else {
+            let lines: String = rows.iter().filter(is_its).map(line).collect();
+            format!("| | kvwatch | best peers | bare channel |\n| --- | --- | --- | --- |\n{lines}")
+        };
+        let title = value.get_help().map(ToString::to_string);
+        page.push_str(&format!(
+            "\n## {}\n\n`make bench W={}`\n\n{body}",
+            title.unwrap_or_default(),
+            value.get_name()
+        ));
     }
     if !plots.is_empty() {
         page.push_str("\n## Plots\n");

@@ -1,10 +1,11 @@
-//! Plots: the cost of an event over the number of watchers, and latencies.
+//! Plots: the cost of an event over the number of watchers, latencies, and the sweep's ratios.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 
 use plotters::prelude::*;
 
+use super::sweep::Ratio;
 use crate::peers::names;
 use crate::row::{Row, Unit};
 
@@ -36,6 +37,11 @@ pub(super) fn render(rows: &[Row]) -> Result<Vec<(String, String)>, String> {
         draw("latency.svg".to_owned(), &|svg| {
             draw_latencies(svg, &latencies)
         })?;
+    }
+    let mut ratios: Vec<Ratio> = rows.iter().filter_map(Ratio::from_row).collect();
+    ratios.sort_by_key(|ratio| ratio.cell.load.family());
+    if !ratios.is_empty() {
+        draw("sweep.svg".to_owned(), &|svg| draw_sweep(svg, &ratios))?;
     }
     Ok(files)
 }
@@ -137,6 +143,10 @@ fn latencies(rows: &[Row]) -> Vec<Bar> {
     let mut bars = Vec::new();
     for pair in rows.windows(2) {
         let [p50, p99] = pair else { continue };
+        // The sweep has its own plot.
+        if p50.cell.is_some() {
+            continue;
+        }
         if p50.unit != Unit::Microseconds || !p50.name.contains("p50") || !p99.name.contains("p99")
         {
             continue;
@@ -194,6 +204,47 @@ fn draw_latencies(svg: &mut String, bars: &[Bar]) -> Drawn {
         ])?;
         let (x, y) = chart.backend_coord(&(0.0, top - 0.35));
         root.draw(&Text::new(bar.name.clone(), (x - 235, y - 6), FONT))?;
+    }
+    root.present()?;
+    Ok(())
+}
+
+/// Draws one bar per cell, from level with the better peer to the cell's ratio.
+fn draw_sweep(svg: &mut String, ratios: &[Ratio]) -> Drawn {
+    let height = 110 + 18 * ratios.len() as u32;
+    let (best, worst) = range(ratios.iter().map(|ratio| ratio.value));
+    let left = best.min(0.5) * 0.8;
+    let right = worst.max(2.0) * 1.25;
+    let rows = ratios.len() as f64;
+    let root = SVGBackend::with_string(svg, (SIZE.0, height)).into_drawing_area();
+    root.fill(&WHITE)?;
+    let mut chart = ChartBuilder::on(&root)
+        .caption("Time per write (work) and p50 (rate, burst)", TITLE)
+        .margin(15)
+        .x_label_area_size(45)
+        .y_label_area_size(280)
+        .build_cartesian_2d((left..right).log_scale(), 0.0..rows)?;
+    chart
+        .configure_mesh()
+        .disable_y_mesh()
+        .x_desc("kvwatch / better peer; line: goal, red: missed, grey: no peer keeps up")
+        .y_labels(0)
+        .label_style(FONT)
+        .draw()?;
+    for (index, ratio) in ratios.iter().enumerate() {
+        let top = rows - index as f64;
+        let colour = match ratio.met {
+            Some(true) => BLUE.mix(0.8),
+            Some(false) => RED.mix(0.8),
+            None => BLACK.mix(0.25),
+        };
+        let bar = [(1.0, top - 0.85), (ratio.value, top - 0.15)];
+        chart.draw_series([Rectangle::new(bar, colour.filled())])?;
+        let goal = ratio.cell.load.family().cell_goal();
+        chart.draw_series([PathElement::new([(goal, top - 1.0), (goal, top)], BLACK)])?;
+        let (x, y) = chart.backend_coord(&(left, top - 0.2));
+        root.draw(&Text::new(ratio.cell.to_string(), (x - 280, y), FONT))?;
+        root.draw(&Text::new(format!("{:.2}", ratio.value), (x - 45, y), FONT))?;
     }
     root.present()?;
     Ok(())

@@ -58,6 +58,7 @@ mod tests {
                 ("bare", estimate([1.0; 3])),
             ],
             verdicts: Vec::new(),
+            cell: None,
             plot: None,
             headline: Some("latency"),
         };

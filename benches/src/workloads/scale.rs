@@ -4,6 +4,8 @@
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scale {
     pub(crate) quick: bool,
+    /// The steps of a store's work per millisecond. The parent process calibrates it once for all peers.
+    pub(crate) steps_per_ms: u64,
 }
 
 impl Scale {
