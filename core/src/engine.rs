@@ -30,6 +30,7 @@ pub(crate) mod revisions;
 pub(crate) mod scheduling;
 pub(crate) mod scratch;
 pub(crate) mod sender;
+pub(crate) mod spares;
 pub(crate) mod spinners;
 pub(crate) mod stragglers;
 pub(crate) mod tuning;

@@ -293,13 +293,32 @@ impl Registry {
             hits = others;
             let index = &self.index;
             index.matching(key, these, &self.registrations, hasher, |slots| {
-                for &slot in slots {
-                    let registration = &self.registrations[slot];
-                    if registration.filter.passes(kind) {
-                        found(nth, registration.watcher);
-                    }
-                }
+                self.wanting(slots, kind, |watcher| found(nth, watcher));
             });
+        }
+    }
+
+    /// Like [`matching`](Self::matching) for one key, which has no cache misses to overlap.
+    pub(crate) fn matching_one(
+        &self,
+        (key, kind): (&[u8], EventKind),
+        hasher: &KeyHasher,
+        mut found: impl FnMut(Slot),
+    ) {
+        self.index
+            .matching_one(key, &self.registrations, hasher, |slots| {
+                self.wanting(slots, kind, &mut found);
+            });
+    }
+
+    /// Calls `found` for the watcher of each slot whose filter passes this kind of change.
+    #[inline(always)]
+    fn wanting(&self, slots: &[Slot], kind: EventKind, mut found: impl FnMut(Slot)) {
+        for &slot in slots {
+            let registration = &self.registrations[slot];
+            if registration.filter.passes(kind) {
+                found(registration.watcher);
+            }
         }
     }
 

@@ -152,6 +152,7 @@ mod imp {
             self.receiver.try_recv().ok()
         }
 
+        #[inline]
         pub(crate) fn is_empty(&self) -> bool {
             self.receiver.is_empty()
         }

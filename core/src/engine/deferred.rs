@@ -36,9 +36,7 @@ impl Deferred {
     pub(crate) fn run(&mut self, ingress: &Ingress) {
         self.wakes.wake_all();
         while let Some(segment) = self.retired.pop() {
-            if let Some(spare) = segment.into_spare() {
-                ingress.give_back(spare);
-            }
+            ingress.spares.retire(segment);
         }
         if !self.unregistered.is_empty() || !self.traces.is_empty() {
             self.run_rare();

@@ -12,11 +12,11 @@ use crate::change::Revision;
 use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::deferred::{Deferred, TraceEvent};
-use crate::engine::message_batch::MessageBatch;
+use crate::engine::message_batch::{MessageBatch, Sealed};
 use crate::engine::scratch::DispatchState;
 use crate::lagged::Lagged;
 use crate::log::entry::Resync;
-use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
+use crate::log::segment::{Run, Segment};
 use crate::options::Overflow;
 use crate::selector::Selector;
 use crate::sync::trace::emit;
@@ -33,8 +33,20 @@ pub(crate) enum StepOutcome {
 }
 
 impl Engine {
-    /// Takes what waits, up to one segment or one gap. `None` if nothing waits.
+    /// Takes what waits, if that is only a few events.
     #[inline(always)]
+    fn next_few(&self, state: &mut DispatchState) -> Option<Sealed> {
+        if state.rest.is_some() {
+            return None;
+        }
+        let published = self.revisions.published();
+        let few = self.ingress.receive_few(self.config.epochs.current())?;
+        // Revisions behind them may have sent no message.
+        state.more_waits = few.last < published;
+        Some(few)
+    }
+
+    /// Takes what waits, up to one segment or one gap. `None` if nothing waits.
     fn next_batch(&self, state: &mut DispatchState) -> Option<MessageBatch> {
         if state.rest.is_none() {
             // Read before the ingress is found empty: what was published by then has been received.
@@ -75,28 +87,10 @@ impl Engine {
 
     /// Finds the watchers that a segment concerns, and the records that each of them matches.
     fn match_segment(&self, state: &mut DispatchState, segment: &Segment, deferred: &mut Deferred) {
-        let records = &segment.records;
-        let mut left = records.spans(0);
         let registry = self.registry.read();
         let changes = || self.revisions.returns() + registry.removals();
         state.stragglers.check(&mut state.slot_marks, changes);
-        state.resize(registry.slots());
-        loop {
-            // In parts, because a transaction may be larger than the caches and the scratch.
-            state.spans.clear();
-            state.spans.extend(left.by_ref().take(SEGMENT_EVENTS));
-            let spans = &state.spans;
-            if spans.is_empty() {
-                break;
-            }
-            let keys = spans
-                .iter()
-                .map(|span| records.head(&records[span.start as usize]));
-            let (marks, matched) = (&mut state.slot_marks, &mut state.matched);
-            registry.matching(keys, &self.hasher, &mut state.lookup, |nth, watcher| {
-                DispatchState::mark(marks, matched, &spans[nth], watcher);
-            });
-        }
+        state.find_matches(&registry, &self.hasher, &segment.records);
         let (mut queued, mut runs, mut awaited) = (0, 0, 0);
         let mut is_urgent = !self.config.history_absorbs_bursts();
         let mut cancelled = Vec::new();
@@ -145,37 +139,44 @@ impl Engine {
             return StepOutcome::Idle;
         }
         state.unfinished = true;
-        let outcome = match self.next_batch(state) {
-            None => StepOutcome::Idle,
-            Some(batch) => match batch.gap {
-                None => self.dispatch_segment(state, batch, deferred),
-                Some(gap) if gap.heals => {
-                    self.dispatch_resync(state, gap, batch, deferred);
-                    StepOutcome::More
-                }
-                Some(gap) => {
-                    self.history.write().append_gap(gap);
-                    self.report_gap(gap, deferred);
-                    StepOutcome::More
-                }
-            },
+        let outcome = match self.next_few(state) {
+            Some(few) => self.dispatch_segment(state, few, deferred),
+            None => self.dispatch_batch(state, deferred),
         };
         state.unfinished = false;
         outcome
+    }
+
+    #[inline(never)]
+    fn dispatch_batch(&self, state: &mut DispatchState, deferred: &mut Deferred) -> StepOutcome {
+        let Some(batch) = self.next_batch(state) else {
+            return StepOutcome::Idle;
+        };
+        let Some(gap) = batch.gap else {
+            let sealed = batch.seal(self.config.epochs.current());
+            return self.dispatch_segment(state, sealed, deferred);
+        };
+        if gap.heals {
+            self.dispatch_resync(state, gap, batch, deferred);
+        } else {
+            self.history.write().append_gap(gap);
+            self.report_gap(gap, deferred);
+        }
+        StepOutcome::More
     }
 
     #[inline(always)]
     fn dispatch_segment(
         &self,
         state: &mut DispatchState,
-        batch: MessageBatch,
+        sealed: Sealed,
         deferred: &mut Deferred,
     ) -> StepOutcome {
-        let (upto, wanted, mut records) = (batch.last, batch.wanted, batch.records);
-        if wanted {
-            records.find_spans();
-        }
-        let segment = Segment::non_empty(self.config.epochs.current(), records);
+        let Sealed {
+            segment,
+            last: upto,
+            wanted,
+        } = sealed;
         let events = segment.as_ref().map_or(0, |segment| segment.records.len());
         deferred.wakes.push(self.ingress.room_made());
         let age = self.config.history_age.map(|max| (Instant::now(), max));

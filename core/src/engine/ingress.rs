@@ -13,13 +13,15 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use crate::engine::message_batch::MessageBatch;
+use crate::engine::message_batch::{MessageBatch, Sealed};
+use crate::engine::spares::Spares;
 use crate::lagged::Lagged;
 use crate::log::history::STEP_BYTES;
-use crate::log::records::{Record, Records};
+use crate::log::records::{MIN_SPANNED, Records};
+use crate::log::segment::Segment;
 use crate::selector::Selector;
 use crate::sync::wait::{WaitCell, Waiter};
-use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Channel, OwnLines, SpinThenSleepMutex};
+use crate::sync::{AtomicBool, AtomicU64, Channel, OwnLines, SpinThenSleepMutex};
 
 /// Only the publisher sends, and only the thread that holds the dispatch lock receives.
 #[derive(Debug)]
@@ -29,15 +31,7 @@ pub(crate) struct Ingress {
     open_batch: OwnLines<SpinThenSleepMutex<MessageBatch>>,
     /// Every batch has at least one message, so there is room for as many batches as messages.
     channel: Channel<MessageBatch>,
-    /// Memory for batches to come: of retired segments, and new.
-    spare: Channel<Records>,
-    /// The memory of the last small segment that was retired. At a steady rate, the next one fits it.
-    small_spare: SpinThenSleepMutex<Option<Records>>,
-    /// The number of batches for which memory was ever allocated.
-    allocated: AtomicUsize,
-    /// Set if no batch was spare when one was needed: 1 + the bytes of that batch. Memory for more
-    /// is then allocated once the lock of `open_batch` is released.
-    shortage: AtomicUsize,
+    pub(crate) spares: Spares,
     /// In messages.
     capacity: usize,
     /// In bytes that closed batches hold in memory: the open one is bounded anyway. One batch may
@@ -71,14 +65,6 @@ impl Room {
     }
 }
 
-/// The number of spare batches kept: enough for a full ingress of single changes and for the
-/// batches being dispatched. With fewer, the allocator is asked more often, and merges what was
-/// freed each time.
-const MAX_SPARE: usize = 32;
-/// The bytes allocated at most before they are needed: 37 batches of keys of 16 bytes and values of
-/// 64. The memory is not written before it is used.
-const MAX_AHEAD_BYTES: usize = 1024 * 1024;
-
 impl Ingress {
     pub(crate) fn new(capacity: usize, capacity_bytes: usize, batch_events: usize) -> Self {
         Self {
@@ -87,10 +73,7 @@ impl Ingress {
                 ..MessageBatch::default()
             })),
             channel: Channel::bounded(capacity),
-            spare: Channel::bounded(MAX_SPARE),
-            small_spare: SpinThenSleepMutex::new(None),
-            allocated: AtomicUsize::new(0),
-            shortage: AtomicUsize::new(0),
+            spares: Spares::new(batch_events),
             capacity,
             capacity_bytes,
             batch_events,
@@ -159,7 +142,7 @@ impl Ingress {
         }
         drop(open);
         if closed > 0 {
-            self.allocate_ahead();
+            self.spares.allocate_ahead();
         }
         closed
     }
@@ -191,7 +174,7 @@ impl Ingress {
         open.messages = 1;
         closed += self.close(&mut open);
         drop(open);
-        self.allocate_ahead();
+        self.spares.allocate_ahead();
         closed
     }
 
@@ -217,7 +200,7 @@ impl Ingress {
         MessageBatch {
             gap: open.gap.take(),
             lost_keys: open.lost_keys.take(),
-            records: self.take_records(&mut open.records),
+            records: self.spares.take(&mut open.records),
             wanted: mem::take(&mut open.wanted),
             messages: mem::take(&mut open.messages),
             last: open.last,
@@ -225,53 +208,38 @@ impl Ingress {
         }
     }
 
-    fn take_records(&self, open: &mut Records) -> Records {
-        if !open.are_few(self.batch_events) {
-            return open.take(self.spare(open.copied_bytes()));
+    /// The open batch as a segment, if it is next and has only a few events. The dispatch lock must be held.
+    ///
+    /// This is a shortcut of [`receive`](Self::receive) for single events: it moves no batch, and mostly
+    /// allocates nothing.
+    #[inline]
+    pub(crate) fn receive_few(&self, epoch: u64) -> Option<Sealed> {
+        // Taking the lock would stall the publisher for nothing.
+        if self.has_batch() {
+            return None;
         }
-        let spare = self.small_spare.lock().take_if(|it| it.is_snug_for(open));
-        open.copy_out(spare.unwrap_or_default())
-    }
-
-    /// Memory for a batch of about this many bytes.
-    fn spare(&self, bytes: usize) -> Records {
-        self.spare.try_recv().unwrap_or_else(|| {
-            self.shortage.store(bytes + 1, Relaxed);
-            // A message much larger than a batch says nothing about the next one.
-            Records::with_capacity(self.batch_events, bytes.min(STEP_BYTES))
-        })
-    }
-
-    /// After a shortage, allocates memory for as many batches as there ever were, within
-    /// [`MAX_SPARE`] and [`MAX_AHEAD_BYTES`]: allocated one at a time, memory would be missing
-    /// whenever more batches are under way than ever before.
-    #[cold]
-    fn allocate_ahead(&self) {
-        if self.shortage.load(Relaxed) == 0 {
-            return;
+        let mut open = self.open_batch.lock();
+        let are_few = (1..MIN_SPANNED).contains(&open.records.len())
+            && open.records.are_few(self.batch_events);
+        // The publisher may have closed a batch in between.
+        if !are_few || open.gap.is_some() || self.has_batch() {
+            return None;
         }
-        let Some(bytes) = self.shortage.swap(0, Relaxed).checked_sub(1) else {
-            return;
+        let records = self.spares.share_few(&mut open.records, epoch);
+        let sealed = Sealed {
+            segment: Some(Segment::of_shared(records)),
+            last: open.last,
+            wanted: mem::take(&mut open.wanted),
         };
-        let allocated = self.allocated.load(Relaxed);
-        let each = bytes + self.batch_events * size_of::<Record>();
-        let ahead = allocated.min(MAX_SPARE - 1).min(MAX_AHEAD_BYTES / each);
-        for _ in 0..ahead {
-            self.give_back(Records::with_capacity(self.batch_events, bytes));
-        }
-        self.allocated.fetch_add(1 + ahead, Relaxed);
+        let messages = mem::take(&mut open.messages);
+        drop(open);
+        self.count_received(messages);
+        Some(sealed)
     }
 
-    /// Takes back the emptied memory of a batch.
-    pub(crate) fn give_back(&self, records: Records) {
-        debug_assert!(records.is_empty());
-        if records.capacity() == self.batch_events {
-            // Freed if there are enough.
-            drop(self.spare.try_send(records));
-        } else if records.capacity() < self.batch_events {
-            let older = self.small_spare.lock().replace(records);
-            drop(older);
-        }
+    fn count_received(&self, messages: u64) {
+        let received = self.received.load(Relaxed) + messages;
+        self.received.store(received, SeqCst);
     }
 
     /// The next batch. The dispatch lock must be held.
@@ -282,11 +250,10 @@ impl Ingress {
             let closed = self.receive_closed();
             let next = closed.or_else(|| (!open.is_empty()).then(|| self.take(&mut open)));
             drop(open);
-            self.allocate_ahead();
+            self.spares.allocate_ahead();
             next
         })?;
-        let received = self.received.load(Relaxed) + next.messages;
-        self.received.store(received, SeqCst);
+        self.count_received(next.messages);
         Some(next)
     }
 
@@ -401,44 +368,18 @@ mod tests {
         assert_eq!(receive(&ingress), (None, (1..=100).collect(), 2));
     }
 
-    /// The number of spare batches.
-    fn spare(ingress: &Ingress) -> usize {
-        let all: Vec<_> = std::iter::from_fn(|| ingress.spare.try_recv()).collect();
-        let count = all.len();
-        all.into_iter().for_each(|one| ingress.give_back(one));
-        count
-    }
-
     #[test]
-    fn memory_is_allocated_ahead_for_as_many_batches_as_there_were_within_bounds() {
-        let full = |events: u64, value: usize, ingress: &Ingress| {
-            let change = || Change::put("k", vec![0; value]);
-            let mut records = (1..=events).map(|revision| (revision, change())).collect();
-            ingress.send(events as usize, true, |batch| {
-                batch.append(&mut records, events);
-            });
-            drop(ingress.receive());
-            spare(ingress)
-        };
-        let ingress = Ingress::new(8192, usize::MAX, 4);
-        let first: Vec<_> = (0..8).map(|_| full(4, 1, &ingress)).collect();
-        assert_eq!(first, [0, 1, 0, 3, 2, 1, 0, 7]);
-        let most = (0..1000).map(|_| full(4, 1, &ingress)).max();
-        assert_eq!(most, Some(MAX_SPARE - 1));
-        // Large batches are not allocated ahead.
-        let ingress = Ingress::new(8192, usize::MAX, 4);
-        assert!((0..100).all(|_| full(4000, 500, &ingress) == 0));
-    }
-
-    #[test]
-    fn reuses_a_small_segment_only_if_it_fits() {
-        let ingress = Ingress::new(8, usize::MAX, 256);
-        let memory_of = |events| {
-            send(&ingress, 1..=events);
-            ingress.receive().unwrap().records.capacity()
-        };
-        ingress.give_back(Records::with_capacity(20, 40));
-        assert_eq!([2, 21, 16, 16].map(memory_of), [2, 21, 20, 16]);
+    fn ordered_shortcut_overtakes_no_batch_or_gap() {
+        let ingress = Ingress::new(8, usize::MAX, 4);
+        send(&ingress, 1..=4);
+        send(&ingress, 5..=5);
+        assert!(ingress.receive_few(0).is_none());
+        assert_eq!(receive(&ingress).1, [1, 2, 3, 4]);
+        assert_eq!(ingress.receive_few(0).unwrap().last, 5);
+        assert_eq!(ingress.len(), 0);
+        ingress.record_gap(gap(6, 6));
+        send(&ingress, 7..=7);
+        assert!(ingress.receive_few(0).is_none());
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::change::{Change, Revision};
 use crate::lagged::Lagged;
 use crate::log::history::STEP_BYTES;
 use crate::log::records::Records;
+use crate::log::segment::Segment;
 use crate::selector::Selector;
 
 /// Consecutive messages.
@@ -29,6 +30,15 @@ pub(crate) struct MessageBatch {
     pub(crate) closed: bool,
     /// The number of records that were [cut off](Self::cut).
     pub(crate) cut: usize,
+}
+
+/// A batch that is ready for the history and the queues.
+#[derive(Debug)]
+pub(crate) struct Sealed {
+    /// `None` if its revisions have no events.
+    pub(crate) segment: Option<Segment>,
+    pub(crate) last: Revision,
+    pub(crate) wanted: bool,
 }
 
 impl MessageBatch {
@@ -56,6 +66,18 @@ impl MessageBatch {
             self.records.append(records);
         }
         self.last = last;
+    }
+
+    /// Turns the records into a segment of this epoch.
+    pub(crate) fn seal(mut self, epoch: u64) -> Sealed {
+        if self.wanted {
+            self.records.find_spans();
+        }
+        Sealed {
+            segment: Segment::non_empty(epoch, self.records),
+            last: self.last,
+            wanted: self.wanted,
+        }
     }
 
     /// Whether it has neither a message nor a gap.

@@ -4,9 +4,11 @@ use std::ops::Range;
 
 use crate::engine::message_batch::MessageBatch;
 use crate::engine::stragglers::{BEHIND, Stragglers};
-use crate::log::segment::Picking;
-use crate::registry::LookupBuffers;
+use crate::log::records::Records;
+use crate::log::segment::{Picking, SEGMENT_EVENTS};
+use crate::registry::key_hash::KeyHasher;
 use crate::registry::slab::Slot;
+use crate::registry::{LookupBuffers, Registry};
 
 /// Guarded by the dispatch lock. All but the first five is scratch, which carries nothing from one
 /// step to the next.
@@ -24,9 +26,9 @@ pub(crate) struct DispatchState {
     pub(crate) stragglers: Stragglers,
     /// By slot: 1 + the index in `matched` of the watcher, or 0. The mark [`BEHIND`] lasts.
     pub(crate) slot_marks: Vec<u32>,
-    pub(crate) lookup: LookupBuffers,
+    lookup: LookupBuffers,
     /// Spans of records with one key and kind, looked up together.
-    pub(crate) spans: Vec<Range<u32>>,
+    spans: Vec<Range<u32>>,
     /// The watchers that the segment concerns, with the records that they match.
     pub(crate) matched: Vec<(Slot, Picking)>,
 }
@@ -49,8 +51,48 @@ impl DispatchState {
         }
     }
 
+    /// Fills [`matched`](Self::matched) for these records.
+    #[inline]
+    pub(crate) fn find_matches(
+        &mut self,
+        registry: &Registry,
+        hasher: &KeyHasher,
+        records: &Records,
+    ) {
+        if self.slot_marks.len() != registry.slots() {
+            self.resize(registry.slots());
+        }
+        if let [only] = &records[..] {
+            registry.matching_one(records.head(only), hasher, |watcher| {
+                Self::mark(&mut self.slot_marks, &mut self.matched, &(0..1), watcher);
+            });
+            return;
+        }
+        let mut left = records.spans(0);
+        loop {
+            // In parts, because a transaction may be larger than the caches and the scratch.
+            self.spans.clear();
+            self.spans.extend(left.by_ref().take(SEGMENT_EVENTS));
+            let spans = &self.spans;
+            if spans.is_empty() {
+                return;
+            }
+            let keys = spans
+                .iter()
+                .map(|span| records.head(&records[span.start as usize]));
+            registry.matching(keys, hasher, &mut self.lookup, |nth, watcher| {
+                Self::mark(
+                    &mut self.slot_marks,
+                    &mut self.matched,
+                    &spans[nth],
+                    watcher,
+                );
+            });
+        }
+    }
+
     /// Sizes the scratch for this many slots, and gives back the memory of a crowd that has left.
-    pub(crate) fn resize(&mut self, slots: usize) {
+    fn resize(&mut self, slots: usize) {
         self.slot_marks.resize(slots, 0);
         let most = 4 * slots.max(MIN_SLOTS);
         self.slot_marks.shrink_to(most);
@@ -58,7 +100,7 @@ impl DispatchState {
     }
 
     /// Records that a watcher matches the records of the span `nth`.
-    pub(crate) fn mark(
+    fn mark(
         slot_marks: &mut [u32],
         matched: &mut Vec<(Slot, Picking)>,
         span: &Range<u32>,

@@ -212,6 +212,11 @@ impl History {
             // caches, and few of them are read. The bytes of each transaction must be read.
             let excess = self.events.saturating_sub(self.max_events).max(1);
             let records = &segment.records;
+            if !only && self.removed_records + excess >= records.len() {
+                self.floor = segment.last() + 1;
+                self.pop_front(retired);
+                continue;
+            }
             let mut end = records.transaction_end(self.removed_records + excess - 1);
             if only {
                 let newest = segment.last();

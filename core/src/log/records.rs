@@ -26,7 +26,7 @@ use crate::sync::unwind::catch_panic;
 const MAX_COPIED: usize = 512;
 
 /// Spans are found in advance from this many records on. For fewer, the allocation costs more than it saves.
-const MIN_SPANNED: usize = 16;
+pub(crate) const MIN_SPANNED: usize = 16;
 
 /// Where the bytes of a key or a value are stored.
 #[derive(Clone, Copy, Debug)]
@@ -272,8 +272,8 @@ impl Records {
     }
 
     /// Names the epoch of the engine that the events come from.
-    pub(crate) fn with_epoch(self, epoch: u64) -> Self {
-        Self { epoch, ..self }
+    pub(crate) fn set_epoch(&mut self, epoch: u64) {
+        self.epoch = epoch;
     }
 
     /// Finds the [spans](Self::spans) in advance, for many watchers that are to be matched with these
@@ -309,15 +309,17 @@ impl Records {
     }
 
     /// Copies all records into `empty`, and keeps this memory for later ones.
-    pub(crate) fn copy_out(&mut self, mut empty: Self) -> Self {
+    #[inline]
+    pub(crate) fn copy_out(&mut self, empty: &mut Self) {
         empty.list.reserve_exact(self.list.len());
         empty.list.extend_from_slice(&self.list);
         empty.bytes.reserve_exact(self.bytes.len());
         empty.bytes.extend_from_slice(&self.bytes);
-        empty.shared = mem::take(&mut self.shared);
-        empty.shared_bytes = self.shared_bytes;
+        if !self.shared.0.is_empty() {
+            empty.shared = mem::take(&mut self.shared);
+            empty.shared_bytes = self.shared_bytes;
+        }
         self.clear();
-        empty
     }
 
     /// Moves all records out, in at most a third more memory than they need, and continues in `spare`.
@@ -364,6 +366,7 @@ impl Records {
     }
 
     /// The bytes that some records hold in memory, their own fields included.
+    #[inline]
     pub(crate) fn bytes_in(&self, range: Range<usize>) -> usize {
         if range.len() == self.list.len() {
             return self.total_bytes();

@@ -35,6 +35,7 @@ impl Runs {
         more.or(self.first.as_ref())
     }
 
+    #[inline]
     pub(crate) fn push_back(&mut self, run: Run) {
         if self.first.is_none() {
             self.first = Some(run);

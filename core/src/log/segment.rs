@@ -9,7 +9,7 @@
 //! of its revisions: a revision never spans two runs.
 //!
 //! The records are in vectors rather than in the shared allocation itself. So the vectors of a
-//! segment that nobody holds any longer are filled again ([`Segment::into_spare`]) instead of
+//! segment that nobody holds any longer are filled again instead of
 //! being freed and allocated anew.
 
 use std::ops::Range;
@@ -39,9 +39,10 @@ impl Segment {
     ///
     /// # Panics
     /// If `records` is empty: an empty segment has no revision.
-    pub(crate) fn new(epoch: u64, records: Records) -> Self {
+    pub(crate) fn new(epoch: u64, mut records: Records) -> Self {
         assert!(!records.is_empty());
-        Self::of_shared(Arc::new(records.with_epoch(epoch)))
+        records.set_epoch(epoch);
+        Self::of_shared(Arc::new(records))
     }
 
     /// The segment of another segment's records.
@@ -53,6 +54,7 @@ impl Segment {
     }
 
     /// A clone for the history, whose readers share the work of searching it for single keys.
+    #[inline]
     pub(crate) fn searchable(&self) -> Self {
         Self {
             records: Arc::clone(&self.records),
@@ -68,14 +70,6 @@ impl Segment {
     /// The bytes that the records hold in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.records.total_bytes()
-    }
-
-    /// The emptied memory of the segment, unless the segment is still shared. Drops the store's
-    /// `Bytes`, so no guard may be held.
-    pub(crate) fn into_spare(self) -> Option<Records> {
-        let mut records = Arc::into_inner(self.records)?;
-        records.clear();
-        Some(records)
     }
 
     pub(crate) fn first(&self) -> Revision {
@@ -188,6 +182,7 @@ const SPARSE_FACTOR: usize = 8;
 const MIN_DETACH_BYTES: usize = 2 * 1024;
 
 impl Run {
+    #[inline]
     pub(crate) fn new(segment: &Segment, picking: Picking) -> Self {
         Self {
             records: Arc::clone(&segment.records),
@@ -230,8 +225,9 @@ impl Run {
         let count = self.len();
         let mut own = Records::default();
         self.copy_into(&mut own);
+        own.set_epoch(self.records.epoch());
         Self {
-            records: Arc::new(own.with_epoch(self.records.epoch())),
+            records: Arc::new(own),
             picks: Picks::Span {
                 start: 0,
                 end: count as u32,
@@ -314,6 +310,7 @@ impl Run {
     }
 
     /// The number of records below `revision`: mostly 0.
+    #[inline]
     pub(crate) fn count_before(&self, revision: Revision) -> usize {
         if self.first() >= revision {
             return 0;

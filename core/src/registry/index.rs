@@ -178,6 +178,27 @@ impl Index {
         self.all.into_iter().for_each(found);
     }
 
+    /// Takes one key through all steps of a look-up.
+    pub(crate) fn matching_one(
+        &self,
+        key: &[u8],
+        parts: &impl Parts,
+        hasher: &KeyHasher,
+        mut found: impl FnMut(&[Slot]),
+    ) {
+        if let Some(list) = self.exact.find(key, &self.lists, parts, hasher) {
+            found(self.lists.slots(&list));
+        }
+        for (table, prefix) in self.prefix.prefixes_of(key) {
+            let (_, table) = self.prefix.table(table);
+            if let Some(list) = table.find(prefix, &self.lists, parts, hasher) {
+                found(self.lists.slots(&list));
+            }
+        }
+        // Ranges, and watchers of all keys.
+        self.matching(key, &[], parts, hasher, found);
+    }
+
     /// Compares the hit's part with the key.
     fn confirm(
         &self,

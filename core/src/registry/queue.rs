@@ -181,6 +181,7 @@ impl Queue {
 
     /// Queues what this watcher matched of a segment. Called by the dispatcher. `copies` is the number
     /// of bytes that all queues may still copy out of the segment beyond their capacity.
+    #[inline]
     pub(crate) fn enqueue(&self, run: Run, copies: &mut usize) -> Enqueued {
         let mut state = self.state.lock();
         if state.behind || state.end != End::NONE {

@@ -79,7 +79,9 @@ fn taken_records_hold_at_most_a_third_more_memory_than_they_need() {
             records.push(*revision, change);
         }
         let taken = if records.are_few(4) {
-            records.copy_out(Records::default())
+            let mut copy = Records::default();
+            records.copy_out(&mut copy);
+            copy
         } else {
             records.take(Records::with_capacity(4, 0))
         };
