@@ -296,8 +296,8 @@ impl Builder {
     /// dispatcher, and publishing continues until the ingress is full.
     ///
     /// Dispatching takes less than half of the publisher's time, unless the ingress is full, a thread waits
-    /// for the revision, or no dispatcher runs. Above about 250,000 events per second, a blocking watcher
-    /// spins between events instead of sleeping. At most half of the cores spin.
+    /// for the revision, or no dispatcher runs. Above about 100,000 events per second, the publisher only appends,
+    /// and one watcher dispatches and spins between events instead of sleeping. Nothing spins on a single core.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -2,8 +2,8 @@
 //!
 //! An event passes the files of this folder in this order: `sender` and `chunk` (the publisher's
 //! side), `ingress`, `dispatch` with `scratch` and `stragglers`, and `receiver` with `catch_up` and
-//! `log_reads` (the watcher's side). `pace`, `hints`, `scheduling` and `parker` decide which thread dispatches,
-//! with the constants of `tuning`. `waking` decides which thread calls a waker, and `blocking` is where
+//! `log_reads` (the watcher's side). `pace`, `baton`, `holder`, `scheduling` and `parker` decide which thread
+//! dispatches, with the constants of `tuning`. `waking` decides which thread calls a waker, and `blocking` is where
 //! callers wait. `revisions` and `waiters` track how far dispatching is.
 //!
 //! `docs/design.md` lists the locks and their order. Between claiming and publishing a
@@ -11,6 +11,7 @@
 //! runs under a lock: wakers, replay sources, `tracing` and drops of the store's bytes run after every
 //! guard was dropped ([`Deferred`](deferred::Deferred)).
 
+pub(crate) mod baton;
 pub(crate) mod blocking;
 pub(crate) mod catch_up;
 pub(crate) mod chunk;
@@ -18,7 +19,7 @@ pub(crate) mod closing;
 pub(crate) mod config;
 pub(crate) mod deferred;
 pub(crate) mod dispatch;
-pub(crate) mod hints;
+pub(crate) mod holder;
 pub(crate) mod ingress;
 pub(crate) mod log_reads;
 pub(crate) mod message_batch;
@@ -43,9 +44,9 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use crate::end::{End, EndReason};
+use crate::engine::baton::Baton;
 use crate::engine::config::Config;
 use crate::engine::deferred::Deferred;
-use crate::engine::hints::Hints;
 use crate::engine::ingress::Ingress;
 use crate::engine::log_reads::shared::LogReads;
 use crate::engine::parker::DispatcherParker;
@@ -80,10 +81,9 @@ pub(crate) struct Engine {
     pub(crate) interest: Interest,
     pub(crate) hasher: KeyHasher,
     pub(crate) waiters: RevisionWaiters,
-    pub(crate) parker: DispatcherParker,
-    /// Of the receivers that [spin for events](Self::spin_for_events).
+    pub(crate) parker: OwnLines<DispatcherParker>,
     pub(crate) spinners: OwnLines<Spinners>,
-    pub(crate) hints: Hints,
+    pub(crate) baton: Baton,
     /// Wakes that other threads leave to the dispatcher.
     pub(crate) handed_over: Mutex<Wakes>,
     pub(crate) counters: OwnLines<Counters>,
@@ -115,13 +115,16 @@ impl Engine {
             dispatch: Mutex::new(DispatchState::new(segment_events)),
             history: RwLock::new(history),
             log_reads: Mutex::default(),
-            registry: RwLock::new(Registry::new(config.max_watchers)),
+            registry: RwLock::new(Registry::new(
+                config.max_watchers,
+                config.history_absorbs_bursts(),
+            )),
             interest: Interest::new(),
             hasher: KeyHasher::default(),
             waiters: RevisionWaiters::new(),
-            parker: DispatcherParker::new(),
+            parker: OwnLines(DispatcherParker::new()),
             spinners: OwnLines(Spinners::new()),
-            hints: Hints::default(),
+            baton: Baton::default(),
             handed_over: Mutex::default(),
             counters: OwnLines::default(),
             revisions: Revisions::new(start),
@@ -185,7 +188,9 @@ impl Engine {
         if queue.with_prev {
             self.prev_wanted.fetch_add(1, SeqCst);
         }
-        registry.insert(queue, selector, &self.interest, &self.hasher)
+        let slot = registry.insert(queue, selector, &self.interest, &self.hasher);
+        self.baton.set_allowance(registry.max_burst());
+        slot
     }
 
     /// Removes a watcher from the registry, unless that was done before. `wakes` gets the tasks
@@ -198,6 +203,10 @@ impl Engine {
     ) -> Option<Arc<Queue>> {
         let mut registry = self.registry.write();
         let removed = registry.remove(slot, id, &self.interest, &self.hasher);
+        if removed.is_some() {
+            self.baton.release(slot);
+            self.baton.set_allowance(registry.max_burst());
+        }
         registry.take_waiters_if_empty(wakes);
         drop(registry);
         self.release_prev_wanted(removed.as_slice());

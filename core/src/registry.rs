@@ -17,6 +17,7 @@
 //! | a part stores its hash | hashing for the index and again for the interest | registration hashes once | w7 |
 //! | a segment finds its spans of equal keys once | matching each event for each watcher | many watchers of one key catch up over the same segment | w2 |
 
+mod fragile;
 mod index;
 pub(crate) mod interest;
 pub(crate) mod key_hash;
@@ -33,6 +34,7 @@ use crate::end::EndReason;
 use crate::error::WatchError;
 use crate::id::WatcherId;
 use crate::options::Filter;
+use crate::registry::fragile::Fragile;
 use crate::registry::index::parts::Parts;
 use crate::registry::index::{Hit, Index, Probe};
 use crate::registry::interest::Interest;
@@ -90,6 +92,7 @@ pub(crate) struct Registry {
     /// here, so the hasher is a fast one.
     unions: HashMap<Slot, Box<[Slot]>>,
     counts: WatcherCounts,
+    fragile: Fragile,
     removals: u64,
     limit: usize,
     closed: Option<EndReason>,
@@ -98,12 +101,13 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize, can_catch_up: bool) -> Self {
         Self {
             registrations: Slab::default(),
             index: Index::default(),
             unions: HashMap::default(),
             counts: WatcherCounts::default(),
+            fragile: Fragile::new(can_catch_up),
             removals: 0,
             limit,
             closed: None,
@@ -159,6 +163,7 @@ impl Registry {
         }
         *self.count_of(first, is_union) += 1;
         self.counts.total += 1;
+        self.fragile.add(queue);
         first
     }
 
@@ -174,6 +179,7 @@ impl Registry {
         if registration.queue.id != id {
             return None;
         }
+        self.fragile.remove(&registration.queue);
         let slots = self.unions.remove(&first);
         // Gives memory back when a crowd of watchers leaves, as the slab does.
         if slots.is_some() && self.unions.len() < self.unions.capacity() / 8 {
@@ -384,6 +390,11 @@ impl Registry {
     /// The number of watchers that have given up their slots.
     pub(crate) fn removals(&self) -> u64 {
         self.removals
+    }
+
+    /// See [`Fragile::max_burst`].
+    pub(crate) fn max_burst(&self) -> usize {
+        self.fragile.max_burst()
     }
 
     pub(crate) fn counts(&self) -> WatcherCounts {

@@ -7,6 +7,9 @@
 
 pub(crate) mod trace;
 pub(crate) mod unwind;
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+pub(crate) mod virtual_time;
 pub(crate) mod wait;
 pub(crate) mod worker;
 
@@ -52,6 +55,10 @@ mod imp {
     use spin::mutex::{SpinMutex, SpinMutexGuard};
 
     pub(crate) fn now() -> Instant {
+        #[cfg(test)]
+        if let Some(now) = super::virtual_time::now() {
+            return now;
+        }
         Instant::now()
     }
 
@@ -59,10 +66,12 @@ mod imp {
     ///
     /// It does not yield: on a busy machine, that would give the core away for a whole time slice.
     pub(crate) fn spin_until(end: Instant, is_ready: impl Fn() -> bool) -> bool {
-        while Instant::now() < end {
+        while now() < end {
             if is_ready() {
                 return true;
             }
+            #[cfg(test)]
+            super::virtual_time::advance(Duration::from_nanos(100));
             hint::spin_loop();
         }
         false

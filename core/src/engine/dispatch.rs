@@ -1,8 +1,8 @@
 //! Dispatching: from the ingress into the history and the queues.
 //!
 //! One step dispatches one segment or one gap, under the dispatch lock. Any thread may take it: the
-//! publisher, at its [`pace`](crate::engine::pace); the dispatcher's thread and receivers (see
-//! [`scheduling`](crate::engine::scheduling)); and, if no thread runs the dispatcher, any thread
+//! publisher, at its [`pace`](crate::engine::pace); a [watcher](crate::engine::holder); the
+//! [dispatcher](crate::engine::scheduling); and, if no thread runs the dispatcher, any thread
 //! that waits for the result ([`Engine::wake_dispatcher`]).
 
 use std::mem;
@@ -13,6 +13,7 @@ use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::deferred::{Deferred, TraceEvent};
 use crate::engine::message_batch::{MessageBatch, Sealed};
+use crate::engine::parker::Mode;
 use crate::engine::scratch::DispatchState;
 use crate::lagged::Lagged;
 use crate::log::entry::Resync;
@@ -91,8 +92,9 @@ impl Engine {
         let changes = || self.revisions.returns() + registry.removals();
         state.stragglers.check(&mut state.slot_marks, changes);
         state.find_matches(&registry, &self.hasher, &segment.records);
-        let (mut queued, mut runs, mut awaited) = (0, 0, 0);
-        let mut is_urgent = !self.config.history_absorbs_bursts();
+        let mut queued = 0;
+        let mut last_served = None;
+        let mut last_woken = None;
         let mut cancelled = Vec::new();
         // Beyond the size of the segment, sharing it takes less memory than further copies.
         let mut copies = segment.bytes();
@@ -104,9 +106,11 @@ impl Engine {
                 state.stragglers.add(&mut state.slot_marks, watcher);
             }
             queued += enqueued.queued;
-            runs += usize::from(enqueued.queued > 0);
-            awaited += usize::from(enqueued.awaited);
-            is_urgent |= queue.overflow == Overflow::Cancel;
+            if enqueued.waiter.is_some() {
+                last_woken = Some(watcher);
+            } else if enqueued.queued > 0 && (last_served.is_none() || enqueued.was_empty) {
+                last_served = Some(watcher);
+            }
             deferred.wakes.push(enqueued.waiter);
             if let Some(revision) = enqueued.overflowed {
                 if queue.overflow == Overflow::Cancel {
@@ -119,12 +123,13 @@ impl Engine {
                 }
             }
         }
-        drop(registry);
-        if is_urgent {
-            self.hints.count_urgent();
-        } else {
-            self.hints.count_runs(runs, awaited);
+        // A watcher that has waited for events, or has at least taken its last ones, is the likeliest to return soon.
+        if let Some(holder) = last_woken.or(last_served)
+            && self.parker.mode() == Mode::Thread
+        {
+            self.baton.pass_to(holder);
         }
+        drop(registry);
         self.counters.queued_events.add_unshared(queued);
         self.counters.cancelled.add_unshared(cancelled.len());
         for (watcher, id) in cancelled {

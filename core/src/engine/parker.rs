@@ -1,10 +1,11 @@
 //! The dispatcher's mode, and how its thread or task sleeps and is woken.
 
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::Waker;
 use std::time::Duration;
 
-use crate::sync::wait::{WaitCell, Waiter};
+use crate::sync::wait::{WaitCell, Waiter, Wakes};
 use crate::sync::{self, AtomicU8, Mutex, Thread};
 
 /// How the [`Dispatcher`](crate::Dispatcher) runs. The mode changes once, when it starts.
@@ -38,6 +39,8 @@ pub(crate) struct DispatcherParker {
     thread: Mutex<Option<Thread>>,
     /// The dispatcher's task, while it sleeps.
     task: WaitCell,
+    /// Whether the dispatcher has ever woken a task. Only a hint.
+    wakes_tasks: AtomicBool,
 }
 
 const RUNNING: u8 = 0;
@@ -52,6 +55,7 @@ impl DispatcherParker {
             state: AtomicU8::new(RUNNING),
             thread: Mutex::new(None),
             task: WaitCell::default(),
+            wakes_tasks: AtomicBool::new(false),
         }
     }
 
@@ -86,6 +90,17 @@ impl DispatcherParker {
         id == Some(sync::current().id())
     }
 
+    /// Called by the dispatcher before it wakes these waiters.
+    pub(crate) fn note_wakes(&self, wakes: &Wakes) {
+        if !self.wakes_tasks() && wakes.tasks() > 0 {
+            self.wakes_tasks.store(true, Relaxed);
+        }
+    }
+
+    pub(crate) fn wakes_tasks(&self) -> bool {
+        self.wakes_tasks.load(Relaxed)
+    }
+
     /// Called by the dispatcher before it looks for work. Returns whether events were left to it since
     /// the last call.
     pub(crate) fn begin(&self) -> bool {
@@ -97,6 +112,12 @@ impl DispatcherParker {
     pub(crate) fn try_park(&self) -> bool {
         let parked = self.state.compare_exchange(RUNNING, PARKED, SeqCst, SeqCst);
         parked.is_ok()
+    }
+
+    /// Whether the dispatcher will look for work at its next poll.
+    #[inline(always)]
+    pub(crate) fn is_asked(&self) -> bool {
+        self.state.load(SeqCst) == ASKED
     }
 
     pub(crate) fn is_parked(&self) -> bool {

@@ -9,10 +9,11 @@ use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::blocking::Awaited;
 use crate::engine::catch_up::{CatchUp, HistoryCursor};
+use crate::engine::holder::{LastRun, Spin};
 use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::log_reads::outage::RETRY_PAUSE;
 use crate::engine::log_reads::reader::Task;
-use crate::engine::spinners::SpinCredit;
+use crate::engine::tuning::WAKE;
 use crate::error::{RecvError, TryRecvError};
 use crate::event::Event;
 use crate::log::runs::Runs;
@@ -71,7 +72,7 @@ pub(crate) struct Receiver {
     delivered: u32,
     /// The number of events that a task has received since it let others run.
     pub(crate) in_a_row: u16,
-    spin: SpinCredit,
+    last_run: LastRun,
     /// Whether the watcher has ended as a stream.
     pub(crate) terminated: bool,
     /// Whose changes are left out.
@@ -111,7 +112,7 @@ impl Receiver {
             delivered: 0,
             not_by: None,
             cursor,
-            spin: SpinCredit::ASLEEP,
+            last_run: LastRun::default(),
             terminated: false,
             in_a_row: 0,
         }
@@ -128,8 +129,7 @@ impl Receiver {
         }
         let QueueHandle { engine, queue, .. } = &self.handle;
         let mut taken = queue.take(&mut self.ready, waker);
-        if matches!(taken, Taken::Empty { .. }) && engine.dispatch_for_receiver(self.spin.wake_up())
-        {
+        if matches!(taken, Taken::Empty { .. }) && engine.dispatch_for_receiver() {
             taken = queue.take(&mut self.ready, waker);
         }
         match taken {
@@ -147,7 +147,8 @@ impl Receiver {
                 }
             }
         }
-        self.spin.earn(self.ready.front().map_or(0, Run::len));
+        let events = self.ready.front().map_or(0, Run::len);
+        self.last_run = LastRun::new(events);
         Ok(match self.not_by.clone() {
             None => self.filled(),
             Some(writer) => self.leave_out(&writer),
@@ -177,11 +178,21 @@ impl Receiver {
         }
     }
 
+    fn fetch_or_release(&self, spin: Spin) -> bool {
+        let QueueHandle {
+            engine,
+            queue,
+            slot,
+        } = &self.handle;
+        engine.fetch_or_release(*slot, queue, spin)
+    }
+
     /// Fills `ready` without waiting for events.
     pub(crate) fn try_fill(&mut self) -> Result<(), TryRecvError> {
         loop {
             match self.fill(None, None)? {
                 Filled::Ready => return Ok(()),
+                Filled::Empty { .. } if self.fetch_or_release(Spin::NONE) => {}
                 Filled::Empty { .. } | Filled::Unavailable | Filled::Waiting => {
                     return Err(TryRecvError::Empty);
                 }
@@ -208,10 +219,9 @@ impl Receiver {
                 Filled::Empty { .. } | Filled::Waiting => {}
             }
             let QueueHandle { engine, queue, .. } = &self.handle;
-            if engine.spin_for_events(queue, &mut self.spin, deadline) {
+            if self.fetch_or_release(self.last_run.spin().at_most(left())) {
                 continue;
             }
-            self.spin = SpinCredit::ASLEEP;
             let has_news = || (!queue.wait(Waiter::this_thread())).then_some(());
             if engine.block(Awaited::Event, deadline, has_news).is_none() {
                 queue.stop_waiting();
@@ -241,11 +251,18 @@ impl Receiver {
                         return Poll::Pending;
                     }
                 }
-                Ok(Filled::Empty { registered: true }) => return Poll::Pending,
-                // The waker is cloned here, outside of the queue's lock.
-                Ok(Filled::Empty { registered: false }) => {
-                    self.spin = SpinCredit::ASLEEP;
-                    if self.handle.queue.wait(Waiter::Task(cx.waker().clone())) {
+                Ok(Filled::Empty { registered }) => {
+                    // The holder lets other tasks run before each spin, above all those that got the same events.
+                    if self.handle.engine.relies_on(self.handle.slot) && self.last_run.take_yield()
+                    {
+                        cx.waker().wake_by_ref();
+                        return Poll::Pending;
+                    }
+                    if self.fetch_or_release(self.last_run.spin().at_most(WAKE)) {
+                        continue;
+                    }
+                    // The waker is cloned here, outside of the queue's lock.
+                    if registered || self.handle.queue.wait(Waiter::Task(cx.waker().clone())) {
                         return Poll::Pending;
                     }
                 }
@@ -327,54 +344,9 @@ impl Receiver {
 
 #[cfg(test)]
 mod tests {
-    use std::task::{Context, Waker};
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
-    use super::SpinCredit;
     use crate::{Builder, Change, RecvTimeoutError, WatchOptions};
-
-    #[test]
-    fn receiver_spins_until_a_batch_waits_or_its_own_wait_ends() {
-        let built = Builder::new().inline_dispatch(false).build();
-        let (mut publisher, hub, _dispatcher) = built.unwrap();
-        let watcher = hub.watch("k").unwrap();
-        let handle = &watcher.receiver.handle;
-        let mut publish = |key, count| {
-            for _ in 0..count {
-                publisher.publish(Change::put(key, "v")).unwrap();
-            }
-        };
-        let spin_until = |deadline| {
-            let mut credit = SpinCredit::ASLEEP;
-            credit.wake_up();
-            credit.earn(100);
-            handle
-                .engine
-                .spin_for_events(&handle.queue, &mut credit, deadline)
-        };
-        let spin = || spin_until(None);
-        // A thread that loses its processor in a spin finds nothing: it spins again.
-        let finds = || (0..1_000).any(|_| spin());
-        publish("other", 255);
-        assert!(!spin(), "this is no full batch");
-        publish("other", 2);
-        assert!(finds(), "a batch waits to be dispatched");
-        handle.engine.drain();
-        publish("k", 1);
-        assert!(!spin(), "it is not dispatched yet");
-        handle.engine.drain();
-        assert!(finds(), "an event is in the queue");
-        let closer = watcher.closer();
-        closer.close();
-        assert!(finds(), "it is closed");
-        publish("other", 300);
-        assert!(finds(), "a batch waits again");
-        assert!(!spin_until(Some(Instant::now())), "the deadline has passed");
-        let others: Vec<_> = std::iter::from_fn(|| handle.engine.spinners.begin()).collect();
-        assert!(!spin(), "enough receivers spin");
-        drop(others);
-        assert!(finds(), "they have ended");
-    }
 
     #[test]
     fn second_watcher_catches_up_in_few_polls() {
@@ -415,29 +387,6 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn woken_receiver_dispatches_what_was_left_meanwhile() {
-        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
-        let mut watcher = hub.watch("k").unwrap();
-        let engine = std::sync::Arc::clone(&watcher.receiver.handle.engine);
-        // Another thread leaves an event to a dispatcher that never looks for it.
-        let mut leave = || {
-            let _dispatching = engine.dispatch.lock();
-            std::thread::scope(|scope| {
-                scope.spawn(|| {
-                    engine.parker.adopt();
-                    publisher.publish(Change::put("k", "v")).unwrap();
-                });
-            });
-        };
-        let mut cx = Context::from_waker(Waker::noop());
-        assert!(watcher.poll_recv(&mut cx).is_pending());
-        leave();
-        assert!(watcher.poll_recv(&mut cx).is_ready());
-        leave();
-        assert!(watcher.try_recv().is_err(), "it has not slept since");
     }
 
     #[test]

@@ -1,18 +1,13 @@
-//! The threads that dispatch beside the publisher: the dispatcher's own, and in a stream of events
-//! a receiver that has nothing to receive.
+//! The dispatcher's thread or task, which guarantees that every event is dispatched.
 
 use std::mem;
 use std::task::{Context, Poll};
-use std::time::Instant;
 
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
 use crate::engine::parker::Mode;
-use crate::engine::spinners::SpinCredit;
 use crate::engine::tuning::POLL_INTERVAL;
-use crate::registry::queue::Queue;
-use crate::sync;
 use crate::sync::trace::emit;
 
 /// The result of one step of the dispatcher.
@@ -43,7 +38,9 @@ impl Engine {
             let before = mem::replace(&mut dispatched, self.revisions.dispatched());
             if is_asked && dispatched > before {
                 // Other threads dispatch. With few cores, this one would take their time.
-                self.parker.ask();
+                if self.ingress.has_batch() {
+                    self.parker.ask();
+                }
                 self.parker.poll_sleep(POLL_INTERVAL);
                 continue;
             }
@@ -100,75 +97,12 @@ impl Engine {
         deferred.wakes.append(&mut self.handed_over.lock());
         let outcome = self.locked_step(deferred);
         let has_woken = !deferred.wakes.is_empty();
-        self.hints.note_wakes(&deferred.wakes);
+        self.parker.note_wakes(&deferred.wakes);
         deferred.run(&self.ingress);
         if let Some(reason) = closing {
             self.finish(reason);
         }
         Stepped { outcome, has_woken }
-    }
-
-    /// Dispatches one segment for a receiver that has run out of events. Returns whether it did.
-    ///
-    /// Taking the open batch stalls the publisher, so the receiver takes only:
-    /// - a full batch. It thus keeps up with a flood without a sleep for each segment;
-    /// - what its own thread has published, because nobody publishes meanwhile;
-    /// - what the publisher left, outside of a flood, while the receiver woke up.
-    ///
-    /// Beside a dispatcher's task, no thread takes over its wakes, so it takes only its own thread's events.
-    pub(crate) fn dispatch_for_receiver(&self, has_woken: bool) -> bool {
-        let hints = &self.hints;
-        let helps = || {
-            self.parker.mode() == Mode::Thread
-                && (self.ingress.has_batch() || has_woken && !hints.is_flood())
-        };
-        hints.is_left() && (hints.is_left_by_this_thread() || helps()) && self.dispatch_left()
-    }
-
-    /// Dispatches one segment of what the publisher has left, unless another thread dispatches. Returns
-    /// whether it did.
-    ///
-    /// The receiver's handler runs next and may block, so the dispatcher's thread wakes the other watchers.
-    fn dispatch_left(&self) -> bool {
-        let is_due = || self.revisions.published() > self.revisions.dispatched();
-        if !(self.may_dispatch() && self.hints.is_left() && is_due()) {
-            return false;
-        }
-        let mut deferred = Deferred::default();
-        let outcome = self.try_step(&mut deferred);
-        if self.parker.mode() == Mode::Thread {
-            self.hand_over(&mut deferred.wakes);
-        }
-        deferred.run(&self.ingress);
-        outcome.is_some_and(|outcome| outcome != StepOutcome::Idle)
-    }
-
-    /// Waits for more events without sleeping, while `credit` lasts, and then dispatches what the publisher
-    /// has left. Returns whether there may be events. Called by a receiver that has run out of them.
-    pub(crate) fn spin_for_events(
-        &self,
-        queue: &Queue,
-        credit: &mut SpinCredit,
-        deadline: Option<Instant>,
-    ) -> bool {
-        let Some(longest) = credit.left() else {
-            return false;
-        };
-        let start = sync::now();
-        if deadline.is_some_and(|deadline| deadline <= start) {
-            return false;
-        }
-        let Some(turn) = self.spinners.begin() else {
-            return false;
-        };
-        let end = deadline.map_or(start + longest, |deadline| deadline.min(start + longest));
-        // The spin only reads. Locking the queue would slow down the thread that fills it.
-        let dispatched = self.revisions.dispatched();
-        let has_news = || self.ingress.has_batch() || self.revisions.dispatched() > dispatched;
-        let found = !queue.is_idle() || sync::spin_until(end, has_news);
-        drop(turn);
-        credit.spend(sync::now().saturating_duration_since(start));
-        found || self.dispatch_left()
     }
 }
 
@@ -179,7 +113,7 @@ mod tests {
     use std::sync::{Arc, Barrier, Mutex};
     use std::task::{Wake, Waker};
     use std::thread;
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
 
     use futures::executor::block_on;
 
@@ -408,7 +342,7 @@ mod tests {
         });
     }
 
-    /// In a flood, more is always left.
+    /// In a stream, more is always left.
     #[test]
     fn dispatchers_blocked_thread_stops_when_its_wait_ends() {
         for (revision, timeout) in [(1, LONG), (2_000, Duration::ZERO)] {
@@ -469,7 +403,7 @@ mod tests {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         let mut watcher = hub.watch("k").unwrap();
         let _other = hub.watch("other").unwrap();
-        // It earns the longest spin.
+        // It has received events before.
         assert!(watcher.try_recv().is_err());
         for _ in 0..20 {
             publisher.publish(Change::put("k", "v")).unwrap();

@@ -54,6 +54,10 @@ pub(crate) struct Sender {
     /// There is room for at least this, which only this sender uses up.
     room: Room,
     pace: Pace,
+    /// The number of wanted events since this sender last dispatched.
+    left: usize,
+    /// Whether the next message counts as wanted. In a stream, this saves a large part of what publishing costs.
+    skips_interest: bool,
     deferred: Deferred,
     /// An empty chunk with the memory of the last one.
     spare: Chunk,
@@ -71,6 +75,8 @@ impl Sender {
             engine,
             room: Room::default(),
             pace: Pace::new(sync::now()),
+            left: 0,
+            skips_interest: false,
             deferred: Deferred::default(),
             spare: Chunk::default(),
             writers: Vec::new(),
@@ -182,12 +188,6 @@ impl Sender {
         Ok(given)
     }
 
-    /// Whether a message only has to be sent, whichever watchers want it. In a flood this saves the
-    /// check of the interest, a large part of what publishing costs.
-    fn skips_interest(&self) -> bool {
-        self.pace.is_flood() && self.engine.config.keeps_history()
-    }
-
     fn is_wanted(&self, key: &[u8]) -> bool {
         self.engine.interest.wants(&self.engine.hasher, key)
     }
@@ -200,7 +200,7 @@ impl Sender {
     /// Claims everything up to `revision`. The interest may be checked only after that. Returns
     /// whether it need not be checked.
     fn claim(&self, revision: Revision) -> bool {
-        let skips_interest = self.skips_interest();
+        let skips_interest = self.skips_interest;
         if skips_interest {
             self.engine.revisions.claim_unordered(revision);
         } else {
@@ -258,44 +258,75 @@ impl Sender {
     /// Events that no watcher wants wait until they fill a batch, or take up the last room.
     #[inline(always)]
     fn have_dispatched(&mut self, wanted: bool, events: usize, closes_batch: bool) {
-        let is_due = wanted || closes_batch || self.room.is_empty();
-        let must_ask = self.pace.count(if wanted { events } else { 0 });
+        self.skips_interest = false;
+        if wanted {
+            self.left = self.left.saturating_add(events);
+        }
         if self.engine.waiters.any_up_to(self.last) {
-            self.dispatch_now(sync::now());
-        } else if is_due && (must_ask || self.engine.parker.is_parked()) {
-            // A parked dispatcher shows that a flood may have ended.
-            self.dispatch_or_leave();
-        } else if is_due {
+            self.dispatch_now();
+        } else if wanted && self.has_holder(closes_batch) {
+            // The interest is checked once per poll of the dispatcher, so unwanted events keep no stream going.
+            self.skips_interest =
+                self.engine.parker.is_asked() && self.engine.config.keeps_history();
             self.leave();
+        } else if wanted || closes_batch || self.room.is_empty() {
+            self.dispatch_or_rest();
+        }
+    }
+
+    /// Whether the holder of the baton may be left to dispatch the latest message.
+    #[inline(always)]
+    fn has_holder(&self, closes_batch: bool) -> bool {
+        let Engine { baton, parker, .. } = &*self.engine;
+        if !baton.is_stream() || !baton.is_out() || parker.is_parked() {
+            return false;
+        }
+        match baton.allowance() {
+            usize::MAX => true,
+            // Large values close a batch early, and could fill the bytes of a queue.
+            allowance => self.left < allowance && !closes_batch,
         }
     }
 
     #[inline(never)]
-    fn dispatch_or_leave(&mut self) {
-        let (now, engine) = (sync::now(), &*self.engine);
-        if engine.parker.mode() == Mode::Absent
-            || self.pace.may_dispatch(now, || engine.hints.are_awaited())
-        {
-            self.dispatch_now(now);
-        } else {
-            self.leave();
+    fn dispatch_or_rest(&mut self) {
+        if self.engine.parker.is_parked() {
+            self.engine.baton.end_stream();
         }
+        // Unwanted events need no rest: they wake nobody, and cost least while they are in this thread's cache.
+        if self.left == 0 || self.engine.parker.mode() == Mode::Absent {
+            return self.dispatch_now();
+        }
+        let start = sync::now();
+        if self.pace.must_rest(start) {
+            return self.rest();
+        }
+        self.dispatch_now();
+        self.pace.dispatched(start, sync::now());
+    }
+
+    /// Starts a stream. If no watcher is awake, the dispatcher's thread takes the baton.
+    fn rest(&self) {
+        let engine = &*self.engine;
+        if engine.parker.mode() == Mode::Thread {
+            engine.baton.pass_to_dispatcher();
+        }
+        self.leave();
     }
 
     /// Leaves the events to a receiver or the dispatcher, whichever comes first.
     #[inline(always)]
     fn leave(&self) {
-        self.engine.hints.mark_left(self.pace.is_flood());
+        self.engine.baton.mark_left();
         self.engine.parker.ask();
     }
 
     /// Dispatches everything that waits, or makes the dispatcher do so at once.
     #[inline(never)]
-    fn dispatch_now(&mut self, now: Instant) {
-        self.engine.hints.clear_left();
+    fn dispatch_now(&mut self) {
+        self.left = 0;
         if self.engine.may_dispatch() {
             self.dispatch_all();
-            self.pace.dispatched(now, sync::now());
         } else {
             self.engine.parker.notify();
         }

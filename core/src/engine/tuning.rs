@@ -7,28 +7,16 @@ use std::time::Duration;
 use crate::sync::IN_CHECKER;
 pub(crate) use crate::sync::worker::FEW_WAITERS;
 
-/// The publisher's shortest rest. It covers what a dispatch costs afterwards: cache lines that move between
-/// cores.
-pub(crate) const GATHER: Duration = Duration::from_nanos(1_500);
+/// The shortest time between two dispatches in a stream. It covers what a dispatch costs the publisher afterwards:
+/// cache lines that move between cores.
+pub(crate) const GATHER: Duration = Duration::from_micros(2);
 
-/// How much rest the publisher may owe, and how long it may call wakers at a time. A short burst is thus
-/// dispatched at once, and a dispatch that an interrupt has slowed down delays no later event.
-pub(crate) const CREDIT: Duration = Duration::from_micros(40);
+/// The time that a sleeping thread needs to wake up. The holder of the baton spins this long for the next event.
+pub(crate) const WAKE: Duration = Duration::from_micros(10);
 
-/// The number of events over which rates are measured. The model checkers' few events must reach a flood too.
-pub(crate) const FLOOD: usize = if IN_CHECKER { 2 } else { 64 };
-
-/// At [`FLOOD`] events in this time, the publisher has no time to dispatch.
-pub(crate) const FAST: Duration = Duration::from_micros(20);
-
-/// The CPU time of sleeping and being woken. Events that come faster form a stream.
-pub(crate) const WAKE_COST: Duration = Duration::from_micros(4);
-
-/// Events count as awaited if at least one in this many runs goes to a watcher that has run out of events.
-pub(crate) const AWAITED_SHARE: usize = 3;
-
-/// The longest spin: about the time in which a flood fills a batch, or a receiver handles one.
-pub(crate) const MAX_SPIN: Duration = Duration::from_micros(40);
+/// How much rest the publisher may owe, so that a short burst is dispatched at once. It is also the longest time that
+/// a thread spins, or calls wakers. The model checkers' few events must reach a stream too.
+pub(crate) const CREDIT: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
 
 /// How long the dispatcher's thread sleeps between two polls while events are left to it.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_micros(50);

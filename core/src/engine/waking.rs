@@ -41,6 +41,18 @@ impl Engine {
         self.wake(wakes);
     }
 
+    /// Like [`wake_a_few`](Self::wake_a_few), for a watcher. Its handler runs next and may block, so it wakes tasks only
+    /// on a worker that is known to let go of them.
+    pub(crate) fn wake_from_receiver(&self, wakes: &mut Wakes) {
+        if self.parker.mode() != Mode::Thread {
+            wakes.wake_all();
+        } else if wakes.tasks() > 0 && Worker::current().is_none() {
+            self.hand_over(wakes);
+        } else {
+            self.wake_a_few(wakes);
+        }
+    }
+
     /// Wakes as many waiters as the publisher has time for. Each waker may make a system call, as that of `block_on`
     /// does.
     fn wake_briefly(&self, wakes: &mut Wakes) {
@@ -79,7 +91,7 @@ impl Engine {
     /// tokio prefers a task that has woken itself to those that another thread has woken, and its worker then
     /// steals from no blocked one. Without inline dispatch, no publish may wait for the dispatcher's wakers.
     pub(crate) fn wake_behind_others(&self, task: &Waker) {
-        let could_starve = Worker::has_siblings() || self.hints.dispatcher_wakes_tasks();
+        let could_starve = Worker::has_siblings() || self.parker.wakes_tasks();
         let has_other_thread = self.parker.mode() == Mode::Thread && !self.parker.is_this_thread();
         if could_starve && has_other_thread && self.may_dispatch() {
             let mut wakes = Wakes::default();
@@ -133,7 +145,7 @@ mod tests {
     fn dispatcher_hands_no_yield_to_itself() {
         let (engine, mut wakes) = (Engine::new(Config::default()), Wakes::default());
         wakes.push(Some(task()));
-        engine.hints.note_wakes(&wakes);
+        engine.parker.note_wakes(&wakes);
         engine.parker.adopt();
         engine.wake_behind_others(Waker::noop());
         assert!(engine.handed_over.lock().is_empty());

@@ -143,7 +143,7 @@ fn receive_burst(watcher: &mut Watcher, receiving: Receiving, first: u64, last: 
 
 /// The publisher pauses after each burst until every watcher has everything, and does nothing
 /// meanwhile. So nothing makes up for a wake-up that was lost: it is a deadlock. The long burst is
-/// a flood, and three watchers are more than are woken on the spot.
+/// a stream, and three watchers are more than are woken on the spot.
 fn bursts(
     builder: impl Fn() -> Builder + Send + Sync + Clone + 'static,
     receiving: Receiving,

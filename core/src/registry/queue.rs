@@ -60,8 +60,6 @@ struct State {
     end: End,
     /// Events at or above `next` were dispatched without this watcher, because it ended first.
     cut_off: bool,
-    /// Whether the watcher found the queue empty when it last looked.
-    awaited: bool,
     /// The number of queued events.
     events: u32,
     /// The first revision that was neither queued nor read from the history.
@@ -113,8 +111,8 @@ pub(crate) struct Enqueued {
     pub(crate) waiter: Option<Waiter>,
     /// The number of events queued.
     pub(crate) queued: usize,
-    /// Whether the watcher had run out of events.
-    pub(crate) awaited: bool,
+    /// Whether the watcher had taken all earlier events.
+    pub(crate) was_empty: bool,
     /// The revision at which the queue overflowed, if it did just now.
     pub(crate) overflowed: Option<Revision>,
     /// Whether the watcher takes nothing until it has caught up.
@@ -125,7 +123,7 @@ impl Enqueued {
     const NOTHING: Self = Self {
         waiter: None,
         queued: 0,
-        awaited: false,
+        was_empty: false,
         overflowed: None,
         was_behind: false,
     };
@@ -161,7 +159,6 @@ impl Queue {
                 behind: false,
                 end: End::NONE,
                 cut_off: false,
-                awaited: false,
                 waiter: None,
             }),
         }
@@ -195,6 +192,7 @@ impl Queue {
             // All of it is below `next`: this watcher starts later.
             return Enqueued::NOTHING;
         }
+        let was_empty = state.runs.is_empty();
         let fits = self.count_fitting(&run, skip, &state);
         let overflowed = (skip + fits < run.len()).then(|| run.revision(skip + fits));
         state.next = overflowed.unwrap_or(run.last() + 1);
@@ -202,7 +200,7 @@ impl Queue {
             let held = state.bytes.saturating_add(run.bytes());
             if held > self.capacity_bytes {
                 // What fits in an empty queue may be much larger than its bytes.
-                run = if state.runs.is_empty() {
+                run = if was_empty {
                     run.detach_unless_dense(self.capacity_bytes, copies)
                 } else {
                     run.detach()
@@ -226,7 +224,7 @@ impl Queue {
         Enqueued {
             waiter: state.waiter.take(),
             queued: fits,
-            awaited: state.awaited,
+            was_empty,
             overflowed,
             was_behind: false,
         }
@@ -330,7 +328,6 @@ impl Queue {
     /// Moves all queued runs into `ready`, which must be empty. Called by the watcher.
     pub(crate) fn take(&self, ready: &mut Runs, waker: Option<&Waker>) -> Taken {
         let mut state = self.state.lock();
-        state.awaited = state.runs.is_empty();
         if !state.runs.is_empty() {
             mem::swap(&mut state.runs, ready);
             state.events = 0;

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use super::{Sender, WaitPolicy};
 use crate::end::EndReason;
 use crate::engine::blocking::Awaited;
-use crate::engine::tuning::MAX_SPIN;
+use crate::engine::tuning::CREDIT;
 use crate::error::PublishErrorKind;
 use crate::sync;
 use crate::sync::wait::{Waiter, Wakes};
@@ -78,10 +78,10 @@ impl Sender {
         let engine = Arc::clone(&self.engine);
         let may_dispatch = engine.may_dispatch();
         if may_dispatch {
-            if self.pace.is_flood() && self.spin_for_room() {
+            if self.has_holder(false) && self.spin_for_room() {
                 return self.refill();
             }
-            self.dispatch_now(sync::now());
+            self.dispatch_now();
         }
         // Only this thread could make room, once it has returned to the dispatcher.
         let is_stuck = !may_dispatch && engine.parker.is_this_thread();
@@ -97,11 +97,11 @@ impl Sender {
 
     /// Gives other threads a moment to make room. Returns whether they have.
     ///
-    /// In a flood, a receiver dispatches and has the queues in its cache. A dispatch by the publisher would
+    /// In a stream, a receiver dispatches and has the queues in its cache. A dispatch by the publisher would
     /// move them to another core.
     fn spin_for_room(&self) -> bool {
         let has_room = || !self.engine.ingress.room().is_empty();
-        let spin = |_turn| sync::spin_until(sync::now() + MAX_SPIN, has_room);
+        let spin = |_turn| sync::spin_until(sync::now() + CREDIT, has_room);
         self.engine.spinners.begin().is_some_and(spin)
     }
 

@@ -1,0 +1,113 @@
+//! The baton, which tells the publisher that a watcher is awake and will come for its events.
+//!
+//! ```text
+//!               a dispatch queues events for a watcher
+//!   publisher ─────────────────────────────────────────▶ that watcher ──┐ the next dispatch passes
+//!       ▲                                                 │      ▲      │ the baton on
+//!       └──────────── it sleeps, or is dropped ───────────┘      └──────┘
+//! ```
+//!
+//! The baton matters only in a *stream*: from the first event that the publisher leaves to other threads, until the
+//! dispatcher parks. While the baton is out, the publisher then only appends, and the [holder](super::holder)
+//! dispatches. If the publisher must [rest](super::pace) while no watcher is awake, the dispatcher takes the baton.
+//!
+//! No guarantee depends on these fields, because the publisher asks the dispatcher for every event that it leaves. A
+//! lost race costs one poll of the dispatcher at most, so all accesses are relaxed.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::registry::slab::Slot;
+use crate::sync::{self, OwnLines};
+
+const NOBODY: usize = 0;
+
+#[derive(Debug, Default)]
+pub(crate) struct Baton {
+    /// 1 + the slot of the holder. With many watchers, it changes at each dispatch.
+    holder: OwnLines<AtomicUsize>,
+    stream: OwnLines<Stream>,
+}
+
+/// The fields that the publisher reads for each event. They rarely change in a stream.
+#[derive(Debug, Default)]
+struct Stream {
+    /// 1 while a watcher or the dispatcher holds the baton.
+    is_out: AtomicUsize,
+    /// The number of events that the publisher may leave to the holder.
+    allowance: AtomicUsize,
+    /// The [mark](sync::thread_mark) of the thread that has left events.
+    publisher: AtomicUsize,
+}
+
+impl Baton {
+    /// Passes the baton to a watcher. The dispatch lock must be held.
+    pub(crate) fn pass_to(&self, watcher: Slot) {
+        update(&self.holder, watcher as usize + 1);
+        update(&self.stream.is_out, 1);
+    }
+
+    /// Lets the dispatcher stand in for a holder, until a watcher gets events.
+    pub(crate) fn pass_to_dispatcher(&self) {
+        update(&self.stream.is_out, 1);
+    }
+
+    pub(crate) fn is_held_by(&self, watcher: Slot) -> bool {
+        self.holder.load(Relaxed) == watcher as usize + 1
+    }
+
+    /// Returns the baton to the publisher, if this watcher holds it.
+    pub(crate) fn release(&self, watcher: Slot) {
+        if self.is_held_by(watcher) {
+            self.holder.store(NOBODY, Relaxed);
+            self.stream.is_out.store(0, Relaxed);
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_out(&self) -> bool {
+        self.stream.is_out.load(Relaxed) == 1
+    }
+
+    /// The registry's write lock must be held.
+    pub(crate) fn set_allowance(&self, events: usize) {
+        update(&self.stream.allowance, events);
+    }
+
+    /// The number of events that the publisher may leave between two of its own dispatches.
+    #[inline(always)]
+    pub(crate) fn allowance(&self) -> usize {
+        self.stream.allowance.load(Relaxed)
+    }
+
+    /// Called by the publisher when it leaves events to other threads.
+    #[inline(always)]
+    pub(crate) fn mark_left(&self) {
+        update(&self.stream.publisher, sync::thread_mark());
+    }
+
+    /// Called by the publisher when it finds the dispatcher parked.
+    pub(crate) fn end_stream(&self) {
+        if self.is_stream() {
+            self.stream.publisher.store(NOBODY, Relaxed);
+            self.stream.is_out.store(0, Relaxed);
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_stream(&self) -> bool {
+        self.stream.publisher.load(Relaxed) != NOBODY
+    }
+
+    pub(crate) fn is_stream_of_this_thread(&self) -> bool {
+        self.stream.publisher.load(Relaxed) == sync::thread_mark()
+    }
+}
+
+/// Writes only a change, so that the readers keep the cache line.
+#[inline(always)]
+fn update(field: &AtomicUsize, value: usize) {
+    if field.load(Relaxed) != value {
+        field.store(value, Relaxed);
+    }
+}
