@@ -145,15 +145,8 @@ installs: package ## install the command from its package and from a git URL of 
 	.ci/installs
 
 .PHONY: msrv
-msrv: ## build with the oldest Rust that Cargo.toml promises
-	@stated=$$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml); \
-	if rustc --version | grep -q "^rustc $$stated\."; then \
-	  echo "this is Rust $$stated"; $(MAKE) -s lint; \
-	elif rustup toolchain list 2>/dev/null | grep -q "^$$stated"; then \
-	  $(CARGO) "+$$(rustup toolchain list | grep -o "^$$stated[^ ]*" | head -1)" check -q --workspace --all-features; \
-	else \
-	  .ci/missing "Rust $$stated, which is not installed (rustup toolchain install $$stated)"; \
-	fi
+msrv: ## check kvwatch, its core and kvwatch-log with their oldest Rust and dependencies
+	.ci/msrv
 
 .PHONY: platforms
 platforms: ## check the types for every target that rustup has installed

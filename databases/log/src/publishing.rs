@@ -174,7 +174,10 @@ impl Publishing {
         last: Revision,
     ) -> Result<(), CommitError<D::Error>> {
         let mut published = Ok(());
-        while let Some(record) = self.waiting.pop_front_if(|it| it.span.revision <= last) {
+        while let Some(next) = self.waiting.front()
+            && next.span.revision <= last
+            && let Some(record) = self.waiting.pop_front()
+        {
             self.waiting_bytes -= record.size();
             published = published
                 .and_then(|()| self.publish_from_log(slot, record.span.previous))
