@@ -2,12 +2,13 @@
 
 use std::cmp::Ordering;
 use std::iter;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::entry::{Entry, Raw};
-use super::tree::{Cursor, Keyed, Tree};
+use super::tree::{Cursor, KeyRange, Keyed, Tree};
 use crate::Revision;
 
 pub(super) type Item<'a, T> = (&'a Bytes, &'a Entry<T>);
@@ -99,6 +100,22 @@ impl<T> Map<T> {
 
     pub(super) fn iter_from(&self, key: &[u8]) -> impl Iterator<Item = Item<'_, T>> {
         self.rows.seek(key).map(|row| self.item(row))
+    }
+
+    pub(super) fn range<'a>(
+        &'a self,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+    ) -> impl DoubleEndedIterator<Item = Item<'a, T>> + use<'a, T> {
+        self.rows.range(start, end).map(|row| self.item(row))
+    }
+
+    /// See [`Tree::slice`].
+    pub(super) fn slice<'a>(&self, ranges: impl Iterator<Item = KeyRange<'a>>) -> Self {
+        Self {
+            rows: self.rows.slice(ranges),
+            cast: self.cast,
+        }
     }
 
     /// The items of both maps, paired by key. It may omit those that the maps share.

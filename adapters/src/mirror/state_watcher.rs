@@ -167,3 +167,63 @@ impl fmt::Debug for StateWatcher {
             .finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::ptr;
+
+    use crate::mirror::{Mirror, Snapshot, SnapshotRequest, StateEvent};
+    use crate::{Builder, Selector};
+
+    #[test]
+    fn partial_state_shares_the_mirrors_nodes() {
+        let (_publisher, hub, _dispatcher) = Builder::new().build().unwrap();
+        let read = |_: SnapshotRequest| {
+            let mut snapshot = Snapshot::at(0);
+            snapshot.extend((0..30_000).map(|nth| (format!("{nth:05}"), "v")));
+            Ok::<_, String>(snapshot)
+        };
+        let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+        driver.step().unwrap();
+        let whole = mirror.view().unwrap();
+        let union = Selector::any(["03", "1", "27"].map(Selector::prefix));
+        for (keys, rows) in [(Selector::prefix("1"), 10_000), (union, 12_000)] {
+            let Ok(StateEvent::State(part)) = mirror.watch_state(keys).unwrap().recv() else {
+                panic!("the state comes first");
+            };
+            assert_eq!(part.len(), rows);
+            let copied = part
+                .entries()
+                .filter(|(key, entry)| !ptr::eq(*entry, whole.entry(key).unwrap()))
+                .count();
+            assert!(copied < 200, "{copied} rows were copied");
+        }
+    }
+
+    #[test]
+    fn partial_state_has_exactly_the_matching_keys() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut key =
+            || Vec::from_iter((0..random.u8(1..5)).map(|_| [0, 1, 7, 255][random.usize(..4)]));
+        let mut snapshot = Snapshot::at(0);
+        snapshot.extend((0..500).map(|_| (key(), "v")));
+        let view = snapshot.into_view();
+        for _ in 0..300 {
+            let start = key();
+            let end = [start.clone(), key()].concat();
+            let keys = Selector::any([
+                Selector::exact(key()),
+                Selector::exact(key()),
+                Selector::prefix(key()),
+                Selector::prefix(key()),
+                Selector::range(start..end),
+                Selector::from_key(key()),
+            ]);
+            let part = view.clone().into_matching(&keys);
+            assert!(
+                part.iter()
+                    .eq(view.iter().filter(|(key, _)| keys.matches(key)))
+            );
+        }
+    }
+}

@@ -13,14 +13,20 @@
 
 mod cursor;
 mod node;
+mod slice;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 pub(super) use self::cursor::Cursor;
+use self::cursor::Range;
 pub(super) use self::node::Keyed;
 use self::node::Node;
+
+/// The first key of a range, and its exclusive end if it has one.
+pub(super) type KeyRange<'a> = (&'a [u8], Option<Vec<u8>>);
 
 #[derive(Clone)]
 pub(super) struct Tree<R> {
@@ -58,6 +64,20 @@ impl<R: Keyed> Tree<R> {
         self.len -= 1;
         Node::rebalance_root(&mut self.root);
         Some(removed)
+    }
+
+    /// A tree of the rows in these sorted, disjoint ranges. It shares all nodes except those at their edges.
+    pub(super) fn slice<'a>(&self, ranges: impl Iterator<Item = KeyRange<'a>>) -> Self {
+        let mut root = Self::new().root;
+        for (start, end) in ranges {
+            slice::extend(&mut root, &self.root, Some(start), end.as_deref());
+        }
+        let len = root.count_rows();
+        Self { root, len }
+    }
+
+    pub(super) fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Range<'_, R> {
+        Range::new(&self.root, start, end)
     }
 
     /// A cursor over all rows, for either direction.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::iter::FusedIterator;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -241,13 +242,36 @@ impl<T> View<T> {
         entries.map(|(key, entry)| (key, entry.value()))
     }
 
-    /// The entries from this key on, ordered by key.
+    /// The entries in a range of keys, ordered by key. Use `rev` for the opposite order. Finding the ends takes
+    /// logarithmic time. A range whose start is above its end is empty.
+    ///
+    /// Pass the bounds as `&str`, `&[u8]` or owned keys.
+    ///
+    /// ```
+    /// # let mut snapshot = kvwatch::mirror::Snapshot::at(7);
+    /// # snapshot.extend([("app/a", "1"), ("app/b", "2"), ("other", "3")]);
+    /// # let view = snapshot.into_view();
+    /// let keys: Vec<_> = view.range("app/b"..).map(|(key, _)| key).collect();
+    /// assert_eq!(keys, ["app/b", "other"]);
+    /// let values: Vec<_> = view.range(.."other").rev().map(|(_, entry)| entry.value()).collect();
+    /// assert_eq!(values, ["2", "1"]);
+    /// ```
+    pub fn range<K: AsRef<[u8]>>(
+        &self,
+        keys: impl RangeBounds<K>,
+    ) -> impl DoubleEndedIterator<Item = (&Bytes, &Entry<T>)> {
+        let start = keys.start_bound().map(K::as_ref);
+        let end = keys.end_bound().map(K::as_ref);
+        self.map.range(start, end)
+    }
+
+    /// An alias of `range(key..)`.
     #[doc(hidden)]
     pub fn iter_from<'a>(
         &'a self,
         key: &'a [u8],
     ) -> impl Iterator<Item = (&'a Bytes, &'a Entry<T>)> {
-        self.part(SelectorPart::FromKey(key))
+        self.range(key..)
     }
 
     /// The keys that a part of a selector matches.
@@ -255,15 +279,8 @@ impl<T> View<T> {
         &'a self,
         part: SelectorPart<'a>,
     ) -> impl Iterator<Item = (&'a Bytes, &'a Entry<T>)> {
-        let start = match part {
-            SelectorPart::Exact(start)
-            | SelectorPart::Range(start, _)
-            | SelectorPart::Prefix(start)
-            | SelectorPart::FromKey(start) => start,
-            _ => &[],
-        };
         self.map
-            .iter_from(start)
+            .iter_from(start_of(part))
             .take_while(move |(key, _)| match part {
                 SelectorPart::Exact(exact) => key[..] == *exact,
                 SelectorPart::Range(_, end) => key[..] < *end,
@@ -283,18 +300,10 @@ impl<T> Default for View<T> {
 impl View {
     /// Whether `selector` matches every key. The lowest key that it misses is the first of all, or follows a part.
     pub(super) fn is_within(&self, selector: &Selector) -> bool {
-        let after = |part| match part {
-            SelectorPart::Exact(key) => Some([key, &[0]].concat()),
-            SelectorPart::Range(_, end) => Some(end.to_vec()),
-            SelectorPart::Prefix(prefix) => {
-                let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-                Some([&prefix[..last], &[prefix[last] + 1]].concat())
-            }
-            _ => None,
-        };
-        let mut gaps = std::iter::once(Vec::new()).chain(selector.parts().filter_map(after));
+        let mut gaps = std::iter::once(Vec::new()).chain(selector.parts().filter_map(end_of));
         gaps.all(|start| {
-            self.iter_from(&start)
+            self.map
+                .iter_from(&start)
                 .next()
                 .is_none_or(|(key, _)| selector.matches(key))
         })
@@ -330,11 +339,34 @@ impl View {
         if self.is_within(selector) {
             return self;
         }
-        let mut map = Map::new();
-        for (key, entry) in selector.parts().flat_map(|part| self.part(part)) {
-            map.insert(key.clone(), entry.value().clone(), entry.revision());
-        }
+        // The hub has accepted the selector, so its parts are sorted and disjoint.
+        let ranges = selector.parts().map(|part| (start_of(part), end_of(part)));
+        let map = self.map.slice(ranges);
         Self { map, ..self }
+    }
+}
+
+/// The lowest key that a part matches.
+fn start_of(part: SelectorPart<'_>) -> &[u8] {
+    match part {
+        SelectorPart::Exact(start)
+        | SelectorPart::Range(start, _)
+        | SelectorPart::Prefix(start)
+        | SelectorPart::FromKey(start) => start,
+        _ => &[],
+    }
+}
+
+/// The lowest key above a part, if there is one.
+fn end_of(part: SelectorPart<'_>) -> Option<Vec<u8>> {
+    match part {
+        SelectorPart::Exact(key) => Some([key, &[0]].concat()),
+        SelectorPart::Range(_, end) => Some(end.to_vec()),
+        SelectorPart::Prefix(prefix) => {
+            let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+            Some([&prefix[..last], &[prefix[last] + 1]].concat())
+        }
+        _ => None,
     }
 }
 

@@ -1,7 +1,8 @@
 //! Traversal of the tree in key order.
 
-use std::ptr;
+use std::ops::Bound;
 use std::sync::Arc;
+use std::{iter, ptr};
 
 use super::node::{Keyed, Node, search};
 
@@ -35,6 +36,27 @@ impl<'a, R: Keyed> Cursor<'a, R> {
                 Node::Leaf(rows) => {
                     let (Ok(nth) | Err(nth)) = search(rows, key);
                     let rows = &rows[nth..];
+                    return Self { path, rows };
+                }
+            }
+        }
+    }
+
+    /// A cursor that moves backward from this key.
+    fn seek_back(mut node: &'a Node<R>, key: &[u8]) -> Self {
+        let mut path = Vec::new();
+        loop {
+            match node {
+                Node::Branch(branch) => {
+                    let nth = branch.position(key);
+                    path.push(&branch.children[..nth]);
+                    node = &branch.children[nth];
+                }
+                Node::Leaf(rows) => {
+                    let rows = match search(rows, key) {
+                        Ok(nth) => &rows[..=nth],
+                        Err(nth) => &rows[..nth],
+                    };
                     return Self { path, rows };
                 }
             }
@@ -102,5 +124,54 @@ impl<'a, R: Keyed> Iterator for Cursor<'a, R> {
     fn next(&mut self) -> Option<&'a R> {
         self.peek()?;
         self.rows.split_off_first()
+    }
+}
+
+/// The rows between two bounds, for both directions.
+pub(in crate::mirror) struct Range<'a, R> {
+    front: Cursor<'a, R>,
+    back: Cursor<'a, R>,
+    /// The first and the last remaining row. Each cursor has passed its row.
+    ends: Option<(&'a R, &'a R)>,
+}
+
+impl<'a, R: Keyed> Range<'a, R> {
+    pub(super) fn new(root: &'a Node<R>, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Self {
+        let mut front = match start {
+            Bound::Included(key) | Bound::Excluded(key) => Cursor::seek(root, key),
+            Bound::Unbounded => Cursor::new(root),
+        };
+        let mut back = match end {
+            Bound::Included(key) | Bound::Excluded(key) => Cursor::seek_back(root, key),
+            Bound::Unbounded => Cursor::new(root),
+        };
+        let first = front.find(|row| start != Bound::Excluded(row.key()));
+        let last = iter::from_fn(|| back.previous()).find(|row| end != Bound::Excluded(row.key()));
+        let ends = first
+            .zip(last)
+            .filter(|(first, last)| first.key() <= last.key());
+        Self { front, back, ends }
+    }
+}
+
+impl<'a, R: Keyed> Iterator for Range<'a, R> {
+    type Item = &'a R;
+
+    fn next(&mut self) -> Option<&'a R> {
+        let (first, last) = self.ends.take()?;
+        if !ptr::eq(first, last) {
+            self.ends = self.front.next().map(|next| (next, last));
+        }
+        Some(first)
+    }
+}
+
+impl<R: Keyed> DoubleEndedIterator for Range<'_, R> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let (first, last) = self.ends.take()?;
+        if !ptr::eq(first, last) {
+            self.ends = self.back.previous().map(|previous| (first, previous));
+        }
+        Some(last)
     }
 }

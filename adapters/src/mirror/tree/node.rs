@@ -42,6 +42,12 @@ pub(super) struct Branch<R> {
     pub(super) children: Vec<Arc<Node<R>>>,
 }
 
+#[derive(Clone, Copy)]
+enum Edge {
+    First,
+    Last,
+}
+
 /// The position of a key, or the position at which it belongs.
 pub(super) fn search<R: Keyed>(rows: &[R], key: &[u8]) -> Result<usize, usize> {
     // The standard search avoids branches, so it waits for each cache miss in turn. Here, the CPU loads ahead.
@@ -62,6 +68,28 @@ impl<R: Keyed> Node<R> {
         match self {
             Self::Leaf(rows) => rows.len(),
             Self::Branch(branch) => branch.children.len(),
+        }
+    }
+
+    /// Visits each leaf, but no row.
+    pub(super) fn count_rows(&self) -> usize {
+        match self {
+            Self::Leaf(rows) => rows.len(),
+            Self::Branch(branch) => branch.children.iter().map(|child| child.count_rows()).sum(),
+        }
+    }
+
+    fn height(&self) -> usize {
+        match self {
+            Self::Leaf(_) => 0,
+            Self::Branch(branch) => 1 + branch.children[0].height(),
+        }
+    }
+
+    fn first(&self) -> Option<&R> {
+        match self {
+            Self::Leaf(rows) => rows.first(),
+            Self::Branch(branch) => branch.children[0].first(),
         }
     }
 
@@ -122,6 +150,52 @@ impl<R: Keyed> Node<R> {
         }
     }
 
+    /// Appends a tree of any height, whose keys are above those of `root`.
+    pub(super) fn join(root: &mut Arc<Self>, upper: Arc<Self>) {
+        let Some(first) = upper.first() else {
+            return;
+        };
+        let bound = Bound::from(first.key());
+        match root.height().cmp(&upper.height()) {
+            _ if root.len() == 0 => *root = upper,
+            Ordering::Greater => Arc::make_mut(root).graft(Edge::Last, bound, upper),
+            Ordering::Less => {
+                let lower = mem::replace(root, upper);
+                Arc::make_mut(root).graft(Edge::First, bound, lower);
+            }
+            Ordering::Equal => {
+                let smaller = usize::from(upper.len() < root.len());
+                let mut branch = Branch {
+                    bounds: Arc::new([bound]),
+                    children: vec![Arc::clone(root), upper],
+                };
+                branch.merge_if_small(smaller);
+                *root = Arc::new(Self::Branch(branch));
+            }
+        }
+        Self::rebalance_root(root);
+    }
+
+    /// Attaches a shorter tree at one edge. `bound` separates the keys of the two trees.
+    fn graft(&mut self, edge: Edge, bound: Bound, tree: Arc<Self>) {
+        let Self::Branch(branch) = self else {
+            unreachable!("the taller tree is a branch");
+        };
+        let (outermost, new) = match edge {
+            Edge::First => (0, 0),
+            Edge::Last => (branch.children.len() - 1, branch.children.len()),
+        };
+        if branch.children[outermost].height() > tree.height() {
+            Arc::make_mut(&mut branch.children[outermost]).graft(edge, bound, tree);
+            branch.split_if_large(outermost);
+        } else {
+            branch.insert_bound(outermost, bound);
+            insert_exact(&mut branch.children, new, tree);
+            // A root may be smaller than `MIN`.
+            branch.merge_if_small(new);
+        }
+    }
+
     /// Removes the upper half, and returns it with the bound between the halves.
     fn split(&mut self) -> (Bound, Self) {
         let half = self.len() / 2;
@@ -170,12 +244,16 @@ impl<R: Keyed> Branch<R> {
         }
     }
 
+    fn insert_bound(&mut self, nth: usize, bound: Bound) {
+        self.bounds = [&self.bounds[..nth], &[bound], &self.bounds[nth..]]
+            .concat()
+            .into();
+    }
+
     fn split_if_large(&mut self, nth: usize) {
         if self.children[nth].len() > MAX {
             let (bound, upper) = Arc::make_mut(&mut self.children[nth]).split();
-            self.bounds = [&self.bounds[..nth], &[bound], &self.bounds[nth..]]
-                .concat()
-                .into();
+            self.insert_bound(nth, bound);
             insert_exact(&mut self.children, nth + 1, Arc::new(upper));
         }
     }

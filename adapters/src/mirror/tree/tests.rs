@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
+use std::ops::{Bound, RangeBounds};
 
 use super::node::{MAX, MIN, Node};
 use super::{Keyed, Tree};
@@ -82,4 +83,65 @@ fn comparison_visits_only_the_changed_leaf() {
         old.next().and(new.next())
     }));
     assert!(visited.len() <= MAX && visited.contains(&&([9, 9], 1)));
+}
+
+/// A tree of the even keys below `end`.
+fn even_keys(end: u16) -> Tree<Row> {
+    let mut tree = Tree::new();
+    (0..end)
+        .step_by(2)
+        .for_each(|key| tree.insert((key.to_be_bytes(), 0)));
+    tree
+}
+
+#[test]
+fn ranges_run_in_both_directions() {
+    let mut random = fastrand::Rng::with_seed(1);
+    for size in [0, 5, 60, 1000] {
+        let tree = even_keys(size);
+        for _ in 0..300 {
+            let keys = [(); 2].map(|()| random.u16(..=size).to_be_bytes());
+            let [start, end] = keys.each_ref().map(|key| match random.u8(..3) {
+                0 => Bound::Included(&key[..]),
+                1 => Bound::Excluded(&key[..]),
+                _ => Bound::Unbounded,
+            });
+            let rows = tree
+                .cursor()
+                .filter(|row| RangeBounds::<[u8]>::contains(&(start, end), row.key()));
+            let mut expected = Vec::from_iter(rows).into_iter();
+            let mut range = tree.range(start, end);
+            for _ in 0..expected.len() + 2 {
+                if random.bool() {
+                    assert_eq!(range.next(), expected.next());
+                } else {
+                    assert_eq!(range.next_back(), expected.next_back());
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn slices_are_balanced_and_searchable() {
+    let mut random = fastrand::Rng::with_seed(1);
+    for size in [0, 20, 200, 2000, 14_000] {
+        let tree = even_keys(size);
+        for _ in 0..60 {
+            let count = random.choice([1, 2, 3, 4, 9, 80]).unwrap();
+            let mut cuts = Vec::from_iter((0..count).map(|_| random.u16(..=size).to_be_bytes()));
+            cuts.sort_unstable();
+            let ranges = cuts
+                .chunks(2)
+                .map(|ends| (&ends[0][..], ends.get(1).map(Vec::from)));
+            let slice = tree.slice(ranges);
+            let rows = tree
+                .cursor()
+                .filter(|row| cuts.partition_point(|cut| *cut <= row.0) % 2 == 1);
+            let model = Model::from_iter(rows.map(|row| (row.0, *row)));
+            assert_equal(&slice, &model);
+            assert!(height(&slice.root) <= 4);
+            assert!(model.iter().all(|(key, row)| slice.get(key) == Some(row)));
+        }
+    }
 }
