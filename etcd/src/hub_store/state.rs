@@ -41,7 +41,7 @@ impl<T> ReadTransaction for State<T> {
             self.mirror.at(revision)
         };
         let view = view.ok_or_else(|| StoreError::failed(Refusal::Compacted))?;
-        let entries = view.iter_from(keys.start());
+        let entries = view.range(&keys.start()[..]..);
         let mut entries = entries.take_while(|(key, _)| keys.contains(key));
         _ = entries.try_for_each(|(key, entry)| {
             visit(KeyValue {

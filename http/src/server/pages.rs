@@ -38,7 +38,7 @@ impl Pages {
         &'a self,
         part: SelectorPart<'a>,
     ) -> impl Iterator<Item = (&'a [u8], &'a Entry)> {
-        let entries = self.view.iter_from(start(part).max(&self.next));
+        let entries = self.view.range(start(part).max(&self.next)..);
         let entries = entries.map(|(key, entry)| (&key[..], entry));
         entries.take_while(move |(key, _)| !ends_before(part, key))
     }
