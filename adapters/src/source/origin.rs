@@ -17,14 +17,41 @@ impl Sink {
     /// use kvwatch::source::{Sink, Source};
     ///
     /// async fn keep_open(mut sink: Sink, open: impl AsyncFn() -> std::io::Result<Source>) {
-    ///     loop {
-    ///         sink.forward().await;
-    ///         match open().await {
-    ///             Ok(next) => sink.adopt(&next),
-    ///             Err(error) => tokio::time::sleep(sink.failed(error)).await,
+    ///     let closed = sink.closed();
+    ///     let reopening = async {
+    ///         loop {
+    ///             sink.forward().await;
+    ///             match open().await {
+    ///                 Ok(next) => sink.adopt(&next),
+    ///                 Err(error) => tokio::time::sleep(sink.failed(error)).await,
+    ///             }
     ///         }
+    ///     };
+    ///     // Returning drops the sink, which ends the source with the reason of `close_with`.
+    ///     tokio::select! {
+    ///         biased;
+    ///         () = closed => {}
+    ///         () = reopening => {}
     ///     }
     /// }
+    /// # use futures::FutureExt as _;
+    /// # // Closes the source while it forwards, and while it waits for the next origin.
+    /// # for is_opening in [false, true] {
+    /// #     let mut origin = Sink::new(kvwatch::Builder::new().spawn()?.0);
+    /// #     origin.live();
+    /// #     let sink = Sink::from_origin(&origin.source());
+    /// #     let source = sink.source();
+    /// #     if is_opening {
+    /// #         drop(origin);
+    /// #         futures::executor::block_on(source.hub().ended());
+    /// #     }
+    /// #     let mut running = Box::pin(keep_open(sink, std::future::pending));
+    /// #     assert!(running.as_mut().now_or_never().is_none());
+    /// #     source.close_with("revoked");
+    /// #     running.as_mut().now_or_never();
+    /// #     assert_eq!(source.status().to_string(), "ended: revoked");
+    /// # }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn from_origin(origin: &Source) -> Self {
         let mut sink = Self::without_publisher(origin.hub());
@@ -55,6 +82,9 @@ impl Sink {
 
     /// Passes the origin's status and freshness on, until the adopted hub ends. The source is not live afterwards.
     /// Without an origin, it returns at once.
+    ///
+    /// It does not return when a consumer closes the source. Wait for [`closed`](Self::closed) beside it, as the example of
+    /// [`from_origin`](Self::from_origin) does.
     ///
     /// Cancel safe. While it does not run, the source ages.
     pub async fn forward(&mut self) {
