@@ -19,6 +19,7 @@ mod latest;
 mod lineage;
 mod messages;
 mod metrics;
+mod migrating;
 mod mirror;
 mod mirror_cancelled;
 mod mirror_gaps;
