@@ -126,9 +126,11 @@ mod tests {
 
     use super::*;
     use crate::engine::config::Config;
+    use crate::sync::virtual_time;
 
     /// The number of these waiters that this thread hands over.
     fn handed_over(mode: Mode, count: usize, waiter: impl Fn() -> Waiter) -> usize {
+        virtual_time::freeze();
         let engine = Engine::new(Config::default());
         engine.parker.set_mode(mode);
         let mut wakes = Wakes::default();
@@ -162,8 +164,8 @@ mod tests {
 
     #[test]
     fn wakes_a_hundred_tasks_and_leaves_a_crowd() {
-        // A thread that is interrupted leaves the rest, so it tries again.
-        assert!((0..10_000).any(|_| handed_over(Mode::Thread, 100, task) == 0));
+        assert_eq!(handed_over(Mode::Thread, 100, task), 0);
+        assert_eq!(handed_over(Mode::Thread, 256, task), 0);
         assert_eq!(handed_over(Mode::Thread, 257, task), 257);
     }
 
@@ -172,10 +174,17 @@ mod tests {
         struct Slow;
         impl Wake for Slow {
             fn wake(self: Arc<Self>) {
-                thread::sleep(CREDIT);
+                virtual_time::advance(CREDIT / 4);
             }
         }
         let slow = || Waiter::Task(Arc::new(Slow).into());
-        assert!(handed_over(Mode::Thread, 100, slow) >= 99);
+        assert_eq!(handed_over(Mode::Thread, 100, slow), 96);
+        #[cfg(feature = "tokio")]
+        {
+            let runtime = tokio::runtime::Builder::new_current_thread().build();
+            let on_worker = async { handed_over(Mode::Thread, 300, slow) };
+            let woken = 300 - runtime.unwrap().block_on(on_worker);
+            assert_eq!(CREDIT / 4 * woken as u32, STALL);
+        }
     }
 }
