@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::engine::Engine;
 use crate::engine::tuning::STALL;
+use crate::sync;
 use crate::sync::worker::Worker;
 
 /// Half of what a watcher receives in one turn, so that a watcher on the same thread keeps up.
@@ -40,12 +41,12 @@ impl Turn {
             };
         }
         let mut has_resumed = self.resumed.is_none();
-        let now = Instant::now();
+        let now = sync::now();
         if self.must_pause(now) && is_in_a_task().await {
             if !self.have_woken_tasks_run(engine) {
                 pause(engine).await;
             }
-            self.resume(now, Instant::now());
+            self.resume(now, sync::now());
             has_resumed = true;
         }
         if self.is_over(events) {
@@ -95,14 +96,14 @@ impl Turn {
 /// tokio's `yield_now` does not serve: it leaves the task with its worker, where a blocking handler would hold it.
 async fn pause(engine: &Engine) {
     if Worker::current().is_some() {
-        let end = Instant::now() + STALL;
+        let end = sync::now() + STALL;
         // With siblings, the global queue is the better place: there, no blocking handler holds this task back.
         if !Worker::has_siblings() {
             yield_once(Waker::wake_by_ref).await;
         }
         // A wake from the dispatcher would put this task behind the whole backlog. Each yield moves that along.
         while Worker::has_global_backlog() {
-            if Instant::now() >= end {
+            if sync::now() >= end {
                 return;
             }
             yield_once(Waker::wake_by_ref).await;
@@ -128,6 +129,11 @@ async fn yield_once(wake: impl FnOnce(&Waker)) {
     })
     .await;
 }
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(feature = "tokio")]
+#[cfg(test)]
+mod worker_tests;
 
 #[cfg(test)]
 mod tests {

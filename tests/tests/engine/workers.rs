@@ -1,4 +1,6 @@
 //! Publishing in a task: which thread wakes the watchers, and which publishes yield.
+//!
+//! `core/src/publisher/turn/worker_tests.rs` tests the decisions that depend on the clock or on the schedule.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -13,7 +15,7 @@ use ::tokio::{task, time};
 use futures::executor::block_on;
 use kvwatch::source::Sink;
 use kvwatch::{Builder, Hub, Publisher, Watcher};
-use kvwatch_tests::{CountingWaker, HANG, eventually, put};
+use kvwatch_tests::{CountingWaker, eventually, put};
 
 /// Longer than a publishing task may hold its thread.
 const PAUSE: Duration = Duration::from_millis(3);
@@ -75,33 +77,20 @@ impl Wake for WokenBy {
     }
 }
 
-/// Whether a publish on this thread wakes all of these watchers itself.
-fn wakes_in_place(watchers: usize) -> bool {
+/// Whether a publish on this thread wakes a watcher itself.
+fn wakes_in_place() -> bool {
     let (mut publisher, hub) = Builder::new().spawn().unwrap();
-    let woken: Vec<Arc<WokenBy>> = (0..watchers).map(|_| Arc::default()).collect();
-    let wait = |woken: &Arc<WokenBy>| waiting(&hub, &Arc::clone(woken).into());
-    let _watchers: Vec<_> = woken.iter().map(wait).collect();
+    let woken = Arc::new(WokenBy::default());
+    let _watcher = waiting(&hub, &Arc::clone(&woken).into());
     publisher.publish(put("k")).unwrap();
-    let this_thread = thread::current().id();
-    woken.iter().all(|woken| *woken.0.wait() == this_thread)
-}
-
-#[test]
-fn worker_wakes_tasks_in_place() {
-    for runtime in runtimes().into_iter().chain([workers(2)]) {
-        for watchers in [1, 200, 300] {
-            // A publisher that is interrupted, or finds the lock taken, leaves wakes to the dispatcher.
-            let attempt = || in_task(&runtime, async move { wakes_in_place(watchers) });
-            assert!((0..1_000).any(|_| attempt()), "{watchers} watchers");
-        }
-    }
+    *woken.0.wait() == thread::current().id()
 }
 
 /// Without the feature `tokio`, the engine sees every worker like this.
 #[test]
 fn unknown_worker_leaves_tasks_to_the_dispatcher() {
     let worker = thread::Builder::new().name("tokio-rt-worker".to_owned());
-    assert!(!worker.spawn(|| wakes_in_place(1)).unwrap().join().unwrap());
+    assert!(!worker.spawn(wakes_in_place).unwrap().join().unwrap());
 }
 
 #[test]
@@ -155,68 +144,6 @@ fn elsewhere_publisher_yields_unless_its_watchers_ran() {
     assert!(suspends_later("k"), "no watcher was woken");
     assert!(poll().is_ready());
     assert!(suspends_later("k"), "the handler has not finished");
-}
-
-#[test]
-fn blocking_publisher_waits_behind_no_crowd() {
-    // If the worker's own queue is just full, tokio moves a yielding task behind the crowd.
-    eventually("the publisher resumes first", overtakes_a_crowd);
-}
-
-fn overtakes_a_crowd() -> bool {
-    in_task(&workers(1), async {
-        let (mut publisher, hub) = Builder::new().spawn().unwrap();
-        start_watchers(&hub, 1_000).await;
-        // A task that is always ready makes the worker neglect its global queue.
-        task::spawn(poll_fn(|cx| {
-            thread::sleep(Duration::from_micros(100));
-            cx.waker().wake_by_ref();
-            std::task::Poll::<()>::Pending
-        }));
-        publisher.publish_async(put("k")).await.unwrap();
-        let crowd = || Handle::current().metrics().global_queue_depth();
-        eventually("the crowd is woken", || crowd() > 700);
-        thread::sleep(PAUSE);
-        publisher.publish_async(put("other")).await.unwrap();
-        crowd() > 0
-    })
-}
-
-#[test]
-fn blocked_handler_holds_no_yielding_publisher() {
-    // If the dispatcher wakes the task before its poll has returned, tokio queues it behind the handler.
-    eventually("the publisher changes workers", leaves_a_blocked_worker);
-}
-
-fn leaves_a_blocked_worker() -> bool {
-    let runtime = workers(2);
-    let (mut publisher, hub) = Builder::new().spawn().unwrap();
-    let (release, released) = std::sync::mpsc::channel();
-    let mut watcher = hub.watch("k").unwrap();
-    in_task(&runtime, async move {
-        // The other worker never runs out of tasks, so it steals none.
-        let is_busy = Arc::new(AtomicBool::new(false));
-        let runs = Arc::clone(&is_busy);
-        task::spawn(poll_fn(move |cx| {
-            runs.store(true, SeqCst);
-            cx.waker().wake_by_ref();
-            std::task::Poll::<()>::Pending
-        }));
-        task::spawn(async {});
-        eventually("the other worker is busy", || is_busy.load(SeqCst));
-        publisher.publish_async(put("k")).await.unwrap();
-        publisher.flush(HANG).unwrap();
-        // Like a wake, a spawn queues the handler on this worker.
-        let handler = task::spawn(async move {
-            watcher.recv_async().await.unwrap();
-            released.recv_timeout(Duration::from_secs(1))
-        });
-        task::spawn(async {});
-        thread::sleep(PAUSE);
-        publisher.publish_async(put("k")).await.unwrap();
-        _ = release.send(());
-        handler.await.unwrap().is_ok()
-    })
 }
 
 #[test]
