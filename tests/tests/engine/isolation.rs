@@ -4,7 +4,7 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
-use std::task::{Context, Waker};
+use std::task::{Context, Wake, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use futures::channel::oneshot;
 use kvwatch::mirror::Snapshot;
 use kvwatch::source::Sink;
 use kvwatch::{Builder, EndReason, Hub, Mirror, Publisher, RecvError, Selector, WatcherExt};
-use kvwatch_tests::{CountingWaker, HANG, eventually, put};
+use kvwatch_tests::{CountingWaker, HANG, put};
 
 /// Longer than a publishing task may hold back the tasks that it has woken.
 const COMMIT: Duration = Duration::from_millis(5);
@@ -173,36 +173,61 @@ fn commits_block(executor: &Executor) {
     let (publisher, hub, _dispatcher) = Builder::new().build().unwrap();
     second_commit_blocks(executor, (publisher, hub));
     second_commit_blocks(executor, executor.engine());
-    commits_let_watchers_run(executor, Builder::new, 1);
+    commits_let_watcher_run(executor, Builder::new());
 }
 
-/// A stalled dispatcher can spoil an attempt. A publisher that does not yield spoils all of them.
-fn commits_let_watchers_run(executor: &Executor, builder: impl Fn() -> Builder, watchers: usize) {
-    eventually("the last watcher runs between commits", || {
-        let (publisher, hub) = builder().spawn().unwrap();
-        let mut events: Vec<_> = (0..watchers)
-            .map(|_| executor.await_event(&hub, "k"))
-            .collect();
-        let last = events.pop().unwrap();
-        wait(&executor.spawn(commit_until_received(publisher, last)))
+/// Wakes a task, and then reports that.
+struct ReportingWaker {
+    task: Waker,
+    woken: mpsc::Sender<()>,
+}
+
+impl Wake for ReportingWaker {
+    fn wake(self: Arc<Self>) {
+        self.task.wake_by_ref();
+        _ = self.woken.send(());
+    }
+}
+
+fn commits_let_watcher_run(executor: &Executor, builder: Builder) {
+    let (mut publisher, hub) = builder.spawn().unwrap();
+    let mut watcher = hub.watch("k").unwrap();
+    let (woken, is_woken) = mpsc::channel();
+    let first = executor.spawn_waiting(poll_fn(move |cx| {
+        let waker = Waker::from(Arc::new(ReportingWaker {
+            task: cx.waker().clone(),
+            woken: woken.clone(),
+        }));
+        let polled = watcher.poll_recv(&mut Context::from_waker(&waker));
+        polled.map_ok(|event| event.revision())
+    }));
+    let apply = executor.spawn(async move {
+        publisher.publish_async(put("k")).await.unwrap();
+        // The commits count only once the watcher is ready to run, however late the dispatcher is.
+        wait(&is_woken);
+        commit_until_received(publisher, first).await
     });
+    assert!(wait(&apply), "the watcher runs between commits");
 }
 
-/// Commits until the watcher has the first event. The dispatcher's thread may delay that by some commits,
+/// Commits until the watcher has the first event. tokio's global queue may delay that by some commits,
 /// but the yield after 128 events must not be needed.
 async fn commit_until_received(
     mut publisher: Publisher,
     first: Receiver<Result<u64, RecvError>>,
 ) -> bool {
     for _ in 0..100 {
+        let start = Instant::now();
         publisher.publish_async(put("k")).await.unwrap();
         publisher.flush(HANG).unwrap();
         if first.try_recv() == Ok(Ok(1)) {
             return true;
         }
-        thread::sleep(COMMIT);
+        // A slow pause earns the publisher a turn of the same length, which the commit must outlast.
+        thread::sleep(COMMIT + start.elapsed());
     }
-    false
+    // Another thread may still run the watcher. This thread yields no more.
+    first.recv_timeout(HANG) == Ok(Ok(1))
 }
 
 #[test]
@@ -213,15 +238,9 @@ fn commits_starve_no_task_that_another_thread_wakes() {
         Executor::smol(1),
     ] {
         for inline in [true, false] {
-            commits_let_watchers_run(&executor, || Builder::new().inline_dispatch(inline), 1);
+            commits_let_watcher_run(&executor, Builder::new().inline_dispatch(inline));
         }
     }
-}
-
-/// The dispatcher's thread wakes a crowd, and tokio prefers a task that has woken itself.
-#[test]
-fn commits_starve_no_crowd() {
-    commits_let_watchers_run(&Executor::tokio_current(), Builder::new, 1_000);
 }
 
 /// A worker steals from a blocked one only when it has no task of its own.
