@@ -22,7 +22,7 @@
 //! | --- | --- | --- |
 //! | handlers or commits block every thread of an executor | its tasks take turns, a publishing task included. tokio may then run a task that another thread has woken only after 61 turns | a thread of its own for the store, and `spawn_blocking` for handlers |
 //! | a watcher's thread is descheduled while it holds a lock of the engine, as at a low priority on a busy machine | other watchers wait until it runs again, and so may the publisher | equal priorities. With [`inline_dispatch(false)`](crate::Builder::inline_dispatch), watchers hold locks only for moments |
-//! | a watcher blocks while a busy publisher leaves the dispatching to it | other watchers wait for the dispatcher's thread, which polls every 50 µs | none is needed |
+//! | a watcher blocks while a busy publisher leaves the dispatching to it | other watchers wait for up to two polls of the dispatcher's thread, which sleeps for 50 µs between them | none is needed |
 //! | a waker blocks | it stops the thread that calls it: the publisher's, the dispatcher's or a watcher's | wakers of executors never block |
 //! | the dispatcher is [a task](crate::Dispatcher::run_async), or never runs | a task that blocks can hold back the dispatcher, or a task that it has woken | [`spawn`](crate::Builder::spawn) |
 //! | a tokio task blocks, and no other worker runs out of tasks | the tasks that are queued on the blocked worker wait, as with tokio's own channels. A publishing task can be one of them | `spawn_blocking` or `block_in_place` |

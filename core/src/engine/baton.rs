@@ -12,7 +12,7 @@
 //! dispatches. If the publisher must [rest](super::pace) while no watcher is awake, the dispatcher takes the baton.
 //!
 //! No guarantee depends on these fields, because the publisher asks the dispatcher for every event that it leaves. A
-//! lost race costs one poll of the dispatcher at most, so all accesses are relaxed.
+//! lost race only leaves an event to its poll, so all accesses are relaxed.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;

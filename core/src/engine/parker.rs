@@ -19,6 +19,13 @@ pub(crate) enum Mode {
     Task,
 }
 
+/// When another thread wants the dispatcher to look for work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Request {
+    AtNextPoll,
+    AtOnce,
+}
+
 /// The state of the dispatcher's thread or task.
 ///
 /// | state | meaning | left by |
@@ -101,10 +108,13 @@ impl DispatcherParker {
         self.wakes_tasks.load(Relaxed)
     }
 
-    /// Called by the dispatcher before it looks for work. Returns whether events were left to it since
-    /// the last call.
-    pub(crate) fn begin(&self) -> bool {
-        self.state.swap(RUNNING, SeqCst) == ASKED
+    /// Called by the dispatcher before it looks for work. Returns the request since the last call.
+    pub(crate) fn begin(&self) -> Option<Request> {
+        match self.state.swap(RUNNING, SeqCst) {
+            ASKED => Some(Request::AtNextPoll),
+            NOTIFIED => Some(Request::AtOnce),
+            _ => None,
+        }
     }
 
     /// Marks the dispatcher as asleep, unless it was asked or notified since [`begin`](Self::begin). Returns
@@ -135,9 +145,9 @@ impl DispatcherParker {
 
     /// Sleeps until notified, or for `interval`.
     pub(crate) fn poll_sleep(&self, interval: Duration) {
-        if self.state.load(SeqCst) != NOTIFIED {
-            sync::park_timeout(interval);
-        }
+        // It parks in both cases, because an unused wake-up would cut the next sleep short and end a stream.
+        let is_notified = self.state.load(SeqCst) == NOTIFIED;
+        sync::park_timeout(if is_notified { Duration::ZERO } else { interval });
     }
 
     /// Makes the dispatcher look for work at once. Waking a sleeping thread costs the caller microseconds.

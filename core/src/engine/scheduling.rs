@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
-use crate::engine::parker::Mode;
+use crate::engine::parker::{Mode, Request};
 use crate::engine::tuning::POLL_INTERVAL;
 use crate::sync::trace::emit;
 
@@ -32,9 +32,14 @@ impl Engine {
     pub(crate) fn run_dispatcher(&self) {
         self.parker.adopt();
         emit!(debug, "dispatcher started");
-        let (mut deferred, mut dispatched) = (Deferred::default(), 0);
+        let mut deferred = Deferred::default();
+        let mut dispatched = 0;
+        let mut is_polling = false;
         loop {
-            let is_asked = self.parker.begin();
+            let request = self.parker.begin();
+            let is_asked = request == Some(Request::AtNextPoll);
+            // An urgent request hides whether the publisher still leaves events.
+            is_polling = is_asked || (is_polling && request.is_some());
             let before = mem::replace(&mut dispatched, self.revisions.dispatched());
             if is_asked && dispatched > before {
                 // Other threads dispatch. With few cores, this one would take their time.
@@ -49,7 +54,7 @@ impl Engine {
                 break;
             }
             dispatched = self.revisions.dispatched();
-            if is_asked || leaves_some {
+            if is_polling || leaves_some {
                 // More is likely to be left, and waking this thread for it takes the publisher's time.
                 self.parker.poll_sleep(POLL_INTERVAL);
             } else {

@@ -41,12 +41,14 @@ impl Engine {
         self.wake(wakes);
     }
 
-    /// Like [`wake_a_few`](Self::wake_a_few), for a watcher. Its handler runs next and may block, so it wakes tasks only
-    /// on a worker that is known to let go of them.
+    /// Like [`wake_a_few`](Self::wake_a_few), for a watcher.
+    ///
+    /// Its handler runs next and may block, and an executor may queue a woken task behind it. So it wakes tasks only on
+    /// a runtime's sole worker, where they have no other thread anyway.
     pub(crate) fn wake_from_receiver(&self, wakes: &mut Wakes) {
         if self.parker.mode() != Mode::Thread {
             wakes.wake_all();
-        } else if wakes.tasks() > 0 && Worker::current().is_none() {
+        } else if wakes.tasks() > 0 && (Worker::current().is_none() || Worker::has_siblings()) {
             self.hand_over(wakes);
         } else {
             self.wake_a_few(wakes);

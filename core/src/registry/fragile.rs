@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::log::history::STEP_BYTES;
 use crate::options::Overflow;
 use crate::registry::queue::Queue;
 
@@ -9,15 +10,15 @@ use crate::registry::queue::Queue;
 pub(crate) struct Fragile {
     /// Whether the history is long enough to catch up from after a burst.
     can_catch_up: bool,
-    /// The number of these watchers, by the capacity of their queues.
-    by_capacity: BTreeMap<u32, usize>,
+    /// The number of these watchers, by their [`tolerance`].
+    by_tolerance: BTreeMap<u32, usize>,
 }
 
 impl Fragile {
     pub(crate) fn new(can_catch_up: bool) -> Self {
         Self {
             can_catch_up,
-            by_capacity: BTreeMap::new(),
+            by_tolerance: BTreeMap::new(),
         }
     }
 
@@ -27,25 +28,33 @@ impl Fragile {
 
     pub(crate) fn add(&mut self, queue: &Queue) {
         if self.includes(queue) {
-            *self.by_capacity.entry(queue.capacity).or_default() += 1;
+            *self.by_tolerance.entry(tolerance(queue)).or_default() += 1;
         }
     }
 
     pub(crate) fn remove(&mut self, queue: &Queue) {
         if self.includes(queue)
-            && let Some(count) = self.by_capacity.remove(&queue.capacity)
+            && let Some(count) = self.by_tolerance.remove(&tolerance(queue))
             && count > 1
         {
-            self.by_capacity.insert(queue.capacity, count - 1);
+            self.by_tolerance.insert(tolerance(queue), count - 1);
         }
     }
 
-    /// The most events that may be held back and dispatched at once: a quarter of the smallest of these queues. A
-    /// slow watcher could otherwise make a fast one overflow.
+    /// The most events that may be held back and dispatched at once. A slow watcher could otherwise
+    /// make a fast one overflow.
     pub(crate) fn max_burst(&self) -> usize {
-        match self.by_capacity.first_key_value() {
-            Some((&capacity, _)) => capacity as usize / 4,
+        match self.by_tolerance.first_key_value() {
+            Some((&events, _)) => events as usize,
             None => usize::MAX,
         }
     }
+}
+
+/// The number of events of one batch that fill at most a quarter of this queue.
+fn tolerance(queue: &Queue) -> u32 {
+    if queue.capacity_bytes / 4 < STEP_BYTES {
+        return 0;
+    }
+    queue.capacity / 4
 }

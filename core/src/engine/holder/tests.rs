@@ -131,12 +131,12 @@ fn dropped_holder_returns_the_baton() {
 }
 
 #[test]
-fn isolated_stuck_holder_costs_one_poll() {
+fn isolated_stuck_holder_loses_the_baton() {
     let (mut store, _stuck) = Store::streaming();
     let mut other = store.hub.watch("k").unwrap();
     let _also_stuck = store.hub.watch("k").unwrap();
     assert!(!store.dispatches("k"));
-    assert!(store.hub.engine.parker.begin(), "the dispatcher is asked");
+    assert!(store.hub.engine.parker.is_asked());
     store.move_publisher();
     poll_idle(&mut other);
     store.hub.engine.dispatcher_step(&mut Deferred::default());
@@ -211,5 +211,54 @@ fn isolated_stuck_holder_overflows_no_other_queue() {
         drop(fragile);
         assert!(store.dispatches("k"));
         assert!((0..10).all(|_| !store.dispatches("k")));
+    }
+}
+
+#[test]
+fn isolated_stuck_holder_fills_no_queues_bytes() {
+    let (mut store, _stuck) = Store::streaming();
+    let options = WatchOptions::new()
+        .overflow(Overflow::Cancel)
+        .capacity_bytes(4096);
+    let _fragile = store.hub.watch_with("other", options).unwrap();
+    assert!((0..10).all(|_| store.dispatches("other")));
+}
+
+#[test]
+fn isolated_stuck_holder_fails_no_publish() {
+    let mut store = Store::new(Builder::new().ingress_capacity(4), Mode::Thread);
+    let _stuck = store.start_stream();
+    for _ in 0..20 {
+        virtual_time::advance(WAKE);
+        store.publisher.try_publish(Change::put("k", "v")).unwrap();
+    }
+}
+
+#[test]
+fn task_never_spins_where_the_publisher_moved() {
+    let (mut store, mut holder) = Store::streaming();
+    assert!(holder.try_recv().is_err());
+    assert!(store.dispatches("k"));
+    holder.try_recv().unwrap();
+    assert_eq!(poll_idle(&mut holder), (false, Duration::ZERO));
+}
+
+/// A busy sibling would never steal the woken task from a holder that blocks.
+#[cfg(feature = "tokio")]
+#[test]
+fn isolated_only_a_sole_worker_wakes_in_place() {
+    for (workers, handed_over) in [(1, 0), (2, 1)] {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(workers).build().unwrap();
+        let task = runtime.spawn(async {
+            let (mut store, mut holder) = Store::streaming();
+            let mut other = store.hub.watch("k").unwrap();
+            poll_idle(&mut other);
+            assert!(!store.dispatches("k"));
+            store.move_publisher();
+            holder.try_recv().unwrap();
+            store.hub.engine.handed_over.lock().len()
+        });
+        assert_eq!(runtime.block_on(task).unwrap(), handed_over);
     }
 }
