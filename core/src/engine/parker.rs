@@ -147,7 +147,11 @@ impl DispatcherParker {
     pub(crate) fn poll_sleep(&self, interval: Duration) {
         // It parks in both cases, because an unused wake-up would cut the next sleep short and end a stream.
         let is_notified = self.state.load(SeqCst) == NOTIFIED;
-        sync::park_timeout(if is_notified { Duration::ZERO } else { interval });
+        sync::park_timeout(if is_notified {
+            Duration::ZERO
+        } else {
+            interval
+        });
     }
 
     /// Makes the dispatcher look for work at once. Waking a sleeping thread costs the caller microseconds.

@@ -325,10 +325,10 @@ impl Sender {
     #[inline(never)]
     fn dispatch_now(&mut self) {
         self.left = 0;
-if self.engine.baton.is_stream() {
-// A publishing task may have changed threads.
-self.engine.baton.mark_left();
-}
+        if self.engine.baton.is_stream() {
+            // A publishing task may have changed threads.
+            self.engine.baton.mark_left();
+        }
         if self.engine.may_dispatch() {
             self.dispatch_all();
         } else {

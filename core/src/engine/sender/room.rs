@@ -63,10 +63,10 @@ impl Sender {
         };
         let deadline = match wait {
             WaitPolicy::Try => {
-// A stuck holder must not make this call fail.
-if self.engine.baton.is_stream() {
-self.dispatch_or_rest();
-}
+                // A stuck holder must not make this call fail.
+                if self.engine.baton.is_stream() {
+                    self.dispatch_or_rest();
+                }
                 self.engine.wake_dispatcher();
                 self.refill()?;
                 return if self.room.is_empty() {
