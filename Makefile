@@ -68,16 +68,42 @@ crate: ## the tests of one crate, for use after an edit (C=kvwatch-sqlite; T=pat
 	@test -n "$(C)" || { echo "name the crate: make crate C=kvwatch-sqlite"; exit 1; }
 	$(UNOPTIMIZED) -p $(C) --all-features $(T)
 
-.PHONY: test
-test: models test-workspace js ui-test ## every test; installs the Debian packages they need if they are missing
+# The test programs that need no server. `make test-rest` runs every other one.
+FIRST_TESTS := engine fjall database crashes rekey sqlite files read_only http house
+# The one test among them that needs a Debian package.
+WITH_PROMTOOL := prometheus_accepts
+RUN_TESTS := RUST_TEST_THREADS=$(TEST_THREADS) $(TEST) $(LIMITED) --no-fail-fast
 
 # An incremental build from scratch takes a quarter longer.
-.PHONY: test-workspace
-test-workspace: export CARGO_INCREMENTAL ?= 0
-test-workspace: packages python rust-client
-	RUST_TEST_THREADS=$(TEST_THREADS) $(TEST) $(LIMITED) --no-fail-fast
+test test-rest test-workspace: export CARGO_INCREMENTAL ?= 0
 
-MODELS := $(CARGO) test $(LIMITED) -p kvwatch-core --lib
+# Leaving out these packages changes no feature of the others, so nothing is built twice.
+.PHONY: test
+test: ## the engine, the libraries, SQLite, HTTP and the command; needs a C compiler and python3, and installs nothing
+	$(RUN_TESTS) --exclude kvwatch-etcd --exclude kvwatch-server --exclude kvwatch-released \
+	  --lib --bin kvwatch --test released $(FIRST_TESTS:%=--test %) -- --skip $(WITH_PROMTOOL) --skip ::postgres::
+	@echo 'Passed. Left out: etcd, the server, PostgreSQL, Prometheus, JavaScript, the tests in Python and Chromium, doc tests,'
+	@echo 'examples, released libraries, long random histories, limits on memory and files, and the models. `make test-all` runs them.'
+
+.PHONY: test-all
+test-all: models test-workspace js ui-test ## every test; installs the Debian packages they need if they are missing
+
+.PHONY: test-workspace
+test-workspace: packages python rust-client
+	$(RUN_TESTS)
+
+# The rest of `test-workspace`, after `make test`.
+.PHONY: test-rest
+test-rest: packages python rust-client
+	KVWATCH_TESTED='$(FIRST_TESTS)' $(RUN_TESTS)
+	$(RUN_TESTS) $(FIRST_TESTS:%=--test %) -- $(WITH_PROMTOOL) ::postgres::
+
+.PHONY: release-check
+release-check: ## CI, and then full seeds, the storm, features, packages, docs, installs, semver and the soak; hours
+	.ci/run
+	$(MAKE) --keep-going test-full storm check msrv quickstart readme installs semver soak
+
+MODELS := $(CARGO) test $(LIMITED) -p kvwatch-core --lib $(MODELS_FLAGS)
 
 .PHONY: models
 models: export KVWATCH_TEST_LIMIT := 1200
@@ -85,7 +111,7 @@ models: ## the engine under loom (every schedule of its parts) and shuttle (rand
 	RUSTFLAGS="--cfg kvwatch_loom" $(MODELS) --profile loom models -- --nocapture
 	RUSTFLAGS="--cfg kvwatch_shuttle" $(MODELS) --profile shuttle models
 
-# Built as `test-workspace` builds, or `make test` would build the programs twice.
+# Built as `test-workspace` builds, or `make test-all` would build the programs twice.
 .PHONY: ui-test
 ui-test: export CARGO_INCREMENTAL ?= 0
 ui-test: ## the command and the page with Chromium, curl, Python and nginx (T=test_page for some, PICTURES=directory); installs them
@@ -192,7 +218,7 @@ released: packages ## the API, the programs, the command and the data of each re
 	$(TEST) --test released --no-fail-fast
 
 # What later versions must stay compatible with: the newest tag, or this commit before the first one.
-RELEASED = $(or $(shell git describe --tags --abbrev=0 --match 'v*' 2>/dev/null),a40403bd)
+RELEASED = $(or $(shell git describe --tags --abbrev=0 --match 'v*' 2>/dev/null),6f0d603b)
 SEMVER_CHECKS := 0.51.0
 
 # Its own optimizations would take longer than they save. All crates share a directory, in which both versions of
@@ -220,7 +246,7 @@ freeze: ## write code that uses today's whole public API into tests/released (RE
 
 .PHONY: test-full
 test-full: ## the workspace's tests, with five times as many steps in the longest random ones
-	KVWATCH_FULL=1 KVWATCH_TEST_LIMIT=600 $(MAKE) test-workspace
+	KVWATCH_FULL=1 IMAGES=500 KVWATCH_TEST_LIMIT=600 $(MAKE) test-workspace
 
 .PHONY: soak
 soak: ## ten minutes of random rounds on real threads, judged (MINUTES=n for more); and ten times the models
@@ -279,7 +305,7 @@ sqlite-tools: ## real Django, Alembic and peewee migrations beside a SQLite foll
 
 .PHONY: crashes
 crashes: ## kill -9 the server and writers of watched databases fifty times under load, judged (KILLS=n for more)
-	KILLS=$(or $(KILLS),50) $(TEST) --test etcd -- crash:: --nocapture
+	KVWATCH_FULL=1 KILLS=$(or $(KILLS),50) $(TEST) --test etcd -- crash:: --nocapture
 	KVWATCH_CRASHES=$(or $(KILLS),50) $(CARGO) test -p kvwatch-redb --test crashes
 	KVWATCH_SQLITE_ROUNDS=$$(( $(or $(KILLS),50) / 5 )) $(CARGO) test -p kvwatch-sqlite --test sqlite processes
 
@@ -288,11 +314,15 @@ linearizable: ## fifty histories of eight clients and a killed server, judged (H
 	HISTORIES=$(or $(HISTORIES),50) CALLS=250 SEED=$(or $(SEED),1) $(TEST) --test etcd -- linearizable:: --nocapture
 
 .PHONY: chaos
-chaos: ## half an hour of failing etcd members under a source and a proxy (SECONDS=n for more)
-	CHAOS_SECONDS=$(or $(SECONDS),1800) $(TEST) --test etcd -- members_fail --nocapture
-	RESTORES=20 LAGGING=1500 LINK_CUTS=1000 CALL_CUTS=20000 STORM=10000 \
+chaos: storm ## half an hour of failing etcd members under a source and a proxy (SECONDS=n for more)
+	KVWATCH_FULL=1 CHAOS_SECONDS=$(or $(SECONDS),1800) $(TEST) --test etcd -- members_fail --nocapture
+	RESTORES=20 LAGGING=1500 LINK_CUTS=1000 CALL_CUTS=20000 \
 	  $(TEST) --test etcd --test memory -- --nocapture --test-threads 1 restored_backup_ends \
-	  member_that_is_behind thousand_connections no_call_waits storm_of_old_clients
+	  member_that_is_behind thousand_connections no_call_waits
+
+.PHONY: storm
+storm: packages ## 10,000 old clients resume at a proxy, within its limit of watches; needs a quiet machine
+	STORM=10000 $(TEST) --test etcd -- --nocapture storm_of_old_clients
 
 .PHONY: fuzz
 fuzz: ## ten minutes of each fuzz target (SECONDS=n for more); needs nightly Rust and cargo-fuzz

@@ -10,7 +10,15 @@
 #
 # A second counts in full only while every thread that could run has a processor. So tests have more
 # time on a busy machine, and one that hangs while the others are done has no more than its limit.
+#
+# KVWATCH_TESTED lists the binaries that an earlier step has run.
 set -u
+
+program=${1##*/}
+if [[ " ${KVWATCH_TESTED:-} " == *" ${program%-*} "* ]]; then
+  echo 'already run by `make test`'
+  exit 0
+fi
 
 limit=${KVWATCH_TEST_LIMIT:-120}
 # What the harness says once a test has run this long.

@@ -56,7 +56,7 @@ impl Repository {
             ])
             .args(arguments)
             .output()
-            .expect("git is installed, as make test ensures");
+            .expect("git is installed, as make test-all ensures");
         let message = String::from_utf8_lossy(&done.stderr);
         assert!(done.status.success(), "git {arguments:?}: {message}");
     }

@@ -29,15 +29,15 @@ use self::history::History;
 use self::world::World;
 use self::write::{Model, Write};
 use super::{Client, ServerProcess, until_answered};
-use crate::Rng;
 use crate::checker::{Complete, check};
+use crate::{Rng, scaled};
 
 /// The numbers of clients that write and that watch.
 const WRITERS: u64 = 6;
 const FOLLOWERS: u64 = 60;
 
 /// The number of writes that are answered before each fault.
-const WRITES: u64 = 2000;
+const WRITES: u64 = 3000;
 
 /// Where the events of a server come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub async fn survive(
         .collect();
     clients.push(tokio::spawn(compact(Arc::clone(&world))));
     for fault in 0..faults {
-        world.wait_for_answers(WRITES).await;
+        world.wait_for_answers(scaled(WRITES)).await;
         println!("fault {fault} at revision {}", world.written());
         fail(fault).await;
         // The other followers join one by one, so that most of them start with a past.
@@ -88,7 +88,7 @@ pub async fn survive(
         let next = followers.len() as u64;
         followers.extend((next..FOLLOWERS / 2 + due).map(follow));
     }
-    world.wait_for_answers(WRITES).await;
+    world.wait_for_answers(scaled(WRITES)).await;
     world.stop();
     for client in clients {
         client.await.expect("a client");

@@ -12,7 +12,7 @@ use kvwatch_tests::checker::{Complete, assert_kept};
 use kvwatch_tests::record::{Item, Log, Trace};
 use kvwatch_tests::selector::NaiveSelector;
 use kvwatch_tests::{
-    CountingWaker, HANG, Rng, eventually, inline_engine, join_in_time, put, rounds,
+    CountingWaker, HANG, Rng, eventually, inline_engine, join_in_time, put, rounds, scaled,
 };
 
 #[test]
@@ -157,11 +157,11 @@ fn reliable_no_wake_up_is_lost_in_rounds_of_mixed_receiving() {
 
 /// The engine looks up many watchers differently than few, and a large transaction in parts.
 #[test]
-fn reliable_twenty_thousand_watchers_receive_the_events_that_a_scan_finds() {
+fn reliable_crowd_receives_what_a_scan_finds() {
     let mut rng = Rng::new(11);
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new());
     let key = |rng: &mut Rng| format!("k{:03}", rng.next_below(1000)).into_bytes();
-    let crowd: Vec<_> = (0..20_000)
+    let crowd: Vec<_> = (0..scaled(20_000))
         .map(|_| {
             let selector = match rng.next_below(200) {
                 // Few of them, since each matches half of all keys.

@@ -16,8 +16,8 @@ use kvwatch_etcd::wire::etcdserverpb::{
     SnapshotRequest, TxnRequest, WatchCreateRequest, request_op::Request,
 };
 use kvwatch_etcd::wire::mvccpb::{Event, KeyValue};
-use kvwatch_tests::Rng;
 use kvwatch_tests::etcd::{Client, EtcdProcess, Etcdctl, ServerProcess};
+use kvwatch_tests::{Rng, scaled};
 use tonic::{Code, Status};
 
 use self::users::Users;
@@ -25,7 +25,7 @@ use self::users::Users;
 const SERVER: &str = env!("CARGO_BIN_EXE_server");
 
 /// Random operations in the comparison of restored stores.
-const OPERATIONS: usize = 10_000;
+const OPERATIONS: u64 = 10_000;
 
 fn run_server(arguments: &[&str]) -> Output {
     let output = Command::new(SERVER).args(arguments).output();
@@ -268,7 +268,8 @@ async fn restored_snapshots_equal_their_stores_both_ways() {
     let number = |name, default| {
         std::env::var(name).map_or(default, |number| number.parse().expect("a number"))
     };
-    let (count, seed) = (number("OPERATIONS", OPERATIONS), number("SEED", 1) as u64);
+    let count = number("OPERATIONS", scaled(OPERATIONS)) as usize;
+    let seed = number("SEED", 1);
     let folder = tempfile::tempdir().unwrap();
     let (ours, etcd) = (ServerProcess::start(SERVER, &[]), EtcdProcess::start());
     let save = |address: &str, name: &str| {

@@ -120,7 +120,7 @@ impl Expected {
 /// Opens damaged stores, closed ones and killed ones in turns, and returns how many could be opened.
 /// `IMAGES=n` opens any number.
 fn open_damaged(verify: bool, seed: u64) -> (usize, usize) {
-    let images = std::env::var("IMAGES").map_or(500, |images| images.parse().expect("a number"));
+    let images = std::env::var("IMAGES").map_or(100, |images| images.parse().expect("a number"));
     let states = [written(false), written(true)];
     let options = StoreOptions {
         verify,

@@ -46,7 +46,7 @@ async fn syncs(left: &MemoryDisk, fills: bool) -> usize {
 /// `IMAGES=n` checks any number of them.
 #[tokio::test]
 async fn answered_writes_survive_failed_syncs() {
-    let images = std::env::var("IMAGES").map_or(500, |images| images.parse().expect("a number"));
+    let images = std::env::var("IMAGES").map_or(100, |images| images.parse().expect("a number"));
     let disk = MemoryDisk::default();
     let store = open(&disk).unwrap();
     // More pages than the next lives change.
