@@ -4,6 +4,7 @@ import base64
 import concurrent.futures
 import itertools
 import json
+import subprocess
 import textwrap
 import time
 import urllib.parse
@@ -58,16 +59,54 @@ class FileTest(KeysTest):
         for text in [
             der, f'"{der}"', f"NAME={der}", f"{SECRET}\nKEY_1{der}", rsa.der.hex(), f"KEY={encoded(rsa.pem.encode())}",
             f"'{jwk}'", json.dumps(jwk), encoded(jwk.encode()), urllib.parse.quote(jwk),
-            base64url(modulus), encoded(b"\0" + modulus), f'"n":"{base64url(modulus)}",', textwrap.fill(encoded(modulus), 76),
+            base64url(modulus), encoded(b"\0" + modulus), f'"n":"{base64url(modulus)}",', textwrap.fill(base64url(modulus), 76),
             f"Modulus={modulus.hex().upper()}", modulus.hex(":"), str(int.from_bytes(modulus)),
             *[f"'{encoded(key(kind).der)}'" for kind in ["P-256", "P-521", "Ed25519", "RSA-1024"]],
             base64url(key().der[-65:]), sign({"role": "anon"}), "AIzaSy" + "x" * 33, "JWK=" + jwk.replace('"', ""),
-            f"{SECRET}\n{textwrap.fill(encoded(modulus), 76)}", f"N={textwrap.fill(encoded(modulus), 76)}\n{SECRET}",
-            modulus.hex(), encoded(modulus), base64url(key("RSA-1024").modulus()),
+            f"{SECRET}\n{textwrap.fill(base64url(modulus), 76)}", f"N={textwrap.fill(encoded(modulus), 76)}\n{SECRET}",
+            f"{modulus.hex()}\n{base64url(modulus)}", f"{encoded(modulus)}\n{der}", base64url(key("RSA-1024").modulus()),
             textwrap.fill(modulus.hex().upper(), 64), f"{'x' * 33}\n{textwrap.fill(modulus.hex().upper(), 32)}\n{'x' * 40}",
         ]:
             with self.subTest(text[:20]):
                 self.assertIn("looks like a public key", self.file_refusal(text))
+
+    def test_a_possible_modulus_starts_with_a_warning(self):
+        # No check can tell these moduli from random secrets without a small factor.
+        short, long = key("RSA-1024").modulus(), key("RSA-2048").modulus()
+        padded = base64.b64encode(long).decode()
+        for place, lines in [
+            ("line 1", [short.hex()]),
+            ("line 1", [padded]),
+            ("line 2", [SECRET, padded, "_" * 32]),
+            ("lines 1 to 8", textwrap.wrap(long.hex(), 64)),
+            ("lines 1 to 5", textwrap.wrap(padded, 76)),
+        ]:
+            self.open_file("\n".join(lines))
+            self.server.says(f"keys: {len(lines)}\n.*warning: .*{place}.* resembles an RSA modulus")
+            self.assertEqual({self.status(sign(claims(), line)) for line in lines}, {200})
+
+    def test_a_rotation_to_a_possible_modulus_warns(self):
+        self.open_file(SECRET)
+        secret = key("RSA-1024").modulus().hex()
+        self.secret.write_text(secret)
+        self.assertEqual(self.status(sign(claims(), secret)), 200)
+        self.server.says("read again, keys: 1\n.*warning: .*line 1 resembles an RSA modulus")
+
+    def test_the_start_logs_the_number_of_keys(self):
+        self.open_file(f"{SECRET}\n\n{SECRET}2\n")
+        self.server.terminate()
+        log = "".join(self.server.messages)
+        self.assertIn("keys: 2\n", log)
+        self.assertNotIn("modulus", log)
+
+    def test_a_wrapped_secret_gets_a_working_remedy(self):
+        message = self.file_refusal("\n" + openssl("rand", "-base64", "64").decode())
+        self.assertIn("line 3 is too short", message)
+        subprocess.run(message.split("`")[1], shell=True, check=True, cwd=self.directory)
+        secret = (self.directory / "secret").read_text()
+        self.assertEqual(len(base64.b64decode(secret)), 64)
+        self.open_file(secret)
+        self.assertEqual(self.status(sign(claims(), secret)), 200)
 
     def test_a_jwk_keeps_a_refused_secret(self):
         secret = base64url(b"\0" + key("RSA-2048").modulus())
@@ -76,7 +115,7 @@ class FileTest(KeysTest):
         self.assertEqual(self.status(sign(claims(), secret)), 200)
 
     def test_empty_lines_keep_a_refused_list(self):
-        secrets = textwrap.wrap(key("RSA-2048").modulus().hex(), 64)
+        secrets = textwrap.wrap(key("RSA-2048").modulus().hex().upper(), 64)
         self.assertIn("empty lines", self.file_refusal("\n".join(secrets)))
         self.open_file("\n\n".join(secrets))
         self.assertEqual(self.status(sign(claims(), secrets[0])), 200)

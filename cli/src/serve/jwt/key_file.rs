@@ -36,9 +36,8 @@ impl KeyFile {
         if document.keys.is_empty() {
             return Err(named(document.summary()).into());
         }
-        if document.has_remarks() {
-            say(named(document.summary()));
-        }
+        say(named(document.summary()));
+        warn(path, document.warning.as_deref());
         let file = Arc::new(Self {
             keys: KeySet::new(document.keys),
             path: path.is_file().then(|| path.to_owned()),
@@ -73,6 +72,16 @@ impl KeyFile {
         drop(previous);
         say(format_args!(
             "--jwt-key-file {}: read again, {summary}",
+            path.display()
+        ));
+        warn(path, document.warning.as_deref());
+    }
+}
+
+fn warn(path: &Path, warning: Option<&str>) {
+    if let Some(warning) = warning {
+        say(format_args!(
+            "warning: --jwt-key-file {}: {warning}",
             path.display()
         ));
     }

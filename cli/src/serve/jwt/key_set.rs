@@ -13,16 +13,14 @@ use super::signed::Signed;
 #[derive(Default)]
 pub(super) struct Document {
     pub(super) keys: Vec<Key>,
+    /// Names the secrets that may be public keys.
+    pub(super) warning: Option<String>,
     skipped: BTreeSet<String>,
 }
 
 impl Document {
     pub(super) fn unusable(reason: String) -> Self {
         Self::from_iter([Err(reason)])
-    }
-
-    pub(super) fn has_remarks(&self) -> bool {
-        !self.skipped.is_empty()
     }
 
     /// Describes the document for the log.

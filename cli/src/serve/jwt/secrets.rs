@@ -2,10 +2,16 @@
 //!
 //! Everybody could sign with a public key that is taken for a secret. To find one behind any quotes or name, each word
 //! of a line is decoded in every common way. A bare Ed25519 key passes, because it looks like 32 random bytes.
+//!
+//! About 4% of long random numbers resemble a bare RSA modulus, so the notation decides. Generators of secrets print
+//! lower-case hexadecimal or padded base64, which get a warning. Other notations, such as a JWK's base64url, are refused.
+
+use std::ops::Range;
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
+use base64::prelude::BASE64_STANDARD;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::RSAPublicKey;
@@ -15,6 +21,8 @@ use super::key_set::Document;
 
 pub(super) const REMEDY: &str =
     "create a secret with `openssl rand -hex 32 > secret`, or name public keys in PEM or as a JWKS";
+
+const UNWRAP: &str = r"if the secret is wrapped, write it on one line, as `openssl rand -base64 64 | tr -d '\n' > secret` does";
 
 /// The least that RFC 7518 allows for HS256.
 pub(super) const SECRET_BYTES: usize = 32;
@@ -51,37 +59,106 @@ const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
 pub(super) fn parse(text: &str) -> Result<Document, String> {
-    let mut lines = Vec::from_iter(text.lines().map(str::trim));
-    if let Some(number) = (1..=lines.len()).find(|end| ends_with_public_key(&lines, *end)) {
-        let escape = r#"A very long secret can look like one: to keep it, write {"kty":"oct","k":"THE LINE IN BASE64"}. So can a long list: if you generated its secrets, separate them with empty lines"#;
-        return Err(format!(
-            "line {number} looks like a public key, with which anybody could sign: {REMEDY}. {escape}"
-        ));
-    }
-    lines.retain(|line| !line.is_empty());
-    for line in &lines {
-        if line.contains("://") {
-            return Err("it has a URL: name that with --jwt-key-url".to_owned());
-        }
-        let is_word =
-            line.bytes().all(|byte| byte.is_ascii_graphic()) && !line.starts_with(['#', '{', '[']);
-        if line.len() < SECRET_BYTES || !is_word {
-            let rule =
-                format!("each line must be one word of at least {SECRET_BYTES} ASCII characters");
-            return Err(format!("{rule}: {REMEDY}"));
+    let lines = Vec::from_iter(text.lines().map(str::trim));
+    let warning = check_for_public_keys(&lines)?;
+    let mut document = Document::default();
+    for (index, line) in lines.iter().enumerate() {
+        if !line.is_empty() {
+            check_line(&lines, index)?;
+            document.keys.push(Key::secret(line));
         }
     }
-    Ok(lines.iter().map(|line| Ok(Key::secret(line))).collect())
+    document.warning = warning;
+    Ok(document)
 }
 
-/// Whether a public key, wrapped or not, ends before the line with index `end`.
-fn ends_with_public_key(lines: &[&str], end: usize) -> bool {
-    key_starts(lines, end)
+fn check_line(lines: &[&str], index: usize) -> Result<(), String> {
+    let line = lines[index];
+    let number = index + 1;
+    if line.contains("://") {
+        return Err(format!(
+            "line {number} has a URL: name that with --jwt-key-url"
+        ));
+    }
+    let rule = format!("each line must be one word of at least {SECRET_BYTES} ASCII characters");
+    if !line.bytes().all(|byte| byte.is_ascii_graphic()) || line.starts_with(['#', '{', '[']) {
+        return Err(format!("line {number} is not a secret: {rule}: {REMEDY}"));
+    }
+    if line.len() < SECRET_BYTES {
+        let may_be_wrapped = index > 0 && !lines[index - 1].is_empty();
+        let remedy = if may_be_wrapped { UNWRAP } else { REMEDY };
+        return Err(format!("line {number} is too short: {rule}: {remedy}"));
+    }
+    Ok(())
+}
+
+/// Refuses public keys. Returns a warning if a possible modulus may also be a random secret.
+fn check_for_public_keys(lines: &[&str]) -> Result<Option<String>, String> {
+    let (ambiguous, public): (Vec<_>, Vec<_>) = find_public_keys(lines)
         .into_iter()
-        .any(|start| match &lines[start..end] {
-            [line] => has_public_key(line, BITS_IN_LINE),
-            wrapped => has_public_key(&wrapped.concat(), BITS_IN_LINES),
-        })
+        .partition(|range| may_be_random(&lines[range.clone()].concat()));
+    for range in public {
+        // The search finds an ambiguous secret again when it joins that secret with its neighbours.
+        let is_repeat = ambiguous
+            .iter()
+            .any(|secret| range.start <= secret.start && secret.end <= range.end);
+        if !is_repeat {
+            let escape = r#"A very long secret can look like one: to keep it, write {"kty":"oct","k":"THE LINE IN BASE64"}. So can a long list: if you generated its secrets, separate them with empty lines"#;
+            return Err(format!(
+                "line {} looks like a public key, with which anybody could sign: {REMEDY}. {escape}",
+                range.end
+            ));
+        }
+    }
+    if ambiguous.is_empty() {
+        return Ok(None);
+    }
+    let places = Vec::from_iter(ambiguous.iter().map(name_lines)).join(", ");
+    Ok(Some(format!(
+        "the text of {places} resembles an RSA modulus. That is harmless for a random secret. \
+         If it comes from a public key, anybody can sign: give that key in PEM or as a JWKS"
+    )))
+}
+
+fn name_lines(range: &Range<usize>) -> String {
+    if range.len() == 1 {
+        format!("line {}", range.end)
+    } else {
+        format!("lines {} to {}", range.start + 1, range.end)
+    }
+}
+
+/// Whether the text is only a possible modulus, written as a generator of secrets writes random bytes.
+fn may_be_random(text: &str) -> bool {
+    let bytes = if text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        BigUint::parse_bytes(text.as_bytes(), 16)
+            .filter(|number| format!("{number:x}") == text)
+            .map(|number| number.to_bytes_be())
+    } else {
+        BASE64_STANDARD.decode(text).ok()
+    };
+    let Some(bytes) = bytes else { return false };
+    // DER and Java put a zero before a modulus, as its sign.
+    !bytes.starts_with(&[0])
+        && !has_mark(&bytes)
+        && is_modulus(&BigUint::from_bytes_be(&bytes), BITS_IN_LINE)
+}
+
+/// The ranges of lines that seem to contain a public key, wrapped or not. They may overlap.
+fn find_public_keys(lines: &[&str]) -> Vec<Range<usize>> {
+    let mut found = Vec::new();
+    for end in 1..=lines.len() {
+        for start in key_starts(lines, end) {
+            let has_key = match &lines[start..end] {
+                [line] => has_public_key(line, BITS_IN_LINE),
+                wrapped => has_public_key(&wrapped.concat(), BITS_IN_LINES),
+            };
+            if has_key {
+                found.push(start..end);
+            }
+        }
+    }
+    found
 }
 
 /// The lines at which a key may start that ends before the line with index `end`.
@@ -164,9 +241,33 @@ fn is_modulus(number: &BigUint, least_bits: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+    use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 
     use super::*;
+
+    #[test]
+    fn accepts_long_random_secrets_and_their_lists() {
+        let mut numbers = fastrand::Rng::with_seed(7);
+        let mut warnings = 0;
+        for length in [128, 192, 256].repeat(20) {
+            let mut bytes = vec![0; 3 * length];
+            numbers.fill(&mut bytes);
+            let mut hex = Vec::new();
+            let mut base64 = Vec::new();
+            for secret in bytes.chunks(length) {
+                hex.push(String::from_iter(
+                    secret.iter().map(|byte| format!("{byte:02x}")),
+                ));
+                base64.push(BASE64_STANDARD.encode(secret));
+            }
+            for list in [hex, base64] {
+                let document = parse(&list.join("\n")).unwrap();
+                assert_eq!(document.keys.len(), 3);
+                warnings += usize::from(document.warning.is_some());
+            }
+        }
+        assert!(warnings > 0, "no secret resembled a modulus");
+    }
 
     #[test]
     fn accepts_random_secrets() {
