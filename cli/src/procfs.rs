@@ -58,6 +58,33 @@ impl Process {
     }
 }
 
+/// Whether a process that may descend from this one has the file open. Misses the processes of other users.
+#[cfg(unix)]
+pub(crate) fn is_open_elsewhere(file: &fs::File) -> bool {
+    use std::os::fd::AsRawFd as _;
+    use std::os::unix::fs::MetadataExt as _;
+
+    let (Some(own), Ok(wanted)) = (Process::find(process::id()), file.metadata()) else {
+        return false;
+    };
+    let Ok(name) = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())) else {
+        return false;
+    };
+    Process::all()
+        .filter(|other| other.id != own.id && other.started >= own.started)
+        .filter_map(|other| fs::read_dir(format!("/proc/{}/fd", other.id)).ok())
+        .flat_map(Iterator::flatten)
+        // The name comes first, because the metadata of a file on an unreachable mount would block.
+        .filter(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == name))
+        .filter_map(|entry| fs::metadata(entry.path()).ok())
+        .any(|found| found.dev() == wanted.dev() && found.ino() == wanted.ino())
+}
+
+#[cfg(not(unix))]
+pub(crate) fn is_open_elsewhere(_: &fs::File) -> bool {
+    false
+}
+
 /// Names the boot and the PID namespace. Process ids have no meaning outside them.
 pub(crate) fn id_space() -> String {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();

@@ -50,6 +50,8 @@ struct Runner<'a> {
     position: Option<PathBuf>,
     signals: Signals,
     has_follower_failed: watch::Receiver<bool>,
+    /// The warning of a background job that loses its input appears only once.
+    has_warned_of_input: bool,
     stop: Stop,
 }
 
@@ -75,6 +77,7 @@ pub(crate) async fn run(mut args: Run, stop: Stop) -> Result<(), Error> {
         position,
         signals: Signals::new().map_err(|error| format!("cannot handle signals: {error}"))?,
         has_follower_failed: has_follower_failed.subscribe(),
+        has_warned_of_input: false,
         stop: stop.clone(),
     };
     let mut running = pin!(runner.run());
@@ -166,7 +169,11 @@ impl Runner<'_> {
     async fn supervise(&mut self, job: Job, input: Input) -> Outcome {
         let supervisor = Supervisor::new(job, input, self.args.timeout);
         supervisor
-            .run(&mut self.signals, &self.has_follower_failed)
+            .run(
+                &mut self.signals,
+                &self.has_follower_failed,
+                &mut self.has_warned_of_input,
+            )
             .await
     }
 }

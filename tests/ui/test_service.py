@@ -58,6 +58,42 @@ class ServiceTest(RunTest):
         return line
 
 
+class BackgroundJobTest(ServiceTest):
+    def count_warnings(self, flags, script):
+        """Counts the warnings of two whole runs."""
+        self.position.unlink(missing_ok=True)
+        self.hold()
+        run = self.run_script(*flags, script=f"{script}\necho done")
+        for _ in range(2):
+            run.line()
+            self.sql("INSERT INTO settings VALUES(random(), 1)")
+        run.line()
+        self.release()
+        run.terminate()
+        return "".join(run.messages).count("a background job still has its unread input")
+
+    def test_a_job_with_unread_input_warns_once(self):
+        for flags, script in itertools.product([self.at_once, [self.file]], [
+            f"exec 3<&0; {HOLD} <&3 &",
+            f"exec 3<&0; setsid sh -c '{HOLD}' <&3 &",
+            f"exec 3< /dev/stdin; {HOLD} <&3 &",
+            f"head -c 1 > part; exec 3<&0; {HOLD} <&3 &",
+        ]):
+            with self.subTest(script, has_position="--position" in flags):
+                self.assertEqual(self.count_warnings(flags, script), 1)
+
+    def test_no_warning_unless_a_job_loses_lines(self):
+        for script in [
+            "true",
+            f"exec < /dev/null; {HOLD} &",
+            f"cat > copy; exec 3<&0; {HOLD} &",
+            "exec 3<&0; cat <&3 > copy & wait",
+            f"exec 3<&0; setsid sh -c '{HOLD}' & echo failed; exit 1",
+        ]:
+            with self.subTest(script):
+                self.assertEqual(self.count_warnings(self.at_once, script), 0)
+
+
 class GroupTest(ServiceTest):
     # It keeps the input open as descriptor 3.
     DAEMON = f"exec 3<&0; setsid sh -c 'echo $$; {HOLD}; wc -c <&3' &"

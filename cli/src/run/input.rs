@@ -1,14 +1,14 @@
 //! The standard input of the command: a file that is erased after the run.
 //!
 //! Unlike a pipe, a file never blocks the writer, and stays whole if `run` is killed. With a position, the next start
-//! finds it, and the [`Record`] beside it. The command also inherits a lock with the file. That lock counts only where
+//! finds it, and the [`Record`] beside it. The command also inherits a lock with the file. A start waits for that lock only where
 //! no record can tell whether the command still runs, because a daemon may hold it for ever.
 
 use std::env;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tempfile::NamedTempFile;
 
@@ -16,14 +16,21 @@ use super::marker::Marker;
 use super::record::{Fate, Record};
 use super::system::Job;
 use crate::error::Error;
+use crate::procfs;
 use crate::terminal::say;
 
 /// The pause between two checks of the lock.
 const POLL: Duration = Duration::from_millis(100);
 
+/// The time that a new background job gets to close the input, and the pause between two checks.
+const CLOSE_WITHIN: Duration = Duration::from_millis(100);
+const CLOSE_POLL: Duration = Duration::from_millis(5);
+
 pub(super) struct Input {
     /// Opened apart from the command's file, so it does not share the lock.
     file: File,
+    /// A duplicate of the command's file, which shares its offset and its lock.
+    reader: Option<File>,
     /// Without a position, the file has no name.
     paths: Option<Paths>,
 }
@@ -68,7 +75,19 @@ impl Input {
                     failed(&env::temp_dir(), error) + ": set TMPDIR to a writable directory"
                 })?,
         };
-        Ok((Self { file, paths }, stdin))
+        if cfg!(unix) {
+            // Some file systems have no locks.
+            let _unsupported = stdin.try_lock_shared();
+        }
+        let reader = stdin.try_clone().ok();
+        Ok((
+            Self {
+                file,
+                reader,
+                paths,
+            },
+            stdin,
+        ))
     }
 
     /// Records a command that is about to start. Returns the record and its file, unless no later start would find them.
@@ -92,6 +111,7 @@ impl Input {
         match open_left(&paths.input) {
             Ok(file) => Ok(Some(Self {
                 file,
+                reader: None,
                 paths: Some(paths),
             })),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -139,6 +159,32 @@ impl Input {
         self.paths
             .as_ref()
             .is_some_and(|paths| !paths.input.exists())
+    }
+
+    /// Whether the command has left lines unread, and a process that could still read them. Call it once, after the exit.
+    pub(super) async fn has_unfinished_reader(&mut self) -> bool {
+        let Some(mut reader) = self.reader.take() else {
+            return false;
+        };
+        let length = self.file.metadata().map_or(0, |found| found.len());
+        if reader
+            .stream_position()
+            .is_ok_and(|offset| offset >= length)
+        {
+            return false;
+        }
+        // From here on, only the command's processes hold the lock.
+        drop(reader);
+        // After `server &`, the shell may exit before its child has replaced the input with /dev/null.
+        let deadline = Instant::now() + CLOSE_WITHIN;
+        // The lock misses a file in memory, and a job that has opened /dev/stdin.
+        while self.is_in_use() || procfs::is_open_elsewhere(&self.file) {
+            if Instant::now() >= deadline {
+                return true;
+            }
+            tokio::time::sleep(CLOSE_POLL).await;
+        }
+        false
     }
 
     fn is_in_use(&self) -> bool {
@@ -196,10 +242,6 @@ fn open_left(path: &Path) -> io::Result<File> {
 fn write_named(path: &Path, lines: &[u8]) -> io::Result<(File, File)> {
     let mut file = create_private(path)?;
     let stdin = File::open(file.path())?;
-    if cfg!(unix) {
-        // Some file systems have no locks.
-        let _unsupported = stdin.try_lock_shared();
-    }
     file.write_all(lines)?;
     Ok((file.keep()?.0, stdin))
 }

@@ -68,7 +68,7 @@ fn can_start(_: &Path) -> bool {
     true
 }
 
-/// Starts the command, and closes this process's copy of the input.
+/// Starts the command with `stdin` as its input.
 pub(super) fn spawn(words: &[OsString], input: &Input, stdin: File) -> Result<Job, String> {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).stdin(stdin);

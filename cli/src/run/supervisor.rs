@@ -31,6 +31,10 @@ const SAME_REQUEST: Duration = Duration::from_millis(100);
 
 const NO_TERMINAL: &str = "it runs in the background, so use options that ask nothing, such as `sudo -n` or `ssh -o BatchMode=yes`";
 
+const UNREAD_INPUT: &str = "warning: the command has exited, but a background job still has its unread input open. \
+    The input is now emptied, and its lines count as handled. If the job needs them, `wait` for it, or copy the input \
+    to a file first. Otherwise start the job with `< /dev/null`";
+
 /// The end of one run.
 pub(super) enum Outcome {
     Succeeded,
@@ -78,6 +82,7 @@ impl Supervisor {
         mut self,
         signals: &mut Signals,
         must_exit: &watch::Receiver<bool>,
+        has_warned_of_input: &mut bool,
     ) -> Outcome {
         loop {
             if let Ok(signal) = timeout(POLL, signals.next()).await {
@@ -114,7 +119,15 @@ impl Supervisor {
             self.enforce_limits();
             self.report();
         }
+        // Only a success can lose lines: any other run is repeated.
+        let has_succeeded = self.stopped.is_none() && self.failure.is_none();
+        let must_warn =
+            has_succeeded && !*has_warned_of_input && self.input.has_unfinished_reader().await;
         self.input.erase();
+        if must_warn {
+            *has_warned_of_input = true;
+            say(UNREAD_INPUT);
+        }
         if self.stopped.is_some() {
             return Outcome::Stopped;
         }
