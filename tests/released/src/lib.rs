@@ -16,3 +16,8 @@ mod release_6944def;
 #[path = "../a40403bd/api.rs"]
 #[rustfmt::skip]
 mod release_a40403bd;
+
+#[allow(warnings, clippy::all, clippy::pedantic, clippy::restriction)]
+#[path = "../6f0d603b/api.rs"]
+#[rustfmt::skip]
+mod release_6f0d603b;

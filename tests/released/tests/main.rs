@@ -43,6 +43,11 @@ const FOURTH: Release = Release {
     binary: env!("CARGO_BIN_EXE_released-a40403bd"),
 };
 
+const FIFTH: Release = Release {
+    directory: "6f0d603b",
+    binary: env!("CARGO_BIN_EXE_released-6f0d603b"),
+};
+
 /// The frozen programs and data of a release.
 struct Release {
     directory: &'static str,

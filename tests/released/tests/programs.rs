@@ -1,7 +1,7 @@
 //! Programs that end by themselves. What they print is in the folder `output`.
 
 use crate::cluster::Cluster;
-use crate::{FIRST, FOURTH, Release, SECOND, THIRD};
+use crate::{FIFTH, FIRST, FOURTH, Release, SECOND, THIRD};
 
 /// Compares what a program prints with what it printed at its release. There, `*` at the end of a line
 /// stands for a message to people, which may change.
@@ -47,6 +47,10 @@ prints_the_same! {
 
 prints_the_same! {
     FOURTH: own_source rekey replicated_log
+}
+
+prints_the_same! {
+    FIFTH: freshness origins entry_zero dispatcher_task doubtful_backlog
 }
 
 #[test]
