@@ -1,16 +1,18 @@
-//! A killed store of format 3. This test does what `server/check_samples.py` in the archive does.
+//! Killed stores with many keys. These tests do what `server/check_samples.py` in each archive does.
 
 use std::fs;
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, stream};
+use kvwatch_etcd::wire::etcdserverpb::auth_client::AuthClient;
 use kvwatch_etcd::wire::etcdserverpb::kv_client::KvClient;
 use kvwatch_etcd::wire::etcdserverpb::lease_client::LeaseClient;
 use kvwatch_etcd::wire::etcdserverpb::watch_client::WatchClient;
 use kvwatch_etcd::wire::etcdserverpb::watch_request::RequestUnion;
 use kvwatch_etcd::wire::etcdserverpb::{
-    LeaseRevokeRequest, LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+    AuthRoleListRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, RangeRequest,
+    WatchCreateRequest, WatchRequest,
 };
 use kvwatch_etcd::wire::mvccpb::KeyValue;
 use ring::digest::{Context, SHA256};
@@ -18,10 +20,9 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::FOURTH;
 use crate::serving::{ALL, served};
+use crate::{FIFTH, FOURTH, Release};
 
-const COMPACTED: i64 = 506;
 const LEASE: i64 = 7001;
 
 fn line(kv: &KeyValue) -> String {
@@ -82,11 +83,11 @@ async fn keys(channel: &Channel, revision: i64) -> Value {
 }
 
 /// Returns the number of events since the compaction, and their digest with previous values.
-async fn events(channel: &Channel, last: i64) -> Value {
+async fn events(channel: &Channel, compacted: i64, last: i64) -> Value {
     let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest {
         key: ALL.into(),
         range_end: ALL.into(),
-        start_revision: COMPACTED + 1,
+        start_revision: compacted + 1,
         prev_kv: true,
         ..WatchCreateRequest::default()
     }));
@@ -111,9 +112,11 @@ async fn events(channel: &Channel, last: i64) -> Value {
     json!([count, hex(digest)])
 }
 
-async fn observe(channel: &Channel) -> Value {
+/// Reads the parts of the store that `expected` describes.
+async fn observe(channel: &Channel, expected: &Value) -> Value {
+    let compacted = expected["compacted"].as_i64().unwrap();
     let (revision, _) = count(channel, 0).await.unwrap();
-    let refusal = count(channel, COMPACTED - 1).await.unwrap_err();
+    let refusal = count(channel, compacted - 1).await.unwrap_err();
     assert_eq!(refusal.code(), Code::OutOfRange);
     let request = LeaseTimeToLiveRequest {
         id: LEASE,
@@ -124,33 +127,56 @@ async fn observe(channel: &Channel) -> Value {
         .await
         .unwrap()
         .into_inner();
-    json!({
+    let mut seen = json!({
         "revision": revision,
-        "compacted": COMPACTED,
+        "compacted": compacted,
         "keys": keys(channel, 0).await,
-        "keys at the compaction": keys(channel, COMPACTED).await,
-        "events since the compaction": events(channel, revision).await,
+        "keys at the compaction": keys(channel, compacted).await,
+        "events since the compaction": events(channel, compacted, revision).await,
         "lease": [lease.id, lease.granted_ttl, lease.keys.len()],
-    })
+    });
+    if expected.get("roles").is_some() {
+        let mut auth = AuthClient::new(channel.clone());
+        let list = auth.role_list(AuthRoleListRequest {}).await.unwrap();
+        seen["roles"] = json!(list.into_inner().roles);
+    }
+    seen
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn opens_killed_store_of_format_3() {
-    let data = FOURTH.data();
+    check(&FOURTH, "server/killed-format-3.tar.gz").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn opens_store_killed_in_compaction_and_defragmentation() {
+    check(&FIFTH, "server/killed-in-upkeep.tar.gz").await;
+}
+
+async fn check(release: &Release, archive: &str) {
+    let data = release.data();
     let expected = fs::read(data.path().join("server/expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
     let store = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
-    tar.arg("-xzf")
-        .arg(data.path().join("server/killed-format-3.tar.gz"));
+    tar.arg("-xzf").arg(data.path().join(archive));
     assert!(tar.current_dir(&store).status().unwrap().success());
 
     served(store.path(), None, async |channel| {
-        assert_eq!(observe(&channel).await, expected, "after the kill");
+        assert_eq!(
+            observe(&channel, &expected).await,
+            expected,
+            "after the kill"
+        );
+        assert!(!store.path().join("kvwatch.redb.copy").exists());
     })
     .await;
     served(store.path(), None, async |channel| {
-        assert_eq!(observe(&channel).await, expected, "after a graceful stop");
+        assert_eq!(
+            observe(&channel, &expected).await,
+            expected,
+            "after a graceful stop"
+        );
         let mut leases = LeaseClient::new(channel.clone());
         leases
             .lease_revoke(LeaseRevokeRequest { id: LEASE })

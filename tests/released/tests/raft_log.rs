@@ -1,4 +1,4 @@
-//! A replicated change log of format 3.
+//! Replicated change logs of format 3.
 
 #[allow(warnings, clippy::all, clippy::pedantic, clippy::restriction)]
 #[path = "../a40403bd/programs/memory.rs"]
@@ -9,12 +9,14 @@ use std::fs;
 use std::path::Path;
 
 use kvwatch::subscription::Positions;
-use kvwatch::{Event, Hub, PrevValue, RecvError, Revision, Selector, WatchError, WatchOptions};
-use kvwatch_log::{ChangeLog, Options};
+use kvwatch::{
+    BuildError, Event, Hub, PrevValue, RecvError, Revision, Selector, WatchError, WatchOptions,
+};
+use kvwatch_log::{ChangeLog, OpenError, Options};
 use redb5::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use self::memory::Memory;
-use crate::FOURTH;
+use crate::{FIFTH, FOURTH};
 
 const LOG: TableDefinition<&[u8], &[u8]> = TableDefinition::new("kvwatch");
 
@@ -125,4 +127,42 @@ fn resumes_replicated_log_of_format_3() {
     drop(log);
     let (log, hub) = ChangeLog::open(database, options()).unwrap();
     assert_eq!(read(&log, &hub, end), expected);
+}
+
+/// Loads the rows that the program `entry_zero` wrote at its release, as pairs of a key and a value.
+fn after_entry_zero() -> Memory {
+    let sample = fs::read(FIFTH.path("applied-zero.json")).unwrap();
+    let rows: Vec<(Vec<u8>, Vec<u8>)> = serde_json::from_slice(&sample).unwrap();
+    let memory = Memory::default();
+    memory.0.write().unwrap().0.extend(rows);
+    memory
+}
+
+#[test]
+fn stored_entry_zero_is_not_applied_again() {
+    let database = after_entry_zero();
+    let (log, hub) = ChangeLog::open(database.clone(), Options::new().replicated(0x5eed)).unwrap();
+    assert_eq!(hub.bookmark().to_string(), "5eed-0");
+    let committed = log.commit(log.begin(), |mut entry| {
+        assert!(entry.at(0)?.is_none());
+        entry
+            .at(1)?
+            .unwrap()
+            .push(b"index", Some(b"1"), PrevValue::Unavailable)?;
+        entry.append(&mut *database.0.write().unwrap())
+    });
+    assert_eq!(committed.unwrap(), 1);
+    let options = WatchOptions::new().after("5eed-0".parse().unwrap());
+    let event = hub.watch_with("index", options).unwrap().recv().unwrap();
+    assert_eq!(describe(&event), r#"  1 index = "1", before unknown"#);
+}
+
+/// The row's value tells which ID has applied the entry.
+#[test]
+fn stored_entry_zero_retires_the_earlier_id() {
+    let opened = ChangeLog::open(after_entry_zero(), Options::new().replicated(0x01d));
+    assert!(matches!(
+        opened,
+        Err(OpenError::Engine(BuildError::RepeatedEpoch { .. }))
+    ));
 }
