@@ -1,13 +1,25 @@
-//! An HTTP client that shares no code with the server.
+//! An HTTP client that shares no code with the server, and a host for stand-ins of other servers.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
 
+use axum::Router;
 use serde_json::Value;
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
 
 use crate::json::{Known, keep_known, parse};
 use crate::support::HANG;
+
+/// Serves on a free port until the runtime is dropped. Returns the address.
+pub(crate) fn host(router: Router) -> (Runtime, String) {
+    let runtime = Runtime::new().unwrap();
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    runtime.spawn(axum::serve(listener, router).into_future());
+    (runtime, address)
+}
 
 pub(crate) struct Response {
     pub(crate) status: u16,

@@ -16,5 +16,7 @@ mod tail;
 
 #[path = "../6944def/command/main.rs"]
 mod release_6944def;
+#[path = "../6f0d603b/command/main.rs"]
+mod release_6f0d603b;
 #[path = "../a40403bd/command/main.rs"]
 mod release_a40403bd;

@@ -150,9 +150,15 @@ fn exit_status(running: &mut Running) -> Option<i32> {
 
 /// Sends a signal, such as `TERM`, and returns the exit status.
 #[track_caller]
-pub(crate) fn stop(running: &mut Running, signal: &str) -> Option<i32> {
-    let kill = format!("kill -{signal} {}", running.process.id());
+pub(crate) fn stop(running: &mut Running, name: &str) -> Option<i32> {
+    signal(running, name);
+    exit_status(running)
+}
+
+/// Sends a signal, such as `USR1`.
+#[track_caller]
+pub(crate) fn signal(running: &Running, name: &str) {
+    let kill = format!("kill -{name} {}", running.process.id());
     let sent = Command::new("sh").args(["-c", &kill]).status();
     assert!(sent.unwrap().success());
-    exit_status(running)
 }

@@ -53,6 +53,12 @@ impl Running {
         }
     }
 
+    /// Returns the standard error so far.
+    pub(crate) fn log(&self) -> String {
+        let log = fs::read(self.directory.path().join("log")).unwrap_or_default();
+        String::from_utf8_lossy(&log).into_owned()
+    }
+
     /// Waits for a line with this text.
     #[track_caller]
     pub(crate) fn prints(&mut self, text: &str) -> String {
@@ -74,7 +80,6 @@ impl Drop for Running {
         let _ = self.process.kill();
         let _ = self.process.wait();
         // The test harness shows it if the test fails.
-        let log = fs::read(self.directory.path().join("log")).unwrap_or_default();
-        eprint!("{}", String::from_utf8_lossy(&log));
+        eprint!("{}", self.log());
     }
 }
