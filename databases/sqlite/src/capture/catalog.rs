@@ -65,6 +65,19 @@ impl Catalog {
         names.filter(|it| self.objects.get(*it) != earlier.objects.get(*it))
     }
 
+    /// The tables whose SQL has become longer since `earlier`, and by how many characters.
+    pub(crate) fn grown_tables<'a>(
+        &'a self,
+        earlier: &'a Self,
+    ) -> impl Iterator<Item = (&'a str, usize)> {
+        self.changes(earlier).filter_map(|name| {
+            let (_, length) = self.objects.get(name)?;
+            let (_, before) = earlier.objects.get(name)?;
+            let growth = usize::try_from(length - before).ok()?;
+            Some((name.strip_prefix("table ")?, growth))
+        })
+    }
+
     /// Whether the triggers were installed. They are not during a suspension.
     pub(crate) fn has_triggers(&self) -> bool {
         self.objects.contains_key("trigger kvwatch_trim")

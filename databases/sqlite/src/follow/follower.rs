@@ -14,7 +14,7 @@ use crate::error::{Doing as _, Error};
 use crate::file::{self, Identity, Place, dot_lock, migration_lock};
 use crate::follow::barrier::Barrier;
 use crate::follow::stamps::{Stamps, Turn};
-use crate::history::doubts::{self, Doubts, Migrated};
+use crate::history::doubts::{self, Backlog, Doubts, Migrated};
 use crate::history::ends::{Begun, End};
 use crate::history::log::{Limits, LogReader, Read};
 use crate::history::replay::LogReplay;
@@ -31,7 +31,8 @@ const LIMITS: Limits<'static> = Limits {
     bytes: 1 << 20,
     selector: None,
     prev_values: true,
-    trusted: 0,
+    backlog: Backlog::Withheld,
+    backlog_end: 0,
     pending: None,
 };
 /// The ends of revisions are synced after this time without a new one, and once per second while there are new ones.
@@ -336,7 +337,7 @@ impl Follower {
         let doubtful = match self.repairer.check(connection, ends)? {
             None => None,
             Some(Migrated::Unwatched) => self.barrier.is_some().then(Vec::new),
-            Some(Migrated::Only(tables)) => Some(tables),
+            Some(Migrated::Only { tables, .. }) => Some(tables),
             Some(Migrated::Any) => return Ok(Next::Active),
         };
         if let Some(tables) = doubtful {

@@ -16,7 +16,7 @@ use crate::capture::state::{self, FORMAT, Health, Position};
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, Place};
 use crate::follow::follower::Follower;
-use crate::history::doubts::{self, Doubts, Migrated};
+use crate::history::doubts::{self, Backlog, Doubts, Migrated};
 use crate::history::ends::Ends;
 use crate::history::epochs;
 use crate::history::log::LogReader;
@@ -32,7 +32,7 @@ pub(crate) struct Request {
     /// Tables that the program reads without installing them.
     pub(crate) reads: Vec<String>,
     pub(crate) retention: Option<Retention>,
-    pub(crate) wants_doubtful_backlog: bool,
+    pub(crate) backlog: Backlog,
     pub(crate) wants_barrier: bool,
 }
 
@@ -90,9 +90,8 @@ pub(crate) fn start(
             }
             doubts.store(log).doing(doing)?;
             let last = Position::read(log).doing(doing)?.last;
-            if request.wants_doubtful_backlog {
-                replay.trusted = last;
-            }
+            replay.backlog = request.backlog;
+            replay.backlog_end = last;
             let engine = engine.start_revision(last.unsigned_abs());
             let engine = engine.replay(replay.clone());
             let (publisher, hub) = epochs::continue_log(log, &ends, engine, &evidence)?;

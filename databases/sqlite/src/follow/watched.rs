@@ -19,6 +19,7 @@ use crate::follow::driver::Driver;
 use crate::follow::running::Running;
 use crate::follow::start::{self, Request};
 use crate::follow::worker::{BACKOFF, Signals, Worker};
+use crate::history::doubts::Backlog;
 use crate::history::ends::Ends;
 use crate::history::positions;
 use crate::upkeep::install;
@@ -247,12 +248,14 @@ impl Watched {
         self
     }
 
-    /// Whether watchers that resume get changes from before this start that a migration has put in doubt. Default:
-    /// `false`. **Leave it off if you serve the hub to clients that may not read the whole database.**
+    /// Whether watchers that resume get changes from before this start that a migration has put in doubt. By default,
+    /// they get them only if the migration did nothing to their tables but add columns.
+    /// **Do not pass `true` if you serve the hub to clients that may not read the whole database.**
     ///
     /// The log does not tell which changes preceded a migration. With `true`, a subscription gets all its unread changes,
     /// and then the lag. Those after the migration have the table and column names from before it. With `false`, the lag
-    /// takes their place, as it always does for later changes, for mirrors and for [`Driver::watch_table_after`].
+    /// takes their place even after `ADD COLUMN`, as it always does for later changes, for mirrors and for
+    /// [`Driver::watch_table_after`].
     ///
     /// ```no_run
     /// # use kvwatch_sqlite::Watched;
@@ -260,7 +263,11 @@ impl Watched {
     /// # Ok::<(), kvwatch_sqlite::Error>(())
     /// ```
     pub fn doubtful_backlog(mut self, is_replayed: bool) -> Self {
-        self.request.wants_doubtful_backlog = is_replayed;
+        self.request.backlog = if is_replayed {
+            Backlog::All
+        } else {
+            Backlog::Withheld
+        };
         self
     }
 

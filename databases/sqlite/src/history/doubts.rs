@@ -9,11 +9,13 @@
 //!    [vouches](Doubts::store) that the record is complete.
 //! 3. Earlier releases replace the triggers too, and record nothing. All rows between the last vouching and their last
 //!    gap are in doubt.
-//! 4. Followers and replays read the log through one function, which reports doubtful rows as missing. Only a program
-//!    that asks for its [backlog](crate::Watched::doubtful_backlog) gets those from before its start.
+//! 4. Followers and replays read the log through one function, which reports doubtful rows as missing. The only
+//!    exception is the [`Backlog`] from before a driver's start. No mirror reads it, because mirrors start later.
 //!
 //! The record is in the database, so it is restored with the rows. The last check is noted beside it, where followers
 //! may write. If that note is late or lost, the doubt only begins earlier.
+
+use std::collections::BTreeMap;
 
 use kvwatch::Selector;
 use rusqlite::Connection;
@@ -24,6 +26,8 @@ use crate::history::ends::{End, Ends};
 use crate::row::key::may_match;
 
 const DOUBTS: &str = "doubts";
+/// A separate row, because earlier releases must still be able to parse the doubts.
+const WIDENED: &str = "widened";
 /// The number of the installed catalog, and the last row of the log, when the record was last complete.
 const VOUCHED: &str = "vouched";
 const CHECKED: &str = "checked";
@@ -34,9 +38,23 @@ const MAX_DOUBTS: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Migrated {
     Any,
-    Only(Vec<String>),
+    Only {
+        tables: Vec<String>,
+        /// The subset that has only gained columns. Its logged rows are correct, but lack these columns.
+        widened: Vec<String>,
+    },
     /// All watched tables and columns have kept their names and triggers.
     Unwatched,
+}
+
+/// The doubtful rows that a replay delivers, if they precede the start of its driver.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Backlog {
+    Withheld,
+    /// The rows of tables that have only gained columns.
+    #[default]
+    Widened,
+    All,
 }
 
 /// The last checked row, the last doubtful row, and the tables. `None` stands for any table.
@@ -44,12 +62,19 @@ type Record = (i64, i64, Option<Vec<String>>);
 
 /// The doubts about a log, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Doubts(Vec<Record>);
+pub(crate) struct Doubts {
+    records: Vec<Record>,
+    /// The tables of a record that have only gained columns, by the record's last row.
+    widened: BTreeMap<i64, Vec<String>>,
+}
 
 impl Doubts {
     /// Reads the record, and completes it with the repairs of earlier releases.
     pub(crate) fn load(log: &Connection) -> rusqlite::Result<Self> {
-        let mut doubts = Self(state::get_json(log, DOUBTS)?.unwrap_or_default());
+        let mut doubts = Self {
+            records: state::get_json(log, DOUBTS)?.unwrap_or_default(),
+            widened: state::get_json(log, WIDENED)?.unwrap_or_default(),
+        };
         if !is_vouched(log)? {
             let (_, vouched) = state::get_json::<(i64, i64)>(log, VOUCHED)?.unwrap_or_default();
             let after = vouched.max(Position::read(log)?.floor);
@@ -64,7 +89,10 @@ impl Doubts {
 
     /// A doubt about the rows `after + 1..=upto` that no repair has recorded yet. `None` stands for any table.
     pub(crate) fn pending(after: i64, upto: i64, tables: Option<Vec<String>>) -> Self {
-        Self(vec![(after, upto, tables)])
+        Self {
+            records: vec![(after, upto, tables)],
+            widened: BTreeMap::new(),
+        }
     }
 
     /// Puts all rows since the last check in doubt. The last row must end a revision.
@@ -78,7 +106,10 @@ impl Doubts {
         let checked = last_checked(log, ends)?.unwrap_or(floor);
         match migrated {
             Migrated::Any => self.push((checked, last, None)),
-            Migrated::Only(tables) => self.push((checked, last, Some(tables))),
+            Migrated::Only { tables, widened } => {
+                self.push((checked, last, Some(tables)));
+                self.widened.insert(last, widened);
+            }
             Migrated::Unwatched => {}
         }
         Ok(())
@@ -87,16 +118,20 @@ impl Doubts {
     /// Stores the record as complete. A transaction loads it before it replaces the triggers, and stores it afterwards.
     pub(crate) fn store(mut self, log: &Connection) -> rusqlite::Result<()> {
         let Position { floor, last } = Position::read(log)?;
-        self.0.retain(|(_, upto, _)| *upto > floor);
-        state::set_json(log, DOUBTS, &self.0)?;
+        self.records.retain(|(_, upto, _)| *upto > floor);
+        let is_recorded = |last: &i64| self.records.iter().any(|(_, upto, _)| upto == last);
+        self.widened
+            .retain(|last, tables| !tables.is_empty() && is_recorded(last));
+        state::set_json(log, DOUBTS, &self.records)?;
+        state::set_json(log, WIDENED, &self.widened)?;
         state::set_json(log, VOUCHED, &(state::get::<i64>(log, "installed")?, last))
     }
 
     fn push(&mut self, record: Record) {
-        self.0.push(record);
-        if self.0.len() > MAX_DOUBTS {
-            let (oldest, ..) = self.0.remove(0);
-            let (after, _, tables) = &mut self.0[0];
+        self.records.push(record);
+        if self.records.len() > MAX_DOUBTS {
+            let (oldest, ..) = self.records.remove(0);
+            let (after, _, tables) = &mut self.records[0];
             *after = oldest.min(*after);
             *tables = None;
         }
@@ -107,7 +142,7 @@ impl Doubts {
         let has_table =
             |tables: &Vec<String>| tables.iter().any(|name| name.eq_ignore_ascii_case(table));
         let last = self
-            .0
+            .records
             .iter()
             .rfind(|(_, _, tables)| tables.as_ref().is_none_or(has_table));
         last.map(|(_, upto, _)| *upto)
@@ -117,15 +152,30 @@ impl Doubts {
     ///
     /// It does not matter which tables the rows belong to. A watcher of several tables must learn of a dropped one
     /// before it gets later changes of the others.
-    pub(crate) fn end(&self, first: i64, last: i64, keys: Option<&Selector>) -> Option<i64> {
-        let concerns = |tables: &Option<Vec<String>>| match (tables, keys) {
-            (Some(tables), Some(keys)) => tables.iter().any(|table| may_match(keys, table)),
+    pub(crate) fn end(
+        &self,
+        first: i64,
+        last: i64,
+        keys: Option<&Selector>,
+        backlog: Backlog,
+    ) -> Option<i64> {
+        if backlog == Backlog::All {
+            return None;
+        }
+        let is_delivered = |upto: &i64, table: &String| {
+            let widened = self.widened.get(upto);
+            backlog == Backlog::Widened && widened.is_some_and(|tables| tables.contains(table))
+        };
+        let concerns = |upto: &i64, tables: &Option<Vec<String>>| match (tables, keys) {
+            (Some(tables), Some(keys)) => tables
+                .iter()
+                .any(|table| may_match(keys, table) && !is_delivered(upto, table)),
             _ => true,
         };
-        let recent = self.0.iter().rev();
+        let recent = self.records.iter().rev();
         recent
             .take_while(|(_, upto, _)| *upto >= first)
-            .find(|(after, _, tables)| *after < last && concerns(tables))
+            .find(|(after, upto, tables)| *after < last && concerns(upto, tables))
             .map(|(_, upto, _)| *upto)
     }
 }
@@ -174,14 +224,16 @@ mod tests {
         for nth in 0..300 {
             doubts.push((10 * nth, 10 * nth + 5, Some(vec![format!("t{nth}")])));
         }
-        assert_eq!(doubts.0.len(), MAX_DOUBTS);
+        assert_eq!(doubts.records.len(), MAX_DOUBTS);
+        let end =
+            |first, last, keys: Option<&Selector>| doubts.end(first, last, keys, Backlog::Widened);
         for nth in 0..300 {
             let keys = table(&format!("t{nth}"));
             for row in [10 * nth + 1, 10 * nth + 5] {
-                assert!(doubts.end(row, row, Some(&keys)).is_some(), "{row}");
+                assert!(end(row, row, Some(&keys)).is_some(), "{row}");
             }
         }
-        assert_eq!(doubts.end(2_986, 2_990, None), None);
-        assert_eq!(doubts.end(2_991, 2_991, Some(&table("other"))), None);
+        assert_eq!(end(2_986, 2_990, None), None);
+        assert_eq!(end(2_991, 2_991, Some(&table("other"))), None);
     }
 }

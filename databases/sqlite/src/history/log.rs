@@ -18,7 +18,7 @@ use crate::capture::schema::query;
 use crate::capture::state::{self, BEGUN, FINISHED, GAP, log_for};
 use crate::capture::triggers::{DELETE, INSERT, KEY_ONLY, MOVE, SHAPE};
 use crate::file::{self, Reading};
-use crate::history::doubts::Doubts;
+use crate::history::doubts::{Backlog, Doubts};
 use crate::history::ends::{Ends, Span};
 use crate::history::previous;
 
@@ -36,10 +36,24 @@ pub(crate) struct Limits<'a> {
     /// Changes of other keys are left out.
     pub(crate) selector: Option<&'a Selector>,
     pub(crate) prev_values: bool,
-    /// Revisions up to this one are read even if they are in doubt.
-    pub(crate) trusted: i64,
+    /// The doubtful rows that are read nevertheless, in the revisions up to `backlog_end`.
+    pub(crate) backlog: Backlog,
+    pub(crate) backlog_end: i64,
     /// Doubts beside those that the log has recorded.
     pub(crate) pending: Option<&'a Doubts>,
+}
+
+impl Limits<'_> {
+    /// The last row of the doubts that withhold the revision with the rows `first..=last`.
+    fn doubt(&self, recorded: &Doubts, first: i64, last: i64) -> Option<i64> {
+        let backlog = if last <= self.backlog_end {
+            self.backlog
+        } else {
+            Backlog::Withheld
+        };
+        let end = |doubts: &Doubts| doubts.end(first, last, self.selector, backlog);
+        end(recorded).or_else(|| end(self.pending?))
+    }
 }
 
 /// The result of one read.
@@ -121,9 +135,7 @@ impl LogReader {
         let (mut transactions, mut upto, mut events, mut bytes) = (Vec::new(), span.after, 0, 0);
         let (mut piece, mut turn) = ((0, 0), None);
         for &end in &span.ends {
-            let doubt = self.doubts.end(upto + 1, end, limits.selector);
-            let doubt = doubt.or_else(|| limits.pending?.end(upto + 1, end, limits.selector));
-            match doubt.filter(|_| end > limits.trusted) {
+            match limits.doubt(&self.doubts, upto + 1, end) {
                 Some(last) if upto == span.after => return Ok(Read::Missing(last.max(end))),
                 Some(_) => return Ok(Read::Changes(transactions, upto)),
                 None => {}
@@ -346,7 +358,8 @@ mod tests {
                 bytes: 1,
                 selector: None,
                 prev_values: false,
-                trusted: 0,
+                backlog: Backlog::Withheld,
+                backlog_end: 0,
                 pending: None,
             };
             _ = log.connection.rollback_hook(Some(between));

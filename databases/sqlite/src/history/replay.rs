@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::capture::state::Position;
 use crate::error::{Doing as _, Error};
 use crate::file;
-use crate::history::doubts::Doubts;
+use crate::history::doubts::{Backlog, Doubts};
 use crate::history::ends::{End, Ends};
 use crate::history::log::{Limits, LogReader, Read, Turns};
 
@@ -26,8 +26,9 @@ pub(crate) struct LogReplay {
     /// See [`Limits::pending`].
     pending: Arc<Mutex<Option<Doubts>>>,
     pub(crate) turns: Turns,
-    /// See [`Limits::trusted`].
-    pub(crate) trusted: i64,
+    /// See [`Limits::backlog`].
+    pub(crate) backlog: Backlog,
+    pub(crate) backlog_end: i64,
 }
 
 impl LogReplay {
@@ -38,7 +39,8 @@ impl LogReplay {
             published: Arc::default(),
             pending: Arc::default(),
             turns: Turns::default(),
-            trusted: 0,
+            backlog: Backlog::Withheld,
+            backlog_end: 0,
         }
     }
 
@@ -97,7 +99,8 @@ impl Replay for LogReplay {
             bytes: request.max_bytes,
             selector: Some(request.selector),
             prev_values: request.prev_values,
-            trusted: self.trusted,
+            backlog: self.backlog,
+            backlog_end: self.backlog_end,
             pending: pending.as_ref(),
         };
         let (from, to) = (request.from.cast_signed(), request.to.cast_signed());

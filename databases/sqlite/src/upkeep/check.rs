@@ -11,20 +11,23 @@
 //!
 //! Triggers of earlier releases have no backticks. Until the next start, their table is in doubt whenever the count
 //! leaves the question open.
+//!
+//! A table is only *widened* if it passes the same check without the columns that it has gained.
 
 use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
 use crate::capture::catalog::Catalog;
-use crate::capture::schema::{Table, query, value};
+use crate::capture::schema::{Column, Table, query, value};
 use crate::capture::settings::Settings;
-use crate::capture::{shadow, state};
+use crate::capture::{choices, shadow, state};
 use crate::error::{Doing as _, Error, LostTable};
 use crate::history::doubts::{self, Migrated};
 use crate::history::ends::Ends;
 use crate::history::log::Shape;
-use crate::upkeep::objects::{existing, inspect, wanted};
+use crate::upkeep::added;
+use crate::upkeep::objects::{Found, existing, inspect, wanted};
 
 /// The tables that have a newer trigger than ours. SQLite runs it first, and `RAISE(IGNORE)` or a failure in it skips
 /// the older ones.
@@ -43,6 +46,9 @@ const LATER_TRIGGERS: &str = "SELECT ifnull(min(rowid), 0) FROM sqlite_master \
     WHERE name IN ('kvwatch_trim', 'kvwatch_floor', 'kvwatch_keep', 'kvwatch_settle')";
 /// The statements that it takes to drop and create these four triggers and one more.
 const TO_RESTORE_ORDER: u64 = 10;
+/// The most added columns that explain a statement each. Six statements can rebuild a table with its triggers, and
+/// with any number of new columns.
+const MAX_COUNTED_COLUMNS: usize = 4;
 /// Whether a watched table has a unique index whose SQL no trigger checks.
 const HAS_UNKNOWN_INDEX: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_master AS own WHERE sql GLOB 'CREATE UNIQUE *' \
     AND tbl_name COLLATE NOCASE IN (SELECT name FROM kvwatch_tables) \
@@ -87,7 +93,10 @@ pub(crate) fn migrated(connection: &Connection, ends: &Ends) -> Result<Option<Mi
         if outdated.is_empty() && now.other_statements(&checked) == 1 {
             return Ok(Some(Migrated::Unwatched));
         }
-        return Ok(Some(Migrated::Only(Vec::from_iter(tables))));
+        return Ok(Some(Migrated::Only {
+            tables: Vec::from_iter(tables),
+            widened: widened(connection, &settings, &checked, compare)?,
+        }));
     }
     if !outdated.is_empty() {
         return Ok(Some(Migrated::Any));
@@ -95,11 +104,64 @@ pub(crate) fn migrated(connection: &Connection, ends: &Ends) -> Result<Option<Mi
     Ok((!is_explained).then_some(Migrated::Unwatched))
 }
 
+/// The watched tables that have gained columns since the schema was `checked`, and whose triggers still log all other
+/// columns correctly.
+fn widened(
+    connection: &Connection,
+    settings: &Settings,
+    checked: &Catalog,
+    mut compare: Compare,
+) -> Result<Vec<String>, Error> {
+    let doing = "look for added columns";
+    let now = Catalog::read(connection).doing(doing)?;
+    let mut widened = Vec::new();
+    let mut added_columns = 0;
+    let mut found = inspect(connection, settings)?;
+    for (name, growth) in now.grown_tables(checked) {
+        let added = added::columns(connection, name, growth).doing(doing)?;
+        if added.is_empty() {
+            continue;
+        }
+        added_columns += added.len();
+        let watched = found
+            .iter_mut()
+            .find(|(choice, _)| choice.table.eq_ignore_ascii_case(name));
+        let Some((choice, Ok((table, _)))) = watched else {
+            continue;
+        };
+        let is_kept = |column: &Column| !added.contains(&column.name);
+        if table.keys.iter().all(|key| is_kept(&table.columns[*key])) {
+            // The added columns come last, so the key keeps its positions.
+            table.columns.retain(is_kept);
+            widened.push(choice.table.clone());
+        }
+    }
+    if widened.is_empty() {
+        return Ok(widened);
+    }
+    if fit_despite(connection, checked, &widened, added_columns).doing(doing)? {
+        compare = Compare::Columns;
+    }
+    let outdated = outdated_among(connection, settings, &found, compare)?;
+    widened.retain(|table| !choices::contains(&outdated, table));
+    Ok(widened)
+}
+
 /// Whether an earlier release has written the triggers, and nothing that concerns them has changed since it has
 /// `checked` them. Their SQL cannot tell, because that release words them differently.
 pub(crate) fn fit_as_released(
     connection: &Connection,
     checked: &Catalog,
+) -> rusqlite::Result<bool> {
+    fit_despite(connection, checked, &[], 0)
+}
+
+/// Like [`fit_as_released`], but accepts that the `widened` tables and unwatched ones have gained columns.
+fn fit_despite(
+    connection: &Connection,
+    checked: &Catalog,
+    widened: &[String],
+    added_columns: usize,
 ) -> rusqlite::Result<bool> {
     if doubts::is_vouched(connection)? {
         return Ok(false);
@@ -109,6 +171,7 @@ pub(crate) fn fit_as_released(
     for name in now.changes(checked) {
         let is_watched = name
             .strip_prefix("table ")
+            .filter(|table| !choices::contains(widened, table))
             .is_some_and(|table| settings.find(table).is_some());
         // The catalog has recorded each unique index under this name.
         let is_unique_index =
@@ -117,8 +180,9 @@ pub(crate) fn fit_as_released(
             return Ok(false);
         }
     }
+    let explained = added_columns.min(MAX_COUNTED_COLUMNS) as u64;
     Ok(now.has_triggers()
-        && now.other_statements(checked) < 2
+        && now.other_statements(checked) < explained + 2
         && !value::<bool>(connection, HAS_UNKNOWN_INDEX, [])?)
 }
 
@@ -177,12 +241,20 @@ pub(crate) enum Compare {
 
 /// The tables whose triggers are overtaken, or differ from new ones.
 pub(crate) fn outdated(connection: &Connection, compare: Compare) -> Result<Vec<String>, Error> {
-    let doing = "check the triggers";
-    let settings = Settings::load(connection).doing(doing)?;
+    let settings = Settings::load(connection).doing("check the triggers")?;
     let found = inspect(connection, &settings)?;
+    outdated_among(connection, &settings, &found, compare)
+}
+
+fn outdated_among(
+    connection: &Connection,
+    settings: &Settings,
+    found: &[Found<'_>],
+    compare: Compare,
+) -> Result<Vec<String>, Error> {
     let check = || {
         let mut outdated = query(connection, OVERTAKEN, [], |row| row.get(0))?;
-        for (choice, table) in &found {
+        for (choice, table) in found {
             let sql = "SELECT shape FROM kvwatch_tables WHERE name = ?1";
             let logged: Option<i64> = value(connection, sql, [&choice.table])?;
             let now = table
@@ -194,7 +266,7 @@ pub(crate) fn outdated(connection: &Connection, compare: Compare) -> Result<Vec<
             }
         }
         if compare != Compare::Columns {
-            let wanted = BTreeSet::from_iter(wanted(connection, &settings, &found)?);
+            let wanted = BTreeSet::from_iter(wanted(connection, settings, found)?);
             let differing = &wanted ^ &existing(connection)?;
             outdated.extend(differing.into_iter().map(|(table, _)| table));
         }
@@ -211,5 +283,5 @@ pub(crate) fn outdated(connection: &Connection, compare: Compare) -> Result<Vec<
         )?);
         Ok(outdated)
     };
-    check().doing(doing)
+    check().doing("check the triggers")
 }

@@ -1,5 +1,6 @@
 //! Watches for SQLite through their public face, on real files.
 
+mod added_columns;
 mod application;
 mod columns;
 mod deleted;
