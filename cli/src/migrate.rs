@@ -48,7 +48,11 @@ pub(crate) fn run(file: &Path, command: &[OsString]) -> Result<ExitCode, Error> 
     }
     let migration = Migration::begin(file).map_err(|error| database.explain(&error))?;
     let status = execute(command, Some(&location));
-    let Err(error) = migration.finish() else {
+    let finished = match &status {
+        Ok(code) if *code == ExitCode::SUCCESS => migration.succeed(),
+        _ => migration.finish(),
+    };
+    let Err(error) = finished else {
         return status;
     };
     let cause = if file.exists() {

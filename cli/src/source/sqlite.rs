@@ -84,7 +84,12 @@ fn follow_log(
     start: &Start,
 ) -> Result<Driver, SqliteError> {
     // Without `table`, this follows the log and adds nothing to it.
-    let mut watched = Watched::open(database.path)?.reads_tables(tables);
+    let mut watched = Watched::open(database.path)?;
+    watched = if keys.are_named() {
+        watched.reads_tables(tables)
+    } else {
+        watched.reads_implied_tables(tables)
+    };
     // A follower gets its unread changes before the reset of a migration. A mirror could give them to the wrong user.
     watched = watched.doubtful_backlog(start.consumer != Consumer::Mirror);
     if !keys.rules.grants.is_empty() {

@@ -3,7 +3,7 @@
 //! | object | holds |
 //! | --- | --- |
 //! | `kvwatch_log`, `kvwatch_wide_N` | changes; those with more than 16 values |
-//! | `kvwatch_state`, `kvwatch_tables`, `kvwatch_shapes` | settings, doubtful ranges, watched tables, and their columns over time |
+//! | `kvwatch_state`, `kvwatch_tables`, `kvwatch_shapes` | settings, doubtful ranges, dropped and watched tables, and their columns over time |
 //! | `kvwatch_marks`, `kvwatch_due` | the retention's segments and its trigger |
 //! | rows with negative numbers | nothing. Without them, an early `ANALYZE` would make SQLite scan the log |
 //! | `kvwatch_notes` | rows that a `REPLACE` may delete |
@@ -12,6 +12,7 @@
 pub(crate) mod catalog;
 pub(crate) mod choices;
 pub(crate) mod conflicts;
+pub(crate) mod dropped;
 pub(crate) mod retention;
 pub(crate) mod schema;
 pub(crate) mod settings;

@@ -167,7 +167,8 @@ pub enum Error {
     },
     /// A migration has dropped or renamed a watched table, or has left it without a key. The source is stale until the
     /// table is back or unwatched. Mirrors keep its last rows, and the changes of other tables keep arriving. A program
-    /// that has named only other tables stays live.
+    /// that has named only other tables stays live. If a successful `kvwatch migrate` has dropped the table, only
+    /// programs that name it get this error.
     #[error(
         "table `{table}` {reason}: undo that, or unwatch it if it is installed (`kvwatch remove FILE --table NAME` or \
          Watched::unwatch_table), and leave it out of the next start"

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kvwatch::LockFile;
 
+use crate::capture::dropped::{self, Inventory};
 use crate::capture::settings::Settings;
 use crate::error::{Doing as _, Error};
 use crate::file::{self, migration_lock};
@@ -21,6 +22,7 @@ pub struct Migration {
     path: PathBuf,
     /// The migration may drop the tables that store them.
     settings: Settings,
+    before: Inventory,
     lock: LockFile,
 }
 
@@ -37,14 +39,31 @@ impl Migration {
         let lock = migration_lock::take(&location)?;
         let settings = Watched::open(path)?.settings()?;
         let ends = Ends::open(&location).doing("open the -kvwatch-ends file")?;
-        file::in_transaction(&file::connect(path)?, |log| {
-            install::suspend(log, &ends, Duration::ZERO)
+        let before = file::in_transaction(&file::connect(path)?, |log| {
+            install::suspend(log, &ends, Duration::ZERO)?;
+            Inventory::read(log).doing("list the tables")
         })?;
         Ok(Self {
             path: path.to_owned(),
             settings,
+            before,
             lock,
         })
+    }
+
+    /// Like [`finish`](Self::finish), for a migration that has succeeded. The tables that it has dropped count as empty.
+    ///
+    /// # Errors
+    /// Fails like [`Watched::spawn`].
+    pub fn succeed(self) -> Result<(), Error> {
+        // The lock is still held, so followers find the record when they repair the triggers.
+        let recorded = file::in_transaction(&file::connect(&self.path)?, |log| {
+            dropped::record(log, &self.settings, &self.before).doing("record the dropped tables")
+        });
+        if let Err(error) = recorded {
+            tracing::warn!(%error, "a dropped table will make its followers stale");
+        }
+        self.finish()
     }
 
     /// Installs the triggers for the new schema. Every watcher gets a lag.

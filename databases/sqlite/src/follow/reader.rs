@@ -14,6 +14,7 @@ use rusqlite::Connection;
 use crate::capture::schema::{Column, Table, quote};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::triggers::image;
+use crate::capture::{choices, dropped};
 use crate::error::{Doing as _, Error, LostTable};
 use crate::file::{self, Reading};
 use crate::follow::latest::Latest;
@@ -50,7 +51,12 @@ pub struct TableReader(Source);
 
 #[derive(Clone, Debug)]
 enum Source {
-    File(PathBuf, Schema),
+    File {
+        path: PathBuf,
+        schema: Schema,
+        /// The tables that never count as empty while they are missing.
+        named: Vec<String>,
+    },
     /// The read-only mode has revisions only for the states that it has read itself.
     Memory(Arc<Latest>),
 }
@@ -64,8 +70,12 @@ pub(crate) struct Content {
 }
 
 impl TableReader {
-    pub(crate) fn new(path: PathBuf, schema: Schema) -> Self {
-        Self(Source::File(path, schema))
+    pub(crate) fn new(path: PathBuf, schema: Schema, named: Vec<String>) -> Self {
+        Self(Source::File {
+            path,
+            schema,
+            named,
+        })
     }
 
     pub(crate) fn in_memory(latest: Arc<Latest>) -> Self {
@@ -80,7 +90,11 @@ impl TableReader {
         has_state: bool,
     ) -> Result<Content, Error> {
         let (revision, state) = match &self.0 {
-            Source::File(path, schema) => return read_file(path, schema, selector, has_state),
+            Source::File {
+                path,
+                schema,
+                named,
+            } => return read_file(path, schema, named, selector, has_state),
             Source::Memory(latest) => latest.get(),
         };
         let rows = state.rows.iter().filter(|(key, _)| selector.matches(key));
@@ -98,7 +112,7 @@ impl TableReader {
     /// The name of a watched table as it was created, and the revision since which its changes are in the log and beyond doubt.
     pub(crate) fn find(&self, table: &str) -> Result<(String, Revision), Error> {
         let (watched, since) = match &self.0 {
-            Source::File(path, _) => {
+            Source::File { path, .. } => {
                 let connection = file::connect(path)?;
                 let since =
                     install::watched_since(&connection, table).doing("read the watched tables")?;
@@ -126,6 +140,7 @@ impl TableReader {
 fn read_file(
     path: &Path,
     schema: &Schema,
+    named: &[String],
     selector: &Selector,
     has_state: bool,
 ) -> Result<Content, Error> {
@@ -149,7 +164,7 @@ fn read_file(
         thread::sleep(Duration::from_millis(20));
     };
     let reading = Reading::of(&reader);
-    let read = read_tables(&reader, schema, revision, selector, has_state);
+    let read = read_tables(&reader, schema, named, revision, selector, has_state);
     reading.check(&reader).doing("read the tables")?;
     read
 }
@@ -175,14 +190,16 @@ fn watched(connection: &Connection) -> Result<Vec<Choice>, Error> {
 fn read_tables(
     connection: &Connection,
     schema: &Schema,
+    named: &[String],
     revision: i64,
     selector: &Selector,
     has_state: bool,
 ) -> Result<Content, Error> {
     let mut rows = Vec::new();
     let mut missing = Vec::new();
+    let dropped = dropped::except(connection, named).doing("read the watched tables")?;
     for Choice { table, columns } in watched(connection)? {
-        if !may_match(selector, &table) {
+        if !may_match(selector, &table) || choices::contains(&dropped, &table) {
             continue;
         }
         match Table::if_watchable(connection, &table, columns.as_deref()) {

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 
 use crate::capture::catalog::Catalog;
 use crate::capture::choices::{self, Choices};
+use crate::capture::dropped;
 use crate::capture::schema::Table;
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::shadow::is_shadow;
@@ -31,6 +32,8 @@ pub(crate) struct Request {
     pub(crate) unwatch: Vec<String>,
     /// Tables that the program reads without installing them.
     pub(crate) reads: Vec<String>,
+    /// Tables that the program reads only because they are installed.
+    pub(crate) implied: Vec<String>,
     pub(crate) retention: Option<Retention>,
     pub(crate) backlog: Backlog,
     pub(crate) wants_barrier: bool,
@@ -39,6 +42,11 @@ pub(crate) struct Request {
 impl Request {
     /// The tables that the program has asked for.
     fn needed(&self) -> Vec<String> {
+        [self.named(), self.implied.clone()].concat()
+    }
+
+    /// The tables that the program has asked for by name.
+    pub(crate) fn named(&self) -> Vec<String> {
         let watched = self.watch.iter().map(|choice| &choice.table);
         watched.chain(&self.reads).cloned().collect()
     }
@@ -105,7 +113,13 @@ pub(crate) fn start(
         })?;
     // Replays need the ends of everything up to the start.
     ends.begin(&connection, i64::MAX).doing(doing)?;
-    let mut repairer = Repairer::new(repair_delay, settings, request.needed(), &hub);
+    let mut repairer = Repairer::new(
+        repair_delay,
+        settings,
+        request.needed(),
+        request.named(),
+        &hub,
+    );
     // The first status must tell of a suspension or a lost table.
     repairer.check(&connection, &ends)?;
     file::roll_back(&connection).doing(doing)?;
@@ -185,6 +199,8 @@ fn apply(
     choices::settle(log, known, &mut settings, |table| request.chooses(table))?;
     if *triggers == Triggers::Current && settings == *known {
         state::pad(log).doing(doing)?;
+        // An earlier release may have installed the triggers of a table that is back.
+        dropped::prune(log, &settings).doing(doing)?;
         // A backup then has the checks of followers too.
         let stored = Catalog::read(log).and_then(|catalog| catalog.store(log));
         return stored.map(|()| settings).doing(doing);

@@ -183,6 +183,14 @@ impl Watched {
         self
     }
 
+    /// Like [`reads_tables`](Self::reads_tables), for tables that the user has not named. They count as empty once a
+    /// successful migration has dropped them.
+    #[doc(hidden)]
+    pub fn reads_implied_tables(mut self, names: &[String]) -> Self {
+        self.request.implied.extend_from_slice(names);
+        self
+    }
+
     /// Replaces the changes around any change of the schema with a lag, for a program that derives access from the rows.
     #[doc(hidden)]
     pub fn guards_access(mut self) -> Self {
@@ -289,8 +297,8 @@ impl Watched {
     /// follows it; [`MaybeRenamed`](Error::MaybeRenamed); [`Build`](Error::Build); [`Sqlite`](Error::Sqlite), which is
     /// [retryable](Error::is_retryable), as when another program holds the write lock for more than 15 s.
     pub fn spawn(self) -> Result<(Hub, Driver), Error> {
-        let (signals, file) = (Arc::<Signals>::default(), self.place.path().to_owned());
-        signals.path.lock().clone_from(&file);
+        let file = self.place.path().to_owned();
+        let signals = Arc::new(Signals::new(file, self.request.named()));
         let worker = Worker {
             signals: Arc::clone(&signals),
             path: self.path,

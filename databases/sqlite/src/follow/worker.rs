@@ -41,6 +41,8 @@ pub(crate) struct Signals {
     /// The followed file. After a restore, a link may lead to another one.
     pub(crate) path: Mutex<PathBuf>,
     pub(crate) schema: Schema,
+    /// See [`Request::named`].
+    named: Vec<String>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -54,8 +56,17 @@ pub(crate) struct Signal {
 }
 
 impl Signals {
+    pub(crate) fn new(path: PathBuf, named: Vec<String>) -> Self {
+        Self {
+            path: Mutex::new(path),
+            named,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn reader(&self) -> TableReader {
-        TableReader::new(self.path.lock().clone(), self.schema.clone())
+        let path = self.path.lock().clone();
+        TableReader::new(path, self.schema.clone(), self.named.clone())
     }
 
     pub(crate) fn raise(&self, flag: impl FnOnce(&mut Signal) -> &mut bool) {

@@ -188,11 +188,13 @@ fn fit_despite(
 
 /// The first of the `needed` tables whose changes are not logged. An empty list stands for all watched tables.
 ///
-/// A table that is both gone and unwatched is not lost: somebody has confirmed that it has no rows.
+/// A table that is both gone and unwatched is not lost: somebody has confirmed that it has no rows. Neither are the
+/// [`dropped`](crate::capture::dropped) tables.
 pub(crate) fn lost_table(
     connection: &Connection,
     settings: &Settings,
     needed: &[String],
+    dropped: &[String],
 ) -> Result<Option<LostTable>, Error> {
     let is_needed = |table: &str| {
         needed.is_empty() || needed.iter().any(|name| name.eq_ignore_ascii_case(table))
@@ -200,6 +202,7 @@ pub(crate) fn lost_table(
     for (choice, table) in inspect(connection, settings)? {
         if let Err(cause) = table
             && is_needed(&choice.table)
+            && !choices::contains(dropped, &choice.table)
         {
             return Ok(Some(if shadow::is_shadow(connection, &choice.table)? {
                 LostTable::because(&choice.table, "is a shadow table of a virtual table")

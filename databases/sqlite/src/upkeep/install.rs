@@ -9,11 +9,11 @@ use serde_json::json;
 
 use crate::capture::catalog::Catalog;
 use crate::capture::choices::Choices;
-use crate::capture::retention;
 use crate::capture::schema::{Table, query, quote, value};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::state::{self, GAP, Position, unless_dropped};
 use crate::capture::triggers::{self, INSERT, SHAPE, image};
+use crate::capture::{dropped, retention};
 use crate::error::{Doing as _, Error};
 use crate::file::migration_lock;
 use crate::history::doubts::{self, Doubts, Migrated};
@@ -34,6 +34,7 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
     let install = || {
         drop_triggers(connection)?;
         retention::store(connection, settings.retention)?;
+        dropped::prune(connection, settings)?;
         connection.execute("DELETE FROM kvwatch_tables", [])?;
         for (choice, table) in &found {
             let table = table.as_ref().map(|(table, _)| table);

@@ -4,6 +4,7 @@
 //! writes after it, as those of migrations do. The repair therefore waits until nobody commits or reads.
 
 use std::mem::discriminant;
+use std::slice;
 use std::time::{Duration, Instant};
 
 use kvwatch::Hub;
@@ -11,6 +12,7 @@ use rusqlite::Connection;
 
 use crate::capture::catalog::Catalog;
 use crate::capture::choices::{self, Choices};
+use crate::capture::dropped;
 use crate::capture::settings::Settings;
 use crate::capture::state::{self, Health};
 use crate::error::{Doing as _, Error, LostTable};
@@ -47,6 +49,10 @@ pub(crate) struct Repairer {
     migrated: Option<Migrated>,
     /// The tables that the program has asked for. If there are none, it needs all.
     needed: Vec<String>,
+    /// The needed tables that are lost even if a migration has dropped them on purpose.
+    named: Vec<String>,
+    /// The dropped tables that count as empty.
+    dropped: Vec<String>,
     /// A needed table that the last sound schema lacks.
     lost: Option<LostTable>,
     /// What a rebuilt log continues with.
@@ -64,7 +70,13 @@ enum Due {
 }
 
 impl Repairer {
-    pub(crate) fn new(delay: Duration, settings: Settings, needed: Vec<String>, hub: &Hub) -> Self {
+    pub(crate) fn new(
+        delay: Duration,
+        settings: Settings,
+        needed: Vec<String>,
+        named: Vec<String>,
+        hub: &Hub,
+    ) -> Self {
         Self {
             delay,
             schema: None,
@@ -75,6 +87,8 @@ impl Repairer {
             checked: None,
             migrated: None,
             needed,
+            named,
+            dropped: Vec::new(),
             lost: None,
             settings,
             epoch: hub.epoch().cast_signed(),
@@ -132,7 +146,8 @@ impl Repairer {
         self.settings = Settings::load(log).doing(doing)?;
         let migrated = check::migrated(log, ends)?;
         if migrated.is_none() {
-            self.lost = check::lost_table(log, &self.settings, &self.needed)?;
+            self.note_dropped(dropped::except(log, &self.named).doing(doing)?);
+            self.lost = check::lost_table(log, &self.settings, &self.needed, &self.dropped)?;
             let installed = state::get(log, "installed").doing(doing)?;
             self.checked = Some(Catalog::read(log).doing(doing)?).zip(installed);
             self.schema = schema;
@@ -145,6 +160,19 @@ impl Repairer {
         }
         self.migrated = migrated;
         Ok(self.migrated.clone())
+    }
+
+    /// Warns once of each needed table that counts as empty.
+    fn note_dropped(&mut self, dropped: Vec<String>) {
+        for table in &dropped {
+            if !self.dropped.contains(table) && self.needs_any(slice::from_ref(table)) {
+                tracing::warn!(
+                    "a migration has dropped table `{table}`, so it counts as empty. If it will not return, unwatch it \
+                     with `kvwatch remove FILE --table NAME`"
+                );
+            }
+        }
+        self.dropped = dropped;
     }
 
     pub(crate) fn note_missing_log(&mut self, log: &Connection) -> Result<(), Error> {
