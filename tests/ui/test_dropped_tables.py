@@ -1,5 +1,8 @@
 """The commands after `kvwatch migrate` has dropped one of the installed tables."""
 
+import os
+import shutil
+import subprocess
 import sys
 
 from processes import KVWATCH, LIMIT, CommandTest
@@ -37,6 +40,21 @@ class DroppedTableTest(CommandTest):
                 self.assertIn(WARNING, migrated)
                 self.migrate("CREATE TABLE later(id)")
                 self.once()
+
+    def test_a_reader_without_write_access_continues(self):
+        # The read-only mode refuses chosen columns.
+        self.kvwatch("remove", self.file, "--table", "users")
+        self.kvwatch("install", self.file, "--table", "users")
+        self.migrate(DROP)
+        for file in self.directory.iterdir():
+            file.chmod(0o444)
+        # Root may write any file, and another user may not reach the build directory.
+        user = 65534 if os.getuid() == 0 else None
+        self.directory.chmod(0o755)
+        line = [shutil.copy(KVWATCH, self.directory), "tail", self.file, "--once"]
+        done = subprocess.run(line, user=user, capture_output=True, text=True, timeout=LIMIT, check=False)
+        self.assertRegex(done.stdout + done.stderr, f"(?s)settings/a.*{WARNING}.*read-only mode")
+        self.assertEqual(done.returncode, 0)
 
     def test_a_resumed_state_gets_the_other_tables(self):
         flags = ["--state", "--position", self.directory / "position"]
@@ -84,7 +102,10 @@ class DroppedTableTest(CommandTest):
 
     def test_a_renamed_table_stays_missing(self):
         rename = "ALTER TABLE users RENAME TO people; ALTER TABLE people RENAME name TO login"
+        copy = "CREATE TABLE new(id INTEGER PRIMARY KEY, login); INSERT INTO new SELECT id, 'ann' FROM"
         for sql, name in [
+            (f"{copy} users; {DROP}", "new"),
+            (f"{rename}; {copy} people; DROP TABLE people; ALTER TABLE new RENAME TO people", "people"),
             (rename, "people"),
             (f"{rename}; VACUUM", "people"),
             (f"CREATE TABLE people AS SELECT * FROM users; CREATE TABLE new(id PRIMARY KEY); {DROP}", "new"),

@@ -45,7 +45,7 @@ pub(super) fn open(keys: &Keys, start: &Start) -> Result<Origin, Error> {
         let text = format!("{}: {reason}", database.path.display());
         return Err(Error::Unavailable(text));
     }
-    let (tables, mut selector) = select(&database, keys, |name| database.spell(name))?;
+    let (mut tables, mut selector) = select(&database, keys, |name| database.spell(name))?;
     let install = database.install_command(&tables);
     let is_logged = tables.iter().all(|it| database.watched(it).is_some());
     let mut opened = if is_logged && !database.status.has_other_format {
@@ -64,6 +64,10 @@ pub(super) fn open(keys: &Keys, start: &Start) -> Result<Origin, Error> {
         match followed {
             Ok(driver) => Origin::from_database(driver.source(), driver.schema(), &LOG, driver),
             Err(error) if is_denied(&error) => {
+                if !keys.are_named() {
+                    skip_dropped(&database, &mut tables);
+                    selector = Selector::any(tables.iter().map(|name| table(name)));
+                }
                 let remedy = "get write access to the file and its directory";
                 read_only(&database, keys, &tables, start, remedy)?
             }
@@ -134,6 +138,19 @@ fn select(
     match tables.is_empty() {
         true => Err(database.no_table_named()),
         false => Ok((tables, Selector::any(selectors))),
+    }
+}
+
+/// Leaves out the tables that a migration has dropped, unless no other table remains.
+fn skip_dropped(database: &Database<'_>, tables: &mut Vec<String>) {
+    let dropped = &database.status.dropped;
+    if tables.iter().all(|name| dropped.contains(name)) {
+        return;
+    }
+    for name in tables.extract_if(.., |name| dropped.contains(name)) {
+        say(format_args!(
+            "warning: a migration has dropped table `{name}`. If it returns, restart this command"
+        ));
     }
 }
 

@@ -10,7 +10,7 @@ use crate::capture::choices::{self, Choices};
 use crate::capture::schema::{Table, query};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::state::{self, FORMAT, Health, Position};
-use crate::capture::{retention, shadow};
+use crate::capture::{dropped, retention, shadow};
 use crate::error::{Doing as _, Error};
 use crate::read_only;
 use crate::upkeep::{check, install, objects};
@@ -26,6 +26,8 @@ pub struct Status {
     pub is_suspended: bool,
     /// The watched tables. A migration may have dropped some.
     pub watched: Vec<WatchedTable>,
+    /// The watched tables that a successful `kvwatch migrate` has dropped.
+    pub dropped: Vec<String>,
     /// The tables with chosen columns, in lower case. A restored backup may lack their triggers.
     pub chosen: Vec<String>,
     /// Whether the database has any table or trigger of this crate.
@@ -108,9 +110,11 @@ impl Status {
             let Position { floor, last } = Position::read(connection)?;
             Ok((last.abs_diff(floor), retention::bytes(connection)?))
         };
+        let dropped = is_intact.then(|| dropped::except(connection, &[]));
         Ok(Self {
             tables,
             watched: watched.collect::<rusqlite::Result<_>>().doing(doing)?,
+            dropped: dropped.transpose().doing(doing)?.unwrap_or_default(),
             chosen,
             shadows,
             is_suspended: is_intact && install::is_suspended(connection).doing(doing)?,

@@ -6,7 +6,7 @@
 use rusqlite::Connection;
 
 use crate::capture::choices::contains;
-use crate::capture::schema::{Column, query, value};
+use crate::capture::schema::{Column, query, quote, value};
 use crate::capture::settings::Settings;
 use crate::capture::state::{self, unless_dropped};
 
@@ -51,6 +51,7 @@ pub(crate) fn record(
         if let Some(table) = before.find(&choice.table)
             && now.find(&choice.table).is_none()
             && !now.may_have_renamed(table, before)
+            && !now.has_filled_new_table(log, before)?
         {
             dropped.push(choice.table.clone());
         }
@@ -106,6 +107,17 @@ impl Inventory {
         self.tables
             .iter()
             .find(|table| table.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Whether a table with a new name has rows. A table that is both renamed and rebuilt may leave no other trace.
+    fn has_filled_new_table(&self, log: &Connection, before: &Self) -> rusqlite::Result<bool> {
+        for table in &self.tables {
+            let sql = format!("SELECT EXISTS (SELECT 1 FROM {})", quote(&table.name));
+            if before.find(&table.name).is_none() && value(log, &sql, [])? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether one of these tables may have the rows of a table that is `gone`.
