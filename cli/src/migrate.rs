@@ -60,7 +60,7 @@ pub(crate) fn run(file: &Path, command: &[OsString]) -> Result<ExitCode, Error> 
     } else {
         format!("{} is gone", file.display())
     };
-    let install = database.install_command(&database.watched_names());
+    let install = repair_command(&database);
     say(format_args!(
         "{cause}. The triggers are missing: run `{install}`"
     ));
@@ -71,6 +71,19 @@ pub(crate) fn run(file: &Path, command: &[OsString]) -> Result<ExitCode, Error> 
             code
         }
     })
+}
+
+/// Returns the command that restores the triggers which the database had `before` the migration.
+fn repair_command(before: &Database<'_>) -> String {
+    let mut tables = before.watched_names();
+    match Database::inspect(before.path) {
+        // The migration has dropped the list of watched tables too.
+        Ok(now) if now.status.watched.is_empty() => tables.retain(|table| now.has_table(table)),
+        Err(_) if !before.path.exists() => {}
+        // Without names, `install` repairs the watched tables and skips the missing ones.
+        _ => tables.clear(),
+    }
+    before.install_command(&tables)
 }
 
 /// Runs the program with our input and output. From then on, signals that ask for a stop end only the program.

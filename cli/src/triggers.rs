@@ -32,6 +32,15 @@ pub(crate) fn install(args: &Install) -> Result<(), Error> {
         print(&format!("{}: {}", table.name, describe(&installed, table)))?;
     }
     print(&summarize(&installed))?;
+    let has_added = args
+        .tables
+        .iter()
+        .any(|table| database.watched(table).is_none());
+    if has_added && !database.status.watched.is_empty() {
+        print(
+            "Running commands need a restart to include an added table. If they use --position, name a new file.",
+        )?;
+    }
     print(
         "Set the limits with --keep-changes, --keep-size or --keep-age. Each applies until you set it to `unlimited`. \
          Whoever can read the file can read the logged rows: keep secrets out with `install --columns`.",

@@ -1,6 +1,8 @@
 """The commands after `kvwatch migrate` has dropped one of the installed tables."""
 
 import os
+import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -40,6 +42,44 @@ class DroppedTableTest(CommandTest):
                 self.assertIn(WARNING, migrated)
                 self.migrate("CREATE TABLE later(id)")
                 self.once()
+
+    def test_column_names_suggest_no_rename(self):
+        for more in [CREATE.replace("users", "brands"), "ALTER TABLE settings ADD id; ALTER TABLE settings ADD password"]:
+            self.setUp()
+            self.migrate(f"{DROP}; {more}")
+            self.assertIn(WARNING, self.once())
+            self.assertIn("chosen columns", self.once("--table", "other", status=1))
+
+    def test_migrate_names_the_possible_copy(self):
+        said = self.migrate(f"CREATE TABLE people AS SELECT * FROM users; {DROP}")
+        self.assertRegex(said, "`people` may be its new name.*kvwatch remove")
+
+    def test_a_clean_drop_warns_once(self):
+        self.assertEqual(self.migrate(DROP).count("`users`"), 1)
+
+    def test_the_remedy_for_missing_triggers_works(self):
+        program = (
+            f"import os, resource, sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript('{DROP}');"
+            "resource.prlimit(os.getppid(), resource.RLIMIT_FSIZE, (0, 0))"
+        )
+        line = [KVWATCH, "migrate", self.file, "--", sys.executable, "-c", program, self.file]
+        # SIGXFSZ stays ignored, so writes fail as on a full disk.
+        done = subprocess.run(line, restore_signals=False, capture_output=True, text=True, timeout=LIMIT, check=False)
+        remedy = re.search("triggers are missing: run `kvwatch (.*)`", done.stderr)[1]
+        self.assertIn("settings: logged", self.kvwatch(*shlex.split(remedy)))
+
+    def test_an_added_table_needs_a_restart(self):
+        flags = ["--state", "--position", self.directory / "position"]
+        self.once(*flags)
+        self.set("unread", 1)
+        self.migrate("ALTER TABLE users RENAME TO people")
+        install = ["install", self.file, "--table", "people", "--columns", "name"]
+        self.assertIn("need a restart", self.kvwatch(*install))
+        self.assertNotIn("need a restart", self.kvwatch(*install))
+        self.kvwatch("remove", self.file, "--table", "users")
+        self.assertRegex(self.once(*flags, status=1), "name a new file.*still exist")
+        self.assertRegex(self.once(*flags, "--table", "settings"), '"put".*settings/unread')
+        self.assertIn('"row":{"id":1,"name":"ann"}', self.once("--state", "--position", self.directory / "new"))
 
     def test_a_reader_without_write_access_continues(self):
         # The read-only mode refuses chosen columns.

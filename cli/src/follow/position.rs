@@ -127,7 +127,8 @@ impl PositionFile {
         match &self.stored {
             Some((_, known)) if !describe(selector).iter().all(|it| covers(known, it)) => {
                 Err(format!(
-                    "--position {} belongs to other keys ({}): follow these, or name a new file",
+                    "--position {} belongs to other keys ({}): name a new file to start at the present. To get its \
+                     unread changes first, use --table or --prefix for those of its keys that still exist",
                     self.path.display(),
                     known.join(", ")
                 )

@@ -6,7 +6,7 @@
 use rusqlite::Connection;
 
 use crate::capture::choices::contains;
-use crate::capture::schema::{Column, query, quote, value};
+use crate::capture::schema::{query, quote, value};
 use crate::capture::settings::Settings;
 use crate::capture::state::{self, unless_dropped};
 
@@ -48,12 +48,17 @@ pub(crate) fn record(
     };
     let now = Inventory::read(log)?;
     for choice in &settings.tables {
-        if let Some(table) = before.find(&choice.table)
-            && now.find(&choice.table).is_none()
-            && !now.may_have_renamed(table, before)
-            && !now.has_filled_new_table(log, before)?
-        {
-            dropped.push(choice.table.clone());
+        let table = &choice.table;
+        let (Some(gone), None) = (before.find(table), now.find(table)) else {
+            continue;
+        };
+        if let Some(suspect) = now.successor(log, gone, before)? {
+            tracing::warn!(
+                "table `{table}` stays missing, because `{suspect}` may be its new name. If so, install `{suspect}` \
+                 first. In either case, unwatch `{table}` with `kvwatch remove FILE --table NAME`"
+            );
+        } else {
+            dropped.push(table.clone());
         }
     }
     state::set_json(log, DROPPED, &dropped)
@@ -72,30 +77,19 @@ struct Entry {
     name: String,
     /// Its row in `sqlite_master`, which a rename keeps.
     rowid: i64,
-    columns: Vec<String>,
-}
-
-impl Entry {
-    fn has_columns_of(&self, other: &Self) -> bool {
-        other
-            .columns
-            .iter()
-            .all(|name| contains(&self.columns, name))
-    }
+    definition: String,
 }
 
 impl Inventory {
     pub(crate) fn read(connection: &Connection) -> rusqlite::Result<Self> {
-        let sql = "SELECT name, rowid FROM sqlite_master WHERE type = 'table' AND rootpage > 0 \
+        let sql = "SELECT name, rowid, sql FROM sqlite_master WHERE type = 'table' AND rootpage > 0 \
                    AND name NOT GLOB 'sqlite_*' AND name NOT GLOB 'kvwatch_*'";
         let tables = query(connection, sql, [], |row| {
-            let (name, rowid): (String, i64) = row.try_into()?;
-            let columns = Column::all(connection, &name)?;
-            let columns = columns.into_iter().map(|column| column.name).collect();
+            let (name, rowid, definition) = row.try_into()?;
             Ok(Entry {
                 name,
                 rowid,
-                columns,
+                definition,
             })
         })?;
         let sql = "SELECT max(rowid) FROM sqlite_master WHERE name = 'kvwatch_due'";
@@ -109,31 +103,27 @@ impl Inventory {
             .find(|table| table.name.eq_ignore_ascii_case(name))
     }
 
-    /// Whether a table with a new name has rows. A table that is both renamed and rebuilt may leave no other trace.
-    fn has_filled_new_table(&self, log: &Connection, before: &Self) -> rusqlite::Result<bool> {
+    /// Finds a table that may continue the one that is `gone`: the same table under another name, or a new table with rows.
+    fn successor(
+        &self,
+        log: &Connection,
+        gone: &Entry,
+        before: &Self,
+    ) -> rusqlite::Result<Option<&str>> {
+        let is_vacuumed = self.anchor != before.anchor;
         for table in &self.tables {
-            let sql = format!("SELECT EXISTS (SELECT 1 FROM {})", quote(&table.name));
-            if before.find(&table.name).is_none() && value(log, &sql, [])? {
-                return Ok(true);
+            if !is_vacuumed && table.rowid == gone.rowid {
+                return Ok(Some(&table.name));
+            }
+            // After `VACUUM`, only the definition shows that a name still belongs to the same table.
+            let is_new = before
+                .find(&table.name)
+                .is_none_or(|earlier| is_vacuumed && earlier.definition != table.definition);
+            let has_rows = format!("SELECT EXISTS (SELECT 1 FROM {})", quote(&table.name));
+            if is_new && value(log, &has_rows, [])? {
+                return Ok(Some(&table.name));
             }
         }
-        Ok(false)
-    }
-
-    /// Whether one of these tables may have the rows of a table that is `gone`.
-    fn may_have_renamed(&self, gone: &Entry, before: &Self) -> bool {
-        self.tables.iter().any(|table| {
-            let earlier = before.find(&table.name);
-            let had_columns = earlier.is_some_and(|earlier| earlier.has_columns_of(gone));
-            if table.has_columns_of(gone) && !had_columns {
-                // Some tools rename a table by copying it.
-                return true;
-            }
-            if self.anchor == before.anchor {
-                table.rowid == gone.rowid
-            } else {
-                earlier.is_none()
-            }
-        })
+        Ok(None)
     }
 }

@@ -8,7 +8,7 @@ use rusqlite::{Connection, params};
 use serde_json::json;
 
 use crate::capture::catalog::Catalog;
-use crate::capture::choices::Choices;
+use crate::capture::choices::{self, Choices};
 use crate::capture::schema::{Table, query, quote, value};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::state::{self, GAP, Position, unless_dropped};
@@ -35,6 +35,7 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
         drop_triggers(connection)?;
         retention::store(connection, settings.retention)?;
         dropped::prune(connection, settings)?;
+        let dropped = dropped::except(connection, &[])?;
         connection.execute("DELETE FROM kvwatch_tables", [])?;
         for (choice, table) in &found {
             let table = table.as_ref().map(|(table, _)| table);
@@ -49,6 +50,8 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
                     state::widen(connection, 2 * width)?;
                     Some(Shape::store(connection, table)?)
                 }
+                // Followers report a dropped table themselves.
+                Err(_) if choices::contains(&dropped, &choice.table) => None,
                 Err(reason) => {
                     tracing::warn!(%reason, "a watched table is not logged");
                     None
