@@ -19,6 +19,7 @@ use crate::follow::driver::Driver;
 use crate::follow::running::Running;
 use crate::follow::start::{self, Request};
 use crate::follow::worker::{BACKOFF, Signals, Worker};
+use crate::history::doubts::Backlog;
 use crate::history::ends::Ends;
 use crate::history::positions;
 use crate::upkeep::install;
@@ -182,6 +183,14 @@ impl Watched {
         self
     }
 
+    /// Like [`reads_tables`](Self::reads_tables), for tables that the user has not named. They count as empty once a
+    /// successful migration has dropped them.
+    #[doc(hidden)]
+    pub fn reads_implied_tables(mut self, names: &[String]) -> Self {
+        self.request.implied.extend_from_slice(names);
+        self
+    }
+
     /// Replaces the changes around any change of the schema with a lag, for a program that derives access from the rows.
     #[doc(hidden)]
     pub fn guards_access(mut self) -> Self {
@@ -247,12 +256,14 @@ impl Watched {
         self
     }
 
-    /// Whether watchers that resume get changes from before this start that a migration has put in doubt. Default:
-    /// `false`. **Leave it off if you serve the hub to clients that may not read the whole database.**
+    /// Whether watchers that resume get changes from before this start that a migration has put in doubt. By default,
+    /// they get them only if the migration did nothing to their tables but add columns.
+    /// **Do not pass `true` if you serve the hub to clients that may not read the whole database.**
     ///
     /// The log does not tell which changes preceded a migration. With `true`, a subscription gets all its unread changes,
     /// and then the lag. Those after the migration have the table and column names from before it. With `false`, the lag
-    /// takes their place, as it always does for later changes, for mirrors and for [`Driver::watch_table_after`].
+    /// takes their place even after `ADD COLUMN`, as it always does for later changes, for mirrors and for
+    /// [`Driver::watch_table_after`].
     ///
     /// ```no_run
     /// # use kvwatch_sqlite::Watched;
@@ -260,7 +271,11 @@ impl Watched {
     /// # Ok::<(), kvwatch_sqlite::Error>(())
     /// ```
     pub fn doubtful_backlog(mut self, is_replayed: bool) -> Self {
-        self.request.wants_doubtful_backlog = is_replayed;
+        self.request.backlog = if is_replayed {
+            Backlog::All
+        } else {
+            Backlog::Withheld
+        };
         self
     }
 
@@ -282,8 +297,8 @@ impl Watched {
     /// follows it; [`MaybeRenamed`](Error::MaybeRenamed); [`Build`](Error::Build); [`Sqlite`](Error::Sqlite), which is
     /// [retryable](Error::is_retryable), as when another program holds the write lock for more than 15 s.
     pub fn spawn(self) -> Result<(Hub, Driver), Error> {
-        let (signals, file) = (Arc::<Signals>::default(), self.place.path().to_owned());
-        signals.path.lock().clone_from(&file);
+        let file = self.place.path().to_owned();
+        let signals = Arc::new(Signals::new(file, self.request.named()));
         let worker = Worker {
             signals: Arc::clone(&signals),
             path: self.path,

@@ -8,12 +8,12 @@ use rusqlite::{Connection, params};
 use serde_json::json;
 
 use crate::capture::catalog::Catalog;
-use crate::capture::choices::Choices;
-use crate::capture::retention;
+use crate::capture::choices::{self, Choices};
 use crate::capture::schema::{Table, query, quote, value};
 use crate::capture::settings::{Choice, Settings};
 use crate::capture::state::{self, GAP, Position, unless_dropped};
 use crate::capture::triggers::{self, INSERT, SHAPE, image};
+use crate::capture::{dropped, retention};
 use crate::error::{Doing as _, Error};
 use crate::file::migration_lock;
 use crate::history::doubts::{self, Doubts, Migrated};
@@ -34,6 +34,8 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
     let install = || {
         drop_triggers(connection)?;
         retention::store(connection, settings.retention)?;
+        dropped::prune(connection, settings)?;
+        let dropped = dropped::except(connection, &[])?;
         connection.execute("DELETE FROM kvwatch_tables", [])?;
         for (choice, table) in &found {
             let table = table.as_ref().map(|(table, _)| table);
@@ -48,6 +50,8 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
                     state::widen(connection, 2 * width)?;
                     Some(Shape::store(connection, table)?)
                 }
+                // Followers report a dropped table themselves.
+                Err(_) if choices::contains(&dropped, &choice.table) => None,
                 Err(reason) => {
                     tracing::warn!(%reason, "a watched table is not logged");
                     None
