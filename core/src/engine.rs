@@ -124,7 +124,7 @@ impl Engine {
             waiters: RevisionWaiters::new(),
             parker: OwnLines(DispatcherParker::new()),
             spinners: OwnLines(Spinners::new()),
-            baton: Baton::default(),
+            baton: Baton::new(),
             handed_over: Mutex::default(),
             counters: OwnLines::default(),
             revisions: Revisions::new(start),

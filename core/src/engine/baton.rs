@@ -9,23 +9,26 @@
 //!
 //! The baton matters only in a *stream*: from the first event that the publisher leaves to other threads, until the
 //! dispatcher parks. While the baton is out, the publisher then only appends, and the [holder](super::holder)
-//! dispatches. If the publisher must [rest](super::pace) while no watcher is awake, the dispatcher takes the baton.
+//! dispatches. If events pile up during a [rest](super::pace) while no watcher is awake, the dispatcher takes the baton.
 //!
 //! No guarantee depends on these fields, because the publisher asks the dispatcher for every event that it leaves. A
 //! lost race only leaves an event to its poll, so all accesses are relaxed.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 use crate::registry::slab::Slot;
-use crate::sync::{self, OwnLines};
+use crate::sync::{self, OwnLines, SpinThenSleepMutex};
 
 const NOBODY: usize = 0;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Baton {
     /// 1 + the slot of the holder. With many watchers, it changes at each dispatch.
     holder: OwnLines<AtomicUsize>,
+    /// Until then, the holder takes only a full batch. Taking the open one stalls the publisher.
+    next_fetch: SpinThenSleepMutex<Instant>,
     stream: OwnLines<Stream>,
 }
 
@@ -41,6 +44,22 @@ struct Stream {
 }
 
 impl Baton {
+    pub(crate) fn new() -> Self {
+        Self {
+            holder: OwnLines::default(),
+            next_fetch: SpinThenSleepMutex::new(sync::now()),
+            stream: OwnLines::default(),
+        }
+    }
+
+    pub(crate) fn next_fetch(&self) -> Instant {
+        *self.next_fetch.lock()
+    }
+
+    pub(crate) fn set_next_fetch(&self, time: Instant) {
+        *self.next_fetch.lock() = time;
+    }
+
     /// Passes the baton to a watcher. The dispatch lock must be held.
     pub(crate) fn pass_to(&self, watcher: Slot) {
         update(&self.holder, watcher as usize + 1);

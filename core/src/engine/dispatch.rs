@@ -41,7 +41,9 @@ impl Engine {
             return None;
         }
         let published = self.revisions.published();
-        let few = self.ingress.receive_few(self.config.epochs.current())?;
+        let few = self
+            .ingress
+            .receive_few(&mut state.buffer, self.config.epochs.current())?;
         // Revisions behind them may have sent no message.
         state.more_waits = few.last < published;
         Some(few)

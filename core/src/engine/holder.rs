@@ -6,63 +6,10 @@ use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
 use crate::engine::parker::Mode;
-use crate::engine::tuning::{CREDIT, GATHER, WAKE};
+use crate::engine::tuning::{GATHER, WAKE, gather_after};
 use crate::registry::queue::Queue;
 use crate::registry::slab::Slot;
 use crate::sync;
-
-/// How long the holder waits for events without sleeping.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Spin {
-    /// For this long it takes only a full batch, because taking the open one stalls the publisher.
-    gather: Duration,
-    /// After this long it gives up.
-    limit: Duration,
-}
-
-impl Spin {
-    pub(crate) const NONE: Self = Self {
-        gather: Duration::ZERO,
-        limit: Duration::ZERO,
-    };
-
-    pub(crate) fn at_most(self, limit: Duration) -> Self {
-        Self {
-            gather: self.gather.min(limit),
-            limit: self.limit.min(limit),
-        }
-    }
-}
-
-/// The length of a watcher's last run, and whether its task has yielded since. They share a byte, because a second
-/// one would enlarge every watcher by eight.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LastRun(u8);
-
-impl LastRun {
-    const YIELDED: u8 = 1 << 7;
-
-    pub(crate) fn new(events: usize) -> Self {
-        Self(events.min(usize::from(!Self::YIELDED)) as u8)
-    }
-
-    /// Whether a task must yield now. It does so once after each run.
-    pub(crate) fn take_yield(&mut self) -> bool {
-        let is_due = self.0 & Self::YIELDED == 0;
-        self.0 |= Self::YIELDED;
-        is_due
-    }
-
-    /// The next spin. A longer run gathers for longer, so runs grow to full batches if they cannot stay short.
-    pub(crate) fn spin(self) -> Spin {
-        let events = u32::from(self.0 & !Self::YIELDED);
-        let gather = (GATHER * events / 4).clamp(GATHER, CREDIT);
-        Spin {
-            gather,
-            limit: gather.max(WAKE),
-        }
-    }
-}
 
 impl Engine {
     /// Dispatches one segment for any watcher that has run out of events, if that stalls no publisher: a full batch,
@@ -74,7 +21,7 @@ impl Engine {
         // Beside a dispatcher's task, no thread could take over the wakes.
         let may_help = || self.parker.mode() == Mode::Thread && self.ingress.has_batch();
         if self.baton.is_stream_of_this_thread() || may_help() {
-            return self.dispatch_left();
+            return self.dispatch_left(None);
         }
         false
     }
@@ -89,17 +36,24 @@ impl Engine {
     /// Fetches the next events for the holder, or else gives up its baton. Returns whether its queue has news.
     ///
     /// Every watcher calls this before it waits.
-    pub(crate) fn fetch_or_release(&self, watcher: Slot, queue: &Queue, spin: Spin) -> bool {
+    pub(crate) fn fetch_or_release(
+        &self,
+        watcher: Slot,
+        queue: &Queue,
+        max_spin: Duration,
+    ) -> bool {
         if !self.relies_on(watcher) {
             self.baton.release(watcher);
             return false;
         }
-        if spin != Spin::NONE
+        if !max_spin.is_zero()
             && let Some(_turn) = self.spinners.begin()
         {
             let start = sync::now();
-            self.gather_until(start + spin.gather);
-            if self.fetch_until(start + spin.limit, watcher, queue) {
+            let gathered = self.baton.next_fetch().min(start + max_spin);
+            self.gather_until(gathered);
+            let end = gathered.max(start + max_spin.min(WAKE));
+            if self.fetch_until(end, watcher, queue) {
                 return true;
             }
             if !self.baton.is_held_by(watcher) {
@@ -108,7 +62,7 @@ impl Engine {
         }
         self.baton.release(watcher);
         // The publisher may have left events until it saw the release.
-        self.dispatch_left() && !queue.is_idle()
+        self.dispatch_left(None) && !queue.is_idle()
     }
 
     /// Lets the open batch grow until `end`, until it is full, or until the publisher pauses.
@@ -131,7 +85,7 @@ impl Engine {
     /// Dispatches events as they come, until `end` or until the baton moves on. Returns whether the queue has news.
     fn fetch_until(&self, end: Instant, watcher: Slot, queue: &Queue) -> bool {
         loop {
-            self.dispatch_left();
+            self.dispatch_left(Some(queue));
             // Read before the queue, which then has everything up to this revision.
             let dispatched = self.revisions.dispatched();
             if !queue.is_idle() {
@@ -147,8 +101,8 @@ impl Engine {
     }
 
     /// Dispatches one segment of what the publisher has left, unless another thread dispatches. Returns
-    /// whether it did.
-    fn dispatch_left(&self) -> bool {
+    /// whether it did. A caller that passes its queue will wait if that stays idle.
+    fn dispatch_left(&self, awaited: Option<&Queue>) -> bool {
         if self.revisions.published() <= self.revisions.dispatched() {
             return false;
         }
@@ -157,10 +111,20 @@ impl Engine {
             return false;
         }
         let mut deferred = Deferred::default();
+        let before = self.counters.dispatched_events.get();
         let outcome = self.try_step(&mut deferred);
-        self.wake_from_receiver(&mut deferred.wakes);
+        if outcome.is_none_or(|outcome| outcome == StepOutcome::Idle) {
+            return false;
+        }
+        let events = self.counters.dispatched_events.get() - before;
+        self.baton
+            .set_next_fetch(sync::now() + gather_after(events as usize));
+        if !deferred.wakes.is_empty() {
+            let will_wait = awaited.is_some_and(Queue::is_idle);
+            self.wake_from_receiver(&mut deferred.wakes, will_wait);
+        }
         deferred.run(&self.ingress);
-        outcome.is_some_and(|outcome| outcome != StepOutcome::Idle)
+        true
     }
 }
 

@@ -17,7 +17,7 @@ use crate::engine::message_batch::{MessageBatch, Sealed};
 use crate::engine::spares::Spares;
 use crate::lagged::Lagged;
 use crate::log::history::STEP_BYTES;
-use crate::log::records::{MIN_SPANNED, Records};
+use crate::log::records::Records;
 use crate::log::segment::Segment;
 use crate::selector::Selector;
 use crate::sync::wait::{WaitCell, Waiter};
@@ -211,30 +211,31 @@ impl Ingress {
     /// The open batch as a segment, if it is next and has only a few events. The dispatch lock must be held.
     ///
     /// This is a shortcut of [`receive`](Self::receive) for single events: it moves no batch, and mostly
-    /// allocates nothing.
+    /// allocates nothing. The publisher continues in the memory of the empty `buffer`, and so waits for no copy.
     #[inline]
-    pub(crate) fn receive_few(&self, epoch: u64) -> Option<Sealed> {
+    pub(crate) fn receive_few(&self, buffer: &mut Records, epoch: u64) -> Option<Sealed> {
         // Taking the lock would stall the publisher for nothing.
         if self.has_batch() {
             return None;
         }
         let mut open = self.open_batch.lock();
-        let are_few = (1..MIN_SPANNED).contains(&open.records.len())
-            && open.records.are_few(self.batch_events);
+        let are_few = !open.records.is_empty() && open.records.are_few(self.batch_events);
         // The publisher may have closed a batch in between.
         if !are_few || open.gap.is_some() || self.has_batch() {
             return None;
         }
-        let records = self.spares.share_few(&mut open.records, epoch);
-        let sealed = Sealed {
-            segment: Some(Segment::of_shared(records)),
-            last: open.last,
-            wanted: mem::take(&mut open.wanted),
-        };
+        mem::swap(&mut open.records, buffer);
+        let last = open.last;
+        let wanted = mem::take(&mut open.wanted);
         let messages = mem::take(&mut open.messages);
         drop(open);
         self.count_received(messages);
-        Some(sealed)
+        let records = self.spares.share_few(buffer, epoch);
+        Some(Sealed {
+            segment: Some(Segment::of_shared(records)),
+            last,
+            wanted,
+        })
     }
 
     fn count_received(&self, messages: u64) {
@@ -373,13 +374,19 @@ mod tests {
         let ingress = Ingress::new(8, usize::MAX, 4);
         send(&ingress, 1..=4);
         send(&ingress, 5..=5);
-        assert!(ingress.receive_few(0).is_none());
+        assert!(ingress.receive_few(&mut Records::default(), 0).is_none());
         assert_eq!(receive(&ingress).1, [1, 2, 3, 4]);
-        assert_eq!(ingress.receive_few(0).unwrap().last, 5);
+        assert_eq!(
+            ingress
+                .receive_few(&mut Records::default(), 0)
+                .unwrap()
+                .last,
+            5
+        );
         assert_eq!(ingress.len(), 0);
         ingress.record_gap(gap(6, 6));
         send(&ingress, 7..=7);
-        assert!(ingress.receive_few(0).is_none());
+        assert!(ingress.receive_few(&mut Records::default(), 0).is_none());
     }
 
     #[test]

@@ -1,32 +1,68 @@
 //! The limit on the time that the publisher spends on dispatching.
 //!
-//! Each dispatch is followed by a rest of its own length plus [`GATHER`], unless the publisher has [`CREDIT`] left.
+//! Each dispatch is followed by a rest of its own length plus [`gather_after`], unless the publisher has [`CREDIT`] left.
 //! The store thus keeps more than half of the publisher's time. An event during a rest starts a
 //! [stream](super::baton).
 
 use std::time::Instant;
 
-use crate::engine::tuning::{CREDIT, GATHER};
+use crate::engine::tuning::{CREDIT, gather_after};
+use crate::sync;
+
+/// The most messages between two readings of the clock in a stream. A reading takes a third of a publish.
+const MAX_SAMPLE: u32 = 64;
 
 #[derive(Debug)]
 pub(crate) struct Pace {
     /// When the publisher will have rested for all of its dispatches.
     rested: Instant,
+    /// The number of messages since `since`, and the number at which the clock is read again.
+    messages: u32,
+    sample: u32,
+    since: Instant,
 }
 
 impl Pace {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { rested: now }
+        Self {
+            rested: now,
+            messages: 0,
+            sample: 1,
+            since: now,
+        }
+    }
+
+    /// Counts a message of a stream. Returns whether the latest ones came further apart than any thread spins, so that
+    /// the holder would only delay them.
+    #[inline(always)]
+    pub(crate) fn count_and_check_sparse(&mut self) -> bool {
+        self.messages += 1;
+        if self.messages < self.sample {
+            return false;
+        }
+        let now = sync::now();
+        let is_sparse = now > self.since + CREDIT * self.messages;
+        self.sample = if is_sparse {
+            1
+        } else {
+            MAX_SAMPLE.min(2 * self.sample)
+        };
+        self.messages = 0;
+        self.since = now;
+        is_sparse
     }
 
     pub(crate) fn must_rest(&self, now: Instant) -> bool {
         self.rested > now + CREDIT
     }
 
-    /// Called after the publisher has dispatched.
-    pub(crate) fn dispatched(&mut self, start: Instant, end: Instant) {
+    /// Called after the publisher has dispatched a message of this many events.
+    pub(crate) fn dispatched(&mut self, events: usize, start: Instant, end: Instant) {
         let took = end.saturating_duration_since(start);
-        self.rested = self.rested.max(start) + (2 * took + GATHER);
+        self.rested = self.rested.max(start) + (2 * took + gather_after(events));
+        self.messages = 0;
+        self.sample = 1;
+        self.since = end;
     }
 }
 
@@ -60,7 +96,7 @@ mod tests {
             for _ in 0..events {
                 self.now += gap;
                 if !self.pace.must_rest(self.now) {
-                    self.pace.dispatched(self.now, self.now + takes);
+                    self.pace.dispatched(1, self.now, self.now + takes);
                     self.now += takes;
                     dispatches += 1;
                 }

@@ -9,11 +9,10 @@ use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::blocking::Awaited;
 use crate::engine::catch_up::{CatchUp, HistoryCursor};
-use crate::engine::holder::{LastRun, Spin};
 use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::log_reads::outage::RETRY_PAUSE;
 use crate::engine::log_reads::reader::Task;
-use crate::engine::tuning::WAKE;
+use crate::engine::tuning::{CREDIT, WAKE};
 use crate::error::{RecvError, TryRecvError};
 use crate::event::Event;
 use crate::log::runs::Runs;
@@ -72,7 +71,8 @@ pub(crate) struct Receiver {
     delivered: u32,
     /// The number of events that a task has received since it let others run.
     pub(crate) in_a_row: u16,
-    last_run: LastRun,
+    /// Whether a task with the baton has let others run since it last got events.
+    has_yielded: bool,
     /// Whether the watcher has ended as a stream.
     pub(crate) terminated: bool,
     /// Whose changes are left out.
@@ -112,7 +112,7 @@ impl Receiver {
             delivered: 0,
             not_by: None,
             cursor,
-            last_run: LastRun::default(),
+            has_yielded: false,
             terminated: false,
             in_a_row: 0,
         }
@@ -147,8 +147,7 @@ impl Receiver {
                 }
             }
         }
-        let events = self.ready.front().map_or(0, Run::len);
-        self.last_run = LastRun::new(events);
+        self.has_yielded = false;
         Ok(match self.not_by.clone() {
             None => self.filled(),
             Some(writer) => self.leave_out(&writer),
@@ -178,13 +177,13 @@ impl Receiver {
         }
     }
 
-    fn fetch_or_release(&self, spin: Spin) -> bool {
+    fn fetch_or_release(&self, max_spin: Duration) -> bool {
         let QueueHandle {
             engine,
             queue,
             slot,
         } = &self.handle;
-        engine.fetch_or_release(*slot, queue, spin)
+        engine.fetch_or_release(*slot, queue, max_spin)
     }
 
     /// Fills `ready` without waiting for events.
@@ -192,7 +191,7 @@ impl Receiver {
         loop {
             match self.fill(None, None)? {
                 Filled::Ready => return Ok(()),
-                Filled::Empty { .. } if self.fetch_or_release(Spin::NONE) => {}
+                Filled::Empty { .. } if self.fetch_or_release(Duration::ZERO) => {}
                 Filled::Empty { .. } | Filled::Unavailable | Filled::Waiting => {
                     return Err(TryRecvError::Empty);
                 }
@@ -219,7 +218,7 @@ impl Receiver {
                 Filled::Empty { .. } | Filled::Waiting => {}
             }
             let QueueHandle { engine, queue, .. } = &self.handle;
-            if self.fetch_or_release(self.last_run.spin().at_most(left())) {
+            if self.fetch_or_release(left().min(CREDIT)) {
                 continue;
             }
             let has_news = || (!queue.wait(Waiter::this_thread())).then_some(());
@@ -253,12 +252,12 @@ impl Receiver {
                 }
                 Ok(Filled::Empty { registered }) => {
                     // The holder lets other tasks run before each spin, above all those that got the same events.
-                    if self.handle.engine.relies_on(self.handle.slot) && self.last_run.take_yield()
-                    {
+                    if self.handle.engine.relies_on(self.handle.slot) && !self.has_yielded {
+                        self.has_yielded = true;
                         cx.waker().wake_by_ref();
                         return Poll::Pending;
                     }
-                    if self.fetch_or_release(self.last_run.spin().at_most(WAKE)) {
+                    if self.fetch_or_release(WAKE) {
                         continue;
                     }
                     // The waker is cloned here, outside of the queue's lock.

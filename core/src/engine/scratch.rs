@@ -26,6 +26,8 @@ pub(crate) struct DispatchState {
     pub(crate) stragglers: Stragglers,
     /// By slot: 1 + the index in `matched` of the watcher, or 0. The mark [`BEHIND`] lasts.
     pub(crate) slot_marks: Vec<u32>,
+    /// Empty memory, which takes turns with that of the open batch.
+    pub(crate) buffer: Records,
     lookup: LookupBuffers,
     /// Spans of records with one key and kind, looked up together.
     spans: Vec<Range<u32>>,
@@ -45,6 +47,7 @@ impl DispatchState {
             unfinished: false,
             stragglers: Stragglers::default(),
             slot_marks: Vec::new(),
+            buffer: Records::default(),
             lookup: LookupBuffers::default(),
             spans: Vec::new(),
             matched: Vec::new(),

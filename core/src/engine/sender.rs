@@ -18,6 +18,7 @@ use crate::engine::dispatch::StepOutcome;
 use crate::engine::ingress::Room;
 use crate::engine::pace::Pace;
 use crate::engine::parker::Mode;
+use crate::engine::tuning::FEW_EVENTS;
 use crate::error::{PublishError, PublishErrorKind};
 use crate::options::Writer;
 use crate::replay::Replay;
@@ -264,13 +265,13 @@ impl Sender {
         }
         if self.engine.waiters.any_up_to(self.last) {
             self.dispatch_now();
-        } else if wanted && self.has_holder(closes_batch) {
+        } else if wanted && self.has_holder(closes_batch) && !self.pace.count_and_check_sparse() {
             // The interest is checked once per poll of the dispatcher, so unwanted events keep no stream going.
             self.skips_interest =
                 self.engine.parker.is_asked() && self.engine.config.keeps_history();
             self.leave();
         } else if wanted || closes_batch || self.room.is_empty() {
-            self.dispatch_or_rest();
+            self.dispatch_or_rest(events);
         }
     }
 
@@ -289,7 +290,7 @@ impl Sender {
     }
 
     #[inline(never)]
-    fn dispatch_or_rest(&mut self) {
+    fn dispatch_or_rest(&mut self, events: usize) {
         if self.engine.parker.is_parked() {
             self.engine.baton.end_stream();
         }
@@ -302,13 +303,13 @@ impl Sender {
             return self.rest();
         }
         self.dispatch_now();
-        self.pace.dispatched(start, sync::now());
+        self.pace.dispatched(events, start, sync::now());
     }
 
-    /// Starts a stream. If no watcher is awake, the dispatcher's thread takes the baton.
+    /// Starts a stream. If events pile up and no watcher is awake, the dispatcher's thread takes the baton.
     fn rest(&self) {
         let engine = &*self.engine;
-        if engine.parker.mode() == Mode::Thread {
+        if self.left > FEW_EVENTS && engine.parker.mode() == Mode::Thread {
             engine.baton.pass_to_dispatcher();
         }
         self.leave();

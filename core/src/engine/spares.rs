@@ -52,12 +52,13 @@ impl Spares {
         records
     }
 
-    /// Moves a few records out of the open batch, into the memory of a segment.
+    /// Moves a few records into the memory of a segment, and leaves `open` its own.
     #[inline]
     pub(crate) fn share_few(&self, open: &mut Records, epoch: u64) -> Arc<Records> {
         let mut shared = self.small(open).unwrap_or_default();
         let records = Arc::get_mut(&mut shared).expect("a spare is unshared");
         open.copy_out(records);
+        records.find_spans();
         records.set_epoch(epoch);
         shared
     }

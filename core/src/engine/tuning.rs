@@ -11,6 +11,19 @@ pub(crate) use crate::sync::worker::FEW_WAITERS;
 /// cache lines that move between cores.
 pub(crate) const GATHER: Duration = Duration::from_micros(2);
 
+/// Up to this many events between two dispatches, larger batches are not worth a delay.
+pub(crate) const FEW_EVENTS: usize = 4;
+
+/// The time between a dispatch of this many events and the next one. Batches thus grow until they are full if events
+/// come too fast to keep them small.
+pub(crate) fn gather_after(events: usize) -> Duration {
+    if events <= FEW_EVENTS {
+        return GATHER;
+    }
+    let times = u32::try_from(events / FEW_EVENTS).unwrap_or(u32::MAX);
+    CREDIT.min(GATHER * times)
+}
+
 /// The time that a sleeping thread needs to wake up. The holder of the baton spins this long for the next event.
 pub(crate) const WAKE: Duration = Duration::from_micros(10);
 

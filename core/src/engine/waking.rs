@@ -43,15 +43,17 @@ impl Engine {
 
     /// Like [`wake_a_few`](Self::wake_a_few), for a watcher.
     ///
-    /// Its handler runs next and may block, and an executor may queue a woken task behind it. So it wakes tasks only on
-    /// a runtime's sole worker, where they have no other thread anyway.
-    pub(crate) fn wake_from_receiver(&self, wakes: &mut Wakes) {
+    /// Unless it `will_wait`, its handler runs next and may block. An executor may queue a woken task behind that
+    /// handler, which is harmless only on a runtime's sole worker.
+    pub(crate) fn wake_from_receiver(&self, wakes: &mut Wakes, will_wait: bool) {
+        let may_wake_tasks =
+            || Worker::current().is_some() && (will_wait || !Worker::has_siblings());
         if self.parker.mode() != Mode::Thread {
             wakes.wake_all();
-        } else if wakes.tasks() > 0 && (Worker::current().is_none() || Worker::has_siblings()) {
-            self.hand_over(wakes);
-        } else {
+        } else if wakes.tasks() == 0 || may_wake_tasks() {
             self.wake_a_few(wakes);
+        } else {
+            self.hand_over(wakes);
         }
     }
 

@@ -26,7 +26,7 @@ use crate::sync::unwind::catch_panic;
 const MAX_COPIED: usize = 512;
 
 /// Spans are found in advance from this many records on. For fewer, the allocation costs more than it saves.
-pub(crate) const MIN_SPANNED: usize = 16;
+const MIN_SPANNED: usize = 16;
 
 /// Where the bytes of a key or a value are stored.
 #[derive(Clone, Copy, Debug)]

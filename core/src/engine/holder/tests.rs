@@ -5,6 +5,7 @@ use std::task::{Context, Waker};
 use std::{iter, thread};
 
 use super::*;
+use crate::engine::tuning::CREDIT;
 use crate::sync::virtual_time;
 use crate::woken::Woken;
 use crate::{Builder, Change, Dispatcher, Hub, Overflow, Publisher, WatchOptions, Watcher};
@@ -50,7 +51,7 @@ impl Store {
 
     /// Publishes with time to spare. Returns whether the publisher has dispatched.
     fn dispatches(&mut self, key: &'static str) -> bool {
-        virtual_time::advance(CREDIT);
+        virtual_time::advance(WAKE);
         self.dispatches_in_burst(key)
     }
 
@@ -144,6 +145,17 @@ fn isolated_stuck_holder_loses_the_baton() {
         assert_eq!(other.try_iter().count(), 1);
         assert!(store.dispatches("k"));
     }
+}
+
+#[test]
+fn sparse_events_wait_for_no_holder() {
+    let (mut store, _stuck) = Store::streaming();
+    assert!((0..1_000).all(|_| !store.dispatches("k")));
+    let dispatched = [(); 200].map(|()| {
+        virtual_time::advance(2 * CREDIT);
+        store.dispatches("k")
+    });
+    assert_eq!(dispatched[128..], [true; 72]);
 }
 
 #[test]
