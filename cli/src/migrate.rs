@@ -60,10 +60,8 @@ pub(crate) fn run(file: &Path, command: &[OsString]) -> Result<ExitCode, Error> 
     } else {
         format!("{} is gone", file.display())
     };
-    let install = repair_command(&database);
-    say(format_args!(
-        "{cause}. The triggers are missing: run `{install}`"
-    ));
+    let remedy = remedy(&database);
+    say(format_args!("{cause}. The triggers are missing: {remedy}"));
     status.map(|code| {
         if code == ExitCode::SUCCESS {
             ExitCode::FAILURE
@@ -73,8 +71,8 @@ pub(crate) fn run(file: &Path, command: &[OsString]) -> Result<ExitCode, Error> 
     })
 }
 
-/// Returns the command that restores the triggers which the database had `before` the migration.
-fn repair_command(before: &Database<'_>) -> String {
+/// Says how to restore the triggers that the database had `before` the migration.
+fn remedy(before: &Database<'_>) -> String {
     let mut tables = before.watched_names();
     match Database::inspect(before.path) {
         // The migration has dropped the list of watched tables too.
@@ -83,7 +81,11 @@ fn repair_command(before: &Database<'_>) -> String {
         // Without names, `install` repairs the watched tables and skips the missing ones.
         _ => tables.clear(),
     }
-    before.install_command(&tables)
+    let install = before.install_command(&tables);
+    if tables.is_empty() {
+        return format!("run `{install}`");
+    }
+    format!("run `{install}`. If you had chosen columns, name them again with --columns")
 }
 
 /// Runs the program with our input and output. From then on, signals that ask for a stop end only the program.
