@@ -31,8 +31,11 @@
 //!
 //! A publish often dispatches its own events and wakes up to two threads and 256 tasks, because that is
 //! faster than waking the dispatcher's thread. **Wakers therefore run inside `publish`, and must return
-//! promptly.** On a thread that tokio has started, a publish leaves tasks to the dispatcher's thread: tokio
-//! would not run them until the publishing task yields. A receive does the same on every thread.
+//! promptly.** Without the feature `tokio`, a publish on one of tokio's threads leaves tasks to the dispatcher's thread.
+//!
+//! Above about 100,000 events per second, a publish only appends. The watcher that got events last then dispatches,
+//! and may call other wakers. It spins between events, and so keeps one core busy. A task yields before each spin, which
+//! takes at most 10 µs.
 //!
 //! Dispatching can take a while if many watchers match. To keep it off the commit path, set
 //! [`Builder::inline_dispatch(false)`](crate::Builder::inline_dispatch). The dispatcher's thread then

@@ -33,6 +33,11 @@ impl Engine {
             && !self.baton.is_stream_of_this_thread()
     }
 
+    /// Whether this watcher holds the baton, and has dispatched only a moment ago.
+    pub(crate) fn is_gathering(&self, watcher: Slot) -> bool {
+        self.relies_on(watcher) && sync::now() < self.baton.next_fetch()
+    }
+
     /// Fetches the next events for the holder, or else gives up its baton. Returns whether its queue has news.
     ///
     /// Every watcher calls this before it waits.

@@ -188,10 +188,18 @@ impl Receiver {
 
     /// Fills `ready` without waiting for events.
     pub(crate) fn try_fill(&mut self) -> Result<(), TryRecvError> {
+        let mut has_fetched = false;
         loop {
             match self.fill(None, None)? {
                 Filled::Ready => return Ok(()),
-                Filled::Empty { .. } if self.fetch_or_release(Duration::ZERO) => {}
+                // One fetch is enough. A stream of events that are left out would otherwise never end this call.
+                Filled::Empty { .. } if !has_fetched => {
+                    let is_early = self.handle.engine.is_gathering(self.handle.slot);
+                    if is_early || !self.fetch_or_release(Duration::ZERO) {
+                        return Err(TryRecvError::Empty);
+                    }
+                    has_fetched = true;
+                }
                 Filled::Empty { .. } | Filled::Unavailable | Filled::Waiting => {
                     return Err(TryRecvError::Empty);
                 }

@@ -265,7 +265,10 @@ impl Sender {
         }
         if self.engine.waiters.any_up_to(self.last) {
             self.dispatch_now();
-        } else if wanted && self.has_holder(closes_batch) && !self.pace.count_and_check_sparse() {
+        } else if wanted
+            && self.has_holder(events, closes_batch)
+            && !self.pace.count_and_check_sparse()
+        {
             // The interest is checked once per poll of the dispatcher, so unwanted events keep no stream going.
             self.skips_interest =
                 self.engine.parker.is_asked() && self.engine.config.keeps_history();
@@ -277,13 +280,22 @@ impl Sender {
 
     /// Whether the holder of the baton may be left to dispatch the latest message.
     #[inline(always)]
-    fn has_holder(&self, closes_batch: bool) -> bool {
-        let Engine { baton, parker, .. } = &*self.engine;
+    fn has_holder(&self, events: usize, closes_batch: bool) -> bool {
+        let Engine {
+            baton,
+            parker,
+            ingress,
+            config,
+            ..
+        } = &*self.engine;
         if !baton.is_stream() || !baton.is_out() || parker.is_parked() {
             return false;
         }
         match baton.allowance() {
-            usize::MAX => true,
+            // Every watcher can catch up, unless large messages outgrow the history.
+            usize::MAX => {
+                !closes_batch || ingress.len().saturating_mul(events) < config.history_events / 2
+            }
             // Large values close a batch early, and could fill the bytes of a queue.
             allowance => self.left < allowance && !closes_batch,
         }

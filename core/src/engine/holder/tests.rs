@@ -80,7 +80,33 @@ fn publisher_only_appends_while_holder_is_awake() {
     assert!((0..100).all(|_| !store.dispatches("k")));
     store.move_publisher();
     assert_eq!(holder.try_iter().count(), 100);
+    virtual_time::advance(CREDIT);
+    assert!(holder.try_recv().is_err());
     assert!(store.dispatches("k"), "the holder has run out of events");
+}
+
+#[test]
+fn polling_holder_lets_events_gather() {
+    let (mut store, mut holder) = Store::streaming();
+    for is_fetched in [true, false] {
+        assert!(!store.dispatches_in_burst("k"));
+        store.move_publisher();
+        assert_eq!(holder.try_recv().is_ok(), is_fetched);
+    }
+    virtual_time::advance(GATHER);
+    holder.try_recv().unwrap();
+}
+
+#[test]
+fn isolated_stuck_holder_overruns_no_history() {
+    let mut store = Store::new(Builder::new().history_events(4096), Mode::Thread);
+    let _stuck = store.start_stream();
+    for _ in 0..100 {
+        virtual_time::advance(WAKE);
+        let changes = (0..100).map(|_| Change::put("k", "v"));
+        store.publisher.publish_transaction(changes).unwrap();
+        assert!(store.hub.engine.ingress.len() * 100 < 4096);
+    }
 }
 
 #[test]

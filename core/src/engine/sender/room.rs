@@ -82,7 +82,7 @@ impl Sender {
         let engine = Arc::clone(&self.engine);
         let may_dispatch = engine.may_dispatch();
         if may_dispatch {
-            if self.has_holder(false) && self.spin_for_room() {
+            if self.has_holder(0, false) && self.spin_for_room() {
                 return self.refill();
             }
             self.dispatch_now();
