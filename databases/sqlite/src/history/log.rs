@@ -358,7 +358,7 @@ mod tests {
                 bytes: 1,
                 selector: None,
                 prev_values: false,
-                backlog: Backlog::Withheld,
+                backlog: super::Backlog::Withheld,
                 backlog_end: 0,
                 pending: None,
             };
