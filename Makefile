@@ -77,13 +77,13 @@ RUN_TESTS := RUST_TEST_THREADS=$(TEST_THREADS) $(TEST) $(LIMITED) --no-fail-fast
 # An incremental build from scratch takes a quarter longer.
 test test-rest test-workspace: export CARGO_INCREMENTAL ?= 0
 
-# Leaving out these packages changes no feature of the others, so nothing is built twice.
+# Selecting packages with `-p` would change features, and the other tiers would build everything again.
 .PHONY: test
 test: ## the engine, the libraries, SQLite, HTTP and the command; needs a C compiler and python3, and installs nothing
-	$(RUN_TESTS) --exclude kvwatch-etcd --exclude kvwatch-server --exclude kvwatch-released \
-	  --lib --bin kvwatch --test released $(FIRST_TESTS:%=--test %) -- --skip $(WITH_PROMTOOL) --skip ::postgres::
-	@echo 'Passed. Left out: etcd, the server, PostgreSQL, Prometheus, JavaScript, the tests in Python and Chromium, doc tests,'
-	@echo 'examples, released libraries, long random histories, limits on memory and files, and the models. `make test-all` runs them.'
+	$(RUN_TESTS) --exclude kvwatch-released --test released $(FIRST_TESTS:%=--test %) \
+	  -- --skip $(WITH_PROMTOOL) --skip ::postgres::
+	@echo 'Passed. Left out: etcd, the server, PostgreSQL, Prometheus, JavaScript, Python, Chromium, unit and doc tests, examples,'
+	@echo 'released libraries, long random histories, limits on memory and files, and the models. `make test-all` runs them.'
 
 .PHONY: test-all
 test-all: models test-workspace js ui-test ## every test; installs the Debian packages they need if they are missing
