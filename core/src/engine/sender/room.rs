@@ -190,7 +190,7 @@ mod tests {
 
     /// The dispatcher's thread may be stuck in a waker.
     #[test]
-    fn flood_needs_no_running_dispatcher() {
+    fn stream_needs_no_running_dispatcher() {
         let builder = Builder::new().ingress_capacity(64);
         let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
         let _watcher = hub.watch("k").unwrap();
