@@ -228,7 +228,8 @@ impl Watcher {
     /// when one arrives. A blocking receive in between replaces that waker.
     ///
     /// Cancel safe: only the call that returns an event consumes it. A watcher that is behind reads a
-    /// bounded part of the history per call, and wakes itself if that part had no matching event.
+    /// bounded part of the history per call, and wakes itself if that part had no matching event. It may also wake
+    /// itself once after its last event, if a busy publisher relies on it to dispatch.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

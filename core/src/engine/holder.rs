@@ -31,6 +31,7 @@ impl Engine {
         self.baton.is_stream()
             && self.baton.is_held_by(watcher)
             && !self.baton.is_stream_of_this_thread()
+            && !self.parker.is_parked()
     }
 
     /// Whether this watcher holds the baton, and has dispatched only a moment ago.
@@ -326,6 +327,7 @@ mod tests {
     fn parked_dispatcher_ends_the_stream() {
         let (mut store, mut holder) = Store::streaming();
         assert!(store.hub.engine.parker.try_park());
+        assert_eq!(poll_idle(&mut holder), (false, Duration::ZERO));
         assert!((0..10).all(|_| store.dispatches("k")));
         assert_eq!(holder.try_iter().take(10).count(), 10);
         assert_eq!(poll_idle(&mut holder), (false, Duration::ZERO));

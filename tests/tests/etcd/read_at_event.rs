@@ -29,6 +29,8 @@ struct ReadOnWake {
     store: Arc<Store>,
     etcd: Etcd<Store>,
     runtime: Handle,
+    /// The thread that polls the watcher. A wake from there is a yield, and announces no event.
+    poller: thread::ThreadId,
     /// The revision of the next event.
     revision: AtomicI64,
     found: Mutex<Option<thread::Result<Found>>>,
@@ -36,6 +38,9 @@ struct ReadOnWake {
 
 impl Wake for ReadOnWake {
     fn wake(self: Arc<Self>) {
+        if thread::current().id() == self.poller {
+            return;
+        }
         let reader = Arc::clone(&self);
         let reading = thread::spawn(move || reader.runtime.block_on(reader.read()));
         *self.found.lock().unwrap() = Some(reading.join());
@@ -88,6 +93,7 @@ async fn reads_at_an_events_revision_have_the_event() {
         store: Arc::clone(&store),
         etcd: Etcd::builder(store.hub(), Arc::clone(&store)).build(),
         runtime: Handle::current(),
+        poller: thread::current().id(),
         revision: AtomicI64::new(0),
         found: Mutex::default(),
     });
@@ -95,8 +101,11 @@ async fn reads_at_an_events_revision_have_the_event() {
     let mut watcher = watch(&store, 2);
     for revision in 2..50 {
         reader.revision.store(revision, Ordering::SeqCst);
-        let polled = watcher.poll_recv(&mut Context::from_waker(&waker));
-        assert!(polled.is_pending());
+        // The first poll may only yield.
+        for _ in 0..2 {
+            let polled = watcher.poll_recv(&mut Context::from_waker(&waker));
+            assert!(polled.is_pending());
+        }
         let put = PutRequest {
             key: "key".into(),
             value: format!("{revision}").into(),
