@@ -1,9 +1,10 @@
 //! The read-only mode, which compares states of the tables instead of reading a log.
 
+mod cells;
 mod driver;
 mod file;
+mod layout;
 mod poller;
-mod rowid;
 mod schedule;
 mod tables;
 
@@ -14,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use kvwatch::source::{Freshness, Sink};
 use kvwatch::{Builder, Hub, Lineage};
-use kvwatch_rows::schema::Schema;
 use rusqlite::Connection;
 
 pub use self::driver::ReadOnlyDriver;
+use self::layout::Layout;
 use self::poller::Poller;
-use self::schedule::Schedule;
+use self::schedule::{Schedule, Timing};
 use self::tables::Tables;
 use crate::capture::choices::Choices;
 use crate::capture::schema::Table;
@@ -87,16 +88,10 @@ impl ReadOnly {
             return Err(Error::NotAFile);
         }
         read(path, |_| Ok(()))?;
-        let tables = Tables {
-            // The program may change its working directory.
-            path: path::absolute(path).unwrap_or_else(|_| path.to_owned()),
-            names: Vec::new(),
-            max_bytes: MAX_BYTES,
-            schema: Schema::default(),
-            described: String::new(),
-        };
+        // The program may change its working directory.
+        let path = path::absolute(path).unwrap_or_else(|_| path.to_owned());
         Ok(Self {
-            tables,
+            tables: Tables::new(path, MAX_BYTES),
             poll: POLL,
             stale_after: None,
             engine: Builder::new(),
@@ -110,7 +105,7 @@ impl ReadOnly {
     /// Those of [`Watched::table`](crate::Watched::table).
     pub fn table(mut self, name: &str) -> Result<Self, Error> {
         let name = read(&self.tables.path, |it| match Table::inspect(it, name) {
-            Err(Error::NoPrimaryKey { table }) => rowid::inspect(it, &table).map(|_| table),
+            Err(Error::NoPrimaryKey { table }) => Layout::by_rowid(it, &table).map(|_| table),
             table => Ok(table?.name),
         })?;
         if !self.tables.names.contains(&name) {
@@ -133,7 +128,7 @@ impl ReadOnly {
     }
 
     /// Sets the [age](kvwatch::source::Source::freshness) above which the source is stale. Default: 10 s, plus two
-    /// usual reads and the pauses between them. File times prove nothing, so the driver reads idle tables every 5 s, or
+    /// usual reads and the pauses between them. File times prove nothing, so the driver hashes idle tables every 5 s, or
     /// twice within the bound that you set.
     pub fn stale_after(mut self, bound: Duration) -> Self {
         self.stale_after = Some(bound);
@@ -162,7 +157,15 @@ impl ReadOnly {
             return Err(Error::HasChosenColumns { table });
         }
         let noted = Freshness::now().with_stale_after(self.stale_after);
-        let mut state = self.tables.read(&State::default(), PATIENCE)?;
+        let start = Instant::now();
+        let snapshot = self.tables.copy(PATIENCE)?;
+        let copied = Instant::now();
+        let mut state = self.tables.encode(snapshot, &State::default())?;
+        let first_read = Timing {
+            start,
+            copy: copied - start,
+            encoding: Some(copied.elapsed()),
+        };
         if let Some(table) = state.missing.pop() {
             return Err(Error::NoSuchTable { table });
         }
@@ -182,7 +185,7 @@ impl ReadOnly {
             latest,
             interval: self.poll,
             stale_after: self.stale_after,
-            schedule: Schedule::new(Instant::now(), noted.age(), noted.stale_after()),
+            schedule: Schedule::new(first_read, noted.stale_after()),
         };
         let mut sink = Sink::new(publisher).reader(reader.clone());
         poller.prove(&mut sink, noted);

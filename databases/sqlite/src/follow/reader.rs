@@ -212,7 +212,6 @@ fn read_tables(
                     if selector.matches(&key) {
                         rows.push((key, value));
                     }
-                    Ok(())
                 })?;
             }
             Err(error @ Error::Sqlite { .. }) => return Err(error),
@@ -228,11 +227,11 @@ fn read_tables(
     })
 }
 
-/// Calls `visit` with the key and the value of each row, until it fails.
-pub(crate) fn scan(
+/// Calls `visit` with the key and the value of each row.
+fn scan(
     connection: &Connection,
     table: &Table,
-    mut visit: impl FnMut(Bytes, Bytes) -> Result<(), Error>,
+    mut visit: impl FnMut(Bytes, Bytes),
 ) -> Result<(), Error> {
     let doing = "read a table";
     let shape = Shape::of(table);
@@ -245,7 +244,7 @@ pub(crate) fn scan(
     let mut rows = statement.query([]).doing(doing)?;
     while let Some(row) = rows.next().doing(doing)? {
         let (key, value) = shape.read(row, 0).doing(doing)?;
-        visit(key, value)?;
+        visit(key, value);
     }
     Ok(())
 }

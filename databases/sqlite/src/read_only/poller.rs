@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use kvwatch::source::{Freshness, Sink, Update};
 
 use super::file::{Stamp, has_live_journal};
-use super::schedule::Schedule;
-use super::tables::{Tables, difference};
+use super::schedule::{Schedule, Timing};
+use super::tables::{Snapshot, Tables, difference};
 use crate::error::{Error, LostTable};
 use crate::follow::latest::Latest;
 use crate::follow::running::{give_up, reset};
@@ -47,14 +47,7 @@ impl Poller {
             let is_idle = self.schedule.is_settled()
                 && !has_wal
                 && !known.as_ref().is_some_and(has_live_journal);
-            let published = if is_idle && self.tables.still_has(&self.latest.get().1) {
-                Ok(None)
-            } else {
-                self.publish(&mut sink)
-            };
-            self.schedule
-                .note_read(start, Instant::now(), published.is_ok());
-            match published {
+            match self.read(&mut sink, is_idle) {
                 Ok(None) => {
                     self.prove(&mut sink, noted);
                     sink.live();
@@ -79,16 +72,47 @@ impl Poller {
         sink.fresh(proof.with_stale_after(self.stale_after));
     }
 
-    /// Reads the tables, and publishes their changes as one revision. Returns the first missing table.
-    fn publish(&mut self, sink: &mut Sink) -> Result<Option<LostTable>, Error> {
+    /// Reads the tables, and publishes their changes. Returns the first missing table.
+    fn read(&mut self, sink: &mut Sink, is_idle: bool) -> Result<Option<LostTable>, Error> {
+        let start = Instant::now();
+        let copied = self.copy_if_changed(is_idle);
+        let mut timing = Timing {
+            start,
+            copy: start.elapsed(),
+            encoding: None,
+        };
+        let result = match copied {
+            Ok(Some(snapshot)) => {
+                let published = self.publish(sink, snapshot);
+                timing.encoding = Some(start.elapsed() - timing.copy);
+                published
+            }
+            Ok(None) => Ok(()),
+            Err(error) => Err(error),
+        };
+        self.schedule.note_read(timing, result.is_ok());
+        result?;
+        let (_, state) = self.latest.get();
+        Ok(state.missing.first().map(|table| LostTable::missing(table)))
+    }
+
+    fn copy_if_changed(&self, is_idle: bool) -> Result<Option<Snapshot>, Error> {
+        if is_idle && self.tables.is_unchanged() {
+            return Ok(None);
+        }
+        let snapshot = self.tables.copy(PATIENCE)?;
+        Ok(self.tables.is_new(&snapshot).then_some(snapshot))
+    }
+
+    /// Publishes the changes of a snapshot as one revision.
+    fn publish(&mut self, sink: &mut Sink, snapshot: Snapshot) -> Result<(), Error> {
         let (revision, old) = self.latest.get();
-        let new = self.tables.read(&old, PATIENCE)?;
-        let lost = new.missing.first().map(|table| LostTable::missing(table));
+        let new = self.tables.encode(snapshot, &old)?;
         let changes = difference(&old.rows, &new.rows);
         let mut gone_or_back = self.tables.names.clone();
         gone_or_back.retain(|table| old.missing.contains(table) != new.missing.contains(table));
         if changes.is_empty() && gone_or_back.is_empty() {
-            return Ok(lost);
+            return Ok(());
         }
         let revision = revision + 1;
         // A mirror that has seen a revision must be able to read it.
@@ -102,6 +126,6 @@ impl Poller {
             }
             None => sink.apply(Update::Transactions(vec![(revision, changes)])),
         };
-        published.map(|()| lost).map_err(|_| Error::Stopped)
+        published.map_err(|_| Error::Stopped)
     }
 }

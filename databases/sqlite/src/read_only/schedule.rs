@@ -9,6 +9,36 @@ const BURST: Duration = Duration::from_secs(1);
 /// A read is followed by a pause this many times as long, which limits reading to a fifth of the time.
 const REST: u32 = 4;
 
+/// The times of one read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    pub(super) start: Instant,
+    pub(super) copy: Duration,
+    /// The time to encode and publish the copy. `None` if it had nothing new.
+    pub(super) encoding: Option<Duration>,
+}
+
+impl Timing {
+    fn end(self) -> Instant {
+        self.start + self.copy + self.encoding.unwrap_or_default()
+    }
+}
+
+/// The last two durations of a step.
+#[derive(Debug)]
+struct Durations([Duration; 2]);
+
+impl Durations {
+    fn push(&mut self, duration: Duration) {
+        self.0 = [self.0[1], duration];
+    }
+
+    /// One slow step stretches neither the rest nor the bound.
+    fn usual(&self) -> Duration {
+        self.0[0].min(self.0[1])
+    }
+}
+
 /// Decides from the changes of a file's stamp when its tables are read.
 ///
 /// One read per change is not enough. File times are coarse, and a commit to a WAL becomes visible only after its last
@@ -24,20 +54,22 @@ pub(super) struct Schedule {
     unread: Option<Instant>,
     repeat: Instant,
     rested: Instant,
-    /// The durations of the last two reads.
-    reads: [Duration; 2],
+    copies: Durations,
+    encodings: Durations,
     stale_after: Duration,
     is_settled: bool,
 }
 
 impl Schedule {
-    pub(super) fn new(now: Instant, first_read: Duration, stale_after: Duration) -> Self {
+    pub(super) fn new(first_read: Timing, stale_after: Duration) -> Self {
+        let now = first_read.end();
         Self {
             changed: now,
             unread: None,
             repeat: now,
             rested: now,
-            reads: [first_read; 2],
+            copies: Durations([first_read.copy; 2]),
+            encodings: Durations([first_read.encoding.unwrap_or_default(); 2]),
             stale_after,
             is_settled: false,
         }
@@ -50,12 +82,7 @@ impl Schedule {
 
     /// The usual time from the start of a read to the end of the next, under steady writes.
     pub(super) fn cycle(&self) -> Duration {
-        self.usual_read() * (2 + REST) + BURST
-    }
-
-    /// One slow read stretches neither the rest nor the bound.
-    fn usual_read(&self) -> Duration {
-        self.reads[0].min(self.reads[1])
+        (self.copies.usual() + self.encodings.usual()) * (2 + REST) + BURST
     }
 
     /// Brings the next read forward.
@@ -79,9 +106,15 @@ impl Schedule {
     }
 
     /// Notes a read. One that has failed is due again.
-    pub(super) fn note_read(&mut self, start: Instant, end: Instant, is_done: bool) {
-        self.reads = [self.reads[1], end - start];
-        self.rested = end + self.usual_read() * REST;
+    pub(super) fn note_read(&mut self, timing: Timing, is_done: bool) {
+        let start = timing.start;
+        let end = timing.end();
+        self.copies.push(timing.copy);
+        self.rested = end + self.copies.usual() * REST;
+        if let Some(encoding) = timing.encoding {
+            self.encodings.push(encoding);
+            self.rested += self.encodings.usual() * REST;
+        }
         let age = start - self.changed;
         self.unread = None;
         self.is_settled = is_done && age >= TICK;
@@ -99,15 +132,24 @@ mod tests {
 
     const BOUND: Duration = Duration::from_secs(10);
 
+    /// A read that finds nothing new.
+    fn check(start: Instant, copy: Duration) -> Timing {
+        Timing {
+            start,
+            copy,
+            encoding: None,
+        }
+    }
+
     /// The times of the reads in an hour of polls, in ms. The stamp changes at each poll before `quiet`.
     fn reads(quiet: u64, has_wal: bool, duration: u64) -> Vec<u64> {
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        let mut schedule = Schedule::new(start, Duration::from_millis(duration), BOUND);
+        let first = check(Instant::now(), Duration::from_millis(duration));
+        let at = |ms| first.end() + Duration::from_millis(ms);
+        let mut schedule = Schedule::new(first, BOUND);
         let is_read = |ms: &u64| {
             let is_due = schedule.is_due(at(*ms), *ms < quiet, has_wal);
             if is_due {
-                schedule.note_read(at(*ms), at(ms + duration), true);
+                schedule.note_read(check(at(*ms), first.copy), true);
             }
             is_due
         };
@@ -130,8 +172,8 @@ mod tests {
     #[test]
     fn one_slow_read_stretches_nothing() {
         let start = Instant::now();
-        let mut schedule = Schedule::new(start, Duration::ZERO, BOUND);
-        schedule.note_read(start, start + BOUND, true);
+        let mut schedule = Schedule::new(check(start, Duration::ZERO), BOUND);
+        schedule.note_read(check(start, BOUND), true);
         assert_eq!(schedule.cycle(), BURST);
         assert!(schedule.is_due(start + BOUND, true, true));
     }
@@ -139,17 +181,35 @@ mod tests {
     #[test]
     fn settles_only_after_a_late_read() {
         let start = Instant::now();
-        let mut schedule = Schedule::new(start, Duration::ZERO, BOUND);
+        let mut schedule = Schedule::new(check(start, Duration::ZERO), BOUND);
         for (age, is_done, is_settled) in [
             (TICK / 2, true, false),
             (TICK, false, false),
             (TICK, true, true),
         ] {
-            schedule.note_read(start + age, start + age, is_done);
+            schedule.note_read(check(start + age, Duration::ZERO), is_done);
             assert_eq!(schedule.is_settled(), is_settled);
         }
         schedule.is_due(start + TICK, true, true);
         assert!(!schedule.is_settled());
+    }
+
+    #[test]
+    fn checks_rest_briefly_and_keep_the_bound() {
+        let ms = Duration::from_millis;
+        let change = |start| Timing {
+            encoding: Some(ms(90)),
+            ..check(start, ms(10))
+        };
+        let mut schedule = Schedule::new(change(Instant::now()), BOUND);
+        for _ in 0..3 {
+            let start = schedule.rested;
+            schedule.note_read(check(start, ms(10)), true);
+            assert_eq!(schedule.rested, start + ms(50));
+            assert_eq!(schedule.cycle(), BURST + ms(600));
+            schedule.note_read(change(schedule.rested), true);
+            assert_eq!(schedule.rested, start + ms(550));
+        }
     }
 
     #[test]

@@ -98,6 +98,16 @@ impl Shape {
         Self::new(&table.name, &columns, keys, table.has_nullable_key())
     }
 
+    /// The shape of rows whose key is the rowid, which follows these columns.
+    pub(crate) fn by_rowid(table: &str, columns: &[String]) -> Self {
+        Self::new(table, columns, vec![columns.len()], true)
+    }
+
+    /// The columns of the key, in its order.
+    pub(crate) fn keys(&self) -> &[usize] {
+        &self.keys
+    }
+
     /// The number of columns that an image of a row has in the log.
     pub(super) fn width(&self) -> usize {
         self.columns + usize::from(self.has_rowid)
@@ -105,8 +115,16 @@ impl Shape {
 
     /// The key and the value of the row whose image begins at this column.
     pub(crate) fn read(&self, row: &Row<'_>, start: usize) -> rusqlite::Result<(Bytes, Bytes)> {
-        let value = self.writer.write(|nth| row.get_ref(start + nth))?;
-        Ok(pack(&self.write_key(row, start)?, &value))
+        self.encode(|nth| row.get_ref(start + nth))
+    }
+
+    /// The key and the value of the row whose image has these cells.
+    pub(crate) fn encode<'a>(
+        &self,
+        cell: impl Fn(usize) -> rusqlite::Result<ValueRef<'a>>,
+    ) -> rusqlite::Result<(Bytes, Bytes)> {
+        let value = self.writer.write(&cell)?;
+        Ok(pack(&self.write_key(cell)?, &value))
     }
 
     /// The value of the image that begins at this column, in the log's row `seq`.
@@ -121,10 +139,14 @@ impl Shape {
     }
 
     pub(super) fn read_key(&self, row: &Row<'_>, start: usize) -> rusqlite::Result<Bytes> {
-        Ok(Bytes::copy_from_slice(&self.write_key(row, start)?))
+        let key = self.write_key(|nth| row.get_ref(start + nth))?;
+        Ok(Bytes::copy_from_slice(&key))
     }
 
-    fn write_key(&self, row: &Row<'_>, start: usize) -> rusqlite::Result<Vec<u8>> {
+    fn write_key<'a>(
+        &self,
+        cell: impl Fn(usize) -> rusqlite::Result<ValueRef<'a>>,
+    ) -> rusqlite::Result<Vec<u8>> {
         let mut key = Vec::with_capacity(self.prefix.len() + 24);
         key.extend_from_slice(&self.prefix);
         let mut has_null = false;
@@ -132,13 +154,13 @@ impl Shape {
             if nth > 0 {
                 key.push(b',');
             }
-            let value = row.get_ref(start + column)?;
+            let value = cell(*column)?;
             has_null |= value == ValueRef::Null;
             print_column(value, &mut key);
         }
         if has_null && self.has_rowid {
             key.push(b',');
-            print_column(row.get_ref(start + self.columns)?, &mut key);
+            print_column(cell(self.columns)?, &mut key);
         }
         Ok(key)
     }
