@@ -19,6 +19,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import resource
 import select
 import signal
 import subprocess
@@ -27,6 +28,8 @@ import time
 
 LIMIT = int(os.environ.get("KVWATCH_TEST_LIMIT") or 120)
 NAMED_AFTER = 60
+# The most that every version of macOS allows.
+OPEN_FILES = 10_240
 
 
 def processor_share() -> float:
@@ -83,11 +86,20 @@ def kill_with_children(process: subprocess.Popen[bytes]) -> None:
     process.kill()
 
 
+def raise_open_file_limit() -> None:
+    """macOS starts with 256, which is too few for the tests that run at once on eight cores."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
 def main() -> int:
     binary = os.path.basename(sys.argv[1])
     if binary.rpartition("-")[0] in os.environ.get("KVWATCH_TESTED", "").split():
         print("already run by `make test`")
         return 0
+    raise_open_file_limit()
     deadlines = Deadlines(binary)
     process = subprocess.Popen(sys.argv[1:], stdout=subprocess.PIPE, bufsize=0)
     assert process.stdout

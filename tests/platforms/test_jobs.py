@@ -1,4 +1,4 @@
-"""The README's jobs, and the cases in which systems differ. It needs only Python, on any system.
+"""The README's jobs, and the cases in which systems differ. It needs only Python 3.10 or newer, on any system.
 
 KVWATCH=target/debug/kvwatch python3 tests/platforms/test_jobs.py
 """

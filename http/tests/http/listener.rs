@@ -104,6 +104,8 @@ async fn closes_idle_connections_on_request() {
     assert!(timeout(HANG, rest(idle)).await.unwrap().ends_with("alive"));
 }
 
+// Elsewhere, the send buffer also hides progress, and its size decides.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn keeps_a_slow_reader_until_it_stops() {
     let _paused = pause();
@@ -130,7 +132,8 @@ async fn full_process_refuses_all_but_probes() {
     raise_open_file_limit().unwrap();
     let address = serve(|listener| listener.reserve_files(u64::MAX)).await;
     let mut silent = Vec::new();
-    for _ in 0..300 {
+    // More than the 128 overflow slots. The rest fits into the accept queue of macOS.
+    for _ in 0..200 {
         silent.push(send(address, "").await);
     }
     let refused = rest(send(address, "GET /endless HTTP/1.1\r\n\r\n").await).await;
