@@ -2,7 +2,8 @@ name: CI
 
 on:
   push:
-    branches: [main]
+    # A tag runs this workflow through release.yml.
+    branches: ["**"]
   pull_request:
   workflow_call:
 
