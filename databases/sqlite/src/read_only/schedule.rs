@@ -8,6 +8,8 @@ const TICK: Duration = Duration::from_secs(2);
 const BURST: Duration = Duration::from_secs(1);
 /// A read is followed by a pause this many times as long, which limits reading to a fifth of the time.
 const REST: u32 = 4;
+/// An encoding that takes longer than this many copies was probably interrupted.
+const SLOWEST_ENCODING: u32 = 30;
 
 /// The times of one read.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +32,11 @@ struct Durations([Duration; 2]);
 
 impl Durations {
     fn push(&mut self, duration: Duration) {
-        self.0 = [self.0[1], duration];
+        self.0 = [self.last(), duration];
+    }
+
+    fn last(&self) -> Duration {
+        self.0[1]
     }
 
     /// One slow step stretches neither the rest nor the bound.
@@ -82,7 +88,10 @@ impl Schedule {
 
     /// The usual time from the start of a read to the end of the next, under steady writes.
     pub(super) fn cycle(&self) -> Duration {
-        (self.copies.usual() + self.encodings.usual()) * (2 + REST) + BURST
+        let copy = self.copies.usual();
+        // After a bulk load, no second encoding confirms the first. The copies do, because they repeat.
+        let confirmed = self.encodings.last().min(copy * SLOWEST_ENCODING);
+        (copy + self.encodings.usual().max(confirmed)) * (2 + REST) + BURST
     }
 
     /// Brings the next read forward.
@@ -209,6 +218,23 @@ mod tests {
             assert_eq!(schedule.cycle(), BURST + ms(600));
             schedule.note_read(change(schedule.rested), true);
             assert_eq!(schedule.rested, start + ms(550));
+        }
+    }
+
+    #[test]
+    fn bound_follows_a_load_but_no_pause() {
+        let ms = Duration::from_millis;
+        let start = Instant::now();
+        for (copy, cycle) in [(ms(1_000), ms(66_000)), (ms(1), ms(186))] {
+            let mut schedule = Schedule::new(check(start, ms(1)), BOUND);
+            let slow = Timing {
+                start,
+                copy,
+                encoding: Some(ms(10_000)),
+            };
+            schedule.note_read(slow, true);
+            schedule.note_read(check(slow.end(), copy), true);
+            assert_eq!(schedule.cycle(), BURST + cycle);
         }
     }
 

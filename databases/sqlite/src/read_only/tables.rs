@@ -57,6 +57,8 @@ struct Content {
 struct CopiedTable {
     shape: Shape,
     cells: Cells,
+    /// Whether the copy stopped at the limit. Only encoding finds the exact sizes, and the table to blame.
+    is_truncated: bool,
     /// `None` if the schema already describes the table.
     columns: Option<Vec<schema::Column>>,
 }
@@ -108,9 +110,12 @@ impl Tables {
         let mut total = 0;
         for (name, table) in self.names.iter().zip(snapshot.content.tables) {
             let mut keep = |key: Bytes, value: Bytes| {
-                self.count_row(name, key.len() + value.len(), &mut total)?;
+                total += key.len() + value.len() + ROW_OVERHEAD;
+                if total > self.max_bytes {
+                    return Err(self.too_large(name));
+                }
                 state.rows.insert(key, value);
-                Ok::<_, Error>(())
+                Ok(())
             };
             let Some(table) = table else {
                 let prefix = Bytes::from(table_prefix(name));
@@ -128,6 +133,9 @@ impl Tables {
                     .doing("read a table")?;
                 keep(key, value)
             })?;
+            if table.is_truncated {
+                return Err(self.too_large(name));
+            }
             if let Some(columns) = table.columns {
                 self.schema.set(name, columns);
             }
@@ -176,9 +184,10 @@ impl Tables {
         let mut statement = connection.prepare(&layout.query).doing(doing)?;
         let mut cells = Cells::new(statement.column_count());
         let mut rows = statement.query([]).doing(doing)?;
-        while let Some(row) = rows.next().doing(doing)? {
-            // This bounds the copy. Only encoding finds the exact size.
-            self.count_row(name, cells.push(row).doing(doing)?, total)?;
+        while *total <= self.max_bytes
+            && let Some(row) = rows.next().doing(doing)?
+        {
+            *total += cells.push(row).doing(doing)? + ROW_OVERHEAD;
         }
         let columns = if is_described {
             None
@@ -188,20 +197,16 @@ impl Tables {
         Ok(Some(CopiedTable {
             shape: layout.shape,
             cells,
+            is_truncated: *total > self.max_bytes,
             columns,
         }))
     }
 
-    /// Adds a row of this size to the `total`, and fails above the limit.
-    fn count_row(&self, table: &str, bytes: usize, total: &mut usize) -> Result<(), Error> {
-        *total += bytes + ROW_OVERHEAD;
-        if *total > self.max_bytes {
-            return Err(Error::TooLarge {
-                table: table.to_owned(),
-                limit: self.max_bytes,
-            });
+    fn too_large(&self, table: &str) -> Error {
+        Error::TooLarge {
+            table: table.to_owned(),
+            limit: self.max_bytes,
         }
-        Ok(())
     }
 
     /// `cp` truncates its target first, at any moment, and SQLite takes an empty file for a database without tables.
@@ -301,18 +306,20 @@ mod tests {
     }
 
     #[test]
-    fn limit_is_exact_and_bounds_the_copy() {
+    fn limit_is_exact() {
         let (_directory, mut tables, writer) = watched();
         tables.max_bytes = r#"t/1{"a":1,"b":2}"#.len() + ROW_OVERHEAD;
         assert!(read(&mut tables).is_ok());
         writer.execute_batch("UPDATE t SET a = 10").unwrap();
         assert!(matches!(read(&mut tables), Err(Error::TooLarge { .. })));
-        writer
-            .execute_batch("UPDATE t SET a = zeroblob(20)")
-            .unwrap();
-        assert!(matches!(
-            tables.copy(Duration::ZERO),
-            Err(Error::TooLarge { .. })
-        ));
+    }
+
+    #[test]
+    fn names_the_first_table_above_the_limit() {
+        let (_directory, mut tables, writer) = watched();
+        tables.names.push("other".to_owned());
+        tables.max_bytes = r#"t/1{"a":1,"b":2}"#.len() + ROW_OVERHEAD - 1;
+        writer.execute_batch("INSERT INTO other VALUES(1)").unwrap();
+        assert!(matches!(read(&mut tables), Err(Error::TooLarge { table, .. }) if table == "t"));
     }
 }
