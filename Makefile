@@ -437,6 +437,11 @@ bench-incremental: ## a restart of `kvwatch run` with and without --incremental,
 	$(CARGO) build --release -p kvwatch-cli
 	python3 -B benches/rows/incremental.py target/release/kvwatch $(ARGS)
 
+.PHONY: bench-read-only
+bench-read-only: ## the idle CPU time and the read lock of `kvwatch tail` on a million rows of SQLite without triggers (ARGS=another binary)
+	$(CARGO) build --release -p kvwatch-cli
+	python3 -B benches/rows/read_only.py target/release/kvwatch $(ARGS)
+
 .PHONY: bench-view
 bench-view: ## the CPU time to load, read and change a mirror's state of a million rows
 	$(CARGO) run --release -p kvwatch-benches --bin view

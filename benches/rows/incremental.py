@@ -6,7 +6,6 @@ PostgreSQL's programs for that store.
 
 import argparse
 import json
-import os
 import statistics
 import subprocess
 import tempfile
@@ -16,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from memory import PATIENCE_SECONDS, Database, database
+from memory import PATIENCE_SECONDS, Database, cpu_seconds, create_todos, database, proc_field
 
 # Only the last resumes from its position.
 STORES = {"postgres": [], "sqlite-read-only": [], "sqlite-columns": ["--columns=todos=id,title"], "sqlite": []}
@@ -46,11 +45,10 @@ class Run:
         return total
 
     def field(self, file: str, name: str) -> int:
-        return int(Path(f"/proc/{self.process.pid}/{file}").read_text().partition(f"{name}:")[2].split()[0])
+        return proc_field(self.process.pid, file, name)
 
     def cpu_seconds(self) -> float:
-        ticks = Path(f"/proc/{self.process.pid}/stat").read_text().split()[13:15]
-        return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+        return cpu_seconds(self.process.pid)
 
 
 @contextmanager
@@ -103,9 +101,7 @@ def main() -> None:
     args = parser.parse_args()
     for store in args.store or STORES:
         with database(store) as db, tempfile.TemporaryDirectory() as directory:
-            db.run(f"""CREATE TABLE todos(id integer PRIMARY KEY, user_id integer, title text);
-                WITH RECURSIVE ids(id) AS (SELECT 0 UNION ALL SELECT id + 1 FROM ids WHERE id + 1 < {args.rows})
-                INSERT INTO todos SELECT id, id / 100, '{"." * args.width}' FROM ids""")
+            create_todos(db, args.rows, "." * args.width)
             if store != "sqlite-read-only":
                 subprocess.run([args.program, "install", db.source, "--table=todos"], check=True, capture_output=True)
             for mode in MODES:

@@ -6,6 +6,7 @@ It needs Linux's /proc, and PostgreSQL's programs for that store.
 
 import argparse
 import json
+import os
 import random
 import socket
 import sqlite3
@@ -61,6 +62,21 @@ def database(store: str) -> Iterator[Database]:
             yield Database(path, connection.executescript)
 
 
+def create_todos(db: Database, rows: int, title: str) -> None:
+    db.run(f"""CREATE TABLE todos(id integer PRIMARY KEY, user_id integer, title text);
+        WITH RECURSIVE ids(id) AS (SELECT 0 UNION ALL SELECT id + 1 FROM ids WHERE id + 1 < {rows})
+        INSERT INTO todos SELECT id, id / 100, '{title}' FROM ids""")
+
+
+def proc_field(pid: int, file: str, name: str) -> int:
+    return int(Path(f"/proc/{pid}/{file}").read_text().partition(f"{name}:")[2].split()[0])
+
+
+def cpu_seconds(pid: int) -> float:
+    ticks = Path(f"/proc/{pid}/stat").read_text().split()[13:15]
+    return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+
+
 @dataclass
 class Server:
     process: subprocess.Popen[bytes]
@@ -97,15 +113,14 @@ class Server:
         self.catch_up()
 
     def per_row(self, field: str = "VmRSS") -> int:
-        status = Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(status.partition(f"{field}:")[2].split()[0]) * 1024 // self.rows
+        return proc_field(self.process.pid, "status", field) * 1024 // self.rows
 
     def at_rest(self) -> int:
         time.sleep(REST_SECONDS)
         return self.per_row()
 
     def cpu_seconds(self) -> float:
-        return sum(map(int, Path(f"/proc/{self.process.pid}/stat").read_text().split()[13:15])) / 100
+        return cpu_seconds(self.process.pid)
 
 
 @contextmanager
@@ -122,9 +137,7 @@ def login_flags(mode: str) -> Iterator[list[str]]:
 @contextmanager
 def serving(args: argparse.Namespace, store: str, mode: str) -> Iterator[Server]:
     with database(store) as db, login_flags(mode) as login:
-        db.run(f"""CREATE TABLE todos(id integer PRIMARY KEY, user_id integer, title text);
-            WITH RECURSIVE ids(id) AS (SELECT 0 UNION ALL SELECT id + 1 FROM ids WHERE id + 1 < {args.rows})
-            INSERT INTO todos SELECT id, id / 100, '{"v0".ljust(args.width, ".")}' FROM ids""")
+        create_todos(db, args.rows, "v0".ljust(args.width, "."))
         tables = ["--table=todos"]
         if mode == "inherited":
             db.run("""CREATE TABLE users(id integer PRIMARY KEY, team integer);
