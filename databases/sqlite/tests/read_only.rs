@@ -315,12 +315,32 @@ fn waits_for_an_exclusive_lock() {
     let database = Database::new("DELETE");
     let (mut watcher, driver) = database.watch();
     let writer = database.connect();
+    let start = Instant::now();
     writer
         .execute_batch("PRAGMA locking_mode = EXCLUSIVE; UPDATE t SET v = 2")
         .unwrap();
     wait_for_error(&driver, |error| error.to_string().contains("locked"));
+    let held = start.elapsed();
+    assert!(held >= Duration::from_secs(5), "failed after {held:?}");
     drop(writer);
     assert_eq!(next(&mut watcher), [r#"t/a {"k":"a","v":2}"#]);
+}
+
+#[test]
+fn names_the_remedy_for_a_killed_writer() {
+    let killed = Database::new("DELETE");
+    let writer = killed.connect();
+    writer.execute_batch("BEGIN; UPDATE t SET v = 2").unwrap();
+    writer.cache_flush().unwrap();
+    let database = Database::new("DELETE");
+    let (mut watcher, driver) = database.watch();
+    let journal = |database: &Database| database.path.with_extension("db-journal");
+    fs::copy(journal(&killed), journal(&database)).unwrap();
+    wait_for_error(&driver, |error| matches!(error, Error::Sqlite { .. }));
+    let message = driver.error().unwrap().to_string();
+    assert!(message.contains("once with write access"), "{message}");
+    database.write("UPDATE t SET v = 3");
+    assert_eq!(next(&mut watcher), [r#"t/a {"k":"a","v":3}"#]);
 }
 
 #[test]

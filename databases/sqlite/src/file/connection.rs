@@ -43,6 +43,11 @@ pub(crate) fn is_locked(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
 }
 
+/// Whether a read-only connection has met the journal of an unfinished transaction.
+pub(crate) fn needs_rollback(error: &rusqlite::Error) -> bool {
+    error.sqlite_error() == Some(&ffi::Error::new(ffi::SQLITE_READONLY_ROLLBACK))
+}
+
 /// Whether an error comes from locks or the system's resources. It then says nothing about the content.
 pub(crate) fn is_passing(error: &rusqlite::Error) -> bool {
     use ErrorCode::*;

@@ -45,7 +45,7 @@ pub(crate) fn open(path: &Path) -> rusqlite::Result<Connection> {
 }
 
 /// Takes the read lock, and within a transaction its snapshot.
-fn touch(connection: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn touch(connection: &Connection) -> rusqlite::Result<()> {
     let mut version = connection.prepare_cached("PRAGMA schema_version")?;
     version.query_row([], |_| Ok(()))
 }

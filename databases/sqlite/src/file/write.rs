@@ -4,12 +4,12 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rusqlite::{Connection, OpenFlags, ffi};
+use rusqlite::{Connection, OpenFlags};
 
 use crate::error::{Doing as _, Error};
 use crate::file::connection::{
-    PATIENCE, check_writable, is_locked, is_read_only, open_as, roll_back, wait_for_locks,
-    while_locked,
+    PATIENCE, check_writable, is_locked, is_read_only, needs_rollback, open_as, roll_back,
+    wait_for_locks, while_locked,
 };
 use crate::file::dot_lock::{self, DotLock};
 use crate::file::paths::location;
@@ -80,9 +80,7 @@ pub(crate) fn retry<T>(
 ) -> rusqlite::Result<T> {
     wait_for_locks(connection, Duration::ZERO)?;
     let result = while_locked(patience, || match run() {
-        Err(rusqlite::Error::SqliteFailure(error, _))
-            if i32::from(error.extended_code) == ffi::SQLITE_READONLY_ROLLBACK =>
-        {
+        Err(error) if needs_rollback(&error) => {
             write(connection, Duration::ZERO, |_| ())?;
             run()
         }

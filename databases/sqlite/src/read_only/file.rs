@@ -52,7 +52,7 @@ pub(super) fn read<T>(
             is_closed = false;
         }
         let parameters = if is_closed { "&immutable=1" } else { "" };
-        // A wait within SQLite would outlast an exit that has kept the pin from its lock.
+        // A wait within `begin` would outlast an exit that has kept the pin from its lock.
         let wait = if is_pinned { Duration::ZERO } else { left };
         let checked = if is_pinned { check_shm(&stamp) } else { Ok(()) };
         let connection = match checked.and_then(|()| begin(&stamp.path, parameters, wait)) {
@@ -173,11 +173,19 @@ fn open(path: &Path, parameters: &str) -> rusqlite::Result<Connection> {
 /// Opens a connection, and begins a read transaction that ends with it.
 fn begin(path: &Path, parameters: &str, patience: Duration) -> rusqlite::Result<Connection> {
     let connection = open(path, parameters)?;
-    let patience = patience.as_millis();
-    connection.execute_batch(&format!(
-        "PRAGMA busy_timeout = {patience}; BEGIN; PRAGMA schema_version"
-    ))?;
+    connection.execute_batch("PRAGMA busy_timeout = 0; BEGIN")?;
+    file::while_locked(patience, || file::touch(&connection)).map_err(explain_journal)?;
     Ok(connection)
+}
+
+/// SQLite reports a journal that it cannot roll back as an "attempt to write a readonly database".
+fn explain_journal(error: rusqlite::Error) -> rusqlite::Error {
+    if !file::needs_rollback(&error) {
+        return error;
+    }
+    let text = "the journal has an unfinished transaction \
+                (if its writer was killed, open the database once with write access)";
+    dot_lock::failure(ffi::SQLITE_READONLY_ROLLBACK, text)
 }
 
 #[cfg(all(test, unix))]

@@ -10,12 +10,15 @@ use super::file::{Stamp, has_live_journal};
 use super::schedule::{Schedule, Timing};
 use super::tables::{Snapshot, Tables, difference};
 use crate::error::{Error, LostTable};
+use crate::file::is_locked;
 use crate::follow::latest::Latest;
 use crate::follow::running::{give_up, reset};
 use crate::row::key::tables;
 
 /// How long a read waits for a writer's lock. A later poll tries again.
 const PATIENCE: Duration = Duration::from_millis(100);
+/// How long reads must meet a lock before that is a failure. Until then, only the age can make the source stale.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Poller {
     pub(super) tables: Tables,
@@ -30,6 +33,7 @@ impl Poller {
     /// Polls until the source is closed, or until an error that no retry fixes.
     pub(super) fn run(mut self, mut sink: Sink) {
         let mut known = None;
+        let mut locked_since = None;
         while !sink.wait(self.interval) {
             let noted = Freshness::now();
             let stamp = Stamp::of(&self.tables.path).ok();
@@ -47,7 +51,14 @@ impl Poller {
             let is_idle = self.schedule.is_settled()
                 && !has_wal
                 && !known.as_ref().is_some_and(has_live_journal);
-            match self.read(&mut sink, is_idle) {
+            let result = self.read(&mut sink, is_idle);
+            let has_met_lock =
+                matches!(&result, Err(Error::Sqlite { source, .. }) if is_locked(source));
+            locked_since = has_met_lock.then(|| locked_since.unwrap_or_else(Instant::now));
+            if locked_since.is_some_and(|since| since.elapsed() < BUSY_TIMEOUT) {
+                continue;
+            }
+            match result {
                 Ok(None) => {
                     self.prove(&mut sink, noted);
                     sink.live();
