@@ -81,6 +81,7 @@ function findProgram() {
   fail(
     `the program is in the optional package ${names[0]}@${version}, which is not installed.\n` +
       "Run `npm install --include=optional` on this machine, and do not copy node_modules from another platform.\n" +
+      "If you installed kvwatch from a file, also install this platform's kvwatch-cli-*.tgz.\n" +
       "If the package is still missing, the lock file lacks it: run `npm uninstall kvwatch`, and install kvwatch again.",
   );
 }
