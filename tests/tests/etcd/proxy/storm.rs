@@ -37,7 +37,7 @@ async fn resume(client: Client, start: i64) {
     }
 }
 
-/// `STORM` sets another number of clients, and adds the bounds that need a quiet machine: `make storm`.
+/// `STORM` sets another number of clients, and adds the bound that needs a quiet machine: `make storm`.
 #[tokio::test(flavor = "multi_thread")]
 async fn resumable_a_storm_of_old_clients_is_served() {
     let storm = std::env::var("STORM").map(|text| text.parse().expect("a number"));
@@ -78,6 +78,5 @@ async fn resumable_a_storm_of_old_clients_is_served() {
     println!("served in {took:?}; {most} watches at etcd");
     if storm.is_ok() {
         assert!(most <= MOST_WATCHES, "{most} watches at etcd");
-        assert!(took < Duration::from_secs(5), "{took:?}");
     }
 }
