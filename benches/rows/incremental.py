@@ -15,7 +15,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from memory import PATIENCE_SECONDS, Database, cpu_seconds, create_todos, database, proc_field
+from memory import (
+    PATIENCE_SECONDS,
+    Database,
+    cpu_seconds,
+    create_todos,
+    database,
+    proc_field,
+)
 
 # Only the last resumes from its position.
 STORES = {"postgres": [], "sqlite-read-only": [], "sqlite-columns": ["--columns=todos=id,title"], "sqlite": []}
