@@ -167,8 +167,8 @@ fn explain(path: &Path, tables: &[String], error: &SqliteError) -> Error {
         _ if code(error) == Some(ErrorCode::NotADatabase) => {
             "this is no SQLite database, or an encrypted one: check the path".to_owned()
         }
-        _ if has_met_journal(error) => "the journal has an unfinished transaction (if its writer was killed, open the \
-             database once with write access)"
+        _ if has_met_journal(error) => "the journal has an unfinished transaction (if its writer was killed, read a \
+             table once with write access, or run `sqlite3 FILE .tables`)"
             .to_owned(),
         _ if is_denied(error) => format!("{error}: check the permissions of the file and its directory"),
         _ if matches!(code(error), Some(ErrorCode::DiskFull | ErrorCode::SystemIoFailure)) => {

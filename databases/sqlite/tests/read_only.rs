@@ -312,10 +312,10 @@ fn follows_a_symbolic_link_that_moves() {
 
 #[test]
 fn waits_for_an_exclusive_lock() {
+    let start = Instant::now();
     let database = Database::new("DELETE");
     let (mut watcher, driver) = database.watch();
     let writer = database.connect();
-    let start = Instant::now();
     writer
         .execute_batch("PRAGMA locking_mode = EXCLUSIVE; UPDATE t SET v = 2")
         .unwrap();

@@ -91,7 +91,7 @@ impl ReadOnlyDriver {
         TableWatcher::new(&self.source().hub(), self.reader(), table, None)
     }
 
-    /// Returns the error of the last read, if it failed. A lock counts once reads have met it for 5 seconds.
+    /// Returns the error of the last read, if it failed. A live source ignores a lock for 5 seconds.
     ///
     /// While the file is missing, locked or damaged, the driver keeps the last state and tries again. If the error is
     /// not [retryable](Error::is_retryable), such as [`TooLarge`](Error::TooLarge), it has stopped, and watchers end

@@ -130,8 +130,7 @@ fn check_shm(stamp: &Stamp) -> rusqlite::Result<()> {
     if !stamp.has_wal() || file::beside(&stamp.path, "-shm").exists() {
         return Ok(());
     }
-    let text =
-        "database is locked, or its WAL has no -shm file: open it once as the user who owns it";
+    let text = "database is locked, or its WAL has no -shm file: read a table once as the user who owns it";
     Err(dot_lock::failure(ffi::SQLITE_BUSY, text))
 }
 
@@ -184,7 +183,7 @@ fn explain_journal(error: rusqlite::Error) -> rusqlite::Error {
         return error;
     }
     let text = "the journal has an unfinished transaction \
-                (if its writer was killed, open the database once with write access)";
+                (if its writer was killed, read a table once with write access, or run `sqlite3 FILE .tables`)";
     dot_lock::failure(ffi::SQLITE_READONLY_ROLLBACK, text)
 }
 

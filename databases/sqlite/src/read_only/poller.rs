@@ -17,7 +17,7 @@ use crate::row::key::tables;
 
 /// How long a read waits for a writer's lock. A later poll tries again.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// How long reads must meet a lock before that is a failure. Until then, only the age can make the source stale.
+/// How long reads must meet a lock before it makes a live source stale. The bound on the age holds meanwhile.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Poller {
@@ -55,7 +55,8 @@ impl Poller {
             let has_met_lock =
                 matches!(&result, Err(Error::Sqlite { source, .. }) if is_locked(source));
             locked_since = has_met_lock.then(|| locked_since.unwrap_or_else(Instant::now));
-            if locked_since.is_some_and(|since| since.elapsed() < BUSY_TIMEOUT) {
+            let is_brief = locked_since.is_some_and(|since| since.elapsed() < BUSY_TIMEOUT);
+            if is_brief && sink.source().status().is_live() {
                 continue;
             }
             match result {
