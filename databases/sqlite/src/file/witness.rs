@@ -17,7 +17,7 @@
 //! Some file systems stamp writes late, and so may a mapped file. The content of both files must therefore be equal too.
 //! The times add the commits that were reverted.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, ErrorKind, Read as _, Seek as _};
 use std::path::Path;
@@ -152,7 +152,7 @@ fn read_clock(empty: &File) -> io::Result<SystemTime> {
 fn change_time(path: &Path) -> io::Result<SystemTime> {
     use std::os::unix::fs::MetadataExt as _;
 
-    let file = fs::metadata(path)?;
+    let file = path.metadata()?;
     let seconds = Duration::from_secs(file.ctime().unsigned_abs());
     Ok(SystemTime::UNIX_EPOCH + seconds + Duration::from_nanos(file.ctime_nsec().unsigned_abs()))
 }
