@@ -27,8 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for job in 1..=3 {
         publisher.publish(Change::put(format!("job/{job}"), "some input"))?;
     }
-    publisher.flush(Duration::from_secs(5))?;
-    // The worker gets what is queued, and nothing after it.
+    // The worker gets every published job, and no later one.
     closer.drain();
     let reason = worker.join().expect("the worker does not panic");
     println!("the worker has ended: {reason}");

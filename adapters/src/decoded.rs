@@ -97,6 +97,10 @@ impl<T, F: FnMut(&[u8], &[u8]) -> Option<T>> DecodedWatcher<F> {
         }
     }
 
+    fn watcher(&self) -> Option<&Watcher> {
+        Some(&self.watcher)
+    }
+
     fn position(&self) -> Bookmark {
         self.watcher.bookmark()
     }

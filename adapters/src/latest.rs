@@ -179,6 +179,10 @@ impl Latest {
         &self.watcher
     }
 
+    fn watcher(&self) -> Option<&Watcher> {
+        Some(&self.watcher)
+    }
+
     fn position(&self) -> Bookmark {
         let (revision, epoch) = (self.progress(), self.watcher.bookmark().epoch);
         Bookmark { epoch, revision }
@@ -187,6 +191,7 @@ impl Latest {
     /// Moves the available events into the buffer, up to a lag or the end, and returns the first.
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<LatestEvent, RecvError>> {
         let mut moved = 0;
+        let mut reached = None;
         while self.pending_error.is_none() && self.moved < MAX_EVENTS_PER_RECEIVE {
             if moved >= EVENTS_PER_POLL {
                 cx.waker().wake_by_ref();
@@ -199,6 +204,11 @@ impl Latest {
                     Poll::Ready(received) => received.map_err(TryRecvError::from),
                     Poll::Pending if has_to_wait => return Poll::Pending,
                     Poll::Pending => {
+                        let progress = self.watcher.progress();
+                        if reached.replace(progress) == Some(progress) {
+                            // The watcher waits for the store's log.
+                            break;
+                        }
                         // The step had no event. The next one may have newer events of the keys in the
                         // buffer.
                         moved += EVENTS_PER_STEP;
@@ -208,7 +218,7 @@ impl Latest {
                 }
             } else {
                 // Not polled: the next event would wake a task that does not wait.
-                self.watcher.try_recv_batch()
+                self.watcher.recv_dispatched()
             };
             match received {
                 Ok(batch) => {

@@ -147,6 +147,10 @@ impl ProgressWatcher {
         EventOrProgress::Progress(progress)
     }
 
+    fn watcher(&self) -> Option<&Watcher> {
+        Some(&self.watcher)
+    }
+
     fn position(&self) -> Bookmark {
         self.watcher.bookmark()
     }
@@ -165,8 +169,7 @@ impl ProgressWatcher {
                 return Poll::Ready(Ok(self.tell(bookmark)));
             }
             if self.watcher.is_behind() {
-                // One step of the history is enough for one poll.
-                cx.waker().wake_by_ref();
+                // The watcher wakes the task when it can read its next step.
                 return Poll::Pending;
             }
             // Where a lag heals later, the watcher stands still while others go on.

@@ -14,7 +14,7 @@ use std::pin::Pin;
 
 pub use futures_core::stream::{FusedStream, Stream};
 
-pub use crate::thread_waker::{block_until, poll_now};
+pub use crate::thread_waker::{block_until, poll_now, poll_published};
 pub use after_state::{AfterState, Next};
 pub use state::ReceiveState;
 
@@ -39,7 +39,7 @@ pub fn items<W>(receiver: &mut W) -> Items<'_, W> {
 
 /// Gives a type its receives, its bookmark, its iterator and its stream.
 ///
-/// The type needs the methods `poll_item` and `position`, and a field `receives` with a [`ReceiveState`]. Its
+/// The type needs the methods `poll_item`, `position` and `watcher`, and a field `receives` with a [`ReceiveState`]. Its
 /// errors are those of `recv`, `try_recv` and `recv_timeout`, and need the variants `Closed`, `Empty` and
 /// `Timeout` in this order.
 #[doc(hidden)]
@@ -64,14 +64,15 @@ macro_rules! impl_receives {
                     .expect("a wait without a deadline completes")
             }
 
-            /// Receives the next item without waiting. A task that waits in
+            /// Receives the next item, like `Watcher::try_recv`: it finds every published event, and waits for no
+            /// publish. A state from a mirror is available once that mirror has applied it. A task that waits in
             /// [`poll_recv`](Self::poll_recv) is still woken for the following item.
             ///
             /// # Errors
             /// `Empty` if no item is available, and the errors of [`recv`](Self::recv).
             pub fn try_recv(&mut self) -> Result<$item, $try_error> {
                 let waiting = self.receives.waiting.clone();
-                match $crate::receives::poll_now(&waiting, |cx| self.poll_item(cx)) {
+                match $crate::receives::poll_published(self, &waiting, Self::watcher, Self::poll_item) {
                     Some(received) => Ok(received?),
                     None => Err(<$try_error>::Empty),
                 }

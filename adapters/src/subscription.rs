@@ -358,6 +358,10 @@ impl<P> Subscription<P> {
         &mut self.watcher
     }
 
+    fn watcher(&self) -> Option<&Watcher> {
+        Some(&self.watcher)
+    }
+
     fn position(&self) -> Bookmark {
         self.watcher.bookmark()
     }

@@ -8,6 +8,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use crate::Watcher;
+
 /// A waker that unparks one thread.
 ///
 /// The flag records each wake-up. The unpark token alone is not enough: the polled code may park
@@ -119,6 +121,20 @@ pub fn poll_now<T>(task: &Waker, mut poll: impl FnMut(&mut Context<'_>) -> Poll<
             Poll::Pending => return None,
         }
     }
+}
+
+/// Like [`poll_now`], but reports no result only after the receiver has seen every published event.
+pub fn poll_published<R, T>(
+    receiver: &mut R,
+    task: &Waker,
+    watcher: impl Fn(&R) -> Option<&Watcher>,
+    poll: impl Fn(&mut R, &mut Context<'_>) -> Poll<T>,
+) -> Option<T> {
+    // A dispatch stalls a busy publisher, so it comes only after the queued events.
+    poll_now(task, |cx| poll(receiver, cx)).or_else(|| {
+        watcher(receiver)?.dispatch_published();
+        poll_now(task, |cx| poll(receiver, cx))
+    })
 }
 
 /// The instant `timeout` from now. `None`, which means no deadline, if the clock cannot

@@ -316,7 +316,6 @@ mod tests {
         let (mut publisher, hub) = Builder::new().spawn().unwrap();
         let mut watcher = hub.watch(Selector::all()).unwrap();
         publisher.publish(Change::put("a", "1")).unwrap();
-        publisher.flush(Duration::from_secs(60)).unwrap();
         for (events, progress) in [(1, 1), (0, 1)] {
             let received = match watcher.try_recv_batch() {
                 Ok(batch) => (batch.len(), batch.last_revision()),

@@ -18,7 +18,7 @@ use crate::publisher::Publisher;
 use crate::replay::Replay;
 use crate::selector::Selector;
 
-/// The ingress allocates its slots, of some 150 bytes each, when it is built.
+/// The largest ingress, in messages.
 const MAX_INGRESS_CAPACITY: usize = 1 << 20;
 
 /// Configures and starts an engine.
@@ -290,13 +290,15 @@ impl Builder {
     ///
     /// Inline dispatch halves the latency of a single event, but **runs wakers inside `publish`**. Turn it
     /// off if a commit must not wait while many watchers are matched, if wakers may block, or if watchers run
-    /// at a low priority on a busy machine. A publish then only hands its events to the dispatcher.
+    /// at a low priority on a busy machine. A publish then only hands its events to the dispatcher, and
+    /// [`try_recv`](crate::Watcher::try_recv) finds them only once they are dispatched.
     ///
     /// Wakers must return promptly either way. Without inline dispatch, a blocking waker delays the
     /// dispatcher, and publishing continues until the ingress is full.
     ///
     /// Dispatching takes less than half of the publisher's time, unless the ingress is full, a thread waits
-    /// for the revision, or no dispatcher runs. Above about 100,000 events per second, the publisher only appends,
+    /// for the revision, a watcher could be [cancelled](crate::Overflow::Cancel), or no dispatcher runs.
+    /// Above about 100,000 events per second, the publisher only appends,
     /// and one watcher dispatches and spins between events instead of sleeping. Nothing spins on a single core.
     ///
     /// ```

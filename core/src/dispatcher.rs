@@ -71,7 +71,9 @@ impl Dispatcher {
     ///
     /// If [`inline_dispatch`](crate::Builder::inline_dispatch) is off, only this task frees capacity in
     /// the ingress. Other tasks of the same runtime must then publish with the async methods, such as
-    /// [`publish_async`](crate::Publisher::publish_async).
+    /// [`publish_async`](crate::Publisher::publish_async). This is the cheapest setup for a publishing task: on tokio,
+    /// the dispatcher and then a watcher run on the same worker as soon as that task yields. Give the dispatcher a task of
+    /// its own.
     ///
     /// ```
     /// # use kvwatch_core as kvwatch;

@@ -4,7 +4,7 @@
 //! side), `ingress`, `dispatch` with `scratch` and `stragglers`, and `receiver` with `catch_up` and
 //! `log_reads` (the watcher's side). `pace`, `baton`, `holder`, `scheduling` and `parker` decide which thread
 //! dispatches, with the constants of `tuning`. `waking` decides which thread calls a waker, and `blocking` is where
-//! callers wait. `revisions` and `waiters` track how far dispatching is.
+//! callers wait. `revisions` and `waiters` track how far dispatching is. `draining` ends a watcher, and `closing` the engine.
 //!
 //! `docs/design.md` lists the locks and their order. Between claiming and publishing a
 //! revision the publisher takes no lock but the ingress', and waits for no other thread. No user code
@@ -19,6 +19,7 @@ pub(crate) mod closing;
 pub(crate) mod config;
 pub(crate) mod deferred;
 pub(crate) mod dispatch;
+pub(crate) mod draining;
 pub(crate) mod holder;
 pub(crate) mod ingress;
 pub(crate) mod log_reads;
@@ -189,7 +190,7 @@ impl Engine {
             self.prev_wanted.fetch_add(1, SeqCst);
         }
         let slot = registry.insert(queue, selector, &self.interest, &self.hasher);
-        self.baton.set_allowance(registry.max_burst());
+        self.baton.set_limits(registry.fragile());
         slot
     }
 
@@ -205,7 +206,7 @@ impl Engine {
         let removed = registry.remove(slot, id, &self.interest, &self.hasher);
         if removed.is_some() {
             self.baton.release(slot);
-            self.baton.set_allowance(registry.max_burst());
+            self.baton.set_limits(registry.fragile());
         }
         registry.take_waiters_if_empty(wakes);
         drop(registry);
@@ -240,7 +241,9 @@ impl Engine {
         registry.take_waiters_if_empty(&mut deferred.wakes);
         drop(registry);
         for queue in &watchers {
-            deferred.wakes.push(queue.end(reason));
+            deferred
+                .wakes
+                .push(queue.end(reason, self.revisions.dispatched()));
         }
         self.release_prev_wanted(&watchers);
         deferred.unregistered.extend(watchers);

@@ -34,12 +34,10 @@ use crate::watcher::Watcher;
 /// ```
 /// # use kvwatch_core as kvwatch;
 /// use kvwatch::{Builder, Change, Selector};
-/// use std::time::Duration;
 ///
 /// let (mut publisher, hub) = Builder::new().spawn()?;
 /// let mut watcher = hub.watch(Selector::prefix("app/"))?;
-/// let revision = publisher.publish(Change::put("app/port", "80"))?;
-/// hub.wait_for(revision, Duration::from_secs(5))?;
+/// publisher.publish(Change::put("app/port", "80"))?;
 /// assert_eq!(watcher.try_recv()?.key(), "app/port");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -524,7 +522,9 @@ impl Hub {
     pub fn watchers(&self) -> Vec<WatcherStats> {
         let dispatched = self.engine.revisions.dispatched();
         let registry = self.engine.registry.read();
-        let watchers = registry.watchers();
+        let watchers = registry
+            .watchers()
+            .filter(|(slot, _)| !registry.is_draining(*slot));
         watchers.map(|(_, queue)| queue.stats(dispatched)).collect()
     }
 }

@@ -62,8 +62,9 @@ impl Reached {
         }
         let engine = &self.engine;
         engine.wake_one(engine.waiters.wait(self.revision, self.ticket, waiter()));
-        // A running dispatcher reaches the end by itself. A `select!` polls this wait whenever another branch wakes.
-        if self.revision != Revision::MAX || engine.is_callers_job() {
+        // The publisher sees the waiter when it claims a later revision. Waking the dispatcher for that one would
+        // never end if both futures are in one task.
+        if self.revision <= engine.revisions.claimed() || engine.is_callers_job() {
             engine.wake_dispatcher();
         }
         self.outcome()

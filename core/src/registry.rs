@@ -17,19 +17,20 @@
 //! | a part stores its hash | hashing for the index and again for the interest | registration hashes once | w7 |
 //! | a segment finds its spans of equal keys once | matching each event for each watcher | many watchers of one key catch up over the same segment | w2 |
 
-mod fragile;
+pub(crate) mod fragile;
 mod index;
 pub(crate) mod interest;
 pub(crate) mod key_hash;
 pub(crate) mod queue;
 pub(crate) mod slab;
 
+use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::Arc;
 
 use foldhash::HashMap;
 
-use crate::change::EventKind;
+use crate::change::{EventKind, Revision};
 use crate::end::EndReason;
 use crate::error::WatchError;
 use crate::id::WatcherId;
@@ -92,6 +93,8 @@ pub(crate) struct Registry {
     /// here, so the hasher is a fast one.
     unions: HashMap<Slot, Box<[Slot]>>,
     counts: WatcherCounts,
+    /// The watchers that no longer count, with the last revision that they are still due.
+    draining: BTreeMap<Slot, Revision>,
     fragile: Fragile,
     removals: u64,
     limit: usize,
@@ -107,6 +110,7 @@ impl Registry {
             index: Index::default(),
             unions: HashMap::default(),
             counts: WatcherCounts::default(),
+            draining: BTreeMap::new(),
             fragile: Fragile::new(can_catch_up),
             removals: 0,
             limit,
@@ -185,14 +189,41 @@ impl Registry {
         if slots.is_some() && self.unions.len() < self.unions.capacity() / 8 {
             self.unions.shrink_to(self.unions.len() * 2);
         }
-        *self.count_of(first, slots.is_some()) -= 1;
-        self.counts.total -= 1;
+        if self.draining.remove(&first).is_none() {
+            self.uncount(first, slots.is_some());
+        }
         self.removals += 1;
         let mut remove = |slot| self.remove_slot(slot, interest, hasher).queue;
         match slots {
             Some(slots) => slots.into_iter().map(remove).last(),
             None => Some(remove(first)),
         }
+    }
+
+    fn uncount(&mut self, watcher: Slot, is_union: bool) {
+        *self.count_of(watcher, is_union) -= 1;
+        self.counts.total -= 1;
+    }
+
+    /// Stops counting a watcher, unless it was removed. It stays in the index, for the revisions up to `last`.
+    pub(crate) fn mark_draining(&mut self, watcher: Slot, id: WatcherId, last: Revision) {
+        let registration = self.registrations.get(watcher);
+        if registration.is_some_and(|registration| registration.queue.id == id) {
+            self.draining.insert(watcher, last);
+            self.uncount(watcher, self.unions.contains_key(&watcher));
+        }
+    }
+
+    pub(crate) fn is_draining(&self, watcher: Slot) -> bool {
+        self.draining.contains_key(&watcher)
+    }
+
+    /// The draining watchers that are due nothing after this revision.
+    pub(crate) fn drained(&self, revision: Revision) -> Vec<(Slot, Arc<Queue>)> {
+        let drained = self.draining.iter().filter(|(_, last)| **last <= revision);
+        drained
+            .map(|(&slot, _)| (slot, Arc::clone(self.queue(slot))))
+            .collect()
     }
 
     /// Registers a waiter until no watcher is left. Returns the waiter if none is left now.
@@ -392,9 +423,8 @@ impl Registry {
         self.removals
     }
 
-    /// See [`Fragile::max_burst`].
-    pub(crate) fn max_burst(&self) -> usize {
-        self.fragile.max_burst()
+    pub(crate) fn fragile(&self) -> &Fragile {
+        &self.fragile
     }
 
     pub(crate) fn counts(&self) -> WatcherCounts {

@@ -137,7 +137,7 @@ mod imp {
         }
     }
 
-    /// The bounded channel into the dispatcher. Only operations that never wait are used: the
+    /// The channel into the dispatcher. Only operations that never wait are used: the
     /// engine waits by itself, so that a message can be sent without a wake.
     #[derive(Debug)]
     pub(crate) struct Channel<T> {
@@ -148,6 +148,12 @@ mod imp {
     impl<T> Channel<T> {
         pub(crate) fn bounded(capacity: usize) -> Self {
             let (sender, receiver) = crossbeam_channel::bounded(capacity);
+            Self { sender, receiver }
+        }
+
+        /// Holds memory only for the messages that wait.
+        pub(crate) fn unbounded() -> Self {
+            let (sender, receiver) = crossbeam_channel::unbounded();
             Self { sender, receiver }
         }
 
@@ -274,6 +280,10 @@ mod imp {
                 messages: Mutex::new(VecDeque::new()),
                 capacity,
             }
+        }
+
+        pub(crate) fn unbounded() -> Self {
+            Self::bounded(usize::MAX)
         }
 
         pub(crate) fn try_send(&self, message: T) -> Result<(), T> {

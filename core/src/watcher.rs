@@ -96,31 +96,33 @@ impl Watcher {
         Ok(self.receiver.pop())
     }
 
-    /// Returns the next event if one is available, without waiting. A watcher that is behind reads it
-    /// from the history.
+    /// Returns the next event, unless the watcher has received every event that was published before this call.
+    ///
+    /// It may read the history, dispatch events, or wait for a dispatch that is under way. It never waits for a
+    /// publish, a handler or a timer.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, TryRecvError};
-    /// # use std::time::Duration;
     /// # let (mut publisher, hub) = Builder::new().spawn()?;
     /// # let mut watcher = hub.watch("a")?;
     /// assert_eq!(watcher.try_recv(), Err(TryRecvError::Empty));
     /// publisher.publish(Change::put("a", "1"))?;
-    /// publisher.flush(Duration::from_secs(5))?;
     /// assert_eq!(watcher.try_recv()?.value().unwrap(), "1");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// # Errors
-    /// [`Empty`](TryRecvError::Empty) if no event is available, also while the store's log is
-    /// [unavailable](crate::ReplayError::Unavailable), and the errors of [`recv`](Self::recv).
+    /// [`Empty`](TryRecvError::Empty) if no event is due, and the errors of [`recv`](Self::recv). `Empty` may also
+    /// precede a published event while the store's log is [unavailable](crate::ReplayError::Unavailable), or if
+    /// [`inline_dispatch`](crate::Builder::inline_dispatch) is off.
     pub fn try_recv(&mut self) -> Result<Event, TryRecvError> {
         self.receiver.try_fill()?;
         Ok(self.receiver.pop())
     }
 
-    /// Waits up to `timeout` for the next event. An available event is returned even if the timeout has
-    /// expired.
+    /// Waits up to `timeout` for the next event. A queued event is returned even if the timeout has
+    /// expired. The timeout also limits dispatching and catching up, so use [`try_recv`](Self::try_recv) to learn
+    /// whether any event is due.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, RecvTimeoutError};
@@ -188,7 +190,7 @@ impl Watcher {
         Ok(self.pop_all())
     }
 
-    /// Like [`recv_batch`](Self::recv_batch), but never waits.
+    /// Like [`recv_batch`](Self::recv_batch), but waits for no publish: see [`try_recv`](Self::try_recv).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, TryRecvError};
@@ -203,6 +205,21 @@ impl Watcher {
     pub fn try_recv_batch(&mut self) -> Result<Batch<'_>, TryRecvError> {
         self.receiver.try_fill()?;
         Ok(self.pop_all())
+    }
+
+    /// Like [`try_recv_batch`](Self::try_recv_batch), for use within a poll: it waits for no dispatch.
+    #[doc(hidden)]
+    pub fn recv_dispatched(&mut self) -> Result<Batch<'_>, TryRecvError> {
+        if !self.receiver.fill_dispatched()? {
+            return Err(TryRecvError::Empty);
+        }
+        Ok(self.pop_all())
+    }
+
+    /// Lets the next poll find every event that [`try_recv`](Self::try_recv) would find.
+    #[doc(hidden)]
+    pub fn dispatch_published(&self) {
+        self.receiver.handle.engine.dispatch_published();
     }
 
     /// Like [`recv_batch`](Self::recv_batch), but waits at most `timeout`.
@@ -319,15 +336,13 @@ impl Watcher {
         }
     }
 
-    /// Like [`iter`](Self::iter), but yields only the available events and never waits.
+    /// Like [`iter`](Self::iter), but waits for no publish: it ends where [`try_recv`](Self::try_recv) reports no event.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
-    /// # use std::time::Duration;
     /// # let (mut publisher, hub) = Builder::new().spawn()?;
     /// # let mut watcher = hub.watch("a")?;
     /// publisher.publish_transaction([Change::put("a", "1"), Change::delete("a")])?;
-    /// publisher.flush(Duration::from_secs(5))?;
     /// assert_eq!(watcher.try_iter().count(), 2);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -545,16 +560,16 @@ impl Watcher {
             .capacity_bytes(queue.capacity_bytes)
     }
 
-    /// Ends this watcher after the queued events. It is unregistered immediately, and receives continue
-    /// until they return [`EndReason::Closed`]. A watcher that is behind catches up first.
+    /// Ends this watcher after exactly the events that were published before this call, without waiting for them. It
+    /// stops counting as registered immediately, and receives continue until they return [`EndReason::Closed`].
+    ///
+    /// If the watcher is cancelled or the engine fails before those events are queued, it ends with that reason instead.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
-    /// # use std::time::Duration;
     /// # let (mut publisher, hub) = Builder::new().spawn()?;
     /// let mut watcher = hub.watch("a")?;
     /// publisher.publish(Change::put("a", "1"))?;
-    /// publisher.flush(Duration::from_secs(5))?;
     /// watcher.drain();
     /// publisher.publish(Change::put("a", "2"))?;
     /// assert_eq!(watcher.iter().count(), 1);

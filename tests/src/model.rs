@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use kvwatch::{
-    Builder, Change, Dispatcher, EndReason, Filter, Hub, Overflow, Publisher, Revision,
+    Builder, Change, Dispatcher, EndReason, Filter, Hub, Lagged, Overflow, Publisher, Revision,
     TryRecvError, WatchError, WatchOptions, Watcher,
 };
 
@@ -330,6 +330,22 @@ impl Model {
         Ok(())
     }
 
+    /// Whether a watcher with this progress may find this lag in its queue, whatever has happened to the history since.
+    fn is_exact(&self, lagged: Lagged, progress: Revision) -> bool {
+        if lagged != lost(progress + 1, lagged.last, lagged.heals) {
+            return false;
+        }
+        let resyncs = &self.log.resyncs;
+        if lagged.heals {
+            return resyncs.get(&(lagged.last + 1)) == Some(&lagged.first);
+        }
+        // A watcher that starts within a resync also loses its difference.
+        let within = resyncs.range(lagged.first..=lagged.last).next();
+        let within = within.filter(|(_, first)| **first < lagged.first);
+        let rest = within.map_or(lagged.first, |(revision, _)| revision + 1);
+        (rest..=lagged.last).all(|revision| self.lost.contains(&revision))
+    }
+
     /// Receives once. Returns whether there was an event or a lag.
     fn receive(&mut self, which: usize, mode: ReceiveMode) -> Result<bool, String> {
         let watching = &mut self.watching[which];
@@ -344,9 +360,7 @@ impl Model {
             }
             Err(TryRecvError::Lagged(lagged)) => {
                 let start = watching.trace.start;
-                // A queued lag is exact, whatever has happened to the history since.
-                let is_queued = lagged == lost(before + 1, lagged.last, false)
-                    && (lagged.first..=lagged.last).all(|revision| self.lost.contains(&revision));
+                let is_queued = self.is_exact(lagged, before);
                 if !(is_queued || self.history.is_due(lagged, before)) || lagged.first < start {
                     return Err(format!(
                         "{lagged:?} with {} the oldest, at {before}",

@@ -18,7 +18,8 @@
 //! | --- | --- |
 //! | wait on a thread | `recv`, `recv_timeout`, `recv_deadline`, `iter` |
 //! | wait in a task, and yield to other tasks when busy | `recv_async`, or the stream's `next` |
-//! | never wait | `try_recv`, `poll_recv` |
+//! | take the published events, and wait for no further one | `try_recv`, `try_iter` |
+//! | write a future by hand | `poll_recv` |
 //! | resume later | `bookmark` |
 //!
 //! To pass messages between tasks, use a channel. For the latest state of a single value,

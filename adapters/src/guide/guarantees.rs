@@ -12,6 +12,7 @@
 //! | isolated | a slow, stuck, leaked or panicking watcher delays nobody and holds a bounded amount of memory | – |
 //! | clean | a dropped watcher is removed immediately. A shutdown first delivers everything published | – |
 //! | no hidden resources | an engine has one thread: the one from [`spawn`](crate::Builder::spawn), or your own. A second one exists only while tasks wait for an [unavailable](crate::ReplayError::Unavailable) log | – |
+//! | visible | once `publish` has returned, neither [`Empty`](crate::TryRecvError::Empty) nor the end of a [drain](crate::Watcher::drain) precedes its event. A poll may be pending, and a timeout may expire | for `Empty`: keep its log available, and [inline dispatch](crate::Builder::inline_dispatch) on |
 //!
 //! # A task blocks, or a thread gets no CPU time
 //!
@@ -21,13 +22,14 @@
 //! | case | effect | remedy |
 //! | --- | --- | --- |
 //! | handlers or commits block every thread of an executor | its tasks take turns, a publishing task included. tokio may then run a task that another thread has woken only after 61 turns | a thread of its own for the store, and `spawn_blocking` for handlers |
-//! | a watcher's thread is descheduled while it holds a lock of the engine, as at a low priority on a busy machine | other watchers wait until it runs again, and so may the publisher | equal priorities. With [`inline_dispatch(false)`](crate::Builder::inline_dispatch), watchers hold locks only for moments |
+//! | a thread is descheduled while it holds a lock of the engine, as at a low priority on a busy machine | other watchers wait until it runs again, also in a `try_` receive, and so may the publisher | equal priorities. With [`inline_dispatch(false)`](crate::Builder::inline_dispatch), watchers hold locks only for moments |
 //! | a watcher blocks while a busy publisher leaves the dispatching to it | other watchers wait for up to two polls of the dispatcher's thread, which sleeps for 50 µs between them | none is needed |
+//! | a watcher has [`Overflow::Cancel`](crate::Overflow::Cancel) | the publisher dispatches before a quarter of that queue could pile up, and waits for a dispatch that is under way. With `capacity_bytes` below 1 MiB, it does so in each publish | a larger capacity, or the default overflow |
 //! | a waker blocks | it stops the thread that calls it: the publisher's, the dispatcher's or a watcher's | wakers of executors never block |
 //! | the dispatcher is [a task](crate::Dispatcher::run_async), or never runs | a task that blocks can hold back the dispatcher, or a task that it has woken | [`spawn`](crate::Builder::spawn) |
 //! | a tokio task blocks, and no other worker runs out of tasks | the tasks that are queued on the blocked worker wait, as with tokio's own channels. A publishing task can be one of them | `spawn_blocking` or `block_in_place` |
 //! | a tokio task publishes while it has entered another runtime, and then blocks | one task that it woke waits until it yields | drop the `EnterGuard` first |
-//! | the feature `tokio` is off, and a tokio runtime is busy | tasks wait about 200 µs for each task that was woken before them, a publishing task included | turn the feature on |
+//! | the feature `tokio` is off, and a tokio runtime is busy | tasks wait about 200 µs for each task that was woken before them, a publishing task included. A fast task with `Overflow::Cancel` can overflow meanwhile | turn the feature on |
 //! | the feature is off, and a tokio task blocks after it changes a source's status, or on a worker with a custom `thread_name` | one task that it woke waits until it yields | turn the feature on |
 //!
 //! # The store crashes between a commit and its publish
@@ -61,5 +63,5 @@
 //!
 //! # The publisher drops events
 //!
-//! [`publish_lossy`](crate::Publisher::publish_lossy) never waits. Every watcher gets a lag for the
-//! changes that it drops.
+//! [`publish_lossy`](crate::Publisher::publish_lossy) never waits for capacity. Every watcher gets a lag
+//! for the changes that it drops.

@@ -43,6 +43,10 @@ impl Latest {
 }
 
 impl ChangedKeys {
+    fn watcher(&self) -> Option<&Watcher> {
+        self.latest.watcher()
+    }
+
     fn position(&self) -> Bookmark {
         self.latest.position()
     }

@@ -17,7 +17,7 @@ use super::options::MirrorOptions;
 use super::snapshot::SnapshotReader;
 use super::step::Step;
 use super::updater::{Phase, Updater};
-use crate::thread_waker::{block_on, block_until, deadline_after, poll_now, race};
+use crate::thread_waker::{block_on, block_until, deadline_after, poll_published, race};
 use crate::{Backoff, EndReason, Hub, Selector, WatchError};
 
 /// The number of steps after which a task yields.
@@ -367,8 +367,13 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
     pub fn try_step(&mut self) -> Result<Step, MirrorError<R::Error>> {
         match self.updater.phase {
             Phase::Reading { .. } => self.step(),
-            _ => poll_now(Waker::noop(), |cx| self.updater.poll_following(cx))
-                .unwrap_or(Ok(Step::Idle)),
+            _ => poll_published(
+                &mut self.updater,
+                Waker::noop(),
+                |updater| Some(&updater.watcher),
+                Updater::poll_following,
+            )
+            .unwrap_or(Ok(Step::Idle)),
         }
     }
 

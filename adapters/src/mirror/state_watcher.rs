@@ -9,7 +9,7 @@ use super::error::{MirrorEnd, MirrorWaitError, WatchStateError};
 use super::handle::{Applied, Mirror};
 use super::view::View;
 use crate::receives::{AfterState, Next, ReceiveState};
-use crate::{Bookmark, EndReason, Event, RecvError, Selector};
+use crate::{Bookmark, EndReason, Event, RecvError, Selector, Watcher};
 
 /// An item of a [`StateWatcher`].
 ///
@@ -125,6 +125,10 @@ impl StateWatcher {
         let wait = || self.mirror.wait_for_async(revision);
         let loaded = ready!(Pin::new(self.loading.get_or_insert_with(wait)).poll(cx));
         Poll::Ready(self.load(loaded).map(StateEvent::State))
+    }
+
+    pub(crate) fn watcher(&self) -> Option<&Watcher> {
+        Some(self.changes.get_ref())
     }
 
     fn position(&self) -> Bookmark {

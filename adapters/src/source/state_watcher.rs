@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use super::mirror::SourceMirror;
 use crate::mirror::{StateEvent, StateWatcher, WatchStateError};
 use crate::receives::{AfterState, ReceiveState};
-use crate::{Bookmark, EndReason, Mirror, RecvError, Selector, WatchError};
+use crate::{Bookmark, EndReason, Mirror, RecvError, Selector, WatchError, Watcher};
 
 /// Delivers the state of some keys of a source, and then each change in order: from [`SourceMirror::watch_state`].
 ///
@@ -116,6 +116,13 @@ impl SourceStateWatcher {
         match self.mirror {
             Some(_) => EndReason::SourceReset,
             None => (self.mirrors.source().hub().end_reason()).unwrap_or(EndReason::Closed),
+        }
+    }
+
+    fn watcher(&self) -> Option<&Watcher> {
+        match &self.phase {
+            Phase::Watching(events) => events.watcher(),
+            Phase::Waiting(_) | Phase::Ended(_) => None,
         }
     }
 

@@ -77,7 +77,6 @@ impl fmt::Display for Partial {
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
-    use std::time::Duration;
 
     use crate::subscription::{Positions, SubscribeError};
     use crate::{
@@ -122,7 +121,6 @@ mod tests {
         let mut jobs = open(&hub, &mut stored).unwrap();
         let changes = ["a", "b"].map(|key| Change::put(key, ""));
         publisher.publish_transaction(changes).unwrap();
-        publisher.flush(Duration::from_secs(60)).unwrap();
         jobs.recv().unwrap();
         jobs.ack().unwrap();
         drop(jobs);

@@ -18,6 +18,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use crate::registry::fragile::Fragile;
 use crate::registry::slab::Slot;
 use crate::sync::{self, OwnLines, SpinThenSleepMutex};
 
@@ -39,6 +40,8 @@ struct Stream {
     is_out: AtomicUsize,
     /// The number of events that the publisher may leave to the holder.
     allowance: AtomicUsize,
+    /// The number that it may leave to any thread, even during a rest.
+    max_backlog: AtomicUsize,
     /// The [mark](sync::thread_mark) of the thread that has left events.
     publisher: AtomicUsize,
 }
@@ -48,7 +51,10 @@ impl Baton {
         Self {
             holder: OwnLines::default(),
             next_fetch: SpinThenSleepMutex::new(sync::now()),
-            stream: OwnLines::default(),
+            stream: OwnLines(Stream {
+                max_backlog: AtomicUsize::new(usize::MAX),
+                ..Stream::default()
+            }),
         }
     }
 
@@ -89,8 +95,15 @@ impl Baton {
     }
 
     /// The registry's write lock must be held.
-    pub(crate) fn set_allowance(&self, events: usize) {
-        update(&self.stream.allowance, events);
+    pub(crate) fn set_limits(&self, fragile: &Fragile) {
+        update(&self.stream.allowance, fragile.max_burst());
+        update(&self.stream.max_backlog, fragile.max_backlog());
+    }
+
+    /// See [`Fragile::max_backlog`]. `None` if no overflow can cancel a watcher.
+    pub(crate) fn max_backlog(&self) -> Option<usize> {
+        let events = self.stream.max_backlog.load(Relaxed);
+        (events < usize::MAX).then_some(events)
     }
 
     /// The number of events that the publisher may leave between two of its own dispatches.

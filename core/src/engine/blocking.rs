@@ -8,6 +8,7 @@ use crate::engine::dispatch::StepOutcome;
 use crate::engine::parker::Mode;
 use crate::engine::tuning::STALL;
 use crate::sync;
+use crate::sync::worker::Worker;
 
 /// What a blocked thread waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +31,10 @@ impl Engine {
         deadline: Option<Instant>,
         mut check: impl FnMut() -> Option<T>,
     ) -> Option<T> {
+        if self.leaves_all_to_task() {
+            // An async publish may have left the dispatcher's task with this worker.
+            Worker::clear_lifo_slot();
+        }
         loop {
             if let Some(outcome) = check() {
                 return Some(outcome);

@@ -12,7 +12,7 @@ use crate::lagged::Lagged;
 use crate::log::history::Step;
 use crate::log::runs::Runs;
 use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
-use crate::registry::queue::Queue;
+use crate::registry::queue::{Advanced, Queue};
 use crate::selector::{Part, Selector};
 use crate::sync::trace::emit;
 
@@ -27,6 +27,41 @@ pub(crate) enum CatchUp {
     Waiting,
     /// The store cannot be read right now.
     Unavailable,
+}
+
+/// The watcher that reads a step.
+#[derive(Clone, Copy)]
+pub(crate) struct Reading<'a> {
+    pub(crate) engine: &'a Arc<Engine>,
+    pub(crate) queue: &'a Queue,
+    pub(crate) selector: &'a Selector,
+    pub(crate) task: Option<Task<'a>>,
+}
+
+impl Reading<'_> {
+    fn deliver(self, run: Option<Run>, ready: &mut Runs) {
+        if let Some(run) = run {
+            ready.push_back(run.detach_if_sparse(self.queue.capacity_bytes));
+        }
+    }
+}
+
+/// The revisions that one step has covered.
+struct Covered {
+    upto: Revision,
+    lag: Option<Lagged>,
+    /// Whether other watchers should find the step, because it is too large to read twice.
+    is_large: bool,
+}
+
+impl Covered {
+    fn new(upto: Revision, lag: Option<Lagged>) -> Self {
+        Self {
+            upto,
+            lag,
+            is_large: false,
+        }
+    }
 }
 
 /// A watcher's position in the history, kept from step to step.
@@ -62,7 +97,8 @@ impl HistoryCursor {
     }
 
     /// Called when the watcher does not read from the store any more.
-    fn leave_log(&mut self) {
+    #[inline]
+    pub(crate) fn leave_log(&mut self) {
         if let Some(rare) = &mut self.rare {
             rare.log_reader = None;
             if rare.healing.is_none() {
@@ -77,70 +113,114 @@ impl HistoryCursor {
     /// from the store, happen without a lock.
     pub(crate) fn read_on(
         &mut self,
-        (engine, queue): (&Arc<Engine>, &Queue),
-        selector: &Selector,
+        reading: Reading<'_>,
         next: Revision,
         ready: &mut Runs,
-        task: Option<Task<'_>>,
     ) -> CatchUp {
-        let mut deliver = |run: Option<Run>| {
-            run.map(|it| ready.push_back(it.detach_if_sparse(queue.capacity_bytes)))
-        };
+        let Reading {
+            engine,
+            queue,
+            selector,
+            ..
+        } = reading;
         let step = engine.history.read().read(next, &mut self.entry);
-        let mut shares_large_step = false;
         if !matches!(step, Step::Lagged(_)) {
             self.leave_log();
         }
-        let (lagged, upto) = match step {
-            Step::Head(head) => (None, head),
+        let covered = match step {
+            Step::Head(head) => Covered::new(head, None),
             Step::Segments(segments, skip) => {
                 let upto = self.gather((engine, queue), selector, (segments, skip), ready);
-                (None, upto)
+                Covered::new(upto, None)
             }
-            Step::Resync(resync) => {
-                let lagged = if resync.serves(selector, next) {
-                    // Delivered by the receives after the one that reports the lag.
-                    if let Some(difference) = &resync.difference {
-                        deliver(difference.select(queue.filter, selector, 0));
-                    }
-                    resync.lost_keys.is_none().then_some(resync.gap)
-                } else {
-                    Some(resync.unhealed(next))
-                };
-                (lagged, resync.revision())
-            }
-            Step::Lagged(missing) => {
-                let join = || LogReader::join(&engine.log_reads, selector);
-                let rare = self.rare.get_or_insert_default();
-                let log = rare.log_reader.get_or_insert_with(join);
-                match log.poll_step(engine, missing, queue.with_prev, task) {
-                    Poll::Pending => return CatchUp::Waiting,
-                    Poll::Ready(Answer::Unavailable) => return CatchUp::Unavailable,
-                    Poll::Ready(Answer::Lost(lagged)) => (Some(lagged), lagged.last),
-                    Poll::Ready(Answer::Step(step)) => {
-                        deliver(step.select(queue.filter, selector, missing.first));
-                        shares_large_step = step.is_large();
-                        (None, step.upto())
-                    }
+            Step::Resync(resync) if resync.serves(selector, next) => {
+                // Delivered by the receives after the one that reports the lag.
+                if let Some(difference) = &resync.difference {
+                    reading.deliver(difference.select(queue.filter, selector, 0), ready);
                 }
+                let lag = resync.lost_keys.is_none().then_some(resync.gap);
+                Covered::new(resync.revision(), lag)
             }
+            Step::Resync(resync) => Covered::new(resync.revision(), Some(resync.unhealed(next))),
+            Step::Lagged(missing) => match self.read_log(reading, missing, ready) {
+                Ok(covered) => covered,
+                Err(pending) => return pending,
+            },
         };
-        let (next, unsent) = ((upto + 1).max(next), self.unsent_up_to);
-        let appended = || engine.revisions.appended_before_return(next).max(unsent);
+        let next = next.max(covered.upto + 1);
         // Others find a large step only while some watcher reads the log, so this one stays until it has delivered it.
-        if shares_large_step {
-            queue.advance(next, || Revision::MAX);
-        } else if queue.advance(next, appended) {
+        let unread = if covered.is_large {
+            Revision::MAX
+        } else {
+            self.unsent_up_to
+        };
+        let appended = || engine.revisions.appended_before_return(next).max(unread);
+        let Advanced { went_live, last } = queue.advance(next, appended);
+        if went_live {
             self.leave_log();
             engine.counters.caught_up.add(1);
-            emit!(debug, watcher = %queue.id, revision = upto, "watcher caught up");
+            emit!(debug, watcher = %queue.id, revision = covered.upto, "watcher caught up");
             // Events published before this watcher registered may still wait, or may be sent late:
             // the publisher has checked the interest without it.
             engine.request_dispatch(engine.revisions.claimed());
         }
-        lagged.map_or(CatchUp::Advanced, |lagged| {
-            CatchUp::Lagged(self.report(engine, queue, lagged))
-        })
+        if last < covered.upto {
+            ready.truncate(last);
+        }
+        match covered.lag {
+            Some(lag) if lag.first <= last => CatchUp::Lagged(Lagged {
+                last: lag.last.min(last),
+                ..lag
+            }),
+            _ => CatchUp::Advanced,
+        }
+    }
+
+    /// Reads one step of a live watcher's gap from the store's log.
+    pub(crate) fn fill_gap(
+        &mut self,
+        reading: Reading<'_>,
+        missing: Lagged,
+        ready: &mut Runs,
+    ) -> CatchUp {
+        match self.read_log(reading, missing, ready) {
+            Ok(covered) => {
+                reading.queue.fill_gap(covered.upto);
+                covered.lag.map_or(CatchUp::Advanced, CatchUp::Lagged)
+            }
+            Err(pending) => pending,
+        }
+    }
+
+    /// Reads the first step of the `missing` revisions. The error says why the watcher must try again.
+    fn read_log(
+        &mut self,
+        reading: Reading<'_>,
+        missing: Lagged,
+        ready: &mut Runs,
+    ) -> Result<Covered, CatchUp> {
+        let Reading {
+            engine,
+            queue,
+            selector,
+            task,
+        } = reading;
+        let join = || LogReader::join(&engine.log_reads, selector);
+        let rare = self.rare.get_or_insert_default();
+        let log = rare.log_reader.get_or_insert_with(join);
+        match log.poll_step(engine, missing, queue.with_prev, task) {
+            Poll::Pending => Err(CatchUp::Waiting),
+            Poll::Ready(Answer::Unavailable) => Err(CatchUp::Unavailable),
+            Poll::Ready(Answer::Lost(lag)) => Ok(Covered::new(lag.last, Some(lag))),
+            Poll::Ready(Answer::Step(step)) => {
+                reading.deliver(step.select(queue.filter, selector, missing.first), ready);
+                Ok(Covered {
+                    upto: step.upto(),
+                    lag: None,
+                    is_large: step.is_large(),
+                })
+            }
+        }
     }
 
     /// Adds the matches of a step in the history to `ready`, and returns the last revision that it has covered.

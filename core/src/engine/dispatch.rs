@@ -6,6 +6,7 @@
 //! that waits for the result ([`Engine::wake_dispatcher`]).
 
 use std::mem;
+use std::sync::Arc;
 use std::time::Instant;
 
 use crate::change::Revision;
@@ -19,7 +20,9 @@ use crate::lagged::Lagged;
 use crate::log::entry::Resync;
 use crate::log::segment::{Run, Segment};
 use crate::options::Overflow;
-use crate::selector::Selector;
+use crate::registry::Registry;
+use crate::registry::queue::Queue;
+use crate::registry::queue::gaps::Gap;
 use crate::sync::trace::emit;
 
 /// The outcome of one step.
@@ -89,11 +92,17 @@ impl Engine {
     }
 
     /// Finds the watchers that a segment concerns, and the records that each of them matches.
-    fn match_segment(&self, state: &mut DispatchState, segment: &Segment, deferred: &mut Deferred) {
-        let registry = self.registry.read();
+    #[inline(always)]
+    fn find_matches(&self, state: &mut DispatchState, registry: &Registry, segment: &Segment) {
         let changes = || self.revisions.returns() + registry.removals();
         state.stragglers.check(&mut state.slot_marks, changes);
-        state.find_matches(&registry, &self.hasher, &segment.records);
+        state.find_matches(registry, &self.hasher, &segment.records);
+    }
+
+    /// Queues a segment for the watchers that it concerns.
+    fn match_segment(&self, state: &mut DispatchState, segment: &Segment, deferred: &mut Deferred) {
+        let registry = self.registry.read();
+        self.find_matches(state, &registry, segment);
         let mut queued = 0;
         let mut last_served = None;
         let mut last_woken = None;
@@ -114,8 +123,13 @@ impl Engine {
                 last_served = Some(watcher);
             }
             deferred.wakes.push(enqueued.waiter);
+            if queue.overflow == Overflow::Cancel
+                && let Some(reminders) = &mut deferred.reminders
+            {
+                reminders.push(queue.take_reminder());
+            }
             if let Some(revision) = enqueued.overflowed {
-                if queue.overflow == Overflow::Cancel {
+                if enqueued.is_cancelled {
                     let trace = TraceEvent::Cancelled(queue.id, revision);
                     deferred.traces.push(trace);
                     cancelled.push((watcher, queue.id));
@@ -167,7 +181,9 @@ impl Engine {
             self.dispatch_resync(state, gap, batch, deferred);
         } else {
             self.history.write().append_gap(gap);
-            self.report_gap(gap, self.config.replay.is_open(), deferred);
+            self.revisions.mark_appended(gap.last);
+            self.queue_gap(state, self.replayable(gap), None, deferred);
+            self.mark_dispatched(gap.last, deferred);
         }
         StepOutcome::More
     }
@@ -204,14 +220,22 @@ impl Engine {
         }
         #[cfg(test)]
         tests::fault();
-        self.revisions.mark_dispatched(upto);
-        self.waiters.reached(upto, &mut deferred.wakes);
+        self.mark_dispatched(upto, deferred);
         // A thread may wait for a revision that is not published yet: see `wait_for_claimed`.
         let is_waited_for = self.waiters.any_up_to(self.revisions.claimed());
         if state.more_waits || state.rest.is_some() || is_waited_for {
             StepOutcome::More
         } else {
             StepOutcome::Last
+        }
+    }
+
+    #[inline(always)]
+    fn mark_dispatched(&self, upto: Revision, deferred: &mut Deferred) {
+        self.revisions.mark_dispatched(upto);
+        if self.waiters.any_up_to(upto) {
+            self.waiters.reached(upto, &mut deferred.wakes);
+            self.end_drains(upto, deferred);
         }
     }
 
@@ -230,8 +254,6 @@ impl Engine {
             difference: Segment::non_empty(self.config.epochs.current(), batch.records),
             lost_keys: batch.lost_keys,
         };
-        // No watcher can start within the gap or at the difference.
-        let gap = resync.unhealed(0);
         let events = resync.difference.as_ref().map(|it| it.records.len());
         self.counters
             .dispatched_events
@@ -240,51 +262,83 @@ impl Engine {
         self.history
             .write()
             .append_resync(resync.clone(), &mut deferred.retired);
-        self.revisions.mark_appended(gap.last);
+        self.revisions.mark_appended(resync.revision());
+        // Live watchers get what the history would give them. Without one, the difference is part of the gap.
+        let mut gap = self.replayable(resync.unhealed(0));
+        gap.may_be_filled &= !self.config.keeps_history();
         if let Some(keys) = &resync.lost_keys {
-            self.report_lost_keys(gap, keys, deferred);
+            self.queue_lag(self.registry.read().overlapping(keys), gap, deferred);
             if let Some(segment) = &resync.difference {
                 self.match_segment(state, segment, deferred);
             }
-            self.revisions.mark_dispatched(gap.last);
-            self.waiters.reached(gap.last, &mut deferred.wakes);
+        } else if self.config.keeps_history() {
+            gap.lag = resync.gap;
+            self.queue_gap(state, gap, resync.difference.as_ref(), deferred);
         } else {
-            self.report_gap(gap, true, deferred);
+            self.queue_gap(state, gap, None, deferred);
         }
+        self.mark_dispatched(resync.revision(), deferred);
         // Without a history this may be the last reference.
         deferred.retired.extend(resync.difference);
     }
 
-    /// Makes the watchers of these keys read the history, where they find the lag.
-    fn report_lost_keys(&self, gap: Lagged, keys: &Selector, deferred: &mut Deferred) {
-        let mut fell_behind = 0;
-        for queue in self.registry.read().overlapping(keys) {
-            fell_behind += usize::from(queue.fall_behind(gap, &mut deferred.wakes));
-        }
-        self.counters.fell_behind.add_unshared(fell_behind);
+    /// A gap for which watchers ask the store's log, if there is one.
+    fn replayable(&self, lag: Lagged) -> Gap {
+        let may_be_filled = self.config.replay.is_open();
+        Gap { lag, may_be_filled }
     }
 
-    /// Queues the lag for every live watcher, or sends it to the history, where it finds the gap.
-    fn report_gap(&self, gap: Lagged, may_be_filled: bool, deferred: &mut Deferred) {
-        self.revisions.mark_appended(gap.last);
-        let mut fell_behind = 0;
-        for (_, queue) in self.registry.read().watchers() {
-            if may_be_filled || !queue.enqueue_gap(gap, &mut deferred.wakes) {
-                fell_behind += usize::from(queue.fall_behind(gap, &mut deferred.wakes));
+    /// Queues a gap for every live watcher, with its part of the difference.
+    fn queue_gap(
+        &self,
+        state: &mut DispatchState,
+        gap: Gap,
+        difference: Option<&Segment>,
+        deferred: &mut Deferred,
+    ) {
+        let registry = self.registry.read();
+        if let Some(segment) = difference {
+            self.find_matches(state, &registry, segment);
+            let mut copies = segment.bytes();
+            for (watcher, picking) in state.matched.drain(..) {
+                state.slot_marks[watcher as usize] = 0;
+                let run = Some(Run::new(segment, picking));
+                let queue = registry.queue(watcher);
+                if queue.enqueue_gap(gap, run, &mut copies, &mut deferred.wakes) {
+                    self.counters.fell_behind.add_unshared(1);
+                }
             }
         }
-        self.counters.fell_behind.add_unshared(fell_behind);
-        self.revisions.mark_dispatched(gap.last);
-        self.waiters.reached(gap.last, &mut deferred.wakes);
-        deferred.traces.push(TraceEvent::Gap(gap));
+        // The queues above have moved past the gap, and ignore it now.
+        self.queue_lag(registry.watchers().map(|(_, queue)| queue), gap, deferred);
+        deferred.traces.push(TraceEvent::Gap(gap.lag));
+    }
+
+    fn queue_lag<'a>(
+        &self,
+        queues: impl Iterator<Item = &'a Arc<Queue>>,
+        gap: Gap,
+        deferred: &mut Deferred,
+    ) {
+        for queue in queues {
+            if queue.enqueue_gap(gap, None, &mut 0, &mut deferred.wakes) {
+                self.counters.fell_behind.add_unshared(1);
+            }
+        }
     }
 
     /// Takes one step under the dispatch lock. The caller runs `deferred`.
     pub(crate) fn locked_step(&self, deferred: &mut Deferred) -> StepOutcome {
+        let guard = FailOnPanic(self, deferred);
+        let outcome = self.step(&mut self.dispatch.lock(), guard.1);
+        mem::forget(guard);
+        outcome
+    }
+
+    /// Like [`locked_step`](Self::locked_step), but [waits](Self::wait_for_claimed) for an awaited publish.
+    pub(crate) fn step_for_waiters(&self, deferred: &mut Deferred) -> StepOutcome {
         loop {
-            let guard = FailOnPanic(self, deferred);
-            let outcome = self.step(&mut self.dispatch.lock(), guard.1);
-            mem::forget(guard);
+            let outcome = self.locked_step(deferred);
             if outcome != StepOutcome::Idle || !self.wait_for_claimed() {
                 return outcome;
             }
@@ -305,7 +359,7 @@ impl Engine {
     /// Dispatches everything that waits, on this thread.
     pub(crate) fn drain(&self) {
         let mut deferred = Deferred::default();
-        while self.locked_step(&mut deferred) != StepOutcome::Idle {
+        while self.step_for_waiters(&mut deferred) != StepOutcome::Idle {
             deferred.run(&self.ingress);
         }
     }

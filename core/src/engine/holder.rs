@@ -34,9 +34,19 @@ impl Engine {
             && !self.parker.is_parked()
     }
 
-    /// Whether this watcher holds the baton, and has dispatched only a moment ago.
-    pub(crate) fn is_gathering(&self, watcher: Slot) -> bool {
-        self.relies_on(watcher) && sync::now() < self.baton.next_fetch()
+    /// Dispatches everything that was published before this call, for a watcher that is about to report an empty queue.
+    /// Waits for a dispatch that is under way. The target is fixed, so a busy publisher cannot prolong the call.
+    pub(crate) fn dispatch_published(&self) {
+        let published = self.revisions.published();
+        while self.may_dispatch() && self.revisions.dispatched() < published {
+            let mut deferred = Deferred::default();
+            if self.locked_step(&mut deferred) == StepOutcome::Idle {
+                // Another thread was faster, or the engine has ended.
+                return;
+            }
+            self.wake_from_receiver(&mut deferred.wakes, false);
+            deferred.run(&self.ingress);
+        }
     }
 
     /// Fetches the next events for the holder, or else gives up its baton. Returns whether its queue has news.
@@ -225,15 +235,31 @@ mod tests {
     }
 
     #[test]
-    fn polling_holder_lets_events_gather() {
+    fn visible_holder_lets_no_event_gather() {
         let (mut store, mut holder) = Store::streaming();
-        for is_fetched in [true, false] {
+        for _ in 0..3 {
             assert!(!store.dispatches_in_burst("k"));
             store.move_publisher();
-            assert_eq!(holder.try_recv().is_ok(), is_fetched);
+            holder.try_recv().unwrap();
         }
-        virtual_time::advance(GATHER);
-        holder.try_recv().unwrap();
+    }
+
+    #[test]
+    fn isolated_late_wake_cancels_no_watcher() {
+        let (mut store, _stuck) = Store::streaming();
+        let options = WatchOptions::new().overflow(Overflow::Cancel);
+        let mut watcher = store.hub.watch_with("other", options).unwrap();
+        let woken = Arc::new(Woken::default());
+        let waker = Waker::from(Arc::clone(&woken));
+        let polled = watcher.poll_recv(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending() && !store.dispatches_in_burst("other"));
+        // The dispatcher takes the waker, and loses its core.
+        let mut late = Deferred::default();
+        store.hub.engine.locked_step(&mut late);
+        for _ in 0..100 {
+            store.dispatches_in_burst("other");
+        }
+        assert!(woken.is_set());
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(crate) struct Ingress {
     /// The batch that the publisher writes to. A full batch is moved into the channel under this
     /// lock: so while it is held and the channel is empty, every earlier batch has been received.
     open_batch: OwnLines<SpinThenSleepMutex<MessageBatch>>,
-    /// Every batch has at least one message, so there is room for as many batches as messages.
+    /// Every batch has at least one message, so `capacity` bounds it. A bounded channel would allocate all its slots.
     channel: Channel<MessageBatch>,
     pub(crate) spares: Spares,
     /// In messages.
@@ -72,7 +72,7 @@ impl Ingress {
                 records: Records::with_capacity(batch_events, 0),
                 ..MessageBatch::default()
             })),
-            channel: Channel::bounded(capacity),
+            channel: Channel::unbounded(),
             spares: Spares::new(batch_events),
             capacity,
             capacity_bytes,
@@ -179,9 +179,6 @@ impl Ingress {
     }
 
     /// Moves the open batch into the channel. Returns its bytes.
-    ///
-    /// # Panics
-    /// Without room: the publisher reserves it first.
     #[cold]
     fn close(&self, open: &mut MessageBatch) -> usize {
         let mut full = self.take(open);
@@ -190,7 +187,7 @@ impl Ingress {
         let sent = self.sent_bytes.load(Relaxed) + bytes as u64;
         self.sent_bytes.store(sent, Relaxed);
         if self.channel.try_send(full).is_err() {
-            unreachable!("the publisher has reserved room");
+            unreachable!("the channel is unbounded");
         }
         bytes
     }

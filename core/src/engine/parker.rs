@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::Waker;
 use std::time::Duration;
 
-use crate::sync::wait::{WaitCell, Waiter, Wakes};
+use crate::sync::wait::{WaitCell, Waiter, Wakes, wake_before_yield};
+use crate::sync::worker::Worker;
 use crate::sync::{self, AtomicU8, Mutex, Thread};
 
 /// How the [`Dispatcher`](crate::Dispatcher) runs. The mode changes once, when it starts.
@@ -165,25 +166,43 @@ impl DispatcherParker {
     /// Makes the dispatcher look for work at its next poll. Unless it is parked, this costs a load, and one
     /// exchange per poll.
     pub(crate) fn ask(&self) {
+        if self.mark_asked() {
+            self.wake();
+        }
+    }
+
+    /// Like [`ask`](Self::ask), for a task that will yield. On tokio, the dispatcher's task then runs next on the same
+    /// worker, and no other worker has to wake up.
+    pub(crate) fn run_task_next(&self) {
+        if self.mark_asked() {
+            wake_before_yield(self.task.take());
+        }
+    }
+
+    /// Returns whether the dispatcher was parked.
+    #[inline]
+    fn mark_asked(&self) -> bool {
         let mut state = self.state.load(SeqCst);
         while let RUNNING | PARKED = state {
             match self.state.compare_exchange(state, ASKED, SeqCst, SeqCst) {
-                Ok(PARKED) => return self.wake(),
-                Ok(_) => return,
+                Ok(before) => return before == PARKED,
                 Err(changed) => state = changed,
             }
         }
+        false
     }
 
     fn wake(&self) {
         let dispatcher = match self.mode() {
             // It looks for work when it starts.
-            Mode::Absent => None,
+            Mode::Absent => return,
             Mode::Thread => self.thread.lock().clone().map(Waiter::Thread),
             Mode::Task => self.task.take(),
         };
-        if let Some(dispatcher) = dispatcher {
-            dispatcher.wake();
+        match dispatcher {
+            Some(dispatcher) => dispatcher.wake(),
+            // The task may wait for this worker since `run_task_next`, and this caller may block.
+            None => Worker::clear_lifo_slot(),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::blocking::Awaited;
-use crate::engine::catch_up::{CatchUp, HistoryCursor};
+use crate::engine::catch_up::{CatchUp, HistoryCursor, Reading};
 use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::log_reads::outage::RETRY_PAUSE;
 use crate::engine::log_reads::reader::Task;
@@ -43,12 +43,9 @@ impl QueueHandle {
         self.engine.wake_one(waiter);
     }
 
-    /// Removes the watcher from the registry, and ends it once it has delivered what was
-    /// dispatched.
+    /// Ends the watcher once it has delivered everything that is published by now.
     pub(crate) fn drain(&self) {
-        let waiter = self.queue.drain(|| self.engine.revisions.dispatched());
-        drop(self.unregister());
-        self.engine.wake_one(waiter);
+        self.engine.drain_watcher(self.slot, &self.queue);
     }
 
     /// Removes the watcher from the registry. Returns its queue, to be dropped without any guard.
@@ -78,9 +75,9 @@ pub(crate) struct Receiver {
     /// Whose changes are left out.
     pub(crate) not_by: Option<Writer>,
     pub(crate) handle: QueueHandle,
+    cursor: HistoryCursor,
     pub(crate) selector: Selector,
     pub(crate) start: Revision,
-    cursor: HistoryCursor,
 }
 
 /// The outcome of filling `ready`.
@@ -128,27 +125,36 @@ impl Receiver {
             return Ok(Filled::Ready);
         }
         let QueueHandle { engine, queue, .. } = &self.handle;
-        let mut taken = queue.take(&mut self.ready, waker);
+        let dispatched = || engine.revisions.dispatched();
+        let mut taken = queue.take(&mut self.ready, waker, dispatched);
         if matches!(taken, Taken::Empty { .. }) && engine.dispatch_for_receiver() {
-            taken = queue.take(&mut self.ready, waker);
+            taken = queue.take(&mut self.ready, waker, dispatched);
         }
-        match taken {
-            Taken::Runs => {}
-            Taken::Gap(gap) => {
-                return Err(RecvError::Lagged(self.cursor.report(engine, queue, gap)));
-            }
+        let cursor = &mut self.cursor;
+        if !matches!(taken, Taken::Missing(_) | Taken::Behind(_)) {
+            cursor.leave_log();
+        }
+        let reading = || Reading {
+            engine,
+            queue,
+            selector: &self.selector,
+            task: waker.map(|waker| Task { waker, spawn }),
+        };
+        let outcome = match taken {
+            Taken::Runs => CatchUp::Advanced,
+            Taken::Gap(gap) => CatchUp::Lagged(gap),
+            Taken::Missing(missing) => cursor.fill_gap(reading(), missing, &mut self.ready),
+            Taken::Behind(next) => cursor.read_on(reading(), next, &mut self.ready),
             Taken::Empty { registered } => return Ok(Filled::Empty { registered }),
             Taken::Ended(reason) => return Err(RecvError::Closed(reason)),
-            Taken::Behind(next) => {
-                let task = waker.map(|waker| Task { waker, spawn });
-                let (cursor, ready) = (&mut self.cursor, &mut self.ready);
-                match cursor.read_on((engine, queue), &self.selector, next, ready, task) {
-                    CatchUp::Advanced => {}
-                    CatchUp::Lagged(lagged) => return Err(RecvError::Lagged(lagged)),
-                    CatchUp::Waiting => return Ok(Filled::Waiting),
-                    CatchUp::Unavailable => return Ok(Filled::Unavailable),
-                }
+        };
+        match outcome {
+            CatchUp::Advanced => {}
+            CatchUp::Lagged(lag) => {
+                return Err(RecvError::Lagged(cursor.report(engine, queue, lag)));
             }
+            CatchUp::Waiting => return Ok(Filled::Waiting),
+            CatchUp::Unavailable => return Ok(Filled::Unavailable),
         }
         self.has_yielded = false;
         Ok(match self.not_by.clone() {
@@ -189,23 +195,28 @@ impl Receiver {
         engine.fetch_or_release(*slot, queue, max_spin)
     }
 
-    /// Fills `ready` without waiting for events.
+    /// Fills `ready` with the next event that was published before this call, if there is one.
     pub(crate) fn try_fill(&mut self) -> Result<(), TryRecvError> {
-        let mut has_fetched = false;
+        if self.fill_dispatched()? {
+            return Ok(());
+        }
+        if self.fetch_or_release(Duration::ZERO) && self.fill_dispatched()? {
+            return Ok(());
+        }
+        self.handle.engine.dispatch_published();
+        // Even if this thread has dispatched nothing: another one may have, since the queue was found empty.
+        self.fill_dispatched()?
+            .then_some(())
+            .ok_or(TryRecvError::Empty)
+    }
+
+    /// Fills `ready` without waiting for a dispatch. Returns `false` if the watcher has every dispatched event.
+    pub(crate) fn fill_dispatched(&mut self) -> Result<bool, TryRecvError> {
         loop {
             match self.fill(None, None)? {
-                Filled::Ready => return Ok(()),
-                // One fetch is enough. A stream of events that are left out would otherwise never end this call.
-                Filled::Empty { .. } if !has_fetched => {
-                    let is_early = self.handle.engine.is_gathering(self.handle.slot);
-                    if is_early || !self.fetch_or_release(Duration::ZERO) {
-                        return Err(TryRecvError::Empty);
-                    }
-                    has_fetched = true;
-                }
-                Filled::Empty { .. } | Filled::Unavailable | Filled::Waiting => {
-                    return Err(TryRecvError::Empty);
-                }
+                Filled::Ready => return Ok(true),
+                Filled::Empty { .. } => return Ok(false),
+                Filled::Unavailable | Filled::Waiting => return Err(TryRecvError::Empty),
                 Filled::Again => {}
             }
         }
@@ -232,8 +243,13 @@ impl Receiver {
             if self.fetch_or_release(left().min(CREDIT)) {
                 continue;
             }
+            // An idle queue with an end is draining, and must not depend on a task that this thread may hold back.
+            let awaited = match queue.end_reason() {
+                Some(_) => Awaited::Dispatch,
+                None => Awaited::Event,
+            };
             let has_news = || (!queue.wait(Waiter::this_thread())).then_some(());
-            if engine.block(Awaited::Event, deadline, has_news).is_none() {
+            if engine.block(awaited, deadline, has_news).is_none() {
                 queue.stop_waiting();
                 return Ok(matches!(self.fill(None, None)?, Filled::Ready));
             }

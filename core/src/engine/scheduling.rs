@@ -22,6 +22,12 @@ impl Engine {
         self.config.inline_dispatch
     }
 
+    /// Whether only the dispatcher dispatches, and runs as a task. Any task that blocks can hold it back, so this setup
+    /// does not pay for protection from one.
+    pub(crate) fn leaves_all_to_task(&self) -> bool {
+        !self.may_dispatch() && self.parker.mode() == Mode::Task
+    }
+
     /// Whether each caller must do the dispatcher's work, because no dispatcher runs.
     pub(crate) fn is_callers_job(&self) -> bool {
         self.may_dispatch() && self.parker.mode() == Mode::Absent
@@ -100,9 +106,12 @@ impl Engine {
     pub(crate) fn dispatcher_step(&self, deferred: &mut Deferred) -> Stepped {
         let closing = self.closing();
         deferred.wakes.append(&mut self.handed_over.lock());
-        let outcome = self.locked_step(deferred);
+        let outcome = self.step_for_waiters(deferred);
         let has_woken = !deferred.wakes.is_empty();
         self.parker.note_wakes(&deferred.wakes);
+        if self.leaves_all_to_task() {
+            deferred.wakes.wake_before_yield();
+        }
         deferred.run(&self.ingress);
         if let Some(reason) = closing {
             self.finish(reason);

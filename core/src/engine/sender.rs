@@ -23,6 +23,7 @@ use crate::error::{PublishError, PublishErrorKind};
 use crate::options::Writer;
 use crate::replay::Replay;
 use crate::sync;
+use crate::sync::wait::Wakes;
 
 /// How long a publish waits for room.
 #[derive(Clone, Copy)]
@@ -59,6 +60,8 @@ pub(crate) struct Sender {
     left: usize,
     /// Whether the next message counts as wanted. In a stream, this saves a large part of what publishing costs.
     skips_interest: bool,
+    /// Whether the next message comes from an async publish, whose task yields if it holds its thread.
+    pub(crate) is_async: bool,
     deferred: Deferred,
     /// An empty chunk with the memory of the last one.
     spare: Chunk,
@@ -78,7 +81,11 @@ impl Sender {
             pace: Pace::new(sync::now()),
             left: 0,
             skips_interest: false,
-            deferred: Deferred::default(),
+            is_async: false,
+            deferred: Deferred {
+                reminders: Some(Wakes::default()),
+                ..Deferred::default()
+            },
             spare: Chunk::default(),
             writers: Vec::new(),
         }
@@ -274,8 +281,9 @@ impl Sender {
                 self.engine.parker.is_asked() && self.engine.config.keeps_history();
             self.leave();
         } else if wanted || closes_batch || self.room.is_empty() {
-            self.dispatch_or_rest(events);
+            self.dispatch_or_rest(events, closes_batch);
         }
+        self.is_async = false;
     }
 
     /// Whether the holder of the baton may be left to dispatch the latest message.
@@ -302,12 +310,25 @@ impl Sender {
     }
 
     #[inline(never)]
-    fn dispatch_or_rest(&mut self, events: usize) {
+    fn dispatch_or_rest(&mut self, events: usize, closes_batch: bool) {
+        if self.engine.leaves_all_to_task() {
+            // A publish only wakes the task, which needs no rest.
+            return if self.is_async {
+                self.engine.parker.run_task_next()
+            } else {
+                self.engine.parker.notify()
+            };
+        }
         if self.engine.parker.is_parked() {
             self.engine.baton.end_stream();
         }
         // Unwanted events need no rest: they wake nobody, and cost least while they are in this thread's cache.
         if self.left == 0 || self.engine.parker.mode() == Mode::Absent {
+            return self.dispatch_now();
+        }
+        // A rest must not cancel a watcher. Large values close a batch early, and could fill the bytes of its queue.
+        let max_backlog = self.engine.baton.max_backlog();
+        if max_backlog.is_some_and(|max| self.left >= max || closes_batch) {
             return self.dispatch_now();
         }
         let start = sync::now();
@@ -352,7 +373,15 @@ impl Sender {
     fn dispatch_all(&mut self) {
         let engine = &*self.engine;
         loop {
-            let outcome = engine.try_step(&mut self.deferred);
+            let outcome = if engine.baton.max_backlog().is_some() {
+                // Events would pile up behind a thread that has the lock and no core.
+                Some(engine.locked_step(&mut self.deferred))
+            } else {
+                engine.try_step(&mut self.deferred)
+            };
+            if let Some(reminders) = &mut self.deferred.reminders {
+                engine.wake(reminders);
+            }
             engine.wake_a_few(&mut self.deferred.wakes);
             self.deferred.run(&engine.ingress);
             match outcome {

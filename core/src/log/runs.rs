@@ -3,6 +3,7 @@
 use std::collections::{VecDeque, vec_deque};
 use std::{iter, option};
 
+use crate::change::Revision;
 use crate::log::segment::Run;
 
 /// Runs in order. Most watchers never have more than one run queued. That one is stored inline: it
@@ -49,6 +50,14 @@ impl Runs {
         std::mem::replace(&mut self.first, next)
     }
 
+    /// Drops the records after `revision`.
+    pub(crate) fn truncate(&mut self, revision: Revision) {
+        let mut all = std::mem::take(self);
+        while let Some(run) = all.pop_front().and_then(|run| run.up_to(revision)) {
+            self.push_back(run);
+        }
+    }
+
     pub(crate) fn iter(&self) -> RunsIter<'_> {
         let more = self.more.as_ref().map(|more| more.iter());
         self.first.iter().chain(more.into_iter().flatten())
@@ -58,7 +67,7 @@ impl Runs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::{Change, Revision};
+    use crate::change::Change;
     use crate::log::segment::{Picking, Segment};
 
     fn run(revision: Revision) -> Run {

@@ -346,6 +346,13 @@ impl Run {
         high
     }
 
+    /// Only the records up to `revision`, if there are any.
+    #[cold]
+    pub(crate) fn up_to(self, revision: Revision) -> Option<Self> {
+        let count = self.count_before(revision + 1);
+        self.slice(0..count)
+    }
+
     /// Only the records in `range`; `None` if it is empty.
     #[inline(always)]
     pub(crate) fn slice(mut self, range: Range<usize>) -> Option<Self> {

@@ -99,7 +99,7 @@ impl Shared {
     }
 
     fn end(&self) {
-        if let Some(waiter) = self.queue.end(EndReason::ShutDown) {
+        if let Some(waiter) = self.queue.end(EndReason::ShutDown, 0) {
             waiter.wake();
         }
     }
@@ -116,7 +116,10 @@ impl Shared {
         let mut cursor = 0;
         loop {
             show(&received);
-            match self.queue.take(&mut ready, None) {
+            match self
+                .queue
+                .take(&mut ready, None, || self.dispatched.load(SeqCst))
+            {
                 Taken::Runs => {
                     while let Some(run) = ready.pop_front() {
                         received.extend((0..run.len()).map(|nth| run.revision(nth)));
@@ -137,7 +140,7 @@ impl Shared {
                     let next = (upto + 1).max(next);
                     self.queue.advance(next, || self.appended.load(SeqCst));
                 }
-                Taken::Gap(gap) => panic!("{gap}"),
+                Taken::Gap(gap) | Taken::Missing(gap) => panic!("{gap}"),
                 Taken::Ended(_) => return received,
                 Taken::Empty { .. } => {
                     if self.queue.wait(Waiter::this_thread()) {

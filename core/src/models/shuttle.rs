@@ -399,3 +399,48 @@ fn reliable_everything_arrives_when_the_dispatcher_is_a_task() {
         });
     }
 }
+
+#[test]
+fn visible_no_empty_queue_precedes_a_published_event() {
+    check(|| {
+        let (mut publisher, hub, dispatcher) = Builder::new().build().unwrap();
+        let dispatcher = thread::spawn(|| dispatcher.run());
+        let mut watcher = hub.watch("k").unwrap();
+        let receiver = thread::spawn(move || {
+            let mut received = 0;
+            for _ in 0..3 {
+                let published = hub.engine.revisions.published();
+                received += watcher.try_iter().count() as u64;
+                assert!(received >= published);
+            }
+        });
+        publish(&mut publisher, 6);
+        receiver.join().unwrap();
+        drop(publisher);
+        dispatcher.join().unwrap();
+    });
+}
+
+/// The publisher lives on, so only the drain can end the receive.
+#[test]
+fn visible_drain_ends_after_the_published_events() {
+    for (capacity, inline) in [(1, true), (256, true), (256, false)] {
+        check(move || {
+            let builder = Builder::new().queue_capacity(capacity);
+            let (mut publisher, hub, dispatcher) = builder.inline_dispatch(inline).build().unwrap();
+            let dispatcher = thread::spawn(|| dispatcher.run());
+            let mut watcher = hub.watch("k").unwrap();
+            let closer = watcher.closer();
+            let receiver = thread::spawn(move || (watcher.iter().count(), watcher.progress()));
+            publish(&mut publisher, 4);
+            publisher.publish(Change::put("other", "v")).unwrap();
+            let draining = thread::spawn(move || closer.drain());
+            publish(&mut publisher, 1);
+            draining.join().unwrap();
+            publish(&mut publisher, 1);
+            assert!(matches!(receiver.join().unwrap(), (4, 5) | (5, 6)));
+            drop(publisher);
+            dispatcher.join().unwrap();
+        });
+    }
+}

@@ -75,7 +75,7 @@ impl Publisher {
     /// includes `revision` if:
     ///
     /// - it registered with such a start before the jump was dispatched;
-    /// - the history has evicted the jump;
+    /// - there is no history, or the watcher is behind and the history has evicted the jump;
     /// - a lossy publish dropped changes right before the jump. If that drop was already dispatched,
     ///   the watcher instead gets two lags, of which the second heals, and then the difference.
     ///

@@ -62,7 +62,7 @@ impl Publisher {
         self.or_drop(published, |_, next| (next, next, 1, 1))
     }
 
-    /// Like [`publish_transaction`](Self::publish_transaction) but never waits: see
+    /// Like [`publish_transaction`](Self::publish_transaction) but never waits for capacity: see
     /// [`publish_lossy`](Self::publish_lossy).
     ///
     /// ```
@@ -83,7 +83,7 @@ impl Publisher {
         self.or_drop(published, |changes, next| (next, next, changes.len(), 1))
     }
 
-    /// Like [`publish_transactions`](Self::publish_transactions) but never waits: see
+    /// Like [`publish_transactions`](Self::publish_transactions) but never waits for capacity: see
     /// [`publish_lossy`](Self::publish_lossy).
     ///
     /// ```

@@ -38,7 +38,7 @@ impl Publisher {
         self.sender.engine().close(EndReason::SourceReset);
     }
 
-    /// Like [`publish`](Self::publish) but never waits.
+    /// Like [`publish`](Self::publish) but never waits for capacity.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
@@ -95,7 +95,7 @@ impl Publisher {
             .publish_one(change, WaitPolicy::timeout(timeout))
     }
 
-    /// Like [`resync`](Self::resync) but never waits.
+    /// Like [`resync`](Self::resync) but never waits for capacity.
     ///
     /// # Errors
     /// Also [`Full`](crate::PublishErrorKind::Full).

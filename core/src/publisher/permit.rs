@@ -102,7 +102,7 @@ impl Publisher {
         self.reserve_within(WaitPolicy::Block)
     }
 
-    /// Like [`reserve`](Self::reserve) but never waits.
+    /// Like [`reserve`](Self::reserve) but never waits for capacity.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, PublishErrorKind};

@@ -55,7 +55,9 @@ impl Publisher {
     /// changes.
     async fn room(&mut self) -> Result<(), EndReason> {
         self.turn.yield_if_due(self.sender.engine()).await;
-        poll_fn(|cx| self.poll_reserve(cx)).await
+        poll_fn(|cx| self.poll_reserve(cx)).await?;
+        self.sender.is_async = true;
+        Ok(())
     }
 
     /// The async version of [`publish`](Self::publish).

@@ -45,6 +45,10 @@ impl Turn {
         if self.must_pause(now) && is_in_a_task().await {
             if !self.have_woken_tasks_run(engine) {
                 pause(engine).await;
+                if engine.leaves_all_to_task() {
+                    // The dispatcher may be a part of this task, and have left a watcher with this worker.
+                    Worker::clear_lifo_slot();
+                }
             }
             self.resume(now, sync::now());
             has_resumed = true;

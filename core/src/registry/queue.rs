@@ -2,14 +2,14 @@
 //!
 //! | mode | the dispatcher | the watcher | left |
 //! | --- | --- | --- | --- |
-//! | live | queues each run, less the records below `next` | takes runs, waits if there are none | to behind, by the dispatcher: a run does not fit, or a gap [cannot be queued](Queue::enqueue_gap) |
-//! | behind | queues nothing | takes the queued runs, then reads on from the history at `next` | to live, by the watcher: `next` is above everything that the history holds |
+//! | live | queues each run, less the records below `next` | takes runs, waits if there are none | to behind, by the dispatcher: a run or a [gap](gaps) does not fit |
+//! | behind | queues nothing | takes the queued runs, then reads on from the history at `next` | to live, by the watcher: `next` is above everything that the history holds, or above a drain's last revision |
 //!
 //! The end is independent of the mode, and is set by any thread: once, unless a close drops events
 //! that a shutdown would have delivered. A watcher reports it when its queue is empty and its mode
 //! is live. So the mode at the end decides what is still delivered: an overflow and a close leave
 //! the watcher live, so nothing more is read; a shutdown leaves it behind if it was, so it reads to
-//! the history's end.
+//! the history's end. A drain is an end with a last revision: both modes continue until `next` is above it.
 //!
 //! No event is lost between the modes. The dispatcher appends to the history and then takes this
 //! lock; the watcher takes this lock and then checks whether the history holds more
@@ -21,10 +21,14 @@
 //! the progress from going backwards, `advance` moves `next` even after a close, and `close` reads the dispatched
 //! revision under the lock. `models/loom.rs` covers both.
 
+mod ends;
+pub(crate) mod gaps;
+
+use std::collections::VecDeque;
 use std::mem;
 use std::task::Waker;
 
-use crate::change::Revision;
+use crate::change::{MAX_REVISION, Revision};
 use crate::end::{End, EndReason};
 use crate::id::WatcherId;
 use crate::lagged::Lagged;
@@ -33,7 +37,8 @@ use crate::log::segment::Run;
 use crate::options::{Filter, Overflow};
 use crate::stats::WatcherStats;
 use crate::sync::SpinThenSleepMutex;
-use crate::sync::wait::{Waiter, Wakes};
+use crate::sync::wait::Waiter;
+use gaps::Gap;
 
 /// Shared by the watcher, its closers and the registry.
 ///
@@ -60,6 +65,9 @@ struct State {
     end: End,
     /// Events at or above `next` were dispatched without this watcher, because it ended first.
     cut_off: bool,
+    /// From a gap until the watcher has taken everything, an overflow does not cancel it. Its consumer may be reading
+    /// the store.
+    has_grace: bool,
     /// The number of queued events.
     events: u32,
     /// The first revision that was neither queued nor read from the history.
@@ -68,32 +76,60 @@ struct State {
     bytes: usize,
     runs: Runs,
     waiter: Option<Waiter>,
-    /// A lag, whose revisions give its place among the runs. Boxed, because few watchers ever have one.
-    gap: Option<Box<Lagged>>,
+    /// Boxed, because few watchers need it.
+    rare: Option<Box<Rare>>,
+}
+
+#[derive(Debug, Default)]
+struct Rare {
+    /// Their revisions give their places among the runs.
+    gaps: VecDeque<Gap>,
+    /// The last revision that a drained watcher delivers.
+    last: Option<Revision>,
+    /// A second handle of the waiter: see [`Queue::take_reminder`].
+    reminder: Option<Waiter>,
+}
+
+impl Rare {
+    fn is_unused(&self) -> bool {
+        self.gaps.is_empty() && self.last.is_none() && self.reminder.is_none()
+    }
 }
 
 impl State {
-    fn first_queued(&self) -> Option<Revision> {
-        let of_runs = self.runs.front().map(Run::first);
-        let of_gap = self.gap.as_ref().map(|gap| gap.first);
-        of_runs.into_iter().chain(of_gap).min()
+    fn rare(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
     }
 
-    /// Takes the runs before the queued gap, or else the gap.
-    #[cold]
-    fn take_up_to(&mut self, gap: Lagged, ready: &mut Runs) -> Taken {
-        while self.first_queued() < Some(gap.first)
-            && let Some(run) = self.runs.pop_front()
-        {
-            self.events -= run.len() as u32;
-            self.bytes = self.bytes.saturating_sub(run.bytes());
-            ready.push_back(run);
+    /// The last revision that the watcher may deliver.
+    fn last(&self) -> Revision {
+        let last = self.rare.as_ref().and_then(|rare| rare.last);
+        last.unwrap_or(MAX_REVISION)
+    }
+
+    /// Whether the watcher was drained, and revisions up to its last one are still due.
+    fn is_draining(&self) -> bool {
+        self.end == End::of(EndReason::Closed) && !self.cut_off
+    }
+
+    /// Whether the dispatcher queues for this watcher.
+    #[inline]
+    fn is_live(&self) -> bool {
+        !self.behind && (self.end == End::NONE || self.is_draining())
+    }
+
+    /// Called once the last revision of a drain is dispatched. A watcher that is behind reads the rest by itself.
+    fn end_drain(&mut self) {
+        if self.is_draining() && !self.behind {
+            self.next = self.next.max(self.last() + 1);
         }
-        if !ready.is_empty() {
-            return Taken::Runs;
-        }
-        self.gap = None;
-        Taken::Gap(gap)
+        self.cut_off = true;
+    }
+
+    fn first_queued(&self) -> Option<Revision> {
+        let of_runs = self.runs.front().map(Run::first);
+        let of_gap = self.first_gap().map(|gap| gap.lag.first);
+        of_runs.into_iter().chain(of_gap).min()
     }
 
     /// See [`Queue::progress`].
@@ -105,18 +141,18 @@ impl State {
         if self.behind || self.cut_off {
             own
         } else {
-            own.max(head)
+            own.max(head.min(self.last()))
         }
     }
 
     /// Whether more is due than the queued events.
     fn is_behind(&self) -> bool {
-        self.behind || self.gap.is_some()
+        self.behind || self.first_gap().is_some()
     }
 
     /// Whether there is nothing to take, nothing to read and no end to report.
     fn is_idle(&self) -> bool {
-        self.runs.is_empty() && self.gap.is_none() && !self.behind && self.end == End::NONE
+        self.runs.is_empty() && self.first_gap().is_none() && self.is_live()
     }
 }
 
@@ -125,16 +161,25 @@ impl State {
 pub(crate) enum Taken {
     /// All queued runs, or those before a gap.
     Runs,
+    /// A lag, and the run that heals it, if any.
     Gap(Lagged),
+    /// Revisions to read from the store's log, until the watcher has [filled the gap](Queue::fill_gap).
+    Missing(Lagged),
     /// Nothing is queued; the watcher reads on from the history at this revision.
     Behind(Revision),
     /// Nothing is queued, and nothing will be.
     Ended(EndReason),
     /// Nothing is queued yet. `registered` tells whether the waker handed in is the one that will
     /// be woken.
-    Empty {
-        registered: bool,
-    },
+    Empty { registered: bool },
+}
+
+/// The result of a step in the history.
+#[derive(Debug)]
+pub(crate) struct Advanced {
+    pub(crate) went_live: bool,
+    /// The watcher must drop what it has read after this revision, because it was drained.
+    pub(crate) last: Revision,
 }
 
 /// The result of queueing a run.
@@ -148,6 +193,8 @@ pub(crate) struct Enqueued {
     pub(crate) was_empty: bool,
     /// The revision at which the queue overflowed, if it did just now.
     pub(crate) overflowed: Option<Revision>,
+    /// Whether that overflow has ended the watcher.
+    pub(crate) is_cancelled: bool,
     /// Whether the watcher takes nothing until it has caught up.
     pub(crate) was_behind: bool,
 }
@@ -158,6 +205,7 @@ impl Enqueued {
         queued: 0,
         was_empty: false,
         overflowed: None,
+        is_cancelled: false,
         was_behind: false,
     };
 }
@@ -192,8 +240,9 @@ impl Queue {
                 behind: false,
                 end: End::NONE,
                 cut_off: false,
+                has_grace: false,
                 waiter: None,
-                gap: None,
+                rare: None,
             }),
         }
     }
@@ -213,13 +262,19 @@ impl Queue {
     /// Queues what this watcher matched of a segment. Called by the dispatcher. `copies` is the number
     /// of bytes that all queues may still copy out of the segment beyond their capacity.
     #[inline]
-    pub(crate) fn enqueue(&self, run: Run, copies: &mut usize) -> Enqueued {
+    pub(crate) fn enqueue(&self, mut run: Run, copies: &mut usize) -> Enqueued {
         let mut state = self.state.lock();
-        if state.behind || state.end != End::NONE {
+        if !state.is_live() {
             return Enqueued {
                 was_behind: state.behind,
                 ..Enqueued::NOTHING
             };
+        }
+        if state.is_draining() {
+            match run.up_to(state.last()) {
+                Some(due) => run = due,
+                None => return Enqueued::NOTHING,
+            }
         }
         let skip = run.count_before(state.next);
         if skip == run.len() {
@@ -230,38 +285,44 @@ impl Queue {
         let fits = self.count_fitting(&run, skip, &state);
         let overflowed = (skip + fits < run.len()).then(|| run.revision(skip + fits));
         state.next = overflowed.unwrap_or(run.last() + 1);
-        if let Some(mut run) = run.slice(skip..skip + fits) {
-            let held = state.bytes.saturating_add(run.bytes());
-            if held > self.capacity_bytes {
-                // What fits in an empty queue may be much larger than its bytes.
-                run = if was_empty {
-                    run.detach_unless_dense(self.capacity_bytes, copies)
-                } else {
-                    run.detach()
-                };
-            } else if held > self.capacity_bytes / SHARED_FRACTION {
-                run = run.detach_if_sparse(self.capacity_bytes);
-            }
-            state.events += run.len() as u32;
-            state.bytes += run.bytes();
-            state.runs.push_back(run);
+        if let Some(run) = run.slice(skip..skip + fits) {
+            self.push_run(&mut state, run, copies);
         }
-        if overflowed.is_some() {
-            match self.overflow {
-                Overflow::CatchUp => state.behind = true,
-                Overflow::Cancel => {
-                    state.end = End::of(EndReason::Overflow);
-                    state.cut_off = true;
-                }
-            }
+        let is_cancelled =
+            overflowed.is_some() && self.overflow == Overflow::Cancel && !state.has_grace;
+        if is_cancelled {
+            state.end = End::of(EndReason::Overflow);
+            state.cut_off = true;
+        } else if overflowed.is_some() {
+            state.behind = true;
         }
         Enqueued {
             waiter: state.waiter.take(),
             queued: fits,
             was_empty,
             overflowed,
+            is_cancelled,
             was_behind: false,
         }
+    }
+
+    /// Queues a run that fits.
+    #[inline(always)]
+    fn push_run(&self, state: &mut State, mut run: Run, copies: &mut usize) {
+        let held = state.bytes.saturating_add(run.bytes());
+        if held > self.capacity_bytes {
+            // What fits in an empty queue may be much larger than its bytes.
+            run = if state.runs.is_empty() {
+                run.detach_unless_dense(self.capacity_bytes, copies)
+            } else {
+                run.detach()
+            };
+        } else if held > self.capacity_bytes / SHARED_FRACTION {
+            run = run.detach_if_sparse(self.capacity_bytes);
+        }
+        state.events += run.len() as u32;
+        state.bytes += run.bytes();
+        state.runs.push_back(run);
     }
 
     /// The number of events from `skip` on that fit: whole revisions, and at least one revision
@@ -290,106 +351,31 @@ impl Queue {
         fits
     }
 
-    /// Queues the lag for revisions that nothing can fill, so that the watcher stays live. Called by the dispatcher.
-    /// Returns `false` if the watcher must [fall behind](Self::fall_behind) instead. A queue holds only one gap.
-    pub(crate) fn enqueue_gap(&self, gap: Lagged, wakes: &mut Wakes) -> bool {
-        if self.overflow == Overflow::Cancel {
-            // The consumer may read the store after the lag, and must not overflow meanwhile.
-            return false;
-        }
+    /// A second way to wake a watcher with [`Overflow::Cancel`], once a quarter of its queue is full.
+    ///
+    /// The thread that has taken its waiter may get no CPU time to wake it. The publisher would meanwhile fill the
+    /// queue, and cancel a watcher that is not slow.
+    pub(crate) fn take_reminder(&self) -> Option<Waiter> {
         let mut state = self.state.lock();
-        if state.behind || state.end != End::NONE || state.next > gap.last {
-            return true;
-        }
-        let first = state.next.max(gap.first);
-        match &mut state.gap {
-            None => state.gap = Some(Box::new(Lagged { first, ..gap })),
-            Some(queued) if queued.last + 1 == first => queued.last = gap.last,
-            Some(_) => return false,
-        }
-        state.next = gap.last + 1;
-        let waiter = state.waiter.take();
-        drop(state);
-        wakes.push(waiter);
-        true
-    }
-
-    /// Makes the watcher read the history at revisions that never came in, and find the gap there.
-    /// Called by the dispatcher. Returns whether the watcher was live and is now behind.
-    pub(crate) fn fall_behind(&self, gap: Lagged, wakes: &mut Wakes) -> bool {
-        let mut state = self.state.lock();
-        if state.behind || state.end != End::NONE || state.next > gap.last {
-            return false;
-        }
-        state.behind = true;
-        state.next = state.next.max(gap.first);
-        let waiter = state.waiter.take();
-        drop(state);
-        wakes.push(waiter);
-        true
-    }
-
-    /// Ends this watcher after everything that is still to be delivered, unless it has ended.
-    pub(crate) fn end(&self, reason: EndReason) -> Option<Waiter> {
-        let mut state = self.state.lock();
-        if state.end != End::NONE {
+        if state.events < self.capacity / 4 && state.bytes < self.capacity_bytes / 4 {
             return None;
         }
-        state.end = End::of(reason);
-        state.waiter.take()
+        state.rare.as_mut()?.reminder.take()
     }
 
-    /// Ends this watcher behind what was dispatched so far, unless it has ended: see
-    /// [`close`](Self::close) for `dispatched`. A watcher that is behind reads on until it is not.
-    pub(crate) fn drain(&self, dispatched: impl Fn() -> Revision) -> Option<Waiter> {
-        let mut state = self.state.lock();
-        if state.end != End::NONE {
-            return None;
-        }
-        state.end = End::of(EndReason::Closed);
-        state.cut_off = true;
-        if !state.behind {
-            state.next = state.next.max(dispatched() + 1);
-        }
-        state.waiter.take()
-    }
-
-    /// Ends this watcher at once. `dispatched` reads the revision dispatched so far; it is called
-    /// under the lock, so that it is not below what an earlier [`progress`](Self::progress) has
-    /// seen. `dropped` is the first revision that the watcher has taken and drops without
-    /// delivering it. Returns the waiter to wake, and the queued runs, to be dropped without any
-    /// guard.
-    pub(crate) fn close(
+    /// Moves the queued runs into `ready`, which must be empty. Called by the watcher. `dispatched` reads the revision
+    /// dispatched so far.
+    pub(crate) fn take(
         &self,
+        ready: &mut Runs,
+        waker: Option<&Waker>,
         dispatched: impl Fn() -> Revision,
-        dropped: Option<Revision>,
-    ) -> (Option<Waiter>, Runs) {
+    ) -> Taken {
         let mut state = self.state.lock();
-        let first_dropped = dropped.or(state.first_queued());
-        let drops_events = state.behind || first_dropped.is_some();
-        let is_broken = |end: EndReason| drops_events && end.follows_everything();
-        if state.end.reason().is_none_or(is_broken) {
-            state.end = End::of(EndReason::Closed);
-        }
-        if let Some(first) = first_dropped {
-            state.next = first;
-        } else if !state.behind && !state.cut_off {
-            state.next = state.next.max(dispatched() + 1);
-        }
-        state.cut_off = true;
-        state.behind = false;
-        state.gap = None;
-        state.events = 0;
-        state.bytes = 0;
-        (state.waiter.take(), mem::take(&mut state.runs))
-    }
-
-    /// Moves all queued runs into `ready`, which must be empty. Called by the watcher.
-    pub(crate) fn take(&self, ready: &mut Runs, waker: Option<&Waker>) -> Taken {
-        let mut state = self.state.lock();
-        if let Some(&gap) = state.gap.as_deref() {
+        if let Some(gap) = state.first_gap() {
             return state.take_up_to(gap, ready);
         }
+        state.has_grace = false;
         if !state.runs.is_empty() {
             mem::swap(&mut state.runs, ready);
             state.events = 0;
@@ -399,7 +385,13 @@ impl Queue {
         if state.behind {
             return Taken::Behind(state.next);
         }
-        if let Some(reason) = state.end.reason() {
+        // A step marks its revision as dispatched a moment before it ends the drain.
+        if state.is_draining() && state.last() <= dispatched() {
+            state.end_drain();
+        }
+        if !state.is_draining()
+            && let Some(reason) = state.end.reason()
+        {
             return Taken::Ended(reason);
         }
         let registered = match (&state.waiter, waker) {
@@ -429,15 +421,20 @@ impl Queue {
 
     /// Like [`wait`](Self::wait), for a watcher that is behind and waits for the store's log.
     pub(crate) fn wait_for_close(&self, waiter: Waiter) -> bool {
-        self.wait_while(waiter, |state| state.behind)
+        self.wait_while(waiter, State::is_behind)
     }
 
     fn wait_while(&self, waiter: Waiter, waits: impl Fn(&State) -> bool) -> bool {
+        // Cloning and dropping a waker run user code, so both happen outside of the lock.
+        let mut reminder = (self.overflow == Overflow::Cancel).then(|| waiter.clone());
         let mut state = self.state.lock();
         if !waits(&state) {
             drop(state);
             drop(waiter);
             return false;
+        }
+        if reminder.is_some() {
+            mem::swap(&mut state.rare().reminder, &mut reminder);
         }
         let old = state.waiter.replace(waiter);
         drop(state);
@@ -452,23 +449,24 @@ impl Queue {
     }
 
     /// Records that the watcher has read the history below `next`. The watcher goes live if `next`
-    /// is above `appended()`, which is called under the lock. Returns whether it went live.
-    pub(crate) fn advance(&self, next: Revision, appended: impl Fn() -> Revision) -> bool {
+    /// is above `appended()`, which is called under the lock.
+    pub(crate) fn advance(&self, next: Revision, appended: impl Fn() -> Revision) -> Advanced {
         let mut state = self.state.lock();
-        if !state.behind {
-            // Closed while the watcher was reading. It delivers what it has read, so its progress
-            // must not stay below that.
-            state.next = state.next.max(next);
-            return false;
+        let last = state.last();
+        let was_behind = state.behind;
+        // Even if it was closed while it was reading. It delivers what it has read, so its progress must not stay
+        // below that.
+        state.next = state.next.max(next.min(last + 1));
+        state.behind = was_behind && next <= last && appended() >= next;
+        Advanced {
+            went_live: was_behind && !state.behind,
+            last,
         }
-        state.next = next;
-        state.behind = appended() >= next;
-        !state.behind
     }
 
-    /// The number of queued events.
+    /// The number of queued events that need no read of the store's log first.
     pub(crate) fn len(&self) -> usize {
-        self.state.lock().events as usize
+        self.state.lock().available_events()
     }
 
     pub(crate) fn end_reason(&self) -> Option<EndReason> {
@@ -498,6 +496,7 @@ mod tests {
     use crate::change::Change;
     use crate::lagged::LagReason;
     use crate::log::segment::{Picking, Segment};
+    use crate::sync::wait::Wakes;
 
     fn run(revisions: std::ops::Range<Revision>) -> Run {
         let events = revisions.clone().count() as u32;
@@ -522,11 +521,15 @@ mod tests {
     /// A dispatcher that found the watcher before its end may come late.
     #[test]
     fn clean_queue_takes_nothing_after_its_end() {
-        let gap = Lagged {
+        let lag = Lagged {
             first: 4,
             last: 5,
             reason: LagReason::Dropped,
             heals: false,
+        };
+        let gap = Gap {
+            lag,
+            may_be_filled: false,
         };
         for is_closed in [true, false] {
             let (filter, overflow) = (Filter::All, Overflow::CatchUp);
@@ -536,19 +539,19 @@ mod tests {
                 drop(queue.close(|| 2, None));
                 (EndReason::Closed, 0, 0)
             } else {
-                drop(queue.end(EndReason::ShutDown));
+                drop(queue.end(EndReason::ShutDown, 2));
                 (EndReason::ShutDown, 2, 2)
             };
             assert_eq!(queue.enqueue(run(3..4), &mut 0).queued, 0);
-            assert!(!queue.fall_behind(gap, &mut Wakes::default()));
-            drop(queue.end(EndReason::Failed));
+            assert!(!queue.enqueue_gap(gap, None, &mut 0, &mut Wakes::default()));
+            drop(queue.end(EndReason::Failed, 2));
             assert_eq!((queue.len(), queue.end_reason()), (left, Some(reason)));
             let mut ready = Runs::default();
             if left > 0 {
-                assert!(matches!(queue.take(&mut ready, None), Taken::Runs));
+                assert!(matches!(queue.take(&mut ready, None, || 2), Taken::Runs));
                 ready = Runs::default();
             }
-            let ended = queue.take(&mut ready, None);
+            let ended = queue.take(&mut ready, None, || 2);
             assert!(matches!(ended, Taken::Ended(end) if end == reason));
             assert_eq!((queue.len(), queue.progress(2)), (0, progress));
         }

@@ -13,7 +13,7 @@ use crate::sync::worker::Worker;
 use crate::sync::{self, Mutex, Thread};
 
 /// A thread or a task that waits. Each condition has at most one.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Waiter {
     Thread(Thread),
     Task(Waker),
@@ -38,10 +38,17 @@ impl Waiter {
     }
 }
 
-/// Wakes waiters on this thread. Every wake of another thread or task goes through this function.
-///
-/// A waker that panics harms only its owner. With the feature `tokio`, the caller may block afterwards.
+/// Wakes waiters on this thread. With the feature `tokio`, the caller may block afterwards.
 fn wake_each(waiters: impl IntoIterator<Item = Waiter>) {
+    if wake_before_yield(waiters) {
+        Worker::clear_lifo_slot();
+    }
+}
+
+/// Wakes waiters, and returns whether a task was among them. The last task may run only when the caller's task yields.
+///
+/// Every wake of another thread or task goes through this function. A waker that panics harms only its owner.
+pub(crate) fn wake_before_yield(waiters: impl IntoIterator<Item = Waiter>) -> bool {
     let mut has_woken_task = false;
     for waiter in waiters {
         match waiter {
@@ -57,9 +64,7 @@ fn wake_each(waiters: impl IntoIterator<Item = Waiter>) {
             }
         }
     }
-    if has_woken_task {
-        Worker::clear_lifo_slot();
-    }
+    has_woken_task
 }
 
 /// Wakes tasks on this thread as the engine does, for adapters that have no hub at hand. No lock may be held.
@@ -111,6 +116,11 @@ impl Wakes {
             is_in_time = is_in_time && sync::now() < end;
             is_in_time
         }));
+    }
+
+    /// See [`wake_before_yield`].
+    pub(crate) fn wake_before_yield(&mut self) {
+        wake_before_yield(self.0.drain(..));
     }
 
     #[inline]

@@ -35,15 +35,13 @@ impl Closer {
         self.handle.close(None);
     }
 
-    /// Ends the watcher after its queued events: see [`Watcher::drain`](crate::Watcher::drain).
+    /// Ends the watcher after the events published so far: see [`Watcher::drain`](crate::Watcher::drain).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
     /// # let (mut publisher, hub) = Builder::new().spawn()?;
     /// # let mut watcher = hub.watch("a")?;
-    /// # use std::time::Duration;
     /// publisher.publish(Change::put("a", "1"))?;
-    /// publisher.flush(Duration::from_secs(5))?;
     /// let closer = watcher.closer();
     /// std::thread::spawn(move || closer.drain());
     /// assert_eq!(watcher.iter().count(), 1);

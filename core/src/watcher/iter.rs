@@ -33,7 +33,6 @@ pub struct Iter<'a> {
 /// # let (mut publisher, hub) = Builder::new().spawn()?;
 /// # let mut watcher = hub.watch("a")?;
 /// publisher.publish(Change::put("a", "1"))?;
-/// publisher.flush(std::time::Duration::from_secs(5))?;
 /// for event in watcher.try_iter() {
 ///     println!("{:?}", event?);
 /// }

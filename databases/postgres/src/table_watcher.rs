@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::task::{Context, Poll, ready};
 
 use kvwatch::receives::{AfterState, Next, ReceiveState};
-use kvwatch::{Bookmark, EndReason, Hub, WatchError, WatchOptions};
+use kvwatch::{Bookmark, EndReason, Hub, WatchError, WatchOptions, Watcher};
 use kvwatch_rows::encoding::table_prefix;
 use kvwatch_rows::{RowKey, decode, table};
 use serde::de::DeserializeOwned;
@@ -89,6 +89,10 @@ impl<T: DeserializeOwned> TableWatcher<T> {
                 },
             },
         )
+    }
+
+    fn watcher(&self) -> Option<&Watcher> {
+        Some(self.changes.get_ref())
     }
 
     fn position(&self) -> Bookmark {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::task::{Context, Poll, ready};
 
 use kvwatch::receives::{AfterState, Next, ReceiveState};
-use kvwatch::{Bookmark, EndReason, Event};
+use kvwatch::{Bookmark, EndReason, Event, Watcher};
 use redb::Value;
 
 use crate::content::TableReader;
@@ -141,6 +141,10 @@ impl<K: WatchKey, V: Value + 'static> TableWatcher<K, V> {
                 }
             },
         }
+    }
+
+    fn watcher(&self) -> Option<&Watcher> {
+        Some(self.changes.get_ref())
     }
 
     fn position(&self) -> Bookmark {

@@ -736,7 +736,6 @@ fn isolated_receivers_and_dispatcher_go_on_when_a_value_panics_in_its_drop() {
             let value = Bytes::from_owner(Panicking(number % 3 == 0));
             publisher.publish(Change::put("k", value)).unwrap();
         }
-        publisher.flush(HANG).unwrap();
         let [first, second, third] = &mut watchers;
         assert_eq!(ready_revisions(first).len(), 100);
         while let Ok(batch) = second.try_recv_batch() {

@@ -121,8 +121,8 @@ fn reliable_resync_heals_every_watcher_that_stands_before_it() {
 fn reliable_resync_does_not_heal_where_more_was_lost() {
     // The history has moved past it.
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().history_events(2));
-    let mut watcher = hub.watch("k").unwrap();
     publisher.resync(5, [put("k")]).unwrap();
+    let mut watcher = hub.watch_with("k", from(1)).unwrap();
     publisher.publish(put("k")).unwrap();
     publisher.publish(put("k")).unwrap();
     assert_eq!(lag(&mut watcher), removed(1, 5));

@@ -49,6 +49,16 @@ fn selector(number: u64) -> Selector {
 }
 
 #[test]
+fn empty_ingress_holds_no_memory() {
+    let _alone = ALONE.lock();
+    let small = Builder::new().ingress_capacity(16).build().unwrap();
+    let start = HEAP.allocated();
+    drop(small);
+    let _default = Builder::new().build().unwrap();
+    assert_back_to(start, "the default ingress");
+}
+
+#[test]
 fn clean_a_million_dropped_watchers_leave_nothing_allocated() {
     let _alone = ALONE.lock();
     let (mut publisher, hub) = Builder::new().history_events(1).spawn().unwrap();

@@ -65,7 +65,7 @@ impl Sender {
             WaitPolicy::Try => {
                 // A stuck holder must not make this call fail.
                 if self.engine.baton.is_stream() {
-                    self.dispatch_or_rest(0);
+                    self.dispatch_or_rest(0, false);
                 }
                 self.engine.wake_dispatcher();
                 self.refill()?;

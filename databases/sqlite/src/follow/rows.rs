@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use kvwatch::receives::{AfterState, Next, ReceiveState};
-use kvwatch::{Bookmark, EndReason, EventRef, Hub, WatchOptions};
+use kvwatch::{Bookmark, EndReason, EventRef, Hub, WatchOptions, Watcher};
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ReadError};
@@ -97,6 +97,10 @@ impl<T: DeserializeOwned> TableWatcher<T> {
         })
     }
 
+    fn watcher(&self) -> Option<&Watcher> {
+        Some(self.changes.get_ref())
+    }
+
     fn position(&self) -> Bookmark {
         self.changes.bookmark()
     }
@@ -142,6 +146,10 @@ impl<T: DeserializeOwned> Rows<T> {
 
     fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<RowEvent<T>, RowsError>> {
         self.watcher.poll_item(cx)
+    }
+
+    fn watcher(&self) -> Option<&Watcher> {
+        self.watcher.watcher()
     }
 
     fn position(&self) -> Bookmark {

@@ -1,0 +1,49 @@
+//! Ending a watcher after the events that were published so far.
+//!
+//! Some of them may still wait in the ingress. The watcher then stops counting as registered, but stays in the index.
+//! The step that dispatches its last revision removes it.
+
+use crate::change::Revision;
+use crate::engine::Engine;
+use crate::engine::deferred::Deferred;
+use crate::registry::queue::Queue;
+use crate::registry::slab::Slot;
+
+impl Engine {
+    pub(crate) fn drain_watcher(&self, slot: Slot, queue: &Queue) {
+        let revisions = &self.revisions;
+        // Another thread may dispatch a message before the publisher has marked it as published.
+        let Some(last) = queue.drain(|| revisions.published().max(revisions.appended())) else {
+            return;
+        };
+        let mut deferred = Deferred::default();
+        let mut registry = self.registry.write();
+        registry.mark_draining(slot, queue.id, last);
+        registry.take_waiters_if_empty(&mut deferred.wakes);
+        drop(registry);
+        // A step marks its revision and then checks for requests. Either it sees this request, or this thread sees
+        // its revision.
+        self.request_dispatch(last);
+        if revisions.dispatched() >= last {
+            self.end_drain(slot, queue, &mut deferred);
+        }
+        self.wake(&mut deferred.wakes);
+        deferred.run(&self.ingress);
+    }
+
+    /// Removes the drained watchers that want nothing after this dispatched revision.
+    pub(super) fn end_drains(&self, dispatched: Revision, deferred: &mut Deferred) {
+        let drained = self.registry.read().drained(dispatched);
+        for (slot, queue) in drained {
+            self.end_drain(slot, &queue, deferred);
+            // The watcher may be gone, and this reference the last one.
+            deferred.unregistered.push(queue);
+        }
+    }
+
+    fn end_drain(&self, slot: Slot, queue: &Queue, deferred: &mut Deferred) {
+        deferred.wakes.push(queue.end_drain());
+        let removed = self.unregister(slot, queue.id, &mut deferred.wakes);
+        deferred.unregistered.extend(removed);
+    }
+}
