@@ -1,6 +1,7 @@
 //! The ways to drive a peer. Each job starts a fresh instance, measures once, and returns its
 //! readings in the order that its documentation states.
 
+mod apply;
 mod behind;
 mod churn;
 mod fan_out;
@@ -17,6 +18,7 @@ mod turns;
 
 use bytes::Bytes;
 
+pub(crate) use apply::{Apply, Shape};
 pub(crate) use behind::Behind;
 pub(crate) use churn::Churn;
 pub(crate) use fan_out::{FanOut, Receiving};
@@ -45,6 +47,7 @@ pub(crate) enum Job {
     Publish(Publish),
     Latency(Latency),
     Tasks(Tasks),
+    Apply(Apply),
     Sweep(Sweep),
     Churn(Churn),
     Behind(Behind),
@@ -67,6 +70,7 @@ impl Job {
             Self::Publish(job) => job.run(peer, setup),
             Self::Latency(job) => job.run(peer, setup),
             Self::Tasks(job) => job.run(peer, setup),
+            Self::Apply(job) => job.run(peer, setup),
             Self::Sweep(job) => job.run(peer),
             Self::Churn(job) => job.run(peer, setup),
             Self::Behind(job) => job.run(peer, setup),

@@ -78,6 +78,14 @@ pub trait Input: Send + 'static {
         async { self.publish(event) }
     }
 
+    /// Publishes a chunk of entries as an apply task does.
+    fn apply(
+        &mut self,
+        events: impl Iterator<Item = Event> + Send,
+    ) -> impl Future<Output = ()> + Send {
+        async { events.for_each(|event| self.publish(event)) }
+    }
+
     /// Publishes several events by the peer's cheapest method, and leaves the vector empty.
     fn publish_chunk(&mut self, events: &mut Vec<Event>) {
         for event in events.drain(..) {

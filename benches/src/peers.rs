@@ -53,6 +53,7 @@ impl Peers {
             .with(Kvwatch::without_history())
             .with(Kvwatch::with_long_history())
             .with(Kvwatch::not_inline())
+            .with(Kvwatch::as_task())
             .with(Broadcast::<Event>::default())
             .with(Broadcast::<Shared>::default())
             .with(Router)

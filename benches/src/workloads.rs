@@ -1,5 +1,6 @@
 //! The workloads: the cases that are compared, the rows of the table, and the goals.
 
+mod apply;
 mod behind;
 mod growth;
 mod memory;
@@ -41,6 +42,8 @@ pub(crate) enum Workload {
     W8,
     /// From task to task, on an idle and on a busy runtime
     Tasks,
+    /// The apply loop of a Raft node
+    Apply,
     /// From a quiet store to a saturated one
     Sweep,
     /// A watcher that catches up from the history
@@ -63,6 +66,7 @@ impl Workload {
             Self::W7 => w7::groups(scale),
             Self::W8 => w8::groups(scale),
             Self::Tasks => tasks::groups(scale),
+            Self::Apply => apply::groups(scale),
             Self::Sweep => sweep::groups(scale),
             Self::Behind => behind::groups(scale),
             Self::Growth => growth::groups(scale),

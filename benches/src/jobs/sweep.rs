@@ -338,10 +338,10 @@ impl<O: Output> Watcher<O> {
     }
 }
 
-fn micros(duration: Duration) -> f64 {
+pub(super) fn micros(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e6
 }
 
-fn process_cpu_time() -> Duration {
+pub(super) fn process_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).expect("it counts from 0")
 }

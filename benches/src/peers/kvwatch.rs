@@ -59,6 +59,15 @@ impl Kvwatch {
         }
     }
 
+    /// Like [`not_inline`](Self::not_inline), with the dispatcher as a task.
+    #[must_use]
+    pub fn as_task() -> Self {
+        Self {
+            name: names::OURS_AS_TASK,
+            ..Self::not_inline()
+        }
+    }
+
     fn builder(&self) -> Builder {
         (self.configure)(Builder::new())
     }
@@ -73,8 +82,13 @@ impl Peer for Kvwatch {
         self.name
     }
 
-    fn start(&self, _setup: &Setup) -> (Publisher, kvwatch::Hub) {
-        self.builder().spawn().expect("the defaults are valid")
+    fn start(&self, setup: &Setup) -> (Publisher, kvwatch::Hub) {
+        if self.name != names::OURS_AS_TASK {
+            return self.builder().spawn().expect("the defaults are valid");
+        }
+        let (publisher, hub, dispatcher) = self.builder().build().expect("the defaults are valid");
+        setup.runtime.spawn(dispatcher.run_async());
+        (publisher, hub)
     }
 
     /// The time that the prefixes add to publishing and dispatching. Their watchers filter for
@@ -121,6 +135,12 @@ impl Input for Publisher {
     async fn publish_async(&mut self, event: Event) {
         let published = Publisher::publish_async(self, Change::put(event.key, event.value)).await;
         assert_eq!(published.expect("the dispatcher runs"), event.seq);
+    }
+
+    async fn apply(&mut self, events: impl Iterator<Item = Event> + Send) {
+        let entries = events.map(|event| (event.seq, [Change::put(event.key, event.value)]));
+        let published = self.publish_transactions_async(entries).await;
+        published.expect("revisions increase");
     }
 
     fn publish_chunk(&mut self, events: &mut Vec<Event>) {

@@ -8,7 +8,9 @@ pub const OURS_NO_HISTORY: &str = "kvwatch, history(0)";
 pub const OURS_LONG_HISTORY: &str = "kvwatch, history(4M)";
 /// kvwatch whose publisher never dispatches.
 pub const OURS_NOT_INLINE: &str = "kvwatch, inline(false)";
-/// kvwatch in each configuration other than the default.
+/// kvwatch whose publisher leaves every event to the dispatcher as a task.
+pub const OURS_AS_TASK: &str = "kvwatch, task";
+/// The configurations of kvwatch that only `--options` shows.
 pub(crate) const OURS_WITH_OPTIONS: [&str; 3] =
     [OURS_NO_HISTORY, OURS_LONG_HISTORY, OURS_NOT_INLINE];
 /// The watch engine of d-engine-core, in a package of its own.

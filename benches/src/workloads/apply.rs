@@ -1,0 +1,56 @@
+//! The apply loop of a Raft node, in both setups, beside d-engine's design on tokio's channels.
+
+use super::scale::Scale;
+use crate::group::Group;
+use crate::jobs::{Apply, Job, Shape};
+use crate::peers::names::{OURS, OURS_AS_TASK, ROUTER};
+use crate::row::{RowSpec, Unit};
+
+/// Keys, watchers per key, and entries per chunk.
+const SHAPES: [(usize, usize, usize); 8] = [
+    (1, 1, 1),
+    (1, 1, 10),
+    (1, 1, 100),
+    (1, 100, 1),
+    (1, 100, 10),
+    (1_000, 1, 1),
+    (1_000, 1, 10),
+    (1_000, 1, 100),
+];
+
+/// Each reading, with the goal for its mean if the dispatcher is a task.
+const READINGS: [(&str, f64); 3] = [("p50", 1.1), ("the loop's time", 1.75), ("CPU time", 1.0)];
+
+pub(super) fn groups(scale: Scale) -> Vec<Group> {
+    let shapes = SHAPES.map(|(keys, watchers_per_key, entries)| Shape {
+        keys,
+        watchers_per_key,
+        entries,
+    });
+    let job = Job::Apply(Apply {
+        shapes: shapes.into(),
+        chunks: scale.of(200),
+    });
+    let names = SHAPES.map(|(keys, watchers, entries)| {
+        format!("{keys} × {watchers} watchers, chunks of {entries}")
+    });
+    let names = ["geometric mean".to_owned()].into_iter().chain(names);
+    let mut group = Group::new("Apply", &job, &[OURS, OURS_AS_TASK, ROUTER]);
+    for (shape, name) in names.enumerate() {
+        for (ours, setup) in [(OURS, "default"), (OURS_AS_TASK, "task")] {
+            for (nth, (reading, goal)) in READINGS.into_iter().enumerate() {
+                let row = RowSpec::new(
+                    format!("{name}, {setup}, {reading}"),
+                    Unit::Microseconds,
+                    ours,
+                );
+                let mut row = row.reading(shape * READINGS.len() + nth).beside([ROUTER]);
+                if shape == 0 && ours == OURS_AS_TASK {
+                    row = row.at_most(goal, &[ROUTER]);
+                }
+                group = group.row(row);
+            }
+        }
+    }
+    vec![group]
+}
