@@ -68,8 +68,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         ..Map::default()
     };
     let store = Arc::new(Shared(Mutex::new((map, publisher))));
-    let etcd = Etcd::builder(hub, store).build();
-    let mut server = tonic::transport::Server::builder().layer(etcd.layer());
-    let server = server.add_service(etcd.kv()).add_service(etcd.watch());
-    Ok(server.serve(address.parse()?).await?)
+    Ok(Etcd::builder(hub, store).build().serve(address).await?)
 }

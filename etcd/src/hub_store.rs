@@ -45,9 +45,7 @@ impl Etcd<HubStore> {
     /// ```no_run
     /// # async fn serve(hub: kvwatch::Hub) -> Result<(), Box<dyn std::error::Error>> {
     /// let etcd = kvwatch_etcd::Etcd::for_hub(hub).build();
-    /// let mut server = tonic::transport::Server::builder().layer(etcd.layer());
-    /// let server = server.add_service(etcd.kv()).add_service(etcd.watch());
-    /// server.serve("127.0.0.1:2379".parse()?).await?;
+    /// etcd.serve("127.0.0.1:2379").await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -95,9 +93,7 @@ impl<T: Send + Sync + 'static> Etcd<HubStore<T>> {
     /// ```no_run
     /// # async fn serve(mirror: kvwatch::mirror::Mirror) -> Result<(), Box<dyn std::error::Error>> {
     /// let etcd = kvwatch_etcd::Etcd::for_mirror(mirror).build();
-    /// let mut server = tonic::transport::Server::builder().layer(etcd.layer());
-    /// let server = server.add_service(etcd.kv()).add_service(etcd.watch());
-    /// server.serve("127.0.0.1:2379".parse()?).await?;
+    /// etcd.serve("127.0.0.1:2379").await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -3,11 +3,11 @@
 //! | to | use |
 //! | --- | --- |
 //! | serve any hub to `etcdctl`, read-only | feature `server`: `Etcd::for_hub` and `Etcd::for_mirror` |
-//! | serve your store to `etcdctl` and every client library | feature `server`: implement [`Store`], and mount the services of [`Etcd`] |
+//! | serve your store to `etcdctl` and every client library | feature `server`: implement [`Store`], and build an [`Etcd`] |
 //! | follow an etcd cluster with many watchers | feature `source`: `source::EtcdSource` |
 //! | put a watch proxy in front of a cluster | feature `proxy`: `proxy::EtcdProxy` |
 //!
-//! The services run in a [`tonic`] server, with its TLS, its interceptors and its other services:
+//! `Etcd::serve` runs the gRPC services on an address. They also run in your own [`tonic`] server, with its TLS, its interceptors and its other services:
 //!
 #![cfg_attr(feature = "server", doc = "```no_run")]
 #![cfg_attr(not(feature = "server"), doc = "```ignore")]

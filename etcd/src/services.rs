@@ -1,6 +1,7 @@
 //! The gRPC services.
 //!
 //! ```text
+//!   serve          a server with all services
 //!   builder        EtcdBuilder: options in, services out
 //!     layer          bounds on what is on its way, for every service
 //!     kv, lease, maintenance, cluster, auth, watch
@@ -41,6 +42,7 @@ mod member_urls;
 mod partial_requests;
 mod quota;
 mod response_part;
+mod serve;
 mod snapshots;
 mod space;
 mod users;

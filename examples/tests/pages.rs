@@ -151,12 +151,42 @@ mod servers {
         assert_eq!(first, next);
     }
 
+    /// Linux gives no port below 32,768 to connections, so this one stays free. Each test has its own `base`.
+    fn free_address(base: u16) -> String {
+        let mut ports = base + std::process::id() as u16 % 4_000..;
+        let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+        format!("127.0.0.1:{}", ports.find(is_free).unwrap())
+    }
+
+    #[test]
+    fn task_and_etcdctl_watch_one_apply_loop() {
+        let address = free_address(25_000);
+        let mut server = Server::start("grpc", &address);
+        let mut command = Command::new("etcdctl");
+        command.env("ETCDCTL_API", "3").stdout(Stdio::piped());
+        command.args([
+            "--endpoints",
+            &address,
+            "watch",
+            "--prefix",
+            "app/",
+            "--rev=2",
+        ]);
+        let mut etcdctl = Server(command.spawn().unwrap());
+        let lines = |program: &mut Server, count| {
+            let lines = BufReader::new(program.0.stdout.as_mut().unwrap()).lines();
+            Vec::from_iter(lines.take(count).map(Result::unwrap)).join(" ")
+        };
+        assert_eq!(lines(&mut etcdctl, 6), "PUT app/index 2 PUT app/index 4");
+        assert_eq!(
+            lines(&mut server, 1),
+            r#"Put { revision: 2, key: "app/index", value: "2" }"#
+        );
+    }
+
     #[test]
     fn map_is_served_to_the_clients_of_etcd() {
-        // Linux gives no port below 32,768 to connections, so this one stays free.
-        let mut ports = 20_000 + std::process::id() as u16 % 10_000..;
-        let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-        let address = format!("127.0.0.1:{}", ports.find(is_free).unwrap());
+        let address = free_address(20_000);
         let _server = Server::start("etcd_serve", &address);
         let etcdctl = |arguments: &[&str]| {
             let mut command = Command::new("etcdctl");

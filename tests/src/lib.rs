@@ -72,6 +72,9 @@ mod documents {
     #[doc = include_str!("../../docs/reference/http.md")]
     mod http_reference {}
 
+    #[doc = include_str!("../../docs/library.md")]
+    mod library {}
+
     #[doc = include_str!("../../docs/migrating.md")]
     mod migrating {}
 

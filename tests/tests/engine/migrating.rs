@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
+use futures::stream::{self, BoxStream};
 use kvwatch::progress::EventOrProgress;
 use kvwatch::watching::Overflow;
 use kvwatch::{Builder, Bytes, Change, Hub, Publisher, Revision, Selector};
@@ -54,28 +55,32 @@ impl Watches {
     }
 }
 
-/// Sends events and heartbeats to one client. After an error, the client must read the store again.
-async fn serve<Sent: Future<Output = Result<()>>>(
+/// Registers a client at once, and returns its events and heartbeats. A `heartbeat` of zero means none.
+/// An error is the last item. The client must then read the store again.
+fn watch(
     hub: &Hub,
     keys: Selector,
     heartbeat: Duration,
-    mut send: impl FnMut(EventOrProgress) -> Sent,
-) -> Result<()> {
+) -> Result<BoxStream<'static, Result<EventOrProgress>>> {
     // Without `Cancel`, a slow client catches up from the history.
     let options = WatchOptions::new().capacity(256).overflow(Overflow::Cancel);
-    let mut watcher = hub.watch_with(keys, options)?.with_progress(u64::MAX);
-    loop {
-        let quiet = tokio::time::sleep(heartbeat);
-        send(watcher.recv_or_progress_async(quiet).await?).await?;
-    }
+    let watcher = hub.watch_with(keys, options)?.with_progress(u64::MAX);
+    let items = stream::try_unfold(watcher, move |mut watcher| async move {
+        let item = if heartbeat.is_zero() {
+            watcher.recv_async().await?
+        } else {
+            let quiet = tokio::time::sleep(heartbeat);
+            watcher.recv_or_progress_async(quiet).await?
+        };
+        Ok(Some((item, watcher)))
+    });
+    Ok(Box::pin(items))
 }
 
 mod tests {
-    use std::future::ready;
-    use std::pin::pin;
     use std::sync::{Arc, Mutex};
 
-    use futures::FutureExt as _;
+    use futures::{StreamExt, TryStreamExt};
     use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
     use kvwatch::{EndReason, RecvError};
     use kvwatch_tests::HANG;
@@ -148,29 +153,38 @@ mod tests {
     #[tokio::test]
     async fn heartbeat_has_the_cluster_and_the_index() {
         let (_watches, hub) = Watches::start(Some(7), 40).unwrap();
-        let send = |item| {
-            let EventOrProgress::Progress(bookmark) = item else {
-                panic!("{item:?}");
-            };
-            assert_eq!((bookmark.epoch, bookmark.revision), (7, 40));
-            ready(Err("disconnected".into()))
-        };
-        let serving = async move { serve(&hub, Selector::all(), Duration::ZERO, send).await };
-        let error = tokio::spawn(serving).await.unwrap().unwrap_err();
-        assert_eq!(error.to_string(), "disconnected");
+        let mut items = watch(&hub, Selector::all(), Duration::from_millis(1)).unwrap();
+        let heartbeat = EventOrProgress::Progress("7-40".parse().unwrap());
+        assert_eq!(items.try_next().await.unwrap(), Some(heartbeat));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn heartbeat_of_zero_means_none() {
+        let (_watches, hub) = Watches::start(None, 0).unwrap();
+        let mut items = watch(&hub, Selector::all(), Duration::ZERO).unwrap();
+        assert!(tokio::time::timeout(HANG, items.next()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn client_is_registered_before_its_first_poll() {
+        let (mut watches, hub) = Watches::start(None, 0).unwrap();
+        let items = watch(&hub, Selector::all(), HANG).unwrap();
+        watches.applied(puts(1..=50)).await.unwrap();
+        drop(watches);
+        let items: Vec<_> = tokio::spawn(items.collect()).await.unwrap();
+        assert_eq!(items.iter().flatten().count(), 50);
     }
 
     #[tokio::test]
     async fn slow_client_is_cancelled() {
         let (mut watches, hub) = Watches::start(None, 0).unwrap();
-        let mut serving = pin!(serve(&hub, Selector::all(), HANG, |_| ready(Ok(()))));
-        assert!(serving.as_mut().now_or_never().is_none());
+        let items = watch(&hub, Selector::all(), HANG).unwrap();
         for index in 1..=300 {
             watches.applied(puts([index])).await.unwrap();
             watches.publisher.flush(HANG).unwrap();
         }
         drop(watches);
-        let error = serving.await.unwrap_err();
+        let error = items.try_collect::<Vec<_>>().await.unwrap_err();
         let overflow = RecvError::Closed(EndReason::Overflow);
         assert_eq!(error.downcast_ref(), Some(&overflow));
     }

@@ -30,6 +30,7 @@ mod ranges;
 mod read_at_event;
 mod refusals;
 mod replay;
+mod serve;
 mod settings;
 mod snapshots;
 mod source;
