@@ -8,6 +8,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use kvwatch_core::wake_tasks;
+
 use crate::Watcher;
 
 /// A waker that unparks one thread.
@@ -44,6 +46,8 @@ impl ThreadWaker {
             if self.take_woken() {
                 return true;
             }
+            // This frees the task that a tokio worker has woken last: after an async publish, the dispatcher's.
+            wake_tasks([Waker::noop().clone()]);
             match left {
                 Some(left) => thread::park_timeout(left),
                 None => thread::park(),

@@ -297,7 +297,7 @@ impl Builder {
     /// dispatcher, and publishing continues until the ingress is full.
     ///
     /// Dispatching takes less than half of the publisher's time, unless the ingress is full, a thread waits
-    /// for the revision, a watcher could be [cancelled](crate::Overflow::Cancel), or no dispatcher runs.
+    /// for the revision, a backlog could cost a watcher its events, or no dispatcher runs.
     /// Above about 100,000 events per second, the publisher only appends,
     /// and one watcher dispatches and spins between events instead of sleeping. Nothing spins on a single core.
     ///

@@ -190,7 +190,7 @@ impl Engine {
             self.prev_wanted.fetch_add(1, SeqCst);
         }
         let slot = registry.insert(queue, selector, &self.interest, &self.hasher);
-        self.baton.set_limits(registry.fragile());
+        self.baton.set_allowance(registry.max_burst());
         slot
     }
 
@@ -206,7 +206,7 @@ impl Engine {
         let removed = registry.remove(slot, id, &self.interest, &self.hasher);
         if removed.is_some() {
             self.baton.release(slot);
-            self.baton.set_limits(registry.fragile());
+            self.baton.set_allowance(registry.max_burst());
         }
         registry.take_waiters_if_empty(wakes);
         drop(registry);

@@ -69,8 +69,7 @@ pub enum Overflow {
     #[default]
     CatchUp,
     /// The watcher ends with [`EndReason::Overflow`](crate::EndReason::Overflow) after the queued
-    /// events. A watch that starts in the past catches up first, and can overflow only after that. So does a
-    /// watcher after a lag.
+    /// events. A watch that starts in the past catches up first, and can overflow only after that.
     Cancel,
 }
 

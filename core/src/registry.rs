@@ -17,7 +17,7 @@
 //! | a part stores its hash | hashing for the index and again for the interest | registration hashes once | w7 |
 //! | a segment finds its spans of equal keys once | matching each event for each watcher | many watchers of one key catch up over the same segment | w2 |
 
-pub(crate) mod fragile;
+mod fragile;
 mod index;
 pub(crate) mod interest;
 pub(crate) mod key_hash;
@@ -423,8 +423,9 @@ impl Registry {
         self.removals
     }
 
-    pub(crate) fn fragile(&self) -> &Fragile {
-        &self.fragile
+    /// See [`Fragile::max_burst`].
+    pub(crate) fn max_burst(&self) -> usize {
+        self.fragile.max_burst()
     }
 
     pub(crate) fn counts(&self) -> WatcherCounts {

@@ -18,7 +18,6 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use crate::registry::fragile::Fragile;
 use crate::registry::slab::Slot;
 use crate::sync::{self, OwnLines, SpinThenSleepMutex};
 
@@ -38,10 +37,8 @@ pub(crate) struct Baton {
 struct Stream {
     /// 1 while a watcher or the dispatcher holds the baton.
     is_out: AtomicUsize,
-    /// The number of events that the publisher may leave to the holder.
+    /// The number of events that the publisher may leave to other threads.
     allowance: AtomicUsize,
-    /// The number that it may leave to any thread, even during a rest.
-    max_backlog: AtomicUsize,
     /// The [mark](sync::thread_mark) of the thread that has left events.
     publisher: AtomicUsize,
 }
@@ -52,7 +49,7 @@ impl Baton {
             holder: OwnLines::default(),
             next_fetch: SpinThenSleepMutex::new(sync::now()),
             stream: OwnLines(Stream {
-                max_backlog: AtomicUsize::new(usize::MAX),
+                allowance: AtomicUsize::new(usize::MAX),
                 ..Stream::default()
             }),
         }
@@ -95,21 +92,16 @@ impl Baton {
     }
 
     /// The registry's write lock must be held.
-    pub(crate) fn set_limits(&self, fragile: &Fragile) {
-        update(&self.stream.allowance, fragile.max_burst());
-        update(&self.stream.max_backlog, fragile.max_backlog());
+    pub(crate) fn set_allowance(&self, events: usize) {
+        update(&self.stream.allowance, events);
     }
 
-    /// See [`Fragile::max_backlog`]. `None` if no overflow can cancel a watcher.
-    pub(crate) fn max_backlog(&self) -> Option<usize> {
-        let events = self.stream.max_backlog.load(Relaxed);
-        (events < usize::MAX).then_some(events)
-    }
-
-    /// The number of events that the publisher may leave between two of its own dispatches.
+    /// The number of events that the publisher may leave between two of its own dispatches. `None` if every watcher
+    /// can catch up after an overflow.
     #[inline(always)]
-    pub(crate) fn allowance(&self) -> usize {
-        self.stream.allowance.load(Relaxed)
+    pub(crate) fn allowance(&self) -> Option<usize> {
+        let events = self.stream.allowance.load(Relaxed);
+        (events < usize::MAX).then_some(events)
     }
 
     /// Called by the publisher when it leaves events to other threads.

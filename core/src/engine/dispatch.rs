@@ -122,8 +122,9 @@ impl Engine {
             } else if enqueued.queued > 0 && (last_served.is_none() || enqueued.was_empty) {
                 last_served = Some(watcher);
             }
-            deferred.wakes.push(enqueued.waiter);
-            if queue.overflow == Overflow::Cancel
+            if enqueued.waiter.is_some() {
+                deferred.wakes.push(enqueued.waiter);
+            } else if queue.overflow == Overflow::Cancel
                 && let Some(reminders) = &mut deferred.reminders
             {
                 reminders.push(queue.take_reminder());

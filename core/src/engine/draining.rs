@@ -21,6 +21,8 @@ impl Engine {
         registry.mark_draining(slot, queue.id, last);
         registry.take_waiters_if_empty(&mut deferred.wakes);
         drop(registry);
+        // The caller may go on to block the thread that the dispatcher's task needs.
+        self.dispatch_up_to(last, |deferred| self.try_step(deferred));
         // A step marks its revision and then checks for requests. Either it sees this request, or this thread sees
         // its revision.
         self.request_dispatch(last);

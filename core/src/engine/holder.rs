@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::StepOutcome;
@@ -37,11 +38,21 @@ impl Engine {
     /// Dispatches everything that was published before this call, for a watcher that is about to report an empty queue.
     /// Waits for a dispatch that is under way. The target is fixed, so a busy publisher cannot prolong the call.
     pub(crate) fn dispatch_published(&self) {
-        let published = self.revisions.published();
-        while self.may_dispatch() && self.revisions.dispatched() < published {
+        self.dispatch_up_to(self.revisions.published(), |deferred| {
+            Some(self.locked_step(deferred))
+        });
+    }
+
+    /// Takes steps for a watcher until this published revision is dispatched, or `step` finds the lock taken.
+    pub(super) fn dispatch_up_to(
+        &self,
+        revision: Revision,
+        step: impl Fn(&mut Deferred) -> Option<StepOutcome>,
+    ) {
+        while self.may_dispatch() && self.revisions.dispatched() < revision {
             let mut deferred = Deferred::default();
-            if self.locked_step(&mut deferred) == StepOutcome::Idle {
-                // Another thread was faster, or the engine has ended.
+            // A step is idle if another thread was faster, or if the engine has ended.
+            if let None | Some(StepOutcome::Idle) = step(&mut deferred) {
                 return;
             }
             self.wake_from_receiver(&mut deferred.wakes, false);

@@ -243,13 +243,8 @@ impl Receiver {
             if self.fetch_or_release(left().min(CREDIT)) {
                 continue;
             }
-            // An idle queue with an end is draining, and must not depend on a task that this thread may hold back.
-            let awaited = match queue.end_reason() {
-                Some(_) => Awaited::Dispatch,
-                None => Awaited::Event,
-            };
             let has_news = || (!queue.wait(Waiter::this_thread())).then_some(());
-            if engine.block(awaited, deadline, has_news).is_none() {
+            if engine.block(Awaited::Event, deadline, has_news).is_none() {
                 queue.stop_waiting();
                 return Ok(matches!(self.fill(None, None)?, Filled::Ready));
             }

@@ -26,9 +26,11 @@ use crate::sync;
 use crate::sync::wait::Wakes;
 
 /// How long a publish waits for room.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum WaitPolicy {
     Try,
+    /// A task has awaited the room. It yields if it holds its thread for long.
+    Awaited,
     Until(Instant),
     Block,
 }
@@ -60,8 +62,6 @@ pub(crate) struct Sender {
     left: usize,
     /// Whether the next message counts as wanted. In a stream, this saves a large part of what publishing costs.
     skips_interest: bool,
-    /// Whether the next message comes from an async publish, whose task yields if it holds its thread.
-    pub(crate) is_async: bool,
     deferred: Deferred,
     /// An empty chunk with the memory of the last one.
     spare: Chunk,
@@ -81,7 +81,6 @@ impl Sender {
             pace: Pace::new(sync::now()),
             left: 0,
             skips_interest: false,
-            is_async: false,
             deferred: Deferred {
                 reminders: Some(Wakes::default()),
                 ..Deferred::default()
@@ -133,7 +132,7 @@ impl Sender {
             self.take_room(closed);
         }
         self.submitted(revision, 1, 1);
-        self.have_dispatched(wanted, 1, closed > 0);
+        self.have_dispatched(wanted, 1, closed > 0, wait);
         // The change is dropped last, because its bytes may run user code that panics. It is dropped
         // in place: `drop(change)` would move it first, and wait for the move.
         Ok(revision)
@@ -171,7 +170,7 @@ impl Sender {
             self.take_room(closed);
         }
         self.submitted(last, events, transactions);
-        self.have_dispatched(wanted, events, closed > 0);
+        self.have_dispatched(wanted, events, closed > 0, wait);
         self.spare = chunk.emptied();
         Ok(last)
     }
@@ -265,7 +264,13 @@ impl Sender {
     ///
     /// Events that no watcher wants wait until they fill a batch, or take up the last room.
     #[inline(always)]
-    fn have_dispatched(&mut self, wanted: bool, events: usize, closes_batch: bool) {
+    fn have_dispatched(
+        &mut self,
+        wanted: bool,
+        events: usize,
+        closes_batch: bool,
+        wait: WaitPolicy,
+    ) {
         self.skips_interest = false;
         if wanted {
             self.left = self.left.saturating_add(events);
@@ -281,9 +286,8 @@ impl Sender {
                 self.engine.parker.is_asked() && self.engine.config.keeps_history();
             self.leave();
         } else if wanted || closes_batch || self.room.is_empty() {
-            self.dispatch_or_rest(events, closes_batch);
+            self.dispatch_or_rest(events, closes_batch, wait);
         }
-        self.is_async = false;
     }
 
     /// Whether the holder of the baton may be left to dispatch the latest message.
@@ -299,24 +303,26 @@ impl Sender {
         if !baton.is_stream() || !baton.is_out() || parker.is_parked() {
             return false;
         }
-        match baton.allowance() {
-            // Every watcher can catch up, unless large messages outgrow the history.
-            usize::MAX => {
-                !closes_batch || ingress.len().saturating_mul(events) < config.history_events / 2
-            }
-            // Large values close a batch early, and could fill the bytes of a queue.
-            allowance => self.left < allowance && !closes_batch,
-        }
+        // Large messages must not outgrow the history from which watchers catch up.
+        let is_small = || ingress.len().saturating_mul(events) < config.history_events / 2;
+        !self.may_overflow(closes_batch) && (!closes_batch || is_small())
+    }
+
+    /// Whether a longer backlog could cost a fast watcher its events, once it is dispatched.
+    #[inline(always)]
+    fn may_overflow(&self, closes_batch: bool) -> bool {
+        let allowance = self.engine.baton.allowance();
+        // Large values close a batch early, and could fill the bytes of a queue.
+        allowance.is_some_and(|allowance| self.left >= allowance || closes_batch)
     }
 
     #[inline(never)]
-    fn dispatch_or_rest(&mut self, events: usize, closes_batch: bool) {
+    fn dispatch_or_rest(&mut self, events: usize, closes_batch: bool, wait: WaitPolicy) {
         if self.engine.leaves_all_to_task() {
             // A publish only wakes the task, which needs no rest.
-            return if self.is_async {
-                self.engine.parker.run_task_next()
-            } else {
-                self.engine.parker.notify()
+            return match wait {
+                WaitPolicy::Awaited => self.engine.parker.run_task_next(),
+                _ => self.engine.parker.notify(),
             };
         }
         if self.engine.parker.is_parked() {
@@ -326,9 +332,7 @@ impl Sender {
         if self.left == 0 || self.engine.parker.mode() == Mode::Absent {
             return self.dispatch_now();
         }
-        // A rest must not cancel a watcher. Large values close a batch early, and could fill the bytes of its queue.
-        let max_backlog = self.engine.baton.max_backlog();
-        if max_backlog.is_some_and(|max| self.left >= max || closes_batch) {
+        if self.engine.may_dispatch() && self.may_overflow(closes_batch) {
             return self.dispatch_now();
         }
         let start = sync::now();
@@ -373,7 +377,7 @@ impl Sender {
     fn dispatch_all(&mut self) {
         let engine = &*self.engine;
         loop {
-            let outcome = if engine.baton.max_backlog().is_some() {
+            let outcome = if engine.baton.allowance().is_some() {
                 // Events would pile up behind a thread that has the lock and no core.
                 Some(engine.locked_step(&mut self.deferred))
             } else {

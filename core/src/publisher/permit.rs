@@ -31,12 +31,13 @@ use crate::error::{Entries, PublishError};
 #[must_use = "a permit that is not used publishes nothing"]
 pub struct Permit<'a> {
     publisher: &'a mut Publisher,
+    wait: WaitPolicy,
 }
 
 impl<'a> Permit<'a> {
     /// Publishing through it fails if there is no room after all.
-    pub(super) fn new(publisher: &'a mut Publisher) -> Self {
-        Self { publisher }
+    pub(super) fn new(publisher: &'a mut Publisher, wait: WaitPolicy) -> Self {
+        Self { publisher, wait }
     }
 
     /// Publishes one change as a transaction of its own, without waiting.
@@ -44,7 +45,7 @@ impl<'a> Permit<'a> {
     /// # Errors
     /// As [`Publisher::publish`]: the engine may have stopped since the permit was issued.
     pub fn publish(self, change: Change) -> Result<Revision, PublishError<Change>> {
-        self.publisher.try_publish(change)
+        self.publisher.sender.publish_one(change, self.wait)
     }
 
     /// Publishes these changes as one transaction, without waiting.
@@ -55,7 +56,7 @@ impl<'a> Permit<'a> {
         self,
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
-        self.publisher.publish_changes(changes, WaitPolicy::Try)
+        self.publisher.publish_changes(changes, self.wait)
     }
 
     /// Publishes several transactions under store-assigned revisions, without waiting.
@@ -66,7 +67,7 @@ impl<'a> Permit<'a> {
         self,
         entries: impl IntoIterator<Item = (Revision, C)>,
     ) -> Result<Revision, PublishError<Entries>> {
-        self.publisher.publish_entries(entries, WaitPolicy::Try)
+        self.publisher.publish_entries(entries, self.wait)
     }
 
     /// Publishes a jump in the store's state, without waiting.
@@ -134,7 +135,7 @@ impl Publisher {
 
     fn reserve_within(&mut self, wait: WaitPolicy) -> Result<Permit<'_>, PublishError<()>> {
         match self.sender.reserve(wait) {
-            Ok(()) => Ok(Permit::new(self)),
+            Ok(()) => Ok(Permit::new(self, WaitPolicy::Try)),
             Err(kind) => Err(PublishError::new(kind, ())),
         }
     }

@@ -48,16 +48,14 @@ impl Publisher {
     /// [`ReserveError`] if the engine has stopped.
     pub async fn reserve_async(&mut self) -> Result<Permit<'_>, ReserveError> {
         self.room().await.map_err(ReserveError::from)?;
-        Ok(Permit::new(self))
+        Ok(Permit::new(self, WaitPolicy::Awaited))
     }
 
     /// Yields if that is due, and waits for room. If there will be none, a publish says why, and returns its
     /// changes.
     async fn room(&mut self) -> Result<(), EndReason> {
         self.turn.yield_if_due(self.sender.engine()).await;
-        poll_fn(|cx| self.poll_reserve(cx)).await?;
-        self.sender.is_async = true;
-        Ok(())
+        poll_fn(|cx| self.poll_reserve(cx)).await
     }
 
     /// The async version of [`publish`](Self::publish).
@@ -82,7 +80,7 @@ impl Publisher {
         change: Change,
     ) -> Result<Revision, PublishError<Change>> {
         let _ = self.room().await;
-        self.try_publish(change)
+        self.sender.publish_one(change, WaitPolicy::Awaited)
     }
 
     /// The async version of [`publish_transaction`](Self::publish_transaction).
@@ -96,7 +94,7 @@ impl Publisher {
         changes: impl IntoIterator<Item = Change>,
     ) -> Result<Revision, PublishError<Vec<Change>>> {
         let _ = self.room().await;
-        self.publish_changes(changes, WaitPolicy::Try)
+        self.publish_changes(changes, WaitPolicy::Awaited)
     }
 
     /// The async version of [`publish_transactions`](Self::publish_transactions).
@@ -124,7 +122,7 @@ impl Publisher {
         async move {
             let _ = unpublished.publisher.room().await;
             let (publisher, entries) = unpublished.take();
-            publisher.publish_entries(entries, WaitPolicy::Try)
+            publisher.publish_entries(entries, WaitPolicy::Awaited)
         }
     }
 

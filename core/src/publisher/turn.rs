@@ -85,8 +85,12 @@ impl Turn {
     /// Whether the task must pause, because it may have blocked its thread since the last time. If other tasks
     /// keep taking long, it first runs for as long as they do.
     fn must_pause(&mut self, now: Instant) -> bool {
+        let Some(resumed) = self.resumed else {
+            self.resumed = Some(now);
+            return false;
+        };
         let earned = self.pauses[0].min(self.pauses[1]);
-        let due = *self.resumed.get_or_insert(now) + STALL.max(earned);
+        let due = resumed + STALL.max(earned);
         self.resumed.take_if(|_| now >= due).is_some()
     }
 

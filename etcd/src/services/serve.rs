@@ -10,6 +10,7 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::io::{copy, sink};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -143,14 +144,26 @@ fn open_file_limit() -> u64 {
     u64::MAX
 }
 
-/// Uses hyper directly, because tonic's `Server` cannot close the connection of a client that has stopped reading.
 async fn serve_connection(
-    stream: TcpStream,
+    mut stream: TcpStream,
     service: Bounded<Routes>,
-    mut stopping: watch::Receiver<()>,
+    stopping: watch::Receiver<()>,
 ) {
     // This fails only for a connection that is already closed.
     drop(stream.set_nodelay(true));
+    if let Err(error) = serve_requests(&mut stream, service, stopping).await {
+        return tracing::debug!(%error, "a connection failed");
+    }
+    // A closed socket answers the client's next frame with a reset, which discards the events that are still on their way.
+    drop(timeout(SHUTDOWN_GRACE, copy(&mut stream, &mut sink())).await);
+}
+
+/// Uses hyper directly, because tonic's `Server` cannot close the connection of a client that has stopped reading.
+async fn serve_requests(
+    stream: &mut TcpStream,
+    service: Bounded<Routes>,
+    mut stopping: watch::Receiver<()>,
+) -> hyper::Result<()> {
     let peer = stream.connect_info();
     let is_used = &AtomicBool::new(false);
     let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
@@ -179,15 +192,12 @@ async fn serve_connection(
             pending::<()>().await;
         }
     };
-    let served = tokio::select! {
+    tokio::select! {
         served = &mut connection => served,
-        () = unused => return,
+        () = unused => Ok(()),
         _ = stopping.changed() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
-    };
-    if let Err(error) = served {
-        tracing::debug!(%error, "a connection failed");
     }
 }

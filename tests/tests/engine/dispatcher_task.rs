@@ -4,9 +4,9 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use kvwatch::{AsyncPublisher, Builder, EndReason, RecvError, Selector, Watcher};
+use kvwatch::{AsyncPublisher, Builder, EndReason, RecvError, Selector, Watcher, WatcherExt};
 use kvwatch_tests::runtimes::Runtime;
-use kvwatch_tests::{CountingWaker, in_every_runtime, put, ready_revisions};
+use kvwatch_tests::{CountingWaker, HANG, eventually, in_every_runtime, put, ready_revisions};
 
 in_every_runtime![reliable_every_event_arrives_when_the_dispatcher_is_a_task];
 
@@ -147,4 +147,28 @@ async fn clean_flush_and_shutdown_return_on_the_thread_that_polls_the_task() {
     assert!(ready_revisions(&mut watcher).into_iter().eq(1..=101));
     assert_eq!(end(&mut watcher), Some(EndReason::ShutDown));
     assert!(futures::poll!(task.as_mut()).is_ready());
+}
+
+/// An async publish leaves the dispatcher's task with its worker.
+#[::tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocking_calls_free_the_dispatchers_task() {
+    let (mut publisher, hub, dispatcher) = Builder::new().inline_dispatch(false).build().unwrap();
+    ::tokio::spawn(dispatcher.run_async());
+    let blocking = ::tokio::spawn(async move {
+        for call in (0..4).cycle().take(40) {
+            let mut watcher = hub.watch("k").unwrap();
+            publisher.publish_async(put("k")).await.unwrap();
+            match call {
+                0 => publisher.flush(HANG).unwrap(),
+                1 => drop(watcher.recv_timeout(HANG).unwrap()),
+                2 => drop(watcher.latest().recv_timeout(HANG).unwrap()),
+                _ => {
+                    drop(publisher.reserve_async().await);
+                    let revision = publisher.publish(put("k")).unwrap();
+                    eventually("it is dispatched", || hub.dispatched() == revision);
+                }
+            }
+        }
+    });
+    blocking.await.unwrap();
 }

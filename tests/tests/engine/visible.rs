@@ -195,6 +195,10 @@ fn visible_drain_needs_no_poll_of_the_task() {
         store.burst("k", 100, "other");
         watcher.drain();
         assert_eq!(watcher.iter().count(), 100);
+        let mut latest = store.hub.watch("k").unwrap().latest();
+        store.burst("k", 100, "other");
+        latest.get_ref().drain();
+        assert_eq!(latest.iter().count(), 1);
     });
 }
 
@@ -241,6 +245,16 @@ fn reliable_failure_replaces_an_unfinished_drain() {
     drop(dispatcher);
     assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
     assert_eq!(watcher.progress(), 0);
+}
+
+#[test]
+fn isolated_backlog_overflows_no_queue_without_a_history() {
+    let mut store = Store::new(Builder::new().history_events(0), Kind::StalledTask);
+    let _crowd = Vec::from_iter((0..2_000).map(|_| store.hub.watch("k").unwrap()));
+    for _ in 0..500 {
+        let revision = store.publisher.publish(put("k")).unwrap();
+        assert!(revision - store.hub.dispatched() <= 256 / 4);
+    }
 }
 
 /// The task runs after each chunk, if it was woken.

@@ -141,7 +141,7 @@ impl Sender {
         self.take_room(closed);
         self.submitted(revision, events, 1);
         self.forget_unpublished(revision);
-        self.have_dispatched(true, events, true);
+        self.have_dispatched(true, events, true, WaitPolicy::Block);
         self.spare = chunk.emptied();
         revision
     }

@@ -62,10 +62,10 @@ impl Sender {
             capacity_bytes: self.engine.ingress.capacity_bytes(),
         };
         let deadline = match wait {
-            WaitPolicy::Try => {
+            WaitPolicy::Try | WaitPolicy::Awaited => {
                 // A stuck holder must not make this call fail.
                 if self.engine.baton.is_stream() {
-                    self.dispatch_or_rest(0, false);
+                    self.dispatch_or_rest(0, false, wait);
                 }
                 self.engine.wake_dispatcher();
                 self.refill()?;
