@@ -62,7 +62,8 @@ impl Store for Shared {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).ok_or("usage: etcd_serve ADDRESS")?;
-    let (publisher, hub) = Builder::new().start_revision(1).spawn()?; // As an empty etcd.
+    let (mut publisher, hub) = Builder::new().spawn()?;
+    publisher.publish_transaction([])?; // An empty etcd is at revision 1.
     let map = Map {
         revision: 1,
         ..Map::default()

@@ -34,7 +34,8 @@ async fn print(mut watcher: Watcher) -> Result<()> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let address = std::env::args().nth(1).ok_or("usage: grpc ADDRESS")?;
-    let (publisher, hub) = Builder::new().start_revision(1).spawn()?; // As an empty etcd.
+    let (mut publisher, hub) = Builder::new().spawn()?;
+    publisher.publish_transaction([])?; // An empty etcd is at revision 1.
     let embedded = print(hub.watch(Selector::prefix("app/"))?);
     let remote = async { Ok(Etcd::for_hub(hub).build().serve(address).await?) };
     // Ctrl-C drops the publisher. Both watchers get the remaining events, and then end.

@@ -170,7 +170,7 @@ mod servers {
             "watch",
             "--prefix",
             "app/",
-            "--rev=2",
+            "--rev=1",
         ]);
         let mut etcdctl = Server(command.spawn().unwrap());
         let lines = |program: &mut Server, count| {

@@ -1,6 +1,7 @@
 //! A gRPC server with every service, for programs that have no tonic server of their own.
 
 use std::convert::Infallible;
+use std::fmt::Debug;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
@@ -69,8 +70,11 @@ impl<S: Store> Etcd<S> {
     ///
     /// # Errors
     /// If it cannot listen on `address`, for example because another program uses the port.
-    pub async fn serve(self, address: impl ToSocketAddrs) -> io::Result<()> {
-        let listener = TcpListener::bind(address).await?;
+    pub async fn serve(self, address: impl ToSocketAddrs + Debug) -> io::Result<()> {
+        let failure = format!("cannot listen on {address:?}");
+        let listener = TcpListener::bind(address).await;
+        let listener = listener
+            .map_err(|error| io::Error::new(error.kind(), format!("{failure}: {error}")))?;
         let routes = Routes::new(self.kv())
             .add_service(self.watch())
             .add_service(self.lease())
