@@ -14,6 +14,7 @@ use crate::batch::Batch;
 use crate::bookmark::Bookmark;
 use crate::change::Revision;
 use crate::end::EndReason;
+use crate::engine::holder::IfBusy;
 use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::receiver::Receiver;
 use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
@@ -219,7 +220,9 @@ impl Watcher {
     /// Lets the next poll find every event that [`try_recv`](Self::try_recv) would find.
     #[doc(hidden)]
     pub fn dispatch_published(&self) {
-        self.receiver.handle.engine.dispatch_published();
+        let engine = &self.receiver.handle.engine;
+        let published = engine.revisions.published();
+        while engine.step_towards(published, IfBusy::Wait) {}
     }
 
     /// Like [`recv_batch`](Self::recv_batch), but waits at most `timeout`.

@@ -12,7 +12,7 @@ use crate::lagged::Lagged;
 use crate::log::history::Step;
 use crate::log::runs::Runs;
 use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
-use crate::registry::queue::{Advanced, Queue};
+use crate::registry::queue::{Advanced, Queue, Unread};
 use crate::selector::{Part, Selector};
 use crate::sync::trace::emit;
 
@@ -107,16 +107,25 @@ impl HistoryCursor {
         }
     }
 
-    /// Does one step of bounded work at `next`, and adds what matches to `ready`.
+    /// Does one step of bounded work, and adds what matches to `ready`.
+    #[inline(never)]
+    pub(crate) fn read(
+        &mut self,
+        reading: Reading<'_>,
+        unread: Unread,
+        ready: &mut Runs,
+    ) -> CatchUp {
+        match unread {
+            Unread::History(next) => self.read_on(reading, next, ready),
+            Unread::Gap(missing) => self.fill_gap(reading, missing, ready),
+        }
+    }
+
+    /// Reads one step of the history at `next`.
     ///
     /// The history is locked only while its segments' reference counts are raised. Matching, and reading
     /// from the store, happen without a lock.
-    pub(crate) fn read_on(
-        &mut self,
-        reading: Reading<'_>,
-        next: Revision,
-        ready: &mut Runs,
-    ) -> CatchUp {
+    fn read_on(&mut self, reading: Reading<'_>, next: Revision, ready: &mut Runs) -> CatchUp {
         let Reading {
             engine,
             queue,
@@ -177,12 +186,7 @@ impl HistoryCursor {
     }
 
     /// Reads one step of a live watcher's gap from the store's log.
-    pub(crate) fn fill_gap(
-        &mut self,
-        reading: Reading<'_>,
-        missing: Lagged,
-        ready: &mut Runs,
-    ) -> CatchUp {
+    fn fill_gap(&mut self, reading: Reading<'_>, missing: Lagged, ready: &mut Runs) -> CatchUp {
         match self.read_log(reading, missing, ready) {
             Ok(covered) => {
                 reading.queue.fill_gap(covered.upto);

@@ -6,6 +6,7 @@
 use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
+use crate::engine::holder::IfBusy;
 use crate::registry::queue::Queue;
 use crate::registry::slab::Slot;
 
@@ -22,7 +23,7 @@ impl Engine {
         registry.take_waiters_if_empty(&mut deferred.wakes);
         drop(registry);
         // The caller may go on to block the thread that the dispatcher's task needs.
-        self.dispatch_up_to(last, |deferred| self.try_step(deferred));
+        while self.step_towards(last, IfBusy::GiveUp) {}
         // A step marks its revision and then checks for requests. Either it sees this request, or this thread sees
         // its revision.
         self.request_dispatch(last);

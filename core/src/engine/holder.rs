@@ -12,6 +12,13 @@ use crate::registry::queue::Queue;
 use crate::registry::slab::Slot;
 use crate::sync;
 
+/// What a watcher does while another thread dispatches.
+#[derive(Clone, Copy)]
+pub(crate) enum IfBusy {
+    Wait,
+    GiveUp,
+}
+
 impl Engine {
     /// Dispatches one segment for any watcher that has run out of events, if that stalls no publisher: a full batch,
     /// or what this thread has published. Returns whether it did.
@@ -35,29 +42,20 @@ impl Engine {
             && !self.parker.is_parked()
     }
 
-    /// Dispatches everything that was published before this call, for a watcher that is about to report an empty queue.
-    /// Waits for a dispatch that is under way. The target is fixed, so a busy publisher cannot prolong the call.
-    pub(crate) fn dispatch_published(&self) {
-        self.dispatch_up_to(self.revisions.published(), |deferred| {
-            Some(self.locked_step(deferred))
-        });
-    }
-
-    /// Takes steps for a watcher until this published revision is dispatched, or `step` finds the lock taken.
-    pub(super) fn dispatch_up_to(
-        &self,
-        revision: Revision,
-        step: impl Fn(&mut Deferred) -> Option<StepOutcome>,
-    ) {
-        while self.may_dispatch() && self.revisions.dispatched() < revision {
-            let mut deferred = Deferred::default();
-            // A step is idle if another thread was faster, or if the engine has ended.
-            if let None | Some(StepOutcome::Idle) = step(&mut deferred) {
-                return;
-            }
-            self.wake_from_receiver(&mut deferred.wakes, false);
-            deferred.run(&self.ingress);
+    /// Takes one step for a watcher that needs this published revision to be dispatched. Returns whether it did.
+    pub(crate) fn step_towards(&self, revision: Revision, if_busy: IfBusy) -> bool {
+        if !self.may_dispatch() || self.revisions.dispatched() >= revision {
+            return false;
         }
+        let mut deferred = Deferred::default();
+        let outcome = match if_busy {
+            IfBusy::Wait => Some(self.locked_step(&mut deferred)),
+            IfBusy::GiveUp => self.try_step(&mut deferred),
+        };
+        self.wake_from_receiver(&mut deferred.wakes, false);
+        deferred.run(&self.ingress);
+        // A step is idle if another thread was faster, or if the engine has ended.
+        outcome.is_some_and(|outcome| outcome != StepOutcome::Idle)
     }
 
     /// Fetches the next events for the holder, or else gives up its baton. Returns whether its queue has news.

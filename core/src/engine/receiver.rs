@@ -9,6 +9,7 @@ use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::blocking::Awaited;
 use crate::engine::catch_up::{CatchUp, HistoryCursor, Reading};
+use crate::engine::holder::IfBusy;
 use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::log_reads::outage::RETRY_PAUSE;
 use crate::engine::log_reads::reader::Task;
@@ -116,6 +117,7 @@ impl Receiver {
     }
 
     /// Fills `ready` if it is empty, without waiting.
+    #[inline]
     fn fill(
         &mut self,
         waker: Option<&Waker>,
@@ -124,37 +126,50 @@ impl Receiver {
         if !self.ready.is_empty() {
             return Ok(Filled::Ready);
         }
+        self.refill(waker, spawn)
+    }
+
+    fn refill(
+        &mut self,
+        waker: Option<&Waker>,
+        spawn: Option<fn(ReplayJob)>,
+    ) -> Result<Filled, RecvError> {
         let QueueHandle { engine, queue, .. } = &self.handle;
         let dispatched = || engine.revisions.dispatched();
         let mut taken = queue.take(&mut self.ready, waker, dispatched);
         if matches!(taken, Taken::Empty { .. }) && engine.dispatch_for_receiver() {
             taken = queue.take(&mut self.ready, waker, dispatched);
         }
-        let cursor = &mut self.cursor;
-        if !matches!(taken, Taken::Missing(_) | Taken::Behind(_)) {
-            cursor.leave_log();
-        }
-        let reading = || Reading {
-            engine,
-            queue,
-            selector: &self.selector,
-            task: waker.map(|waker| Task { waker, spawn }),
-        };
-        let outcome = match taken {
-            Taken::Runs => CatchUp::Advanced,
-            Taken::Gap(gap) => CatchUp::Lagged(gap),
-            Taken::Missing(missing) => cursor.fill_gap(reading(), missing, &mut self.ready),
-            Taken::Behind(next) => cursor.read_on(reading(), next, &mut self.ready),
-            Taken::Empty { registered } => return Ok(Filled::Empty { registered }),
-            Taken::Ended(reason) => return Err(RecvError::Closed(reason)),
-        };
-        match outcome {
-            CatchUp::Advanced => {}
-            CatchUp::Lagged(lag) => {
-                return Err(RecvError::Lagged(cursor.report(engine, queue, lag)));
+        match taken {
+            Taken::Runs => {}
+            Taken::Gap(gap) => {
+                return Err(RecvError::Lagged(self.cursor.report(engine, queue, gap)));
             }
-            CatchUp::Waiting => return Ok(Filled::Waiting),
-            CatchUp::Unavailable => return Ok(Filled::Unavailable),
+            Taken::Empty { registered } => {
+                // Until now, it has kept the steps of a filled gap for the other watchers.
+                self.cursor.leave_log();
+                return Ok(Filled::Empty { registered });
+            }
+            Taken::Ended(reason) => {
+                self.cursor.leave_log();
+                return Err(RecvError::Closed(reason));
+            }
+            Taken::Unread(unread) => {
+                let reading = Reading {
+                    engine,
+                    queue,
+                    selector: &self.selector,
+                    task: waker.map(|waker| Task { waker, spawn }),
+                };
+                match self.cursor.read(reading, unread, &mut self.ready) {
+                    CatchUp::Advanced => {}
+                    CatchUp::Lagged(lag) => {
+                        return Err(RecvError::Lagged(self.cursor.report(engine, queue, lag)));
+                    }
+                    CatchUp::Waiting => return Ok(Filled::Waiting),
+                    CatchUp::Unavailable => return Ok(Filled::Unavailable),
+                }
+            }
         }
         self.has_yielded = false;
         Ok(match self.not_by.clone() {
@@ -203,11 +218,19 @@ impl Receiver {
         if self.fetch_or_release(Duration::ZERO) && self.fill_dispatched()? {
             return Ok(());
         }
-        self.handle.engine.dispatch_published();
-        // Even if this thread has dispatched nothing: another one may have, since the queue was found empty.
-        self.fill_dispatched()?
-            .then_some(())
-            .ok_or(TryRecvError::Empty)
+        // The target is fixed, so a stream of other events cannot prolong this call.
+        let published = self.handle.engine.revisions.published();
+        loop {
+            // One step at a time: events that are dispatched far ahead have left the cache when they are received.
+            let may_have_more = self.handle.engine.step_towards(published, IfBusy::Wait);
+            // Even after no step: another thread may have dispatched since the queue was found empty.
+            if self.fill_dispatched()? {
+                return Ok(());
+            }
+            if !may_have_more {
+                return Err(TryRecvError::Empty);
+            }
+        }
     }
 
     /// Fills `ready` without waiting for a dispatch. Returns `false` if the watcher has every dispatched event.

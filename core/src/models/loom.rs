@@ -15,7 +15,7 @@ use crate::log::history::{History, Step};
 use crate::log::runs::Runs;
 use crate::log::segment::{Picking, Run, Segment};
 use crate::options::{Filter, Overflow};
-use crate::registry::queue::{Queue, Taken};
+use crate::registry::queue::{Queue, Taken, Unread};
 use crate::sync::wait::Waiter;
 use crate::sync::{AtomicU64, RwLock, park};
 
@@ -125,7 +125,7 @@ impl Shared {
                         received.extend((0..run.len()).map(|nth| run.revision(nth)));
                     }
                 }
-                Taken::Behind(next) => {
+                Taken::Unread(Unread::History(next)) => {
                     let step = self.history.read().read(next, &mut cursor);
                     let upto = match step {
                         Step::Head(head) => head,
@@ -140,7 +140,7 @@ impl Shared {
                     let next = (upto + 1).max(next);
                     self.queue.advance(next, || self.appended.load(SeqCst));
                 }
-                Taken::Gap(gap) | Taken::Missing(gap) => panic!("{gap}"),
+                Taken::Gap(gap) | Taken::Unread(Unread::Gap(gap)) => panic!("{gap}"),
                 Taken::Ended(_) => return received,
                 Taken::Empty { .. } => {
                     if self.queue.wait(Waiter::this_thread()) {

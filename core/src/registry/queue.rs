@@ -163,15 +163,23 @@ pub(crate) enum Taken {
     Runs,
     /// A lag, and the run that heals it, if any.
     Gap(Lagged),
-    /// Revisions to read from the store's log, until the watcher has [filled the gap](Queue::fill_gap).
-    Missing(Lagged),
-    /// Nothing is queued; the watcher reads on from the history at this revision.
-    Behind(Revision),
+    Unread(Unread),
     /// Nothing is queued, and nothing will be.
     Ended(EndReason),
     /// Nothing is queued yet. `registered` tells whether the waker handed in is the one that will
     /// be woken.
-    Empty { registered: bool },
+    Empty {
+        registered: bool,
+    },
+}
+
+/// Revisions that a watcher must read by itself.
+#[derive(Debug)]
+pub(crate) enum Unread {
+    /// Nothing is queued, and the watcher is behind. It reads the history from this revision.
+    History(Revision),
+    /// It reads these from the store's log, until it has [filled the gap](Queue::fill_gap).
+    Gap(Lagged),
 }
 
 /// The result of a step in the history.
@@ -383,7 +391,7 @@ impl Queue {
             return Taken::Runs;
         }
         if state.behind {
-            return Taken::Behind(state.next);
+            return Taken::Unread(Unread::History(state.next));
         }
         // A step marks its revision as dispatched a moment before it ends the drain.
         if state.is_draining() && state.last() <= dispatched() {

@@ -233,11 +233,12 @@ impl<S: Store> Etcd<S> {
     /// #     async fn write(&self, _: Operation) -> Result<Answer, StoreError> { unreachable!() }
     /// # }
     ///
+    /// let (mut publisher, hub) = Builder::new().spawn()?;
     /// // Clients expect an empty store to be at revision 1.
-    /// let (publisher, hub) = Builder::new().start_revision(1).spawn()?;
+    /// publisher.publish_transaction([])?;
     /// let store = Arc::new(MyStore(publisher));
     /// let etcd = Etcd::builder(hub, store).build();
-    /// # Ok::<(), kvwatch::BuildError>(())
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn builder(hub: Hub, store: Arc<S>) -> EtcdBuilder<S> {
         EtcdBuilder {

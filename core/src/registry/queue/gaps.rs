@@ -4,7 +4,7 @@
 //! slower than the store. They stay live instead: the gap waits among their runs, and later events queue up after it.
 //! Only a watcher whose queue is full falls behind, and then finds the gap in the history.
 
-use super::{Queue, State, Taken};
+use super::{Queue, State, Taken, Unread};
 use crate::change::Revision;
 use crate::lagged::Lagged;
 use crate::log::runs::Runs;
@@ -56,7 +56,7 @@ impl State {
             return Taken::Runs;
         }
         if gap.may_be_filled {
-            return Taken::Missing(gap.lag);
+            return Taken::Unread(Unread::Gap(gap.lag));
         }
         self.pop_gap();
         // The difference leaves the queue with its lag, so that no close comes between them.
