@@ -65,7 +65,8 @@ macro_rules! impl_receives {
             }
 
             /// Receives the next item, like `Watcher::try_recv`: it finds every published event, and waits for no
-            /// publish. A state from a mirror is available once that mirror has applied it. A task that waits in
+            /// publish. A state from a mirror is available once that mirror has applied it. After an outage of the store's
+            /// log, events are available once a retry in the background has read it. A task that waits in
             /// [`poll_recv`](Self::poll_recv) is still woken for the following item.
             ///
             /// # Errors

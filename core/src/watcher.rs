@@ -567,6 +567,7 @@ impl Watcher {
     /// stops counting as registered immediately, and receives continue until they return [`EndReason::Closed`].
     ///
     /// If the watcher is cancelled or the engine fails before those events are queued, it ends with that reason instead.
+    /// The end may need the dispatcher. If that is [a task](crate::Dispatcher::run_async), other tasks must await the end.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -28,6 +28,8 @@ row with each other, not with another machine's.
   channels and the thread between them, as in any engine with a dispatcher.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
 - On a *busy* runtime, eight pairs of tasks pass messages, and delays are counted in those. These rows need the feature `tokio`.
+- In the *apply loop*, a task publishes a chunk of entries on each tick of the timer. Rows name keys × watchers per key, and *task* means
+  `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
 
 Each row shows the two best peers and the best bare channel, and the command prints all of them. The best figure,
 without the bare channels, is **bold**. Comparisons with a million watchers run only three rounds.

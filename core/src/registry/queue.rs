@@ -359,10 +359,10 @@ impl Queue {
         fits
     }
 
-    /// A second way to wake a watcher with [`Overflow::Cancel`], once a quarter of its queue is full.
+    /// A second way to wake a task with [`Overflow::Cancel`], once a quarter of its queue is full.
     ///
     /// The thread that has taken its waiter may get no CPU time to wake it. The publisher would meanwhile fill the
-    /// queue, and cancel a watcher that is not slow.
+    /// queue, and cancel a watcher that is not slow. Threads get no reminder, because each would take a system call.
     pub(crate) fn take_reminder(&self) -> Option<Waiter> {
         let mut state = self.state.lock();
         if state.events < self.capacity / 4 && state.bytes < self.capacity_bytes / 4 {
@@ -434,7 +434,8 @@ impl Queue {
 
     fn wait_while(&self, waiter: Waiter, waits: impl Fn(&State) -> bool) -> bool {
         // Cloning and dropping a waker run user code, so both happen outside of the lock.
-        let mut reminder = (self.overflow == Overflow::Cancel).then(|| waiter.clone());
+        let mut reminder =
+            (self.overflow == Overflow::Cancel && waiter.is_task()).then(|| waiter.clone());
         let mut state = self.state.lock();
         if !waits(&state) {
             drop(state);

@@ -28,7 +28,7 @@ impl Waiter {
         wake_each([self]);
     }
 
-    fn is_task(&self) -> bool {
+    pub(crate) fn is_task(&self) -> bool {
         matches!(self, Self::Task(_))
     }
 
