@@ -97,8 +97,8 @@ impl<T, F: FnMut(&[u8], &[u8]) -> Option<T>> DecodedWatcher<F> {
         }
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
-        Some(&self.watcher)
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        Some(&mut self.watcher)
     }
 
     fn position(&self) -> Bookmark {

@@ -179,8 +179,8 @@ impl Latest {
         &self.watcher
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
-        Some(&self.watcher)
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        Some(&mut self.watcher)
     }
 
     fn position(&self) -> Bookmark {

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use crate::receives::ReceiveState;
-use crate::thread_waker::{block_until, deadline_after};
+use crate::thread_waker::{block_receiver, deadline_after};
 use crate::{Bookmark, Event, Reached, RecvError, Revision, Watcher};
 
 /// An item of a [`ProgressWatcher`].
@@ -101,7 +101,7 @@ impl ProgressWatcher {
     /// # Errors
     /// As [`recv`](Self::recv).
     pub fn recv_or_progress(&mut self, quiet: Duration) -> Result<EventOrProgress, RecvError> {
-        let received = block_until(deadline_after(quiet), |cx| self.poll_recv(cx));
+        let received = block_receiver(self, deadline_after(quiet), Self::watcher, Self::poll_recv);
         received.unwrap_or_else(|| Ok(self.tell(self.position())))
     }
 
@@ -147,8 +147,8 @@ impl ProgressWatcher {
         EventOrProgress::Progress(progress)
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
-        Some(&self.watcher)
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        Some(&mut self.watcher)
     }
 
     fn position(&self) -> Bookmark {

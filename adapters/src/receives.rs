@@ -14,7 +14,8 @@ use std::pin::Pin;
 
 pub use futures_core::stream::{FusedStream, Stream};
 
-pub use crate::thread_waker::{block_until, poll_now, poll_published};
+use crate::Watcher;
+pub use crate::thread_waker::{block_receiver, block_until, poll_now, poll_published};
 pub use after_state::{AfterState, Next};
 pub use state::ReceiveState;
 
@@ -22,19 +23,25 @@ pub use state::ReceiveState;
 /// items as the receiver's stream.
 #[derive(Debug)]
 #[must_use = "iterators do nothing until they are used"]
-pub struct Items<'a, W>(&'a mut W);
+pub struct Items<'a, W> {
+    receiver: &'a mut W,
+    watcher: fn(&mut W) -> Option<&mut Watcher>,
+}
 
 impl<W: Stream + Unpin> Iterator for Items<'_, W> {
     type Item = W::Item;
 
     fn next(&mut self) -> Option<W::Item> {
-        block_until(None, |cx| Pin::new(&mut *self.0).poll_next(cx)).flatten()
+        block_receiver(self.receiver, None, self.watcher, |receiver, cx| {
+            Pin::new(receiver).poll_next(cx)
+        })
+        .flatten()
     }
 }
 
 /// Iterates over a receiver.
-pub fn items<W>(receiver: &mut W) -> Items<'_, W> {
-    Items(receiver)
+pub fn items<W>(receiver: &mut W, watcher: fn(&mut W) -> Option<&mut Watcher>) -> Items<'_, W> {
+    Items { receiver, watcher }
 }
 
 /// Gives a type its receives, its bookmark, its iterator and its stream.
@@ -60,13 +67,12 @@ macro_rules! impl_receives {
             /// `Closed` once the watcher has ended, and on every later call. After any other error,
             /// such as a lag, the next call continues.
             pub fn recv(&mut self) -> Result<$item, $error> {
-                $crate::receives::block_until(None, |cx| self.poll_recv(cx))
+                $crate::receives::block_receiver(self, None, Self::watcher, Self::poll_recv)
                     .expect("a wait without a deadline completes")
             }
 
             /// Receives the next item, like `Watcher::try_recv`: it finds every published event, and waits for no
-            /// publish. A state from a mirror is available once that mirror has applied it. After an outage of the store's
-            /// log, events are available once a retry in the background has read it. A task that waits in
+            /// publish. A state from a mirror is available once that mirror has applied it. A task that waits in
             /// [`poll_recv`](Self::poll_recv) is still woken for the following item.
             ///
             /// # Errors
@@ -105,7 +111,7 @@ macro_rules! impl_receives {
                 &mut self,
                 deadline: Option<std::time::Instant>,
             ) -> Result<$item, $timeout_error> {
-                match $crate::receives::block_until(deadline, |cx| self.poll_recv(cx)) {
+                match $crate::receives::block_receiver(self, deadline, Self::watcher, Self::poll_recv) {
                     Some(received) => Ok(received?),
                     None => Err(<$timeout_error>::Timeout),
                 }
@@ -145,7 +151,7 @@ macro_rules! impl_receives {
 
             /// Returns a blocking iterator, which yields the same items as the stream.
             pub fn iter(&mut self) -> $crate::Items<'_, Self> {
-                $crate::receives::items(self)
+                $crate::receives::items(self, Self::watcher)
             }
 
             /// The position from which a later watch resumes. Every change up to it was received or

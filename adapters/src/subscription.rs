@@ -358,8 +358,8 @@ impl<P> Subscription<P> {
         &mut self.watcher
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
-        Some(&self.watcher)
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        Some(&mut self.watcher)
     }
 
     fn position(&self) -> Bookmark {

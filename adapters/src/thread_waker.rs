@@ -109,6 +109,22 @@ pub fn block_until<T>(
     }
 }
 
+/// Like [`block_until`], but the end of a drained receiver needs no task that this thread may block.
+pub fn block_receiver<R, T>(
+    receiver: &mut R,
+    deadline: Option<Instant>,
+    watcher: impl Fn(&mut R) -> Option<&mut Watcher>,
+    poll: impl Fn(&mut R, &mut Context<'_>) -> Poll<T>,
+) -> Option<T> {
+    block_until(deadline, |cx| {
+        let polled = poll(receiver, cx);
+        if polled.is_pending() && watcher(receiver).is_some_and(|watcher| watcher.advance_drain()) {
+            cx.waker().wake_by_ref();
+        }
+        polled
+    })
+}
+
 /// Polls without waiting. A poll that wakes itself has more work to do and is repeated. `task` is
 /// the one that waits for the same result: it is woken once there is one.
 pub fn poll_now<T>(task: &Waker, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Option<T> {
@@ -131,7 +147,7 @@ pub fn poll_now<T>(task: &Waker, mut poll: impl FnMut(&mut Context<'_>) -> Poll<
 pub fn poll_published<R, T>(
     receiver: &mut R,
     task: &Waker,
-    watcher: impl Fn(&R) -> Option<&Watcher>,
+    watcher: impl Fn(&mut R) -> Option<&mut Watcher>,
     poll: impl Fn(&mut R, &mut Context<'_>) -> Poll<T>,
 ) -> Option<T> {
     // A dispatch stalls a busy publisher, so it comes only after the queued events.

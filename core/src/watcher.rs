@@ -14,7 +14,6 @@ use crate::batch::Batch;
 use crate::bookmark::Bookmark;
 use crate::change::Revision;
 use crate::end::EndReason;
-use crate::engine::holder::IfBusy;
 use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::receiver::Receiver;
 use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
@@ -219,10 +218,16 @@ impl Watcher {
 
     /// Lets the next poll find every event that [`try_recv`](Self::try_recv) would find.
     #[doc(hidden)]
-    pub fn dispatch_published(&self) {
-        let engine = &self.receiver.handle.engine;
-        let published = engine.revisions.published();
-        while engine.step_towards(published, IfBusy::Wait) {}
+    pub fn dispatch_published(&mut self) {
+        self.receiver.dispatch_published();
+    }
+
+    /// Called between a pending poll and parking the thread. Returns whether to poll again instead.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn advance_drain(&self) -> bool {
+        let handle = &self.receiver.handle;
+        handle.engine.advance_drain(&handle.queue)
     }
 
     /// Like [`recv_batch`](Self::recv_batch), but waits at most `timeout`.
@@ -567,7 +572,7 @@ impl Watcher {
     /// stops counting as registered immediately, and receives continue until they return [`EndReason::Closed`].
     ///
     /// If the watcher is cancelled or the engine fails before those events are queued, it ends with that reason instead.
-    /// The end may need the dispatcher. If that is [a task](crate::Dispatcher::run_async), other tasks must await the end.
+    /// Unless the dispatcher has a thread of its own, a blocking receive dispatches those events, even without inline dispatch.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -43,7 +43,7 @@ impl Latest {
 }
 
 impl ChangedKeys {
-    fn watcher(&self) -> Option<&Watcher> {
+    fn watcher(&mut self) -> Option<&mut Watcher> {
         self.latest.watcher()
     }
 

@@ -370,7 +370,7 @@ impl<R: SnapshotReader, T> MirrorDriver<R, T> {
             _ => poll_published(
                 &mut self.updater,
                 Waker::noop(),
-                |updater| Some(&updater.watcher),
+                |updater| Some(&mut updater.watcher),
                 Updater::poll_following,
             )
             .unwrap_or(Ok(Step::Idle)),

@@ -127,8 +127,8 @@ impl StateWatcher {
         Poll::Ready(self.load(loaded).map(StateEvent::State))
     }
 
-    pub(crate) fn watcher(&self) -> Option<&Watcher> {
-        Some(self.changes.get_ref())
+    pub(crate) fn watcher(&mut self) -> Option<&mut Watcher> {
+        Some(self.changes.get_mut())
     }
 
     fn position(&self) -> Bookmark {

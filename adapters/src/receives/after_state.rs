@@ -132,4 +132,9 @@ impl AfterState {
     pub fn get_ref(&self) -> &Watcher {
         &self.watcher
     }
+
+    /// The watcher. Receiving from it would bypass the state.
+    pub fn get_mut(&mut self) -> &mut Watcher {
+        &mut self.watcher
+    }
 }

@@ -119,8 +119,8 @@ impl SourceStateWatcher {
         }
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
-        match &self.phase {
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        match &mut self.phase {
             Phase::Watching(events) => events.watcher(),
             Phase::Waiting(_) | Phase::Ended(_) => None,
         }

@@ -96,6 +96,13 @@ impl HistoryCursor {
         self.rare.as_ref()?.healing.as_ref()
     }
 
+    /// See [`LogReader::retry_inline`].
+    pub(crate) fn retry_log_inline(&mut self) {
+        if let Some(reader) = self.rare.as_mut().and_then(|rare| rare.log_reader.as_mut()) {
+            reader.retry_inline();
+        }
+    }
+
     /// Called when the watcher does not read from the store any more.
     #[inline]
     pub(crate) fn leave_log(&mut self) {

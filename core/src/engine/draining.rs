@@ -6,7 +6,7 @@
 use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
-use crate::engine::holder::IfBusy;
+use crate::engine::parker::Mode;
 use crate::registry::queue::Queue;
 use crate::registry::slab::Slot;
 
@@ -14,16 +14,17 @@ impl Engine {
     pub(crate) fn drain_watcher(&self, slot: Slot, queue: &Queue) {
         let revisions = &self.revisions;
         // Another thread may dispatch a message before the publisher has marked it as published.
-        let Some(last) = queue.drain(|| revisions.published().max(revisions.appended())) else {
+        let Some((last, waiter)) = queue.drain(|| revisions.published().max(revisions.appended()))
+        else {
             return;
         };
         let mut deferred = Deferred::default();
+        // A blocked thread may have to advance the drain.
+        deferred.wakes.push(waiter);
         let mut registry = self.registry.write();
         registry.mark_draining(slot, queue.id, last);
         registry.take_waiters_if_empty(&mut deferred.wakes);
         drop(registry);
-        // The caller may go on to block the thread that the dispatcher's task needs.
-        while self.step_towards(last, IfBusy::GiveUp) {}
         // A step marks its revision and then checks for requests. Either it sees this request, or this thread sees
         // its revision.
         self.request_dispatch(last);
@@ -32,6 +33,18 @@ impl Engine {
         }
         self.wake(&mut deferred.wakes);
         deferred.run(&self.ingress);
+    }
+
+    /// Takes one step for a draining watcher whose thread has registered as its waiter. Returns whether it did.
+    ///
+    /// Only a dispatcher with a thread of its own is sure to run while that thread blocks.
+    pub(crate) fn advance_drain(&self, queue: &Queue) -> bool {
+        if self.parker.mode() == Mode::Thread {
+            return false;
+        }
+        queue
+            .draining_up_to()
+            .is_some_and(|last| self.step_towards(last))
     }
 
     /// Removes the drained watchers that want nothing after this dispatched revision.

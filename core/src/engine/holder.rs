@@ -12,13 +12,6 @@ use crate::registry::queue::Queue;
 use crate::registry::slab::Slot;
 use crate::sync;
 
-/// What a watcher does while another thread dispatches.
-#[derive(Clone, Copy)]
-pub(crate) enum IfBusy {
-    Wait,
-    GiveUp,
-}
-
 impl Engine {
     /// Dispatches one segment for any watcher that has run out of events, if that stalls no publisher: a full batch,
     /// or what this thread has published. Returns whether it did.
@@ -43,19 +36,16 @@ impl Engine {
     }
 
     /// Takes one step for a watcher that needs this published revision to be dispatched. Returns whether it did.
-    pub(crate) fn step_towards(&self, revision: Revision, if_busy: IfBusy) -> bool {
-        if !self.may_dispatch() || self.revisions.dispatched() >= revision {
+    pub(crate) fn step_towards(&self, revision: Revision) -> bool {
+        if self.revisions.dispatched() >= revision {
             return false;
         }
         let mut deferred = Deferred::default();
-        let outcome = match if_busy {
-            IfBusy::Wait => Some(self.locked_step(&mut deferred)),
-            IfBusy::GiveUp => self.try_step(&mut deferred),
-        };
+        let outcome = self.locked_step(&mut deferred);
         self.wake_from_receiver(&mut deferred.wakes, false);
         deferred.run(&self.ingress);
         // A step is idle if another thread was faster, or if the engine has ended.
-        outcome.is_some_and(|outcome| outcome != StepOutcome::Idle)
+        outcome != StepOutcome::Idle
     }
 
     /// Fetches the next events for the holder, or else gives up its baton. Returns whether its queue has news.

@@ -9,7 +9,6 @@ use crate::change::Revision;
 use crate::engine::Engine;
 use crate::engine::blocking::Awaited;
 use crate::engine::catch_up::{CatchUp, HistoryCursor, Reading};
-use crate::engine::holder::IfBusy;
 use crate::engine::log_reads::job::ReplayJob;
 use crate::engine::log_reads::outage::RETRY_PAUSE;
 use crate::engine::log_reads::reader::Task;
@@ -222,7 +221,8 @@ impl Receiver {
         let published = self.handle.engine.revisions.published();
         loop {
             // One step at a time: events that are dispatched far ahead have left the cache when they are received.
-            let may_have_more = self.handle.engine.step_towards(published, IfBusy::Wait);
+            let engine = &self.handle.engine;
+            let may_have_more = engine.may_dispatch() && engine.step_towards(published);
             // Even after no step: another thread may have dispatched since the queue was found empty.
             if self.fill_dispatched()? {
                 return Ok(());
@@ -231,6 +231,14 @@ impl Receiver {
                 return Err(TryRecvError::Empty);
             }
         }
+    }
+
+    /// Lets the next poll find every event that [`try_fill`](Self::try_fill) would find.
+    pub(crate) fn dispatch_published(&mut self) {
+        let engine = &self.handle.engine;
+        let published = engine.revisions.published();
+        while engine.may_dispatch() && engine.step_towards(published) {}
+        self.cursor.retry_log_inline();
     }
 
     /// Fills `ready` without waiting for a dispatch. Returns `false` if the watcher has every dispatched event.
@@ -266,7 +274,10 @@ impl Receiver {
             if self.fetch_or_release(left().min(CREDIT)) {
                 continue;
             }
-            let has_news = || (!queue.wait(Waiter::this_thread())).then_some(());
+            let has_news = || {
+                let waits = queue.wait(Waiter::this_thread());
+                (!waits || engine.advance_drain(queue)).then_some(())
+            };
             if engine.block(Awaited::Event, deadline, has_news).is_none() {
                 queue.stop_waiting();
                 return Ok(matches!(self.fill(None, None)?, Filled::Ready));
@@ -284,8 +295,9 @@ impl Receiver {
             match self.fill(Some(cx.waker()), spawn) {
                 Err(error) => return Poll::Ready(Err(error)),
                 Ok(Filled::Ready) => return Poll::Ready(Ok(())),
-                // A task waits for an unavailable log with its next poll.
-                Ok(Filled::Again | Filled::Unavailable) => {
+                // The next fill leaves the retry to another thread, and waits for it.
+                Ok(Filled::Unavailable) => {}
+                Ok(Filled::Again) => {
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }

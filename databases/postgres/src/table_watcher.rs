@@ -91,8 +91,8 @@ impl<T: DeserializeOwned> TableWatcher<T> {
         )
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
-        Some(self.changes.get_ref())
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        Some(self.changes.get_mut())
     }
 
     fn position(&self) -> Bookmark {

@@ -143,8 +143,8 @@ impl<K: WatchKey, V: Value + 'static> TableWatcher<K, V> {
         }
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
-        Some(self.changes.get_ref())
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        Some(self.changes.get_mut())
     }
 
     fn position(&self) -> Bookmark {

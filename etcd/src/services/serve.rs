@@ -75,6 +75,11 @@ impl<S: Store> Etcd<S> {
         let listener = TcpListener::bind(address).await;
         let listener = listener
             .map_err(|error| io::Error::new(error.kind(), format!("{failure}: {error}")))?;
+        let address = listener.local_addr()?;
+        let (asks_for_logins, _) = self.users.state();
+        if !address.ip().is_loopback() && !asks_for_logins {
+            tracing::warn!(%address, "every client that can reach this address is served: add a user");
+        }
         let routes = Routes::new(self.kv())
             .add_service(self.watch())
             .add_service(self.lease())
@@ -92,7 +97,10 @@ impl<S: Store> Etcd<S> {
         }
         drop(stop);
         let closed = async { while connections.join_next().await.is_some() {} };
-        drop(timeout(SHUTDOWN_GRACE, closed).await);
+        if timeout(SHUTDOWN_GRACE, closed).await.is_err() {
+            let clients = connections.len();
+            tracing::warn!(clients, "slow clients were cut off at the shutdown");
+        }
         connections.shutdown().await;
         Ok(())
     }

@@ -189,16 +189,35 @@ fn visible_drain_delivers_exactly_the_published_events() {
 
 #[test]
 fn visible_drain_needs_no_poll_of_the_task() {
-    in_time(|| {
-        let mut store = Store::new(Builder::new(), Kind::StalledTask);
+    let check = |inline, kind| {
+        let mut store = Store::new(Builder::new().inline_dispatch(inline), kind);
         let mut watcher = store.hub.watch("k").unwrap();
         store.burst("k", 100, "other");
         watcher.drain();
         assert_eq!(watcher.iter().count(), 100);
         let mut latest = store.hub.watch("k").unwrap().latest();
-        store.burst("k", 100, "other");
+        let last = store.burst("k", 100, "other");
         latest.get_ref().drain();
-        assert_eq!(latest.iter().count(), 1);
+        assert!(latest.iter().count() > 0);
+        assert_eq!(latest.progress(), last);
+    };
+    in_time(move || {
+        check(true, Kind::StalledTask);
+        check(false, Kind::StalledTask);
+        check(false, Kind::Absent);
+    });
+}
+
+#[test]
+fn visible_drain_ends_a_blocked_receive() {
+    in_time(|| {
+        let mut store = Store::new(Builder::new().inline_dispatch(false), Kind::StalledTask);
+        let mut watcher = store.hub.watch("k").unwrap();
+        let closer = watcher.closer();
+        let receiver = thread::spawn(move || watcher.iter().count());
+        store.burst("k", 100, "other");
+        closer.drain();
+        assert_eq!(receiver.join().unwrap(), 100);
     });
 }
 

@@ -7,7 +7,7 @@ use std::task::Context;
 use std::thread;
 
 use futures::StreamExt;
-use futures::future::{join, pending};
+use futures::future::{join, pending, poll_fn};
 use kvwatch::mirror::Snapshot;
 use kvwatch::source::Sink;
 use kvwatch::subscription::FilePositions;
@@ -140,6 +140,46 @@ fn latest_delivers_while_the_log_is_unavailable() {
     let mut latest = hub.watch("k").unwrap().latest();
     publisher.lost(5).unwrap();
     assert!(comes_to_rest(latest.recv_async()));
+}
+
+#[test]
+fn try_recv_before_a_poll_comes_to_rest() {
+    check(async |_, watcher| {
+        let mut latest = watcher.latest();
+        let receive = poll_fn(|cx| {
+            assert!(latest.try_recv().is_err());
+            let polled = latest.poll_recv(cx);
+            assert!(latest.try_recv().is_err());
+            polled
+        });
+        drop(receive.await);
+    });
+}
+
+#[test]
+fn visible_to_an_adapter_right_after_an_outage() {
+    struct Recovering(Arc<AtomicUsize>);
+
+    impl Replay for Recovering {
+        fn oldest(&self) -> Revision {
+            1
+        }
+
+        fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+            Log(self.0.load(SeqCst) as Revision).read(request)
+        }
+    }
+
+    let unavailable_from = Arc::new(AtomicUsize::new(1));
+    let log = Recovering(Arc::clone(&unavailable_from));
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().replay(log));
+    let mut watcher = hub.watch("k").unwrap().with_progress(u64::MAX);
+    publisher.lost(20).unwrap();
+    for _ in 0..20 {
+        assert!(matches!(watcher.try_recv(), Err(TryRecvError::Empty)));
+        unavailable_from.fetch_add(1, SeqCst);
+        watcher.try_recv().unwrap();
+    }
 }
 
 /// What a watcher of "k" gets from `gaps` and one later put, once the history has long moved on. Both kinds of

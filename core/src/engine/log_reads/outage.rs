@@ -1,5 +1,6 @@
 //! How long one watcher waits for an unavailable log.
 
+use std::mem;
 use std::time::{Duration, Instant};
 
 /// The time between two reads of an unavailable log.
@@ -16,18 +17,41 @@ pub(super) const ATTEMPTS: u32 = 3;
 #[derive(Debug)]
 pub(super) struct Outage {
     since: Instant,
+    last_failure: Instant,
     attempts: u32,
 }
 
 impl Outage {
     pub(super) fn new(since: Instant) -> Self {
-        Self { since, attempts: 0 }
+        Self {
+            since,
+            last_failure: since,
+            attempts: 0,
+        }
     }
 
     /// Counts a read that found the log unavailable. Returns whether the watcher must give up.
     pub(super) fn count(&mut self, now: Instant, has_ended: bool) -> bool {
         self.attempts = self.attempts.saturating_add(1);
         let patience = if has_ended { LAST_PATIENCE } else { PATIENCE };
-        self.attempts >= ATTEMPTS && now.duration_since(self.since) >= patience
+        // A result from the background may have waited long for its watcher. Its read began after the last failure.
+        let began = mem::replace(&mut self.last_failure, now);
+        self.attempts >= ATTEMPTS && began.duration_since(self.since) >= patience
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reliable_old_failure_ends_no_wait() {
+        let start = Instant::now();
+        let mut outage = Outage::new(start);
+        for _ in 0..ATTEMPTS {
+            assert!(!outage.count(start, false));
+        }
+        assert!(!outage.count(start + PATIENCE, false));
+        assert!(outage.count(start + PATIENCE, false));
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct LogReader {
     /// The read that this watcher waits for.
     ticket: Option<Arc<Ticket>>,
     outage: Option<Outage>,
+    /// Whether a poll leaves the next read to a thread that can pause before it.
+    retries_in_background: bool,
 }
 
 impl LogReader {
@@ -54,7 +56,13 @@ impl LogReader {
             selector_hash,
             ticket: None,
             outage: None,
+            retries_in_background: false,
         }
+    }
+
+    /// Lets the next poll find out by itself whether an outage is over.
+    pub(crate) fn retry_inline(&mut self) {
+        self.retries_in_background = false;
     }
 
     /// Gets the step that starts the `missing` revisions.
@@ -71,6 +79,7 @@ impl LogReader {
             missing,
         };
         let answer = ready!(self.poll_read(engine, wanted, task));
+        self.retries_in_background = false;
         if !matches!(answer, Answer::Unavailable) {
             self.outage = None;
             return Poll::Ready(answer);
@@ -81,6 +90,7 @@ impl LogReader {
             self.outage = None;
             return Poll::Ready(Answer::failed(missing));
         }
+        self.retries_in_background = true;
         Poll::Ready(answer)
     }
 
@@ -98,11 +108,14 @@ impl LogReader {
             let (hash, now) = (self.selector_hash, sync::now());
             self.reads.crowd.lock().note(hash, now);
         }
-        let in_outage = self.outage.as_ref().map(|_| spawn_thread as fn(_));
+        let in_outage = self.retries_in_background.then_some(spawn_thread as fn(_));
         let background = task.and_then(|task| Some((task.waker, task.spawn.or(in_outage)?)));
         let Some((waker, spawn)) = background else {
-            self.ticket = None;
-            return Poll::Ready(read(&self.reads, engine, &wanted));
+            let answer = read(&self.reads, engine, &wanted);
+            // A new ticket after each failure would pile up in the queue.
+            self.ticket
+                .take_if(|_| !matches!(answer, Answer::Unavailable));
+            return Poll::Ready(answer);
         };
         let tickets = &self.reads.tickets;
         let ticket = self.ticket.get_or_insert_with(|| tickets.queue(wanted));

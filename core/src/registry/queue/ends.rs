@@ -21,15 +21,22 @@ impl Queue {
         state.waiter.take()
     }
 
-    /// Ends this watcher after the revision that `last` reads, and returns that. `None` if it has ended before. See
-    /// [`close`](Self::close) for the reason to read under the lock.
-    pub(crate) fn drain(&self, last: impl Fn() -> Revision) -> Option<Revision> {
+    /// Ends this watcher after the revision that `last` reads, and returns that and the waiter. `None` if it has
+    /// ended before. See [`close`](Self::close) for the reason to read under the lock.
+    pub(crate) fn drain(&self, last: impl Fn() -> Revision) -> Option<(Revision, Option<Waiter>)> {
         let mut state = self.state.lock();
         if state.end != End::NONE {
             return None;
         }
         state.end = End::of(EndReason::Closed);
-        Some(*state.rare().last.insert(last()))
+        let last = *state.rare().last.insert(last());
+        Some((last, state.waiter.take()))
+    }
+
+    /// The last revision of an unfinished drain.
+    pub(crate) fn draining_up_to(&self) -> Option<Revision> {
+        let state = self.state.lock();
+        state.is_draining().then(|| state.last())
     }
 
     /// Called once the last revision of a drain is dispatched.

@@ -97,8 +97,8 @@ impl<T: DeserializeOwned> TableWatcher<T> {
         })
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
-        Some(self.changes.get_ref())
+    fn watcher(&mut self) -> Option<&mut Watcher> {
+        Some(self.changes.get_mut())
     }
 
     fn position(&self) -> Bookmark {
@@ -148,7 +148,7 @@ impl<T: DeserializeOwned> Rows<T> {
         self.watcher.poll_item(cx)
     }
 
-    fn watcher(&self) -> Option<&Watcher> {
+    fn watcher(&mut self) -> Option<&mut Watcher> {
         self.watcher.watcher()
     }
 
