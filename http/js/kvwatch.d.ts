@@ -146,21 +146,44 @@ export type Message = {
  * What outlasts a connection.
  */
 export type Session = {
+    endpoint: URL;
+    options: Options;
     query: string;
     /**
      * The parameters that must be in the URL.
      */
     rows: string[];
     failures: number;
+    /**
+     * The requests in a row that got no `hello` in time.
+     */
+    timeouts: number;
+    /**
+     * The successors in a row that found no spare connection or stream.
+     */
+    crowded: number;
+    /**
+     * Whether the next connection serves `sync` itself. Otherwise the map gets its stream first.
+     */
+    mayWait: boolean;
+    /**
+     * The shortest time from a request to its response, in milliseconds.
+     */
+    roundTrip: number;
     status: StatusReporter;
+    tokens: Tokens;
     /**
      * Only a map has it.
      */
     resume?: Resume | undefined;
     /**
+     * A request that was sent beside the running connection.
+     */
+    successor?: Connection | undefined;
+    /**
      * Why the last connection has ended, if as planned.
      */
-    end?: "clock" | "permission" | "digests" | "sync" | "pause" | undefined;
+    end?: "pause" | "digests" | "clock" | "permission" | "sync" | "wake" | undefined;
     after?: string | undefined;
     /**
      * The keys that the server has chosen.
@@ -171,13 +194,6 @@ export type Session = {
      */
     missed?: string | undefined;
     hasWorked?: boolean | undefined;
-    isTokenRefused?: boolean | undefined;
-    hadToken?: boolean | undefined;
-    /**
-     * The calls with `refused` since the last `hello`.
-     */
-    refreshes: number;
-    refreshedAt?: number | undefined;
 };
 /**
  * A table at one moment. It never changes.
@@ -222,6 +238,14 @@ export type Snapshot<T> = {
     status: Status | "closed";
     error: any;
 };
+/**
+ * A row whose columns can also hold JSON and arrays.
+ */
+export type TypedRow = Record<string, Row[string] | unknown[] | Record<string, unknown>>;
+/**
+ * The type of a map's values: `T`, or `TypedRow` if the map is `typed` and `T` has its default.
+ */
+export type MapValue<T, Typed> = [Typed] extends [true] ? ([T] extends [Bytes] ? TypedRow : T) : T;
 export type ChangeEvent = CustomEvent<Extract<Update, {
     type: "state" | "changes";
 }>>;
@@ -239,17 +263,29 @@ declare const LiveMap_base: new () => {
  * {@link LiveMap.status} changes.
  *
  * @template [T=Bytes]
+ * @template {boolean} [Typed=boolean] Inferred from the option `typed`. Leave it out.
  */
-export class LiveMap<T = Bytes> extends LiveMap_base {
+export class LiveMap<T = Bytes, Typed extends boolean = boolean> extends LiveMap_base {
     /**
+     * @overload
+     * @param {string | URL} url Where the server is mounted, without `/v1/watch`.
+     * @param {Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & { parse?: undefined, typed: Typed }} options
+     *   With `typed`, the values are rows, whose JSON and array columns are values instead of text.
+     */
+    constructor(url: string | URL, options: Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & {
+        parse?: undefined;
+        typed: Typed;
+    });
+    /**
+     * @overload
      * @param {string | URL} url Where the server is mounted, without `/v1/watch`.
      * @param {Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & { parse?: (value: Bytes) => T, typed?: boolean }} [options]
      *   With `typed`, JSON and array columns are values instead of text, and `parse` defaults to `parseRow`.
      */
-    constructor(url: string | URL, { typed, parse, ...options }?: Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & {
+    constructor(url: string | URL, options?: (Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & {
         parse?: (value: Bytes) => T;
         typed?: boolean;
-    });
+    }) | undefined);
     /** @type {Status | "closed"} "closed" is final: after `close`, a refusal, or an exception in `parse`. */
     status: Status | "closed";
     /** @type {any} Why the map is not live, if something has failed: an `Error`, or whatever your function has thrown. */
@@ -267,33 +303,37 @@ export class LiveMap<T = Bytes> extends LiveMap_base {
     /**
      * Returns the same object until the content or the status changes. It works without `this`, as React needs it:
      * `useSyncExternalStore(map.subscribe, map.getSnapshot)`.
-     * @returns {Snapshot<T>}
+     * @returns {Snapshot<MapValue<T, Typed>>}
      */
-    getSnapshot(): Snapshot<T>;
+    getSnapshot(): Snapshot<MapValue<T, Typed>>;
     /** @type {Promise<void>} Resolves after the first state. Rejects if the map is closed before. */
     ready: Promise<void>;
     get size(): number;
     /**
      * @param {Bytes} key
-     * @returns {T | undefined}
+     * @returns {MapValue<T, Typed> | undefined}
      */
-    get(key: Bytes): T | undefined;
+    get(key: Bytes): MapValue<T, Typed> | undefined;
     /** @param {Bytes} key */
     has(key: Bytes): boolean;
-    /** @returns {Generator<T, void, void>} */
-    values(): Generator<T, void, void>;
+    /** @returns {IterableIterator<[Bytes, MapValue<T, Typed>]>} */
+    entries(): IterableIterator<[Bytes, MapValue<T, Typed>]>;
+    /** @returns {Generator<Bytes, void, void>} */
+    keys(): Generator<Bytes, void, void>;
+    /** @returns {Generator<MapValue<T, Typed>, void, void>} */
+    values(): Generator<MapValue<T, Typed>, void, void>;
     /**
      * Returns an empty snapshot, for rendering on a server and for hydration. It works without `this`.
-     * @returns {Snapshot<T>}
+     * @returns {Snapshot<MapValue<T, Typed>>}
      */
-    getServerSnapshot(): Snapshot<T>;
+    getServerSnapshot(): Snapshot<MapValue<T, Typed>>;
     /**
      * Returns the view of a table, which is the same object for each call. An unknown table is empty.
-     * @template [R=T] The type of the table's rows. Nothing checks it at run time.
+     * @template [R=MapValue<T, Typed>] The type of the table's rows. Nothing checks it at run time.
      * @param {string} name
      * @returns {Table<R>}
      */
-    table<R = T>(name: string): Table<R>;
+    table<R = MapValue<T, Typed>>(name: string): Table<R>;
     /**
      * Resolves once the map and its tables' snapshots have every transaction that was committed before this call.
      *
@@ -306,8 +346,8 @@ export class LiveMap<T = Bytes> extends LiveMap_base {
     }): Promise<void>;
     /** Disconnects. The content stays. */
     close(): void;
-    /** @returns {IterableIterator<[Bytes, T]>} */
-    [Symbol.iterator](): IterableIterator<[Bytes, T]>;
+    /** @returns {IterableIterator<[Bytes, MapValue<T, Typed>]>} */
+    [Symbol.iterator](): IterableIterator<[Bytes, MapValue<T, Typed>]>;
     #private;
 }
 /** The server, or a proxy in front of it, has refused a watch. */
@@ -362,6 +402,29 @@ declare class StatusReporter {
     stop(): void;
     #private;
 }
+declare class Tokens {
+    /**
+     * @param {Options} options
+     * @param {EventTarget} [syncs] Its event `call` repeats a call that hangs.
+     */
+    constructor(options: Options, syncs?: EventTarget);
+    /** Whether the server has refused the last token. */
+    isRefused: boolean;
+    /** Notes that the server has accepted the last token. */
+    accept(): void;
+    /**
+     * Waits for a token, and throws if the function does.
+     * @param {AbortSignal} signal
+     * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
+     */
+    next(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Token>;
+    /**
+     * Like `next`, for a request that replaces a working connection. If the function fails, that connection's token serves.
+     * @param {AbortSignal} signal
+     */
+    renew(signal: AbortSignal): Promise<Token>;
+    #private;
+}
 /** Adds the barrier, digests and column types to the requests of a map, and reads the server's responses to them. */
 declare class Resume {
     /**
@@ -369,10 +432,6 @@ declare class Resume {
      * @param {Syncs} syncs
      */
     constructor(content: Content, syncs: Syncs);
-    /** Whether the last request had digests. */
-    hasDigests: boolean;
-    /** Whether the server may ask for digests on this connection. */
-    isOffering: boolean;
     syncs: Syncs;
     /**
      * Computes the digests for the next request. The rows cannot change meanwhile, because no connection is open.
@@ -380,17 +439,38 @@ declare class Resume {
      * @param {AbortSignal} signal
      */
     prepare(areDigestsWanted: boolean, signal: AbortSignal): Promise<void>;
-    /** Returns the parameters of the request that is about to be sent. */
-    begin(): string[];
-    /** Notes that the response is a stream. */
-    accept(): void;
+    /** Whether requests leave the bookmark out. */
+    get wantsState(): boolean;
+    /**
+     * Returns the parameters of the request that is about to be sent.
+     * @param {boolean} isSuccessor
+     * @param {boolean} mayWait
+     */
+    begin(isSuccessor: boolean, mayWait: boolean): {
+        parameters: string[];
+        offer: "ask" | "digests" | undefined;
+    };
+    /** @param {Connection} connection Its response is a stream. */
+    accept({ offer }: Connection): void;
     /**
      * Notes the failure of a connection. Returns whether it was a refusal of digests, which a plain request avoids.
      * @param {unknown} error
+     * @param {Connection} connection
      */
-    fallBack(error: unknown): boolean;
+    fallBack(error: unknown, { offer, hasStream }: Connection): boolean;
     /** @param {Message} message */
-    read({ name, data }: Message): void;
+    read({ name, id, data }: Message): void;
+    /** Notes that the map's next update is from this connection. */
+    reach(): void;
+    /** @param {{ key: Bytes, value: Bytes }[]} entries */
+    addPage(entries: {
+        key: Bytes;
+        value: Bytes;
+    }[]): void;
+    /** @param {boolean} [hasMore] Whether the transaction has more parts. */
+    addPart(hasMore?: boolean): void;
+    /** Keeps the progress of a connection that has ended. */
+    disconnect(): void;
     /**
      * Returns the entries of the runs that the server has named.
      * @param {{ first: number, last: number }} named
@@ -402,6 +482,28 @@ declare class Resume {
         key: Bytes;
         value: string | Uint8Array<ArrayBuffer>;
     }[];
+    #private;
+}
+declare class Connection {
+    /** @param {Session} session */
+    constructor(session: Session);
+    signal: AbortSignal;
+    /** @type {Session["end"]} Why the module itself has closed it. */
+    interruption: Session["end"];
+    /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
+    offer: "ask" | "digests" | undefined;
+    hasStream: boolean;
+    clock: StreamClock;
+    /** @type {Promise<Message>} The first message, once the request is sent. */
+    greeting: Promise<Message>;
+    /**
+     * Sends the request. Failures reject `greeting`.
+     * @param {Token} token
+     */
+    open(token: Token): void;
+    next(): Promise<Message>;
+    /** @param {Session["end"]} [interruption] */
+    close(interruption?: Session["end"]): void;
     #private;
 }
 /** The server's times count from the arrival of the request. Counted from before it was sent, no proof looks too young. */
@@ -432,19 +534,24 @@ declare class Syncs extends EventTarget {
     get hasUnsent(): boolean;
     get isPending(): boolean;
     /** A connection first delivers its state or backlog and serves its own calls, so that new calls starve nothing. */
-    get needsConnection(): boolean;
+    get needsRequest(): boolean;
     /**
      * @param {number} timeout
      * @returns {Promise<void>}
      */
     add(timeout: number): Promise<void>;
-    /** Assigns all calls to the request that is about to be sent. */
-    send(): void;
-    /** @param {{ synced?: boolean, cannot_sync?: string, revision: string }} hello */
-    greet({ synced, cannot_sync: reason, revision }: {
+    /**
+     * Assigns calls to the request that is about to be sent, and returns whether it needs a barrier for them.
+     * @param {string | undefined} hub The hub that the request names. Any other one waits for a barrier anyway.
+     * @param {boolean} mayWait
+     */
+    send(hub: string | undefined, mayWait: boolean): boolean;
+    /** @param {{ synced?: boolean, cannot_sync?: string, hub?: string, revision?: string }} hello The first of a response. */
+    greet({ synced, cannot_sync: reason, hub, revision }: {
         synced?: boolean;
         cannot_sync?: string;
-        revision: string;
+        hub?: string;
+        revision?: string;
     }): void;
     /** @param {string} bookmark The map's position, once it has the state or the backlog of this connection. */
     reach(bookmark: string): void;
@@ -456,10 +563,10 @@ declare class Syncs extends EventTarget {
 /** The rows of a map, each with its raw and its parsed value. */
 declare class Content {
     /**
-     * @param {(value: Bytes) => unknown} parse
+     * @param {(value: Bytes) => any} parse
      * @param {boolean} isTyped
      */
-    constructor(parse: (value: Bytes) => unknown, isTyped: boolean);
+    constructor(parse: (value: Bytes) => any, isTyped: boolean);
     /** @type {Map<string, HeldRow>} */
     rows: Map<string, HeldRow>;
     hasState: boolean;
@@ -484,16 +591,19 @@ declare class Content {
 declare class HeldRow {
     /**
      * @param {Bytes} key
-     * @param {Bytes} raw The value as the server has sent it.
+     * @param {Bytes | Row} source The value as the server has sent it, or an object whose JSON is exactly that.
      * @param {any} parsed
      */
-    constructor(key: Bytes, raw: Bytes, parsed: any);
+    constructor(key: Bytes, source: Bytes | Row, parsed: any);
     /** @type {[low: number, high: number] | undefined} Computed for the first digests that contain the row. */
     hash: [low: number, high: number] | undefined;
     key: Bytes;
-    raw: Bytes;
-    /** @type {[Bytes, any]} */
-    entry: [Bytes, any];
+    parsed: any;
+    /** @returns {Bytes} The value as the server has sent it. */
+    get raw(): Bytes;
+    /** Made on demand, because the views of tables need none. */
+    get entry(): [Bytes, any];
+    #private;
 }
 /** The change of one key. An insert has no `before`, and a delete no `after`. */
 declare class Replacement {

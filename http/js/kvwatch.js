@@ -329,6 +329,50 @@ function expectSyntax(isValid) {
   }
 }
 
+// The parser of rows.
+
+
+/**
+ * Wraps the integers of a JSON text that a number would round.
+ * @param {string} text
+ */
+function wrapLargeIntegers(text) {
+  let isInString = false;
+  // A pattern for a whole string would overflow the stack on a long one.
+  return text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
+    isInString = isInString !== (token === '"');
+    const isLarge = !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
+    return isLarge ? `{"integer":"${token}"}` : token;
+  });
+}
+
+/**
+ * Parses a row without loss. Integers beyond 2^53 become a `bigint`, and blobs a `Uint8Array`.
+ * @template [T=Row] The type of your table's rows. Nothing checks it at run time.
+ * @param {Bytes} value
+ * @returns {T}
+ */
+function parseRow(value) {
+  const text = typeof value === "string" ? value : new TextDecoder("utf-8", { fatal: true }).decode(value);
+  const json = JSON.parse(/\d{16}/.test(text) ? wrapLargeIntegers(text) : text);
+  // The spread gives any other JSON the form of a row too.
+  const row = { ...json };
+  for (const column of Object.keys(row)) {
+    if (row[column] !== null && typeof row[column] === "object") {
+      row[column] = parseCell(row[column]);
+    }
+  }
+  return row;
+}
+
+/** @param {any} cell */
+function parseCell(cell) {
+  if ("integer" in cell) {
+    return BigInt(cell.integer);
+  }
+  return "real" in cell ? Number(cell.real.replace("inf", "Infinity")) : fromBase64(cell.blob ?? cell.text);
+}
+
 // The rows that a map holds.
 
 
@@ -336,17 +380,30 @@ function expectSyntax(isValid) {
 class HeldRow {
   /** @type {[low: number, high: number] | undefined} Computed for the first digests that contain the row. */
   hash;
+  /** @type {[Bytes, any] | undefined} */
+  #entry;
+  #source;
 
   /**
    * @param {Bytes} key
-   * @param {Bytes} raw The value as the server has sent it.
+   * @param {Bytes | Row} source The value as the server has sent it, or an object whose JSON is exactly that.
    * @param {any} parsed
    */
-  constructor(key, raw, parsed) {
+  constructor(key, source, parsed) {
     this.key = key;
-    this.raw = raw;
-    /** @type {[Bytes, any]} */
-    this.entry = [key, parsed];
+    this.#source = source;
+    this.parsed = parsed;
+  }
+
+  /** @returns {Bytes} The value as the server has sent it. */
+  get raw() {
+    const source = this.#source;
+    return typeof source === "string" || source instanceof Uint8Array ? source : JSON.stringify(source);
+  }
+
+  /** Made on demand, because the views of tables need none. */
+  get entry() {
+    return (this.#entry ??= [this.key, this.parsed]);
   }
 }
 
@@ -378,7 +435,7 @@ class Content {
   #retyped = new Set();
 
   /**
-   * @param {(value: Bytes) => unknown} parse
+   * @param {(value: Bytes) => any} parse
    * @param {boolean} isTyped
    */
   constructor(parse, isTyped) {
@@ -462,8 +519,16 @@ class Content {
     // `parse` may change or transfer the bytes that it gets.
     const copy = typeof raw === "string" ? raw : raw.slice();
     const parsed = this.#parse.call(undefined, raw);
-    return new HeldRow(key, copy, this.typesTag ? convertColumns(parsed, this.#columns.get(prefixOf(key))) : parsed);
+    // A copy of the row shares its strings, so it is far smaller than the text. The application may change its own.
+    const source = this.#parse === parseRow && isJsonOf(raw, parsed) ? { ...parsed } : copy;
+    return new HeldRow(key, source, this.typesTag ? convertColumns(parsed, this.#columns.get(prefixOf(key))) : parsed);
   }
+}
+
+/** @type {(text: Bytes, row: Row) => boolean} */
+function isJsonOf(text, row) {
+  const isPlain = (/** @type {Row[string]} */ cell) => typeof cell !== "bigint" && !ArrayBuffer.isView(cell);
+  return Object.values(row).every(isPlain) && JSON.stringify(row) === text;
 }
 
 /** @type {(rows: Map<string, HeldRow>, id: string, row: HeldRow | undefined) => void} */
@@ -640,7 +705,66 @@ function sipHash(key, message, length) {
   return [v0Low ^ v1Low ^ v2Low ^ v3Low, v0High ^ v1High ^ v2High ^ v3High];
 }
 
-// Waits for events and for other tasks.
+// Waits for events, for time and for other tasks.
+
+// In milliseconds.
+const FIRST_RETRY = 250;
+const LONGEST_RETRY = 10_000;
+/** Timers stand still during a suspend, so a wait compares the clocks this often. */
+const CLOCK_CHECK = 1000;
+/** After a wake-up, a silence of this length counts as a failure. A server that waits sends a comment each second. */
+const SILENCE_AFTER_WAKE = 2000;
+
+/** The window, or a worker's scope. */
+const network = () => globalThis.document?.defaultView ?? (globalThis instanceof EventTarget ? globalThis : undefined);
+
+/**
+ * Calls `expire` after the delay, or far sooner after a wake-up: a suspend, `online`, or one of these events. Whatever the
+ * caller waits for has probably died then. Returns a function that cancels the timer.
+ * @param {number} delay
+ * @param {(hasWoken: boolean) => void} expire
+ * @param {Record<string, EventTarget | null | undefined>} [events]
+ */
+function startTimer(delay, expire, events) {
+  const wakeUps = Object.entries({ online: network(), ...events });
+  const start = { wall: Date.now(), monotonic: performance.now() };
+  let hasWoken = false;
+  let timer = setTimeout(check, Math.min(delay, CLOCK_CHECK));
+  wakeUps.forEach(([event, target]) => target?.addEventListener(event, check));
+
+  /** @param {Event} [event] */
+  function check(event) {
+    const monotonic = performance.now() - start.monotonic;
+    const elapsed = Math.max(monotonic, Date.now() - start.wall);
+    hasWoken ||= Boolean(event) || elapsed - monotonic > CLOCK_CHECK;
+    const left = (hasWoken ? Math.min(delay, SILENCE_AFTER_WAKE) : delay) - elapsed;
+    if (left > 0) {
+      clearTimeout(timer);
+      timer = setTimeout(check, Math.min(left, CLOCK_CHECK));
+    } else {
+      cancel();
+      expire(hasWoken);
+    }
+  }
+
+  function cancel() {
+    clearTimeout(timer);
+    wakeUps.forEach(([event, target]) => target?.removeEventListener(event, check));
+  }
+  return cancel;
+}
+
+/**
+ * Waits before a retry, until the signal or an event at the latest.
+ * @param {number} failures
+ * @param {AbortSignal | undefined} signal
+ * @param {Record<string, EventTarget | null | undefined>} [events]
+ */
+function backOff(failures, signal, events) {
+  // The random part keeps the clients of a restarted server from returning at the same moment.
+  const delay = Math.min(FIRST_RETRY * 2 ** failures, LONGEST_RETRY) * (0.5 + Math.random() / 2);
+  return waitFor(signal, { online: network(), ...events }, delay);
+}
 
 /**
  * Waits for the signal, an event or the delay, whichever comes first.
@@ -651,9 +775,9 @@ function sipHash(key, message, length) {
  */
 function waitFor(signal, events = {}, delay) {
   return new Promise((resolve) => {
-    const timer = delay === undefined ? undefined : setTimeout(done, delay);
+    const cancel = delay === undefined ? undefined : startTimer(delay, done);
     function done() {
-      clearTimeout(timer);
+      cancel?.();
       signal?.removeEventListener("abort", done);
       Object.entries(events).forEach(([event, target]) => target?.removeEventListener(event, done));
       resolve();
@@ -707,7 +831,7 @@ const ENTRY_OVERHEAD = 40;
 /** A smaller state costs less than the round trip for digests. */
 const SMALLEST_STATE = 4096;
 
-/** @param {HeldRow} row */
+/** @param {{ key: Bytes, raw: Bytes }} row */
 const sizeOf = ({ key, raw }) => key.length + raw.length + ENTRY_OVERHEAD;
 
 /** @param {Iterable<HeldRow>} rows */
@@ -733,8 +857,12 @@ async function digest(rows, salt, signal) {
   const hashed = [];
   let work = 0;
   for (const row of rows) {
-    work += row.hash ? ENTRY_OVERHEAD : sizeOf(row);
-    row.hash ??= hashRow(row);
+    work += ENTRY_OVERHEAD;
+    if (!row.hash) {
+      const { key, raw } = row;
+      work += key.length + raw.length;
+      row.hash = hashRow({ key, raw });
+    }
     hashed.push({ row, hash: row.hash, order: toBinary(row.key) });
     if (work >= SLICE_BYTES) {
       work = 0;
@@ -782,7 +910,7 @@ function rowHasher(salt) {
     buffer.set(bytes, at);
     return at + bytes.length;
   };
-  return (/** @type {HeldRow} */ row) => {
+  return (/** @type {{ key: Bytes, raw: Bytes }} */ row) => {
     // A UTF-16 code unit takes up to three bytes. The overhead covers the length and the padding.
     if (buffer.length < 3 * sizeOf(row)) {
       buffer = new Uint8Array(4 * sizeOf(row));
@@ -897,19 +1025,27 @@ const OUTAGE_STATUSES = [401, 408, 502, 503, 504];
  */
 const MOST_NETWORK_FAILURES = 2;
 const MOST_OUTAGES = 5;
+/** A transaction starts over with each connection. After this many attempts, a state replaces it, because that resumes. */
+const MOST_CUTS = 2;
 
 /** Adds the barrier, digests and column types to the requests of a map, and reads the server's responses to them. */
 class Resume {
-  /** Whether the last request had digests. */
-  hasDigests = false;
-  /** Whether the server may ask for digests on this connection. */
-  isOffering = false;
   #content;
   /** @type {Uint8Array | undefined} */
   #salt;
   /** @type {Awaited<ReturnType<typeof digest>> | undefined} Kept until the state is complete. */
   #digests;
-  #awaitsResponse = false;
+  /** @type {{ key: Bytes, value: Bytes }[][]} The pages of an unfinished state on this connection. */
+  #pages = [];
+  /** @type {HeldRow[] | undefined} The rows to offer after an unfinished state. The map does not show them. */
+  #salvaged;
+  #isWithinTransaction = false;
+  /** The connections that have ended within the next transaction. */
+  #cuts = 0;
+  /** @type {string | undefined} A hub that is not older than the map. */
+  #hub;
+  /** @type {{ hub?: string } | undefined} The first `hello` of this connection. */
+  #hello;
   /** The failed requests with digests. After a refusal, the next state comes whole. */
   #failures = { network: 0, outages: 0, isRefused: false };
 
@@ -929,11 +1065,10 @@ class Resume {
    */
   async prepare(areDigestsWanted, signal) {
     this.#digests = undefined;
-    this.#awaitsResponse = false;
-    if (areDigestsWanted && !this.#failures.isRefused) {
+    if (areDigestsWanted && this.#canOffer()) {
       try {
         this.#salt ??= crypto.getRandomValues(new Uint8Array(16));
-        this.#digests = await digest(this.#content.rows.values(), this.#salt, signal);
+        this.#digests = await digest(this.#offered(), this.#salt, signal);
       } catch {
         signal.throwIfAborted();
         // Some runtimes, such as jsdom, lack a function that digests need.
@@ -942,31 +1077,47 @@ class Resume {
     }
   }
 
-  /** Returns the parameters of the request that is about to be sent. */
-  begin() {
-    const { rows, hasState, typesTag } = this.#content;
-    this.syncs.send();
-    this.hasDigests = this.#awaitsResponse = Boolean(this.#digests);
-    this.isOffering = this.hasDigests || (!this.#failures.isRefused && areWorthDigests(rows.values()));
-    const parameters = [];
-    if (this.hasDigests || this.syncs.isPending) {
+  #canOffer() {
+    return !this.#failures.isRefused && areWorthDigests(this.#offered());
+  }
+
+  /** Whether requests leave the bookmark out. */
+  get wantsState() {
+    return this.#cuts >= MOST_CUTS;
+  }
+
+  /**
+   * Returns the parameters of the request that is about to be sent.
+   * @param {boolean} isSuccessor
+   * @param {boolean} mayWait
+   */
+  begin(isSuccessor, mayWait) {
+    const { hasState, typesTag } = this.#content;
+    const parameters = [`_hub=${percentEncode(this.#hub ?? "")}`];
+    if (this.syncs.send(this.#hub, isSuccessor || mayWait)) {
       parameters.push("_sync=true");
     } else if (hasState) {
       parameters.push("_sync=moved");
     }
-    if (this.isOffering) {
-      parameters.push(`_have=${this.#digests?.text ?? "ask"}`);
+    /** @type {Connection["offer"]} */
+    let offer;
+    if (this.#digests) {
+      offer = "digests";
+      parameters.push(`_have=${this.#digests.text}`);
+    } else if (isSuccessor || this.#canOffer()) {
+      // A successor takes no state, and this spares it the barrier before one.
+      offer = "ask";
+      parameters.push("_have=ask");
     }
     if (typesTag !== undefined) {
       parameters.push(`_types=${percentEncode(typesTag)}`);
     }
-    return parameters;
+    return { parameters, offer };
   }
 
-  /** Notes that the response is a stream. */
-  accept() {
-    this.#awaitsResponse = false;
-    if (this.hasDigests) {
+  /** @param {Connection} connection Its response is a stream. */
+  accept({ offer }) {
+    if (offer === "digests") {
       this.#forgetFailures();
     }
   }
@@ -974,9 +1125,10 @@ class Resume {
   /**
    * Notes the failure of a connection. Returns whether it was a refusal of digests, which a plain request avoids.
    * @param {unknown} error
+   * @param {Connection} connection
    */
-  fallBack(error) {
-    if (!this.#awaitsResponse) {
+  fallBack(error, { offer, hasStream }) {
+    if (offer !== "digests" || hasStream) {
       return false;
     }
     const failures = this.#failures;
@@ -989,17 +1141,66 @@ class Resume {
   }
 
   /** @param {Message} message */
-  read({ name, data }) {
+  read({ name, id, data }) {
     if (name === "hello") {
       const hello = JSON.parse(data);
       this.#content.setTypes(hello.types);
-      this.syncs.greet(hello);
+      // A server repeats its hello when the epoch changes.
+      if (!this.#hello) {
+        this.#hello = hello;
+        this.syncs.greet(hello);
+        // Without an id, this is no successor, so the map has not changed since before the barrier.
+        this.#hub = hello.synced && !id ? hello.hub : this.#hub;
+      }
     } else if (name === "types") {
       this.#content.setTypes(JSON.parse(data));
+    } else if (name === "reset") {
+      this.#salvage();
     } else if (name === "ready") {
       this.#digests = undefined;
+      this.#pages = [];
+      this.#cuts = 0;
       this.#forgetFailures();
     }
+  }
+
+  /** Notes that the map's next update is from this connection. */
+  reach() {
+    this.#hub = this.#hello?.hub;
+    this.#salvaged = undefined;
+  }
+
+  /** @param {{ key: Bytes, value: Bytes }[]} entries */
+  addPage(entries) {
+    this.#pages.push(entries);
+  }
+
+  /** @param {boolean} [hasMore] Whether the transaction has more parts. */
+  addPart(hasMore = false) {
+    this.#isWithinTransaction = hasMore;
+    this.#cuts = hasMore ? this.#cuts : 0;
+  }
+
+  /** Keeps the progress of a connection that has ended. */
+  disconnect() {
+    this.#hello = undefined;
+    this.syncs.disconnect();
+    this.#salvage();
+    this.#cuts += Number(this.#isWithinTransaction);
+    this.#isWithinTransaction = false;
+  }
+
+  /** Pages come in the order of their keys, so they replace the offered rows up to the last key. */
+  #salvage() {
+    const arrived = this.#pages.splice(0).flat().map(({ key, value }) => new HeldRow(key, value, undefined));
+    if (arrived.length > 0) {
+      const last = toBinary(arrived[arrived.length - 1].key);
+      this.#salvaged = arrived.concat([...this.#offered()].filter(({ key }) => toBinary(key) > last));
+    }
+  }
+
+  #offered() {
+    return this.#salvaged ?? this.#content.rows.values();
   }
 
   /**
@@ -1020,50 +1221,17 @@ class Resume {
   }
 }
 
-// The parser of rows.
-
-
-/**
- * Wraps the integers of a JSON text that a number would round.
- * @param {string} text
- */
-function wrapLargeIntegers(text) {
-  let isInString = false;
-  // A pattern for a whole string would overflow the stack on a long one.
-  return text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    isInString = isInString !== (token === '"');
-    const isLarge = !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
-    return isLarge ? `{"integer":"${token}"}` : token;
-  });
-}
-
-/**
- * Parses a row without loss. Integers beyond 2^53 become a `bigint`, and blobs a `Uint8Array`.
- * @template [T=Row] The type of your table's rows. Nothing checks it at run time.
- * @param {Bytes} value
- * @returns {T}
- */
-function parseRow(value) {
-  const text = typeof value === "string" ? value : new TextDecoder("utf-8", { fatal: true }).decode(value);
-  const row = JSON.parse(/\d{16}/.test(text) ? wrapLargeIntegers(text) : text);
-  /** @param {any} cell */
-  const parse = (cell) => {
-    if (cell === null || typeof cell !== "object") {
-      return cell;
-    }
-    if ("integer" in cell) {
-      return BigInt(cell.integer);
-    }
-    return "real" in cell ? Number(cell.real.replace("inf", "Infinity")) : fromBase64(cell.blob ?? cell.text);
-  };
-  return /** @type {T} */ (Object.fromEntries(Object.entries(row).map(([column, cell]) => [column, parse(cell)])));
-}
-
 // The assembly of whole states and transactions from events.
 
 
 /** @param {string} bookmark */
 const revisionOf = (bookmark) => BigInt(bookmark.split("-")[1] ?? 0);
+
+/** @param {string} bookmark */
+const epochOf = (bookmark) => bookmark.split("-")[0];
+
+/** @type {(message: Message) => string | undefined} */
+const endReason = ({ name, data }) => (name === "end" ? JSON.parse(data).reason : undefined);
 
 /**
  * Returns a function that joins messages to updates.
@@ -1086,9 +1254,11 @@ function assembler(session, hasState) {
         return undefined;
       case "state":
         parts.push(JSON.parse(data).entries.map(decodeChange));
+        session.resume?.addPage(parts.at(-1));
         return undefined;
       case "keep":
         parts.push(session.resume?.keep(JSON.parse(data)) ?? []);
+        session.resume?.addPage(parts.at(-1));
         return undefined;
       case "ready": {
         reason = undefined;
@@ -1106,6 +1276,7 @@ function assembler(session, hasState) {
       case "changes": {
         const { revision, changes, more } = JSON.parse(data);
         parts.push(changes.map(decodeChange));
+        session.resume?.addPart(more);
         return bookmark && !more ? { type: "changes", bookmark, revision, changes: take() } : undefined;
       }
       case "lagged": {
@@ -1151,12 +1322,13 @@ const LONGEST_TIMER = 2 ** 31 - 1;
  * It fires `call` for each new call, and `settle` when a call ends or the connection has caught up.
  */
 class Syncs extends EventTarget {
-  /** @type {Set<(error?: unknown) => void>} The calls that need a new request. Each function ends its call. */
-  #unsent = new Set();
-  /** @type {Set<(error?: unknown) => void>} The calls from before the last request. */
-  #sent = new Set();
-  /** @type {bigint | undefined} The revision that the server has confirmed on this connection. */
-  #confirmed;
+  /** @type {Map<(error?: unknown) => void, "unsent" | "sent" | "confirmed">} Each function ends its call. */
+  #calls = new Map();
+  /** @type {string | undefined} The hub that has the commits of the confirmed calls. */
+  #hub;
+  /** @type {bigint | undefined} A revision of this connection that includes them. */
+  #target;
+  #asksForBarrier = false;
   #hasCaughtUp = false;
   /** @type {unknown} */
   #closeReason;
@@ -1169,16 +1341,16 @@ class Syncs extends EventTarget {
   }
 
   get hasUnsent() {
-    return this.#unsent.size > 0;
+    return this.#callsIn("unsent").length > 0;
   }
 
   get isPending() {
-    return this.hasUnsent || this.#sent.size > 0;
+    return this.#calls.size > 0;
   }
 
   /** A connection first delivers its state or backlog and serves its own calls, so that new calls starve nothing. */
-  get needsConnection() {
-    return this.hasUnsent && this.#hasCaughtUp && this.#sent.size === 0;
+  get needsRequest() {
+    return this.#hasCaughtUp && this.isPending && this.#callsIn("confirmed").length === 0;
   }
 
   /**
@@ -1194,8 +1366,7 @@ class Syncs extends EventTarget {
       const timer = setTimeout(expire, Math.min(timeout, LONGEST_TIMER));
       const settle = (/** @type {unknown} */ error) => {
         clearTimeout(timer);
-        this.#unsent.delete(settle);
-        this.#sent.delete(settle);
+        this.#calls.delete(settle);
         if (error === undefined) {
           resolve();
         } else {
@@ -1203,35 +1374,48 @@ class Syncs extends EventTarget {
         }
         this.dispatchEvent(new Event("settle"));
       };
-      this.#unsent.add(settle);
+      this.#calls.set(settle, "unsent");
       this.dispatchEvent(new Event("call"));
     });
   }
 
-  /** Assigns all calls to the request that is about to be sent. */
-  send() {
-    this.#unsent.forEach((settle) => this.#sent.add(settle));
-    this.#unsent.clear();
+  /**
+   * Assigns calls to the request that is about to be sent, and returns whether it needs a barrier for them.
+   * @param {string | undefined} hub The hub that the request names. Any other one waits for a barrier anyway.
+   * @param {boolean} mayWait
+   */
+  send(hub, mayWait) {
+    if (!hub || hub !== this.#hub) {
+      this.#move("confirmed", "unsent");
+    }
+    this.#move("unsent", "sent");
+    this.#asksForBarrier = mayWait && this.isPending && this.#callsIn("confirmed").length === 0;
+    return this.#asksForBarrier;
   }
 
-  /** @param {{ synced?: boolean, cannot_sync?: string, revision: string }} hello */
-  greet({ synced, cannot_sync: reason = "the server is too old: upgrade kvwatch", revision }) {
-    // A server repeats its hello when the epoch changes.
-    if (this.#confirmed !== undefined) {
-      return;
-    }
+  /** @param {{ synced?: boolean, cannot_sync?: string, hub?: string, revision?: string }} hello The first of a response. */
+  greet({ synced, cannot_sync: reason = "the server is too old: upgrade kvwatch", hub, revision = "0" }) {
     if (synced === true) {
-      this.#confirmed = BigInt(revision);
-    } else {
-      this.#sent.forEach((settle) => settle(new Error(`cannot sync: ${reason}`)));
+      this.#move("sent", "confirmed");
+    } else if (hub !== this.#hub) {
+      this.#move("confirmed", "unsent");
+    }
+    this.#hub = hub;
+    this.#target = BigInt(revision);
+    if (this.#asksForBarrier) {
+      this.#callsIn("sent").forEach((settle) => settle(new Error(`cannot sync: ${reason}`)));
     }
   }
 
   /** @param {string} bookmark The map's position, once it has the state or the backlog of this connection. */
   reach(bookmark) {
-    if (this.#sent.size > 0 && this.#confirmed !== undefined && revisionOf(bookmark) >= this.#confirmed) {
-      this.#beforeResolve();
-      this.#sent.forEach((settle) => settle());
+    if (this.#target !== undefined && revisionOf(bookmark) >= this.#target) {
+      this.#target = undefined;
+      const confirmed = this.#callsIn("confirmed");
+      if (confirmed.length > 0) {
+        this.#beforeResolve();
+        confirmed.forEach((settle) => settle());
+      }
     }
     if (!this.#hasCaughtUp) {
       this.#hasCaughtUp = true;
@@ -1240,14 +1424,24 @@ class Syncs extends EventTarget {
   }
 
   disconnect() {
-    this.#confirmed = undefined;
+    this.#target = undefined;
     this.#hasCaughtUp = false;
   }
 
   /** @param {unknown} reason */
   close(reason) {
     this.#closeReason = reason;
-    [...this.#sent, ...this.#unsent].forEach((settle) => settle(reason));
+    this.#calls.forEach((_, settle) => settle(reason));
+  }
+
+  /** @param {string} stage */
+  #callsIn(stage) {
+    return [...this.#calls.keys()].filter((settle) => this.#calls.get(settle) === stage);
+  }
+
+  /** @type {(from: string, to: "unsent" | "sent" | "confirmed") => void} */
+  #move(from, to) {
+    this.#callsIn(from).forEach((settle) => this.#calls.set(settle, to));
   }
 }
 
@@ -1279,7 +1473,7 @@ class Syncs extends EventTarget {
 const EMPTY_TABLE = Object.freeze({ rows: Object.freeze([]), status: "connecting", error: undefined });
 
 /** @param {Map<string, HeldRow>} rows */
-const valuesOf = (rows) => Object.freeze([...rows.values()].map((row) => row.entry[1]));
+const valuesOf = (rows) => Object.freeze([...rows.values()].map((row) => row.parsed));
 
 /** The current rows of one table. */
 class TableRows {
@@ -1320,7 +1514,7 @@ class TableRows {
     const count = primaryKey.length;
     const index = this.#indexes.get(count) ?? new Map([...this.#rows.values()].map((row) => [primaryKeyOf(row.key, count), row]));
     this.#indexes.set(count, index);
-    return index.get(normalize(primaryKey))?.entry[1];
+    return index.get(normalize(primaryKey))?.parsed;
   }
 
   /** @param {Map<string, HeldRow | undefined>} [undo] Earlier rows to return instead of the current ones. */
@@ -1424,51 +1618,6 @@ class Tables {
   }
 }
 
-// The state that outlasts a connection, and the renewal of its token.
-
-
-/** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
-const PROMPT_REFRESHES = 3;
-const REFRESH_PAUSE = 60_000;
-
-/**
- * @typedef {object} Session What outlasts a connection.
- * @property {string} query
- * @property {string[]} rows The parameters that must be in the URL.
- * @property {number} failures
- * @property {StatusReporter} status
- * @property {Resume} [resume] Only a map has it.
- * @property {"clock" | "permission" | "digests" | "sync" | "pause"} [end] Why the last connection has ended, if as planned.
- * @property {string} [after]
- * @property {string} [keys] The keys that the server has chosen.
- * @property {string} [missed] The reason of a reset that is still to be reported.
- * @property {boolean} [hasWorked]
- * @property {boolean} [isTokenRefused]
- * @property {boolean} [hadToken]
- * @property {number} refreshes The calls with `refused` since the last `hello`.
- * @property {number} [refreshedAt]
- */
-
-/**
- * A token may take as long as a user's login, so only the end of the connection stops the wait.
- * @param {Options} options
- * @param {Session} session
- * @param {AbortSignal} signal
- */
-async function nextToken(options, session, signal) {
-  const closed = waitFor(signal).then(() => undefined);
-  const mayRefresh = session.refreshes < PROMPT_REFRESHES || performance.now() - (session.refreshedAt ?? 0) >= REFRESH_PAUSE;
-  const refused = Boolean(session.isTokenRefused && session.hadToken && mayRefresh);
-  if (refused) {
-    session.refreshes++;
-    session.refreshedAt = performance.now();
-  }
-  const token = typeof options.token === "function" ? await Promise.race([options.token({ refused }), closed]) : options.token;
-  session.isTokenRefused = false;
-  session.hadToken = Boolean(token);
-  return token;
-}
-
 // The parser of server-sent events.
 
 
@@ -1520,8 +1669,6 @@ function lineSplitter() {
 // The status of a watch, and the age of its content.
 
 
-/** Timers stand still during a suspend, so the age is checked at least this often, in milliseconds. */
-const AGE_CHECK = 1000;
 /** The share by which the clocks of server and client may drift apart. */
 const DRIFT = 1 / 5000;
 const ROUND_TRIPS_PER_RENEWAL = 20;
@@ -1623,7 +1770,7 @@ class StatusReporter {
     const left = this.#isLive && freshness ? freshness.staleAfter - freshness.age : Infinity;
     this.#isExpired = left < 0;
     if (left >= 0 && left < Infinity && !this.#options.signal?.aborted) {
-      this.#timer = setTimeout(() => this.#check(), Math.min(left + 1, AGE_CHECK));
+      this.#timer = setTimeout(() => this.#check(), Math.min(left + 1, CLOCK_CHECK));
     }
   }
 }
@@ -1651,7 +1798,7 @@ class StreamClock {
     const elapsed = () => Math.max(performance.now() - this.#sent, Date.now() - this.#sentWall);
     const noted = Math.min(time * (1 - DRIFT), elapsed()) - age;
     this.#roundTrip ??= elapsed() - time;
-    this.#tolerance = Math.max(staleAfter / 10, AGE_CHECK);
+    this.#tolerance = Math.max(staleAfter / 10, CLOCK_CHECK);
     return {
       staleAfter,
       get age() {
@@ -1670,56 +1817,147 @@ class StreamClock {
   }
 }
 
-// One connection of a watch.
+// One request of a watch, and the messages of its response.
 
 
-/** In milliseconds. */
-const HELLO_TIMEOUT = 10_000;
+/** The longest silence before `hello`, in milliseconds. It grows slowly, because dead sockets are commoner than slow links. */
+const HELLO_TIMEOUT = { first: 10_000, step: 2000, last: 30_000 };
+
+class Connection {
+  #closer = new AbortController();
+  signal = this.#closer.signal;
+  /** @type {Session["end"]} Why the module itself has closed it. */
+  interruption;
+  /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
+  offer;
+  hasStream = false;
+  clock = new StreamClock();
+  /** @type {Promise<Message>} The first message, once the request is sent. */
+  greeting = new Promise(() => {});
+  #session;
+  /** @type {ReturnType<typeof messages> | undefined} */
+  #messages;
+  /** @type {number | undefined} */
+  #heartbeat;
+
+  /** @param {Session} session */
+  constructor(session) {
+    this.#session = session;
+  }
+
+  /**
+   * Sends the request. Failures reject `greeting`.
+   * @param {Token} token
+   */
+  open(token) {
+    this.greeting = this.#request(token).then(() => this.next());
+  }
+
+  /** @param {Token} token */
+  async #request(token) {
+    const session = this.#session;
+    const { endpoint, options, query, rows, after, resume } = session;
+    const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait) ?? {};
+    this.offer = offer;
+    if (after && offer !== "digests" && !resume?.wantsState) {
+      parameters.push(`after=${percentEncode(after)}`);
+    }
+    const encoded = { rows, parameters: [query, ...parameters].join("&"), isSecret: offer === "digests" };
+    this.clock = new StreamClock(session.end === "clock");
+    const sent = performance.now();
+    const reader = await this.#inTime(request(endpoint, { ...options, token, signal: this.signal }, encoded));
+    const roundTrip = performance.now() - sent;
+    session.roundTrip = Math.min(session.roundTrip, roundTrip);
+    session.timeouts = roundTrip > HELLO_TIMEOUT.first ? session.timeouts : 0;
+    this.hasStream = true;
+    resume?.accept(this);
+    this.#messages = messages(() => this.#inTime(reader.read()));
+  }
+
+  async next() {
+    const message = (await this.#messages?.next())?.value;
+    if (!message) {
+      throw new Error("the connection was closed");
+    }
+    if (message.name === "hello") {
+      this.#heartbeat = JSON.parse(message.data).heartbeat;
+    }
+    return message;
+  }
+
+  /** @param {Session["end"]} [interruption] */
+  close(interruption) {
+    if (!this.signal.aborted) {
+      this.interruption = interruption;
+      this.#closer.abort();
+    }
+  }
+
+  /**
+   * @template T
+   * @param {Promise<T>} promise
+   */
+  #inTime(promise) {
+    const beforeHello = Math.min(HELLO_TIMEOUT.first + this.#session.timeouts * HELLO_TIMEOUT.step, HELLO_TIMEOUT.last);
+    const cancel = startTimer(this.#heartbeat ? 2 * this.#heartbeat : beforeHello, (hasWoken) => this.#expire(hasWoken));
+    return unlessAborted(promise, this.signal).finally(cancel);
+  }
+
+  /** @param {boolean} hasWoken */
+  #expire(hasWoken) {
+    if (hasWoken) {
+      this.close("wake");
+    } else if (this.#heartbeat) {
+      this.#closer.abort(new Error("the server has missed two heartbeats"));
+    } else {
+      this.#session.timeouts++;
+      this.#closer.abort(new Error("the server sends nothing: does a proxy buffer the response?"));
+    }
+  }
+}
+
+// The updates of one connection.
+
 
 /**
- * Yields the updates of one connection, and throws when it fails. Unfinished states and transactions end with it.
- * @param {URL} endpoint
- * @param {Options} options
+ * Yields the updates of an open connection, and throws when it fails.
+ * @param {Connection} connection
  * @param {Session} session
- * @param {AbortController} connection
+ * @param {string} [overlap] For a successor, the position up to which it repeats the last connection.
  * @returns {AsyncGenerator<Update, Session["end"], void>}
  */
-async function* follow(endpoint, options, session, connection) {
-  let [patience, silence] = [HELLO_TIMEOUT, "the server sends nothing: does a proxy buffer the response?"];
-  /** @type {<T>(promise: Promise<T>) => Promise<T>} */
-  const inTime = (promise) => {
-    const timer = setTimeout(() => connection.abort(new Error(silence)), patience);
-    return unlessAborted(promise, connection.signal).finally(() => clearTimeout(timer));
-  };
-  const { resume } = session;
-  await resume?.prepare(session.end === "digests", connection.signal);
-  const token = await nextToken(options, session, connection.signal);
-  const clock = new StreamClock(session.end === "clock");
-  const reader = await inTime(request(endpoint, { ...options, token, signal: connection.signal }, nextQuery(session)));
-  resume?.accept();
+async function* follow(connection, session, overlap) {
+  const { options, resume, status } = session;
   const assemble = assembler(session, options.state === true);
   /** @type {bigint | undefined} The revision that a resumed watch needs before it is live. */
   let needed;
-  for await (const message of messages(() => inTime(reader.read()))) {
+  for (let message = await connection.greeting; ; message = await connection.next()) {
     connection.signal.throwIfAborted();
-    const wasExpired = session.status.isExpired;
-    session.status.read(message, clock);
+    if (overlap && (message.name === "lagged" || message.name === "reset")) {
+      // What follows may be older than the map, or the difference from an older state.
+      return "sync";
+    }
+    if (resume?.wantsState && isOlder(message, session.after)) {
+      // The request had no bookmark, and a relay has no barrier.
+      throw new Error("the server is behind the map");
+    }
+    const wasExpired = status.isExpired;
+    status.read(message, connection.clock);
     resume?.read(message);
     if (message.name === "hello") {
-      const { heartbeat, stale, revision = 0 } = JSON.parse(message.data);
-      [patience, silence] = [2 * heartbeat, "the server has missed two heartbeats"];
+      const { stale, revision = 0 } = JSON.parse(message.data);
       session.hasWorked = true;
-      session.refreshes = 0;
+      session.tokens.accept();
       if (!acceptKeys(message, session)) {
         return "permission";
       }
       // A relay repeats its hello without an id.
       needed = stale ? undefined : session.after && message.id ? BigInt(revision) : needed;
       if (needed === undefined) {
-        session.status.report(stale ? "stale" : "live");
+        status.report(stale ? "stale" : "live");
       }
     } else if (message.name === "status") {
-      session.status.report(JSON.parse(message.data).stale ? "stale" : "live");
+      status.report(JSON.parse(message.data).stale ? "stale" : "live");
       if (needed !== undefined && session.after) {
         needed = undefined;
         // A map takes the first status of a connection with the next update.
@@ -1727,29 +1965,45 @@ async function* follow(endpoint, options, session, connection) {
         resume?.syncs.reach(session.after);
       }
     } else if (message.name === "end") {
-      return plannedEnd(message, session);
+      return plannedEnd(message, connection, session);
     }
-    const update = assemble(message);
-    if (update) {
-      // A server that fails after each hello must not be hammered.
-      session.failures = message.name === "hello" ? Math.min(session.failures, 2) : 0;
-      [session.after, session.missed] = [update.bookmark, undefined];
-      session.status.reach(update.bookmark);
-      if (needed !== undefined && revisionOf(update.bookmark) >= needed) {
-        needed = undefined;
-        yield* finishBacklog(update, options, session.status, connection.signal);
-      } else {
-        yield update;
-      }
-      if (needed === undefined) {
-        resume?.syncs.reach(update.bookmark);
-      }
-      if (message.name === "progress" && clock.isImprecise && (wasExpired || session.status.canPause)) {
-        return "clock";
-      }
+    let update = assemble(message);
+    if (!update) {
+      continue;
+    }
+    if (overlap) {
+      const lead = revisionOf(update.bookmark) - revisionOf(overlap);
+      update = lead > 0 ? update : { type: "progress", bookmark: overlap };
+      overlap = lead < 0 ? overlap : undefined;
+    }
+    if (!overlap) {
+      resume?.reach();
+    }
+    // A server that fails after each hello must not be hammered.
+    session.failures = message.name === "hello" ? Math.min(session.failures, 2) : 0;
+    session.after = update.bookmark;
+    session.missed = undefined;
+    status.reach(update.bookmark);
+    if (needed !== undefined && revisionOf(update.bookmark) >= needed) {
+      needed = undefined;
+      yield* finishBacklog(update, options, status, connection.signal);
+    } else {
+      yield update;
+    }
+    if (needed === undefined) {
+      resume?.syncs.reach(update.bookmark);
+    }
+    // A successor sets the clock anyway.
+    if (message.name === "progress" && !session.successor && connection.clock.isImprecise && (wasExpired || status.canPause)) {
+      return "clock";
     }
   }
-  throw new Error("the connection was closed");
+}
+
+/** @type {(message: Message, bookmark: string | undefined) => boolean} */
+function isOlder({ name, data }, bookmark = "") {
+  const { epoch, revision } = name === "hello" ? JSON.parse(data) : {};
+  return epoch === epochOf(bookmark) && BigInt(revision) < revisionOf(bookmark);
 }
 
 /**
@@ -1771,15 +2025,6 @@ function* finishBacklog(update, { state }, status, signal) {
   }
 }
 
-/** @param {Session} session */
-function nextQuery({ query, rows, after, resume }) {
-  const parameters = [query, ...(resume?.begin() ?? [])];
-  if (after && !resume?.hasDigests) {
-    parameters.push(`after=${percentEncode(after)}`);
-  }
-  return { rows, parameters: parameters.join("&"), isSecret: resume?.hasDigests };
-}
-
 /**
  * Notes the keys that the server has chosen, and returns whether the connection can continue.
  * @param {Message} hello
@@ -1799,27 +2044,257 @@ function acceptKeys({ id, data }, session) {
 /**
  * Returns why the server has ended the stream, or throws if that is a failure.
  * @param {Message} end
+ * @param {Connection} connection
  * @param {Session} session
  * @returns {Session["end"]}
  */
-function plannedEnd({ data }, session) {
-  const { reason } = JSON.parse(data);
+function plannedEnd(end, connection, session) {
+  const reason = endReason(end);
   if (reason === "expired") {
     session.failures = 0;
     return "permission";
   }
-  if (reason === "digests" && session.resume?.isOffering) {
+  if (reason === "digests" && connection.offer) {
     return "digests";
   }
   throw new Error(`the server has ended the stream: ${reason}`);
 }
 
+// The token of each request.
+
+
+/** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
+const PROMPT_REFRESHES = 3;
+const REFRESH_PAUSE = 60_000;
+/** A call that takes longer is reported, in milliseconds. It may take as long as a user's login, so it never expires. */
+const TOKEN_OVERDUE = 5000;
+
+class Tokens {
+  /** Whether the server has refused the last token. */
+  isRefused = false;
+  #options;
+  #syncs;
+  /** @type {Token} */
+  #last;
+  /** @type {Token} */
+  #accepted;
+  /** The calls with `refused` since the last `hello`. */
+  #refreshes = 0;
+  #refreshedAt = 0;
+  /** @type {{ resolve?: (token: Token) => void, isOverdue?: boolean }} Shared by all calls since the last token. */
+  #round = {};
+
+  /**
+   * @param {Options} options
+   * @param {EventTarget} [syncs] Its event `call` repeats a call that hangs.
+   */
+  constructor(options, syncs) {
+    this.#options = options;
+    this.#syncs = syncs;
+  }
+
+  /** Notes that the server has accepted the last token. */
+  accept() {
+    this.#accepted = this.#last;
+    this.#refreshes = 0;
+  }
+
+  /**
+   * Waits for a token, and throws if the function does.
+   * @param {AbortSignal} signal
+   * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
+   */
+  async next(signal, onOverdue) {
+    const round = this.#round;
+    /** @type {(() => void)[]} */
+    const timers = [];
+    /** @type {Promise<Token>} */
+    const result = new Promise((resolve, reject) => {
+      round.resolve = resolve;
+      const call = () => {
+        timers.push(startTimer(Infinity, call, { call: this.#syncs }));
+        this.#call().then((token) => {
+          round.isOverdue = false;
+          round.resolve?.(token);
+        }, reject);
+      };
+      const report = () => {
+        round.isOverdue = true;
+        (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
+      };
+      const overdue = setTimeout(report, round.isOverdue ? 0 : TOKEN_OVERDUE);
+      timers.push(() => clearTimeout(overdue));
+      call();
+    });
+    this.#last = await unlessAborted(result, signal).finally(() => timers.forEach((cancel) => cancel()));
+    this.#round = {};
+    this.isRefused = false;
+    return this.#last;
+  }
+
+  /**
+   * Like `next`, for a request that replaces a working connection. If the function fails, that connection's token serves.
+   * @param {AbortSignal} signal
+   */
+  async renew(signal) {
+    this.#last = await this.next(signal).catch(() => this.#accepted ?? this.#last);
+    signal.throwIfAborted();
+    return this.#last;
+  }
+
+  async #call() {
+    const mayRefresh = this.#refreshes < PROMPT_REFRESHES || performance.now() - this.#refreshedAt >= REFRESH_PAUSE;
+    const refused = Boolean(this.isRefused && this.#last && mayRefresh);
+    if (refused) {
+      this.#refreshes++;
+      this.#refreshedAt = performance.now();
+    }
+    const options = this.#options;
+    return typeof options.token === "function" ? options.token({ refused }) : options.token;
+  }
+}
+
+// The state that outlasts a connection.
+
+
+/**
+ * @typedef {object} Session What outlasts a connection.
+ * @property {URL} endpoint
+ * @property {Options} options
+ * @property {string} query
+ * @property {string[]} rows The parameters that must be in the URL.
+ * @property {number} failures
+ * @property {number} timeouts The requests in a row that got no `hello` in time.
+ * @property {number} crowded The successors in a row that found no spare connection or stream.
+ * @property {boolean} mayWait Whether the next connection serves `sync` itself. Otherwise the map gets its stream first.
+ * @property {number} roundTrip The shortest time from a request to its response, in milliseconds.
+ * @property {StatusReporter} status
+ * @property {Tokens} tokens
+ * @property {Resume} [resume] Only a map has it.
+ * @property {Connection} [successor] A request that was sent beside the running connection.
+ * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
+ * @property {string} [after]
+ * @property {string} [keys] The keys that the server has chosen.
+ * @property {string} [missed] The reason of a reset that is still to be reported.
+ * @property {boolean} [hasWorked]
+ */
+
+/** @type {(url: string | URL, options: Options, resume: Resume | undefined) => Session} */
+function startSession(url, options, resume) {
+  const endpoint = endpointOf(url);
+  checkOptions(options, WATCH_OPTIONS);
+  return {
+    endpoint,
+    options,
+    query: encodeQuery(options),
+    rows: encodeRows(options),
+    failures: 0,
+    timeouts: 0,
+    crowded: 0,
+    mayWait: true,
+    roundTrip: Infinity,
+    status: new StatusReporter(options),
+    tokens: new Tokens(options, resume?.syncs),
+    resume,
+    after: options.after,
+  };
+}
+
+// The request of `sync`, which waits for its barrier beside the running connection.
+
+
+/** A new connection takes a round trip each for TCP, TLS, a preflight and the request. */
+const ROUND_TRIPS = 4;
+/** In milliseconds. */
+const RESPONSE_MARGIN = 250;
+/** After this many successors in a row without a spare connection or stream, the next ones do not try. */
+const MOST_CROWDED = 2;
+
+/**
+ * Sends a request once a call needs one, and closes the running connection when that request has its first message or needs
+ * its place. The request stays in `session.successor`, also if the running connection ends first.
+ * @param {Connection} running
+ * @param {Session} session
+ * @param {Syncs} syncs
+ */
+async function prepareSuccessor(running, session, syncs) {
+  const { signal } = running;
+  let failures = 0;
+  while (!signal.aborted) {
+    if (!syncs.needsRequest) {
+      await waitFor(signal, { call: syncs, settle: syncs });
+      continue;
+    }
+    // This rejects only after an abort.
+    const token = await session.tokens.renew(signal).catch(() => undefined);
+    if (signal.aborted || !syncs.needsRequest) {
+      continue;
+    }
+    const successor = new Connection(session);
+    session.successor = successor;
+    const makeRoom = () => {
+      session.crowded++;
+      running.close("sync");
+    };
+    if (session.crowded >= MOST_CROWDED) {
+      makeRoom();
+    }
+    successor.open(token);
+    // A browser without a spare connection holds the request back, and does not say so.
+    const timer = setTimeout(() => successor.hasStream || makeRoom(), ROUND_TRIPS * session.roundTrip + RESPONSE_MARGIN);
+    const outcome = await outcomeOf(successor);
+    clearTimeout(timer);
+    if (signal.aborted) {
+      return;
+    }
+    if (outcome === "greeted") {
+      session.crowded = 0;
+      return running.close("sync");
+    }
+    // A proxy may also enforce its limit by dropping connections.
+    if (outcome === "refused" || (outcome === "failed" && failures > 0)) {
+      return makeRoom();
+    }
+    // The running connection is better than none, until a request has a valid token and reaches a live instance.
+    session.tokens.isRefused ||= outcome === "denied";
+    session.successor = undefined;
+    successor.close();
+    await backOff(failures++, signal);
+  }
+}
+
+/** @param {Connection} successor */
+async function outcomeOf({ greeting }) {
+  try {
+    return endReason(await greeting) === "behind" ? "behind" : "greeted";
+  } catch (error) {
+    if (!(error instanceof RefusedError)) {
+      return "failed";
+    }
+    return error.status === 401 ? "denied" : "refused";
+  }
+}
+
+/**
+ * Returns whether a successor can continue from the map's position. A state of its own could be older than the map.
+ * @param {Connection} successor
+ * @param {Session} session
+ */
+async function canTakeOver(successor, { after, resume }) {
+  // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
+  const greeting = await successor.greeting.catch(() => successor.signal.throwIfAborted());
+  if (greeting?.name !== "hello") {
+    return greeting?.name === "end";
+  }
+  if (greeting.id && after && epochOf(greeting.id) === epochOf(after)) {
+    return true;
+  }
+  resume?.syncs.greet(JSON.parse(greeting.data));
+  return false;
+}
+
 // The loop that connects, pauses and retries.
 
-
-// In milliseconds.
-const FIRST_RETRY = 250;
-const LONGEST_RETRY = 10_000;
 
 /**
  * Watches keys, and yields every change in order. It reconnects and resumes by itself, and reads only as fast as you do.
@@ -1843,77 +2318,121 @@ function watch(url, options = {}) {
  * @returns {AsyncGenerator<Update, void, void>}
  */
 async function* reconnect(url, options, resume) {
+  const session = startSession(url, options, resume);
+  const { status } = session;
   const { signal } = options;
-  const status = new StatusReporter(options);
-  const endpoint = endpointOf(url);
-  checkOptions(options, WATCH_OPTIONS);
   const page = options.background ? undefined : globalThis.document;
   const syncs = resume?.syncs;
-  const isPaused = () => page?.hidden && !syncs?.isPending;
-  /** @type {Session} */
-  const session = { after: options.after, query: encodeQuery(options), rows: encodeRows(options), failures: 0, refreshes: 0, status, resume };
-  while (!signal?.aborted) {
+  const isPaused = () => signal?.aborted || (page?.hidden && !syncs?.isPending);
+  /** @type {Connection | undefined} */
+  let connection;
+  const check = () => {
     if (isPaused()) {
-      // A listener of the status may call `sync`, so the wait begins first.
-      const woken = waitFor(signal, { visibilitychange: page, call: syncs });
-      status.report("paused");
-      await woken;
-      continue;
+      connection?.close("pause");
+      dropSuccessor(session);
     }
-    const connection = new AbortController();
-    /** @type {Session["end"]} */
-    let interruption;
-    const check = () => {
-      interruption ??= signal?.aborted || isPaused() ? "pause" : syncs?.needsConnection ? "sync" : undefined;
-      if (interruption) {
-        connection.abort();
+  };
+  const events = Object.entries({ abort: signal, visibilitychange: page, settle: syncs });
+  events.forEach(([event, target]) => target?.addEventListener(event, check));
+  try {
+    while (!signal?.aborted) {
+      if (isPaused()) {
+        session.end = "pause";
+        // A listener of the status may call `sync`, so the wait begins first.
+        const woken = waitFor(signal, { visibilitychange: page, call: syncs });
+        status.report("paused");
+        await woken;
+        if (!isPaused()) {
+          status.report("connecting");
+        }
+        continue;
       }
-    };
-    const events = Object.entries({ abort: signal, visibilitychange: page, call: syncs, settle: syncs });
-    events.forEach(([event, target]) => target?.addEventListener(event, check));
-    /** @type {Session["end"]} */
-    let end;
-    try {
-      end = yield* follow(endpoint, options, session, connection);
-      if (end === "permission") {
-        status.report("connecting");
-      }
-    } catch (error) {
-      end = interruption ?? recover(error, options, session);
-    } finally {
-      events.forEach(([event, target]) => target?.removeEventListener(event, check));
-      connection.abort();
-      syncs?.disconnect();
-      if (!end || end === "permission" || end === "pause") {
-        status.stop();
+      connection = session.successor ?? new Connection(session);
+      if (yield* attempt(connection, session)) {
+        await backOff(session.failures++, signal, { visibilitychange: globalThis.document, call: syncs });
       }
     }
-    // The round trip for digests has no delay, unless the server asks for them again and again.
-    const isPrompt = end === "pause" || end === "sync" || (end === "digests" && !resume?.hasDigests) || (end && syncs?.hasUnsent);
-    session.end = end;
-    if (!isPrompt) {
-      // The random part keeps the clients of a restarted server from returning at the same moment.
-      const delay = Math.min(FIRST_RETRY * 2 ** session.failures++, LONGEST_RETRY) * (0.5 + Math.random() / 2);
-      await waitFor(signal, { online: page?.defaultView, call: syncs }, delay);
-    }
+  } finally {
+    events.forEach(([event, target]) => target?.removeEventListener(event, check));
+    dropSuccessor(session);
+    status.stop();
   }
-  status.stop();
+}
+
+/** @param {Session} session */
+function dropSuccessor(session) {
+  session.successor?.close();
+  session.successor = undefined;
+}
+
+/**
+ * Yields the updates of one connection. Returns whether the next one must wait for the backoff.
+ * @param {Connection} connection
+ * @param {Session} session
+ * @returns {AsyncGenerator<Update, boolean, void>}
+ */
+async function* attempt(connection, session) {
+  const { resume, status } = session;
+  const isSuccessor = connection === session.successor;
+  session.successor = undefined;
+  /** @type {Session["end"]} */
+  let end;
+  try {
+    if (!isSuccessor) {
+      await resume?.prepare(session.end === "digests", connection.signal);
+      connection.open(await nextToken(session, connection.signal));
+    } else if (!(await canTakeOver(connection, session))) {
+      return false;
+    }
+    if (resume) {
+      prepareSuccessor(connection, session, resume.syncs);
+    }
+    end = yield* follow(connection, session, isSuccessor ? session.after : undefined);
+    if (end === "permission") {
+      status.report("connecting");
+    }
+  } catch (error) {
+    end = connection.interruption ?? recover(error, connection, session);
+  } finally {
+    connection.close();
+    resume?.disconnect();
+  }
+  session.end = end;
+  if (end !== "digests") {
+    session.mayWait = end === "sync" || end === "pause";
+    session.crowded = end === "sync" ? session.crowded : 0;
+  }
+  if (end === "wake") {
+    session.failures = 0;
+  }
+  // The round trip for digests has no delay, unless the server asks for them again and again.
+  const isPrompt = connection.interruption || end === "sync" || (end === "digests" && connection.offer !== "digests");
+  return !(isPrompt || session.successor || (end && resume?.syncs.hasUnsent));
+}
+
+/** @type {(session: Session, signal: AbortSignal) => Promise<Token>} */
+function nextToken({ end, tokens, status }, signal) {
+  if (end && end !== "permission" && end !== "pause") {
+    return tokens.renew(signal);
+  }
+  return tokens.next(signal, (error) => status.report("connecting", error));
 }
 
 /**
  * Reports the failure of a connection, or throws it if a retry cannot help.
- * @type {(error: unknown, options: Options, session: Session) => Session["end"]}
+ * @type {(error: unknown, connection: Connection, session: Session) => Session["end"]}
  */
-function recover(error, options, session) {
-  if (session.resume?.fallBack(error)) {
+function recover(error, connection, session) {
+  const { options, tokens } = session;
+  if (session.resume?.fallBack(error, connection)) {
     return "digests";
   }
   if (error instanceof RefusedError && !canRetry(error, options, session)) {
     throw error;
   }
-  session.isTokenRefused ||= error instanceof RefusedError && error.status === 401;
+  tokens.isRefused ||= error instanceof RefusedError && error.status === 401;
   // A login library may return the expired token once more. The renewal has not failed yet.
-  session.status.report("connecting", session.end === "permission" && session.isTokenRefused ? undefined : error);
+  session.status.report("connecting", session.end === "permission" && tokens.isRefused ? undefined : error);
   return undefined;
 }
 
@@ -1950,6 +2469,14 @@ const isConnected = (status) => status === "live" || status === "stale";
  * @property {any} error
  */
 
+/** @typedef {Record<string, Row[string] | unknown[] | Record<string, unknown>>} TypedRow A row whose columns can also hold JSON and arrays. */
+
+/**
+ * The type of a map's values: `T`, or `TypedRow` if the map is `typed` and `T` has its default.
+ * @template T, Typed
+ * @typedef {[Typed] extends [true] ? ([T] extends [Bytes] ? TypedRow : T) : T} MapValue
+ */
+
 /** @typedef {CustomEvent<Extract<Update, { type: "state" | "changes" }>>} ChangeEvent */
 
 /**
@@ -1969,13 +2496,14 @@ const ChangeTarget = /** @type {any} */ (EventTarget);
  * {@link LiveMap.status} changes.
  *
  * @template [T=Bytes]
+ * @template {boolean} [Typed=boolean] Inferred from the option `typed`. Leave it out.
  */
 class LiveMap extends ChangeTarget {
   #content;
   /** @type {Tables | undefined} */
   #tables;
   #syncs = new Syncs(() => this.#tables?.publish());
-  /** @type {Snapshot<T> | undefined} Made on demand, because it takes linear time. */
+  /** @type {Snapshot<MapValue<T, Typed>> | undefined} Made on demand, because it takes linear time. */
   #snapshot;
   #closer = new AbortController();
   /** @type {Status | undefined} The status of a new connection. It applies once the content belongs to that connection. */
@@ -1990,9 +2518,20 @@ class LiveMap extends ChangeTarget {
   freshness;
 
   /**
+   * @overload
+   * @param {string | URL} url Where the server is mounted, without `/v1/watch`.
+   * @param {Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & { parse?: undefined, typed: Typed }} options
+   *   With `typed`, the values are rows, whose JSON and array columns are values instead of text.
+   */
+  /**
+   * @overload
    * @param {string | URL} url Where the server is mounted, without `/v1/watch`.
    * @param {Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & { parse?: (value: Bytes) => T, typed?: boolean }} [options]
    *   With `typed`, JSON and array columns are values instead of text, and `parse` defaults to `parseRow`.
+   */
+  /**
+   * @param {string | URL} url
+   * @param {Options & { parse?: (value: Bytes) => T, typed?: boolean }} [options]
    */
   constructor(url, { typed = false, parse = typed ? parseRow : (value) => /** @type {T} */ (value), ...options } = {}) {
     super();
@@ -2095,10 +2634,10 @@ class LiveMap extends ChangeTarget {
 
   /**
    * @param {Bytes} key
-   * @returns {T | undefined}
+   * @returns {MapValue<T, Typed> | undefined}
    */
   get(key) {
-    return this.#content.rows.get(identify(key))?.entry[1];
+    return this.#content.rows.get(identify(key))?.parsed;
   }
 
   /** @param {Bytes} key */
@@ -2106,24 +2645,36 @@ class LiveMap extends ChangeTarget {
     return this.#content.rows.has(identify(key));
   }
 
-  /** @returns {IterableIterator<[Bytes, T]>} */
+  /** @returns {IterableIterator<[Bytes, MapValue<T, Typed>]>} */
   *[Symbol.iterator]() {
     for (const row of this.#content.rows.values()) {
       yield row.entry;
     }
   }
 
-  /** @returns {Generator<T, void, void>} */
+  /** @returns {IterableIterator<[Bytes, MapValue<T, Typed>]>} */
+  entries() {
+    return this[Symbol.iterator]();
+  }
+
+  /** @returns {Generator<Bytes, void, void>} */
+  *keys() {
+    for (const row of this.#content.rows.values()) {
+      yield row.key;
+    }
+  }
+
+  /** @returns {Generator<MapValue<T, Typed>, void, void>} */
   *values() {
-    for (const [, value] of this) {
-      yield value;
+    for (const row of this.#content.rows.values()) {
+      yield row.parsed;
     }
   }
 
   /**
    * Returns the same object until the content or the status changes. It works without `this`, as React needs it:
    * `useSyncExternalStore(map.subscribe, map.getSnapshot)`.
-   * @returns {Snapshot<T>}
+   * @returns {Snapshot<MapValue<T, Typed>>}
    */
   getSnapshot() {
     if (!this.#snapshot) {
@@ -2148,7 +2699,7 @@ class LiveMap extends ChangeTarget {
 
   /**
    * Returns an empty snapshot, for rendering on a server and for hydration. It works without `this`.
-   * @returns {Snapshot<T>}
+   * @returns {Snapshot<MapValue<T, Typed>>}
    */
   getServerSnapshot() {
     return EMPTY_MAP;
@@ -2156,7 +2707,7 @@ class LiveMap extends ChangeTarget {
 
   /**
    * Returns the view of a table, which is the same object for each call. An unknown table is empty.
-   * @template [R=T] The type of the table's rows. Nothing checks it at run time.
+   * @template [R=MapValue<T, Typed>] The type of the table's rows. Nothing checks it at run time.
    * @param {string} name
    * @returns {Table<R>}
    */

@@ -4,27 +4,10 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 
-import { LiveMap } from "./kvwatch.js";
-import { DENIED, changes, cut, event, fakePage, greet, held, hello, parametersOf, put, refuse, serve, state, stay, until } from "./scripted.js";
+import { LiveMap, parseRow } from "./kvwatch.js";
+import { ASK, DENIED, EMPTY, FULL, LAST, ROWS } from "./scripted.js";
+import { changes, cut, event, fakePage, greet, held, hello, keepAll, open, put, refuse, serve, state, stay, synced, until } from "./scripted.js";
 import { sipHash } from "./src/siphash.js";
-
-const ROWS = Array.from({ length: 200 }, (_, nth) => put(`a/${1000 + nth}`, `[${nth}]`));
-const EMPTY = hello() + state(1);
-const FULL = hello() + state(1, ...ROWS);
-const ASK = cut(event("end", { reason: "digests" }));
-const LAST = stay(hello() + state(9));
-const synced = (revision, id) => greet(revision, { synced: true }, id);
-
-async function open(t, ...answers) {
-  // This leaves no backoff.
-  const backoff = t.mock.method(Math, "random", () => -1).mock;
-  const { url, requests } = await serve(t, ...answers);
-  const map = new LiveMap(url, { parse: JSON.parse, token: () => "token" });
-  t.after(() => map.close());
-  await map.ready;
-  const describe = ({ _sync, _have, after }) => [_sync, _have?.length > 3 ? "digests" : _have, after].filter(Boolean).join(" ");
-  return { map, requests, backoff, asked: () => requests.map(parametersOf).map(describe) };
-}
 
 test("hashes the test vector of SipHash", () => {
   const counting = () => new DataView(Uint8Array.from({ length: 24 }, (_, nth) => nth).buffer);
@@ -38,17 +21,27 @@ test("even an empty map refuses an older state", async (t) => {
 });
 
 test("kept rows keep their objects and their entries", async (t) => {
-  const keepAll = (response, request) => {
-    const runs = (Buffer.from(parametersOf(request)._have ?? "", "base64url").length - 20) / 8;
-    stay(greet(2, { keys: "new" }) + event("keep", { first: 0, last: runs - 1 }) + state(2, put("b/1", "1")))(response);
-  };
-  const { map, asked, requests, backoff } = await open(t, cut(greet(1, { keys: "old" }) + state(1, ...ROWS)), ASK, keepAll);
+  const keeping = (response, request) => stay(greet(2, { keys: "new" }) + keepAll(request) + state(2, put("b/1", "1")))(response);
+  const { map, asked, requests, backoff } = await open(t, cut(greet(1, { keys: "old" }) + state(1, ...ROWS)), ASK, keeping);
   const { rows } = map.table("a");
   const [{ detail }] = await once(map, "change");
   assert.deepEqual(detail.entries, [...ROWS, put("b/1", "1")].map((entry) => ({ ...entry, revision: "2" })));
   assert.equal(map.table("a").rows, rows);
-  assert.deepEqual(asked(), ["", "moved ask e-1", "true digests"]);
+  assert.deepEqual(asked(), ["", "moved ask e-1", "moved digests"]);
   assert.deepEqual([requests[2].method, requests[2].headers["kvwatch-module"], backoff.callCount()], ["POST", "1", 1]);
+});
+
+test("a kept row has its exact text", async (t) => {
+  const texts = ['{"a":"é"}', '{"a":1.0}', '{"b":1,"7":2}', '{"a":9007199254740993}', '{"a":{"blob":""}}', '{"__proto__":1}', '{"toJSON":"x"}'];
+  const rows = ROWS.map(({ key }, nth) => put(key, texts[nth % texts.length]));
+  const keeping = (response, request) => stay(hello() + keepAll(request) + state(2))(response);
+  const { url } = await serve(t, cut(hello() + state(1, ...rows)), ASK, keeping);
+  const map = new LiveMap(url, { parse: parseRow });
+  t.after(() => map.close());
+  await map.ready;
+  map.get(rows[0].key).a = "changed by the application";
+  const [{ detail }] = await once(map, "change");
+  assert.deepEqual(detail.entries, rows.map((row) => ({ ...row, revision: "2" })));
 });
 
 const drop = (response) => response.destroy();
@@ -63,7 +56,7 @@ for (const [name, failures] of Object.entries({
   test(`loads a whole state after ${name}`, async (t) => {
     const { map, asked } = await open(t, cut(FULL), ...failures.flatMap((failure) => [ASK, failure]), LAST);
     await until(map, () => map.bookmark !== "e-1" || map.status === "closed");
-    assert.deepEqual(asked(), ["", ...failures.flatMap(() => ["moved ask e-1", "true digests"]), "moved e-1"]);
+    assert.deepEqual(asked(), ["", ...failures.flatMap(() => ["moved ask e-1", "moved digests"]), "moved e-1"]);
   });
 }
 
@@ -71,7 +64,7 @@ test("keeps offering digests through a deployment", async (t) => {
   const failures = [drop, refuse(502, ""), refuse(503, ""), refuse(401, DENIED), cut(event("end", { reason: "behind" }))];
   const { map, asked } = await open(t, cut(FULL), ...failures.flatMap((failure) => [ASK, failure, failure]), ASK, LAST);
   await until(map, () => map.bookmark === "e-9");
-  assert.deepEqual([asked().at(-1), map.size], ["true digests", 0]);
+  assert.deepEqual([asked().at(-1), map.size], ["moved digests", 0]);
 });
 
 test("backs off from endless requests for digests", async (t) => {
@@ -86,7 +79,7 @@ test("concurrent syncs share a request, and stay live", async (t) => {
   map.addEventListener("status", onStatus);
   const { getSnapshot } = map.table("a");
   const rows = await Promise.all([map.sync(), map.sync()].map((call) => call.then(() => getSnapshot().rows)));
-  assert.deepEqual([rows, asked(), onStatus.mock.callCount(), backoff.callCount()], [[[3], [3]], ["", "true e-1"], 0, 0]);
+  assert.deepEqual([rows, asked(), onStatus.mock.callCount(), backoff.callCount()], [[[3], [3]], ["", "true ask e-1"], 0, 0]);
 });
 
 test("a later sync waits for its own request", async (t) => {
@@ -96,7 +89,7 @@ test("a later sync waits for its own request", async (t) => {
   await slow.opened;
   const second = map.sync().then(() => map.bookmark);
   slow.write(changes(2));
-  assert.deepEqual([await first, await second, asked()], ["e-2", "e-3", ["", "true e-1", "true e-2"]]);
+  assert.deepEqual([await first, await second, asked()], ["e-2", "e-3", ["", "true ask e-1", "true ask e-2"]]);
 });
 
 test("sync lets a state finish", async (t) => {
@@ -104,11 +97,11 @@ test("sync lets a state finish", async (t) => {
   const { map, asked } = await open(t, cut(EMPTY), loading, stay(synced(2, "e-2")));
   await loading.opened;
   await Promise.all([map.sync(), loading.write(state(2))]);
-  assert.deepEqual(asked(), ["", "moved e-1", "true e-2"]);
+  assert.deepEqual(asked(), ["", "moved e-1", "true ask e-2"]);
 });
 
 test("a confirmation ends with its connection", async (t) => {
-  const { map } = await open(t, stay(EMPTY), cut(synced(2, "e-1")), LAST);
+  const { map } = await open(t, stay(EMPTY), cut(synced(2, "e-1")), LAST, stay(hello("e-9")));
   await assert.rejects(map.sync(), /too old/);
 });
 

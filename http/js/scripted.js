@@ -4,6 +4,8 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 
+import { LiveMap } from "./kvwatch.js";
+
 export const event = (name, data, id) => `event: ${name}\n${id === undefined ? "" : `id: ${id}\n`}data: ${JSON.stringify(data)}\n\n`;
 export const hello = (id, heartbeat = 60_000) => event("hello", { version: 1, heartbeat }, id);
 export const put = (key, value) => ({ key, value });
@@ -43,7 +45,7 @@ export function held(body = "") {
 
 /** Installs a document, and returns a function that hides or shows it. */
 export function fakePage(t) {
-  const page = (globalThis.document = new EventTarget());
+  const page = (globalThis.document = Object.assign(new EventTarget(), { defaultView: new EventTarget() }));
   t.after(() => delete globalThis.document);
   return (hidden) => Object.assign(page, { hidden }).dispatchEvent(new Event("visibilitychange"));
 }
@@ -59,3 +61,35 @@ export async function until(store, condition) {
 
 export const greet = (revision, fields, id) => event("hello", { heartbeat: 600_000, revision: `${revision}`, ...fields }, id);
 export const parametersOf = ({ url, body }) => Object.fromEntries(new URLSearchParams(body || url.split("?")[1]));
+
+export const ROWS = Array.from({ length: 200 }, (_, nth) => put(`a/${1000 + nth}`, `[${nth}]`));
+export const EMPTY = hello() + state(1);
+export const FULL = hello() + state(1, ...ROWS);
+export const ASK = cut(event("end", { reason: "digests" }));
+export const LAST = stay(hello() + state(9));
+export const synced = (revision, id) => greet(revision, { synced: true }, id);
+
+/** Opens a map on a server with these answers. `asked` describes its requests, and `token` mocks its token function. */
+export async function start(t, ...answers) {
+  // This leaves no backoff.
+  const backoff = t.mock.method(Math, "random", () => -1).mock;
+  const { url, requests } = await serve(t, ...answers);
+  const token = t.mock.fn(() => "token");
+  const map = new LiveMap(url, { parse: JSON.parse, token });
+  t.after(() => map.close());
+  const describe = ({ _sync, _have, after }) => [_sync, _have?.length > 3 ? "digests" : _have, after].filter(Boolean).join(" ");
+  return { map, requests, backoff, token: token.mock, asked: () => requests.map(parametersOf).map(describe) };
+}
+
+/** Like `start`, and waits for the first state. */
+export async function open(t, ...answers) {
+  const started = await start(t, ...answers);
+  await started.map.ready;
+  return started;
+}
+
+/** Names all runs of a request's digests. */
+export function keepAll(request) {
+  const runs = (Buffer.from(parametersOf(request)._have ?? "", "base64url").length - 20) / 8;
+  return event("keep", { first: 0, last: runs - 1 });
+}

@@ -35,7 +35,7 @@ test("a table notifies once for a whole backlog", async (t) => {
     // Any timer of the table runs before this one.
     await new Promise((resolve) => setTimeout(resolve));
   }
-  assert.deepEqual(seen, ["paused 1", "live 50"]);
+  assert.deepEqual(seen, ["paused 1", "connecting 1", "live 50"]);
 });
 
 test("only the changed table notifies, once per task", async (t) => {
@@ -105,4 +105,14 @@ test("new types apply to the rows held", async (t) => {
   assert.deepEqual(map.getSnapshot().values, [{ v: [1] }, { v: [2] }]);
   assert.equal(map.table("b").rows, rows);
   assert.deepEqual(requests.map((request) => parametersOf(request)._types), ["", "text"]);
+});
+
+test("a map lists its keys, values and entries", async (t) => {
+  const stream = held(hello() + state(1, put("a/1", "1"), put("b/2", "2")));
+  const { map } = await open(t, { parse: Number }, stream);
+  stream.write(changes(2, put("a/1", null), put("a/3", "3")));
+  await until(map, () => map.has("a/3"));
+  assert.deepEqual([...map.keys()], ["b/2", "a/3"]);
+  assert.deepEqual([...map.values()], [2, 3]);
+  assert.deepEqual([...map.entries()], [["b/2", 2], ["a/3", 3]]);
 });

@@ -1,10 +1,12 @@
-//! The router. A request passes `guard` and `watch`, and its response is a `stream`, which takes `pages` from a mirror
-//! and `changes` from a watcher. All streams share the encoded changes in `frames`. The feed of a source asks
-//! `followed` for its hub and status, and shows them in `health`. With rules, `groups` turns hub keys into client keys.
+//! The router. A request passes `guard`, `watch` and `opening`, which finds its `start`. Its response is a `stream`,
+//! which takes `pages` from a mirror and `changes` from a watcher. All streams share the encoded changes in `frames`.
+//! The feed of a source asks `followed` for its hub and status, and shows them in `health`. With rules, `groups` turns
+//! hub keys into client keys.
 
 mod changes;
 mod comparison;
 mod database;
+mod delayed;
 mod feed;
 mod followed;
 mod frames;
@@ -16,12 +18,15 @@ mod intersect;
 mod leased;
 mod listener;
 mod merge;
+mod opening;
 #[cfg(feature = "page")]
 mod page_gate;
 mod pages;
 mod proofs;
 mod quota;
 mod refusal;
+mod shared;
+mod start;
 mod stream;
 mod timers;
 mod watch;

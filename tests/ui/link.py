@@ -1,8 +1,10 @@
 """A TCP link on loopback that can be cut, delayed or held."""
 
+import math
 import socket
 import threading
 import time
+import weakref
 from contextlib import suppress
 from queue import Queue
 
@@ -25,6 +27,11 @@ class Link:
         # The latency of the server's bytes and of the client's, in seconds. Neither limits the rate.
         self.delay = 0.0
         self.request_delay = 0.0
+        # Further latency of PostgreSQL's replication stream, which leaves its queries quick.
+        self.stream_delay = 0.0
+        self.streams: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+        # The server's bytes per second, on each connection.
+        self.rate = math.inf
         self.open: set[socket.socket] = set()
         self.requests: list[bytes] = []
         # The states of the live page, and the bytes, that the server has sent.
@@ -64,6 +71,8 @@ class Link:
             while data := source.recv(1 << 18):
                 if is_request:
                     self.requests.append(data)
+                    if b"START_REPLICATION" in data:
+                        self.streams.add(sink)
                 else:
                     with self.lock:
                         self.received += len(data)
@@ -71,7 +80,10 @@ class Link:
                         self.states += (last + data).count(STATE)
                     last = data[1 - len(STATE) :]
                     self.flowing.wait()
+                    time.sleep(len(data) / self.rate)
                 delay = self.request_delay if is_request else self.delay
+                if source in self.streams:
+                    delay += self.stream_delay
                 chunks.put((time.monotonic() + delay, data))
                 if not delay:
                     # A slow receiver holds the sender back.

@@ -1,8 +1,8 @@
 // Real LiveMaps for maps.py. Each line of the input calls a method of a tab, and gets one line in response.
 
 import { subscribe } from "node:diagnostics_channel";
-import { setMaxListeners } from "node:events";
 import { createInterface } from "node:readline";
+import { setImmediate } from "node:timers/promises";
 
 const [current, released] = await Promise.all(process.argv.slice(2, 4).map((url) => import(url)));
 const SYNC_TIMEOUT = 50_000;
@@ -12,10 +12,8 @@ let changedAt = 0;
 subscribe("undici:client:connected", ({ socket }) => sockets.push(socket));
 
 if (process.argv.includes("--eager")) {
-  // The event `online` ends the delay before a retry.
-  setMaxListeners(0);
-  globalThis.document = Object.assign(new EventTarget(), { hidden: false, defaultView: new EventTarget() });
-  setInterval(() => document.defaultView.dispatchEvent(new Event("online")), 50);
+  // This leaves 2 % of the delay before a retry.
+  Math.random = () => -0.96;
 }
 
 // The first segment of a path names the tab, which chooses the instance as a load balancer would.
@@ -29,6 +27,7 @@ class Tab {
   /** The rows after each change, if the tab records them. */
   shown = [];
   syncs = [];
+  connections = new Set();
   counts = { states: 0, posts: 0 };
 
   constructor({ url, isReleased, records, ...options }) {
@@ -44,8 +43,12 @@ class Tab {
   }
 
   fetch(search, init) {
-    const connection = (this.connection = new AbortController());
-    init.signal.addEventListener("abort", () => connection.abort());
+    const connection = new AbortController();
+    this.connections.add(connection);
+    init.signal.addEventListener("abort", () => {
+      this.connections.delete(connection);
+      connection.abort();
+    });
     this.counts.posts += init.method === "POST";
     // An old server ignores the parameters that start with `_`.
     const query = this.isServerOld ? search.replace(/&_[^&]*/g, "") : search;
@@ -54,7 +57,7 @@ class Tab {
 
   move(url, isServerOld) {
     Object.assign(this, { url, isServerOld });
-    this.connection?.abort();
+    this.connections.forEach((connection) => connection.abort());
   }
 
   rows() {
@@ -84,6 +87,11 @@ class Tab {
     // `finishSyncs` reports the error.
     result.catch(() => {});
     this.syncs.push(result);
+  }
+
+  /** Whether all calls of `startSync` have ended. */
+  areSyncsSettled() {
+    return Promise.race([Promise.allSettled(this.syncs).then(() => true), setImmediate(false)]);
   }
 
   finishSyncs() {

@@ -1,6 +1,7 @@
 """Random histories of real LiveMaps that move between three instances, of which one is late. Plain SQL judges each state.
 
 A history is the life of one map. Those of a round run at once, and share its transactions and its restart.
+Each round draws the lateness and the links, and keeps them and the writes until every map has arrived.
 HISTORIES=n runs more histories on each database, and SEED=n chooses the first round.
 """
 
@@ -8,18 +9,21 @@ import collections
 import math
 import os
 import random
+import time
 
 import teams
 import test_grant_histories as grants
 from link import Link
 from maps import Maps, tag_of
-from processes import free_port
+from processes import eventually, free_port
 from teams import RULES, token
 
-MAPS_PER_ROUND = 10
+MAPS_PER_ROUND = 25
 STEPS = 8
-ROUNDS = math.ceil(int(os.environ.get("HISTORIES", "30")) / MAPS_PER_ROUND)
+ROUNDS = math.ceil(int(os.environ.get("HISTORIES", "50")) / MAPS_PER_ROUND)
 LATE = 2
+# With the time between two proofs, this is just below `stale_after`. In seconds.
+LATEST = 9
 CLOCK = "clock/1"
 
 
@@ -30,20 +34,24 @@ class History:
         # Only maps with the large notes are worth digests.
         orgs = numbers.sample(grants.ORGS, numbers.randrange(3)) + numbers.choice([[], ["large"], ["large"]])
         self.readers = ["everybody", user, *orgs]
-        self.tab = test.maps.open(numbers.choice(test.instances).url, token(sub=user, app={"orgs": orgs}), is_released, records=True)
+        self.url = numbers.choice(test.instances).url
+        self.tab = test.maps.open(self.url, token(sub=user, app={"orgs": orgs}), is_released, records=True)
         # The last transaction before each call of `sync`.
         self.synced = []
 
-    def act(self, numbers, instances):
+    def act(self, numbers, urls):
         if numbers.random() < 0.4:
-            self.tab.move(numbers.choice(instances).url)
+            self.url = numbers.choice(urls)
+            self.tab.move(self.url)
         if numbers.random() < 0.2 and not self.is_released:
             self.synced.append(len(self.oracle) - 1)
             self.tab.call("startSync", CLOCK)
 
+    def has_reached(self, step):
+        return int(tag_of(self.tab.call("get", CLOCK))) >= step and self.tab.call("areSyncsSettled")
+
     def finish(self):
         """Checks all that the map has shown, and returns its counts."""
-        self.tab.wait_for(CLOCK, str(len(self.oracle) - 1))
         for step, clock in zip(self.synced, self.tab.call("finishSyncs"), strict=True):
             assert int(tag_of(clock)) >= step, "sync() has resolved early"
         steps = []
@@ -71,8 +79,15 @@ class SqliteTest(teams.SqliteTeams):
     def start_instance(self, nth):
         return self.serve(*(self.late if nth == LATE else self.flags(RULES)), port=self.ports[nth])
 
+    def slow_down(self, numbers):
+        for link in self.links:
+            link.delay = link.request_delay = numbers.uniform(0, 0.3)
+            link.rate = numbers.uniform(10_000, 100_000)
+
     def run_round(self, seed):
         numbers = random.Random(seed)
+        self.slow_down(numbers)
+        urls = [instance.url for instance in self.instances] + [f"http://{link.address}" for link in self.links]
         histories = [History(self, numbers, is_released=nth % 5 == 0) for nth in range(MAPS_PER_ROUND)]
         restart = numbers.randrange(STEPS)
         for step in range(STEPS):
@@ -82,12 +97,20 @@ class SqliteTest(teams.SqliteTeams):
                 self.write(numbers)
                 self.instances[nth] = self.start_instance(nth)
             self.write(numbers)
-            if numbers.random() < 0.7:
+            prompt = [history for history in histories if history.url in urls[:LATE]]
+            if prompt and numbers.random() < 0.7:
                 # Some maps are then ahead of the late instance.
-                numbers.choice(histories).tab.wait_for(CLOCK, str(len(self.oracle) - 1))
+                numbers.choice(prompt).tab.wait_for(CLOCK, str(len(self.oracle) - 1))
             for history in histories:
-                history.act(numbers, self.instances)
-        self.write(numbers)
+                history.act(numbers, urls)
+        last = len(self.oracle)
+
+        def have_arrived():
+            self.write(numbers)
+            time.sleep(0.5)
+            return all(history.has_reached(last) for history in histories)
+
+        eventually(have_arrived, lambda: [(history.url, history.tab.report()) for history in histories if not history.has_reached(last)])
         for history in histories:
             self.counts.update(history.finish())
 
@@ -100,6 +123,9 @@ class SqliteTest(teams.SqliteTeams):
         for nth in range(3):
             self.ports.append(free_port())
             self.instances.append(self.start_instance(nth))
+        self.links = [Link(f"127.0.0.1:{port}") for port in self.ports]
+        for link in self.links:
+            self.addCleanup(link.stop)
         for seed in range(grants.FIRST_SEED, grants.FIRST_SEED + ROUNDS):
             try:
                 self.run_round(seed)
@@ -114,6 +140,10 @@ class PostgresTest(SqliteTest, teams.PostgresTeams):
         self.link = Link(f"127.0.0.1:{self.cluster.port}")
         self.addCleanup(self.link.stop)
         return [f"postgres://postgres@{self.link.address}/postgres", *self.flags(RULES)[1:]]
+
+    def slow_down(self, numbers):
+        self.link.stream_delay = numbers.uniform(0, LATEST)
+        super().slow_down(numbers)
 
     def start_instance(self, nth):
         # A start takes many round trips.

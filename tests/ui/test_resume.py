@@ -170,7 +170,7 @@ class EveryPostgres:
     def test_a_late_instance_never_returns_a_team(self):
         self.commit(*[f"INSERT INTO clock VALUES({id}, '{'x' * 500}')" for id in range(10)])
         link, source = self.link()
-        prompt, late = self.instance(), self.instance(source=source)
+        prompt, late = self.instance(), self.instance("--stale-after", "2s", source=source)
         # One map sends digests, and the other has no rows left.
         tabs = [self.tab(prompt.url, records=True), self.tab(prompt.url, records=True, table="tasks")]
         link.flowing.clear()

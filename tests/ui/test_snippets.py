@@ -1,4 +1,4 @@
-"""The manual's snippets for applications, against a real server. Stand-ins replace React and the login libraries."""
+"""The manual's snippets for applications, against a real server. Stand-ins replace the login libraries."""
 
 import contextlib
 import json
@@ -30,7 +30,6 @@ const login = { getToken: ({ skipCache }) => get(skipCache) };
 const clerk = { session: login };
 const auth = { currentUser: { getIdToken: get }, getToken: () => valid };
 const keycloak = { updateToken: async (seconds) => (keycloak.token = await get(seconds < 0)) };
-const useSyncExternalStore = (subscribe, getSnapshot) => getSnapshot();
 const render = (...values) => window.shown.push(values);
 const console = { log: render };
 """
@@ -80,10 +79,16 @@ class SnippetTest(teams.SqliteTeams):
         with contextlib.chdir(self.directory):
             token = scope["token_for"](7)
         self.server = self.serve(self.file, *RULE, "--allow-origin", "*", "--jwt-key-file", self.secret, "--jwt-audience", "shop")
-        hook = example(GUIDE, "useTable")
-        self.assertEqual(hook, example(REFERENCE, "useTable"))
-        self.run_module(example(GUIDE, "new LiveMap"), hook, 'await todos.ready; render(useTable(todos.table("tasks")));', token=token)
-        self.expect('"milk".*"rows".*"milk"')
+        self.run_module(example(GUIDE, "new LiveMap"), token=token)
+        self.expect('"milk"')
+
+    def test_a_second_factor_opens_the_map(self):
+        self.serve_with(f"{' '.join(RULE)} --require token.aal=aal2 --allow-origin *")
+        login = "let step = 0; const token = () => valid[step]; const askForSecondFactor = async () => step++;"
+        tokens = [teams.token(sub="7", aal=level) for level in ["aal1", "aal2"]]
+        opening = 'import { LiveMap } from "/v1/kvwatch.js";'
+        self.run_module(opening, login, example("docs/rules.md", "openMap"), "render(step, ...map.values());", token=tokens)
+        self.expect(r'\[1,.*"milk"')
 
     def test_the_reference_follows_two_tables(self):
         self.set("port", 80)

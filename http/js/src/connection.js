@@ -1,153 +1,105 @@
-// One connection of a watch.
+// One request of a watch, and the messages of its response.
 
 import { percentEncode } from "./bytes.js";
 import { request } from "./request.js";
-import { nextToken } from "./session.js";
 import { messages } from "./sse.js";
 import { StreamClock } from "./status.js";
-import { assembler, revisionOf } from "./updates.js";
-import { unlessAborted } from "./wait.js";
+import { startTimer, unlessAborted } from "./wait.js";
 /** @import { Session } from "./session.js" */
-/** @import { StatusReporter } from "./status.js" */
-/** @import { Message, Options, Update } from "./types.js" */
+/** @import { Message, Token } from "./types.js" */
 
-/** In milliseconds. */
-const HELLO_TIMEOUT = 10_000;
+/** The longest silence before `hello`, in milliseconds. It grows slowly, because dead sockets are commoner than slow links. */
+const HELLO_TIMEOUT = { first: 10_000, step: 2000, last: 30_000 };
 
-/**
- * Yields the updates of one connection, and throws when it fails. Unfinished states and transactions end with it.
- * @param {URL} endpoint
- * @param {Options} options
- * @param {Session} session
- * @param {AbortController} connection
- * @returns {AsyncGenerator<Update, Session["end"], void>}
- */
-export async function* follow(endpoint, options, session, connection) {
-  let [patience, silence] = [HELLO_TIMEOUT, "the server sends nothing: does a proxy buffer the response?"];
-  /** @type {<T>(promise: Promise<T>) => Promise<T>} */
-  const inTime = (promise) => {
-    const timer = setTimeout(() => connection.abort(new Error(silence)), patience);
-    return unlessAborted(promise, connection.signal).finally(() => clearTimeout(timer));
-  };
-  const { resume } = session;
-  await resume?.prepare(session.end === "digests", connection.signal);
-  const token = await nextToken(options, session, connection.signal);
-  const clock = new StreamClock(session.end === "clock");
-  const reader = await inTime(request(endpoint, { ...options, token, signal: connection.signal }, nextQuery(session)));
-  resume?.accept();
-  const assemble = assembler(session, options.state === true);
-  /** @type {bigint | undefined} The revision that a resumed watch needs before it is live. */
-  let needed;
-  for await (const message of messages(() => inTime(reader.read()))) {
-    connection.signal.throwIfAborted();
-    const wasExpired = session.status.isExpired;
-    session.status.read(message, clock);
-    resume?.read(message);
+export class Connection {
+  #closer = new AbortController();
+  signal = this.#closer.signal;
+  /** @type {Session["end"]} Why the module itself has closed it. */
+  interruption;
+  /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
+  offer;
+  hasStream = false;
+  clock = new StreamClock();
+  /** @type {Promise<Message>} The first message, once the request is sent. */
+  greeting = new Promise(() => {});
+  #session;
+  /** @type {ReturnType<typeof messages> | undefined} */
+  #messages;
+  /** @type {number | undefined} */
+  #heartbeat;
+
+  /** @param {Session} session */
+  constructor(session) {
+    this.#session = session;
+  }
+
+  /**
+   * Sends the request. Failures reject `greeting`.
+   * @param {Token} token
+   */
+  open(token) {
+    this.greeting = this.#request(token).then(() => this.next());
+  }
+
+  /** @param {Token} token */
+  async #request(token) {
+    const session = this.#session;
+    const { endpoint, options, query, rows, after, resume } = session;
+    const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait) ?? {};
+    this.offer = offer;
+    if (after && offer !== "digests" && !resume?.wantsState) {
+      parameters.push(`after=${percentEncode(after)}`);
+    }
+    const encoded = { rows, parameters: [query, ...parameters].join("&"), isSecret: offer === "digests" };
+    this.clock = new StreamClock(session.end === "clock");
+    const sent = performance.now();
+    const reader = await this.#inTime(request(endpoint, { ...options, token, signal: this.signal }, encoded));
+    const roundTrip = performance.now() - sent;
+    session.roundTrip = Math.min(session.roundTrip, roundTrip);
+    session.timeouts = roundTrip > HELLO_TIMEOUT.first ? session.timeouts : 0;
+    this.hasStream = true;
+    resume?.accept(this);
+    this.#messages = messages(() => this.#inTime(reader.read()));
+  }
+
+  async next() {
+    const message = (await this.#messages?.next())?.value;
+    if (!message) {
+      throw new Error("the connection was closed");
+    }
     if (message.name === "hello") {
-      const { heartbeat, stale, revision = 0 } = JSON.parse(message.data);
-      [patience, silence] = [2 * heartbeat, "the server has missed two heartbeats"];
-      session.hasWorked = true;
-      session.refreshes = 0;
-      if (!acceptKeys(message, session)) {
-        return "permission";
-      }
-      // A relay repeats its hello without an id.
-      needed = stale ? undefined : session.after && message.id ? BigInt(revision) : needed;
-      if (needed === undefined) {
-        session.status.report(stale ? "stale" : "live");
-      }
-    } else if (message.name === "status") {
-      session.status.report(JSON.parse(message.data).stale ? "stale" : "live");
-      if (needed !== undefined && session.after) {
-        needed = undefined;
-        // A map takes the first status of a connection with the next update.
-        yield { type: "progress", bookmark: session.after };
-        resume?.syncs.reach(session.after);
-      }
-    } else if (message.name === "end") {
-      return plannedEnd(message, session);
+      this.#heartbeat = JSON.parse(message.data).heartbeat;
     }
-    const update = assemble(message);
-    if (update) {
-      // A server that fails after each hello must not be hammered.
-      session.failures = message.name === "hello" ? Math.min(session.failures, 2) : 0;
-      [session.after, session.missed] = [update.bookmark, undefined];
-      session.status.reach(update.bookmark);
-      if (needed !== undefined && revisionOf(update.bookmark) >= needed) {
-        needed = undefined;
-        yield* finishBacklog(update, options, session.status, connection.signal);
-      } else {
-        yield update;
-      }
-      if (needed === undefined) {
-        resume?.syncs.reach(update.bookmark);
-      }
-      if (message.name === "progress" && clock.isImprecise && (wasExpired || session.status.canPause)) {
-        return "clock";
-      }
+    return message;
+  }
+
+  /** @param {Session["end"]} [interruption] */
+  close(interruption) {
+    if (!this.signal.aborted) {
+      this.interruption = interruption;
+      this.#closer.abort();
     }
   }
-  throw new Error("the connection was closed");
-}
 
-/**
- * Yields the update that makes a resumed watch current, and reports "live". A copy of the state needs the status first,
- * to apply both at once.
- * @param {Update} update
- * @param {Options} options
- * @param {StatusReporter} status
- * @param {AbortSignal} signal
- */
-function* finishBacklog(update, { state }, status, signal) {
-  if (state || update.type === "progress") {
-    status.report("live");
-    yield update;
-  } else {
-    yield update;
-    signal.throwIfAborted();
-    status.report("live");
+  /**
+   * @template T
+   * @param {Promise<T>} promise
+   */
+  #inTime(promise) {
+    const beforeHello = Math.min(HELLO_TIMEOUT.first + this.#session.timeouts * HELLO_TIMEOUT.step, HELLO_TIMEOUT.last);
+    const cancel = startTimer(this.#heartbeat ? 2 * this.#heartbeat : beforeHello, (hasWoken) => this.#expire(hasWoken));
+    return unlessAborted(promise, this.signal).finally(cancel);
   }
-}
 
-/** @param {Session} session */
-function nextQuery({ query, rows, after, resume }) {
-  const parameters = [query, ...(resume?.begin() ?? [])];
-  if (after && !resume?.hasDigests) {
-    parameters.push(`after=${percentEncode(after)}`);
+  /** @param {boolean} hasWoken */
+  #expire(hasWoken) {
+    if (hasWoken) {
+      this.close("wake");
+    } else if (this.#heartbeat) {
+      this.#closer.abort(new Error("the server has missed two heartbeats"));
+    } else {
+      this.#session.timeouts++;
+      this.#closer.abort(new Error("the server sends nothing: does a proxy buffer the response?"));
+    }
   }
-  return { rows, parameters: parameters.join("&"), isSecret: resume?.hasDigests };
-}
-
-/**
- * Notes the keys that the server has chosen, and returns whether the connection can continue.
- * @param {Message} hello
- * @param {Session} session
- */
-function acceptKeys({ id, data }, session) {
-  const { keys = session.keys } = JSON.parse(data);
-  if (keys === (session.keys ??= keys)) {
-    return true;
-  }
-  // A bookmark is valid only for the keys that it came with.
-  Object.assign(session, { keys, after: undefined, missed: "other_keys" });
-  // Without an id, the state that a map needs already follows.
-  return Boolean(session.resume) && !id;
-}
-
-/**
- * Returns why the server has ended the stream, or throws if that is a failure.
- * @param {Message} end
- * @param {Session} session
- * @returns {Session["end"]}
- */
-function plannedEnd({ data }, session) {
-  const { reason } = JSON.parse(data);
-  if (reason === "expired") {
-    session.failures = 0;
-    return "permission";
-  }
-  if (reason === "digests" && session.resume?.isOffering) {
-    return "digests";
-  }
-  throw new Error(`the server has ended the stream: ${reason}`);
 }

@@ -3,23 +3,37 @@
 import { areEqual, identify } from "./bytes.js";
 import { convertColumns, convertibleColumns } from "./columns.js";
 import { prefixOf } from "./keys.js";
-/** @import { Bytes, Update } from "./types.js" */
+import { parseRow } from "./row.js";
+/** @import { Bytes, Row, Update } from "./types.js" */
 
 /** One version of a row. */
 export class HeldRow {
   /** @type {[low: number, high: number] | undefined} Computed for the first digests that contain the row. */
   hash;
+  /** @type {[Bytes, any] | undefined} */
+  #entry;
+  #source;
 
   /**
    * @param {Bytes} key
-   * @param {Bytes} raw The value as the server has sent it.
+   * @param {Bytes | Row} source The value as the server has sent it, or an object whose JSON is exactly that.
    * @param {any} parsed
    */
-  constructor(key, raw, parsed) {
+  constructor(key, source, parsed) {
     this.key = key;
-    this.raw = raw;
-    /** @type {[Bytes, any]} */
-    this.entry = [key, parsed];
+    this.#source = source;
+    this.parsed = parsed;
+  }
+
+  /** @returns {Bytes} The value as the server has sent it. */
+  get raw() {
+    const source = this.#source;
+    return typeof source === "string" || source instanceof Uint8Array ? source : JSON.stringify(source);
+  }
+
+  /** Made on demand, because the views of tables need none. */
+  get entry() {
+    return (this.#entry ??= [this.key, this.parsed]);
   }
 }
 
@@ -51,7 +65,7 @@ export class Content {
   #retyped = new Set();
 
   /**
-   * @param {(value: Bytes) => unknown} parse
+   * @param {(value: Bytes) => any} parse
    * @param {boolean} isTyped
    */
   constructor(parse, isTyped) {
@@ -135,8 +149,16 @@ export class Content {
     // `parse` may change or transfer the bytes that it gets.
     const copy = typeof raw === "string" ? raw : raw.slice();
     const parsed = this.#parse.call(undefined, raw);
-    return new HeldRow(key, copy, this.typesTag ? convertColumns(parsed, this.#columns.get(prefixOf(key))) : parsed);
+    // A copy of the row shares its strings, so it is far smaller than the text. The application may change its own.
+    const source = this.#parse === parseRow && isJsonOf(raw, parsed) ? { ...parsed } : copy;
+    return new HeldRow(key, source, this.typesTag ? convertColumns(parsed, this.#columns.get(prefixOf(key))) : parsed);
   }
+}
+
+/** @type {(text: Bytes, row: Row) => boolean} */
+function isJsonOf(text, row) {
+  const isPlain = (/** @type {Row[string]} */ cell) => typeof cell !== "bigint" && !ArrayBuffer.isView(cell);
+  return Object.values(row).every(isPlain) && JSON.stringify(row) === text;
 }
 
 /** @type {(rows: Map<string, HeldRow>, id: string, row: HeldRow | undefined) => void} */

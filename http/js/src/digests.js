@@ -16,7 +16,7 @@ const ENTRY_OVERHEAD = 40;
 /** A smaller state costs less than the round trip for digests. */
 const SMALLEST_STATE = 4096;
 
-/** @param {HeldRow} row */
+/** @param {{ key: Bytes, raw: Bytes }} row */
 const sizeOf = ({ key, raw }) => key.length + raw.length + ENTRY_OVERHEAD;
 
 /** @param {Iterable<HeldRow>} rows */
@@ -42,8 +42,12 @@ export async function digest(rows, salt, signal) {
   const hashed = [];
   let work = 0;
   for (const row of rows) {
-    work += row.hash ? ENTRY_OVERHEAD : sizeOf(row);
-    row.hash ??= hashRow(row);
+    work += ENTRY_OVERHEAD;
+    if (!row.hash) {
+      const { key, raw } = row;
+      work += key.length + raw.length;
+      row.hash = hashRow({ key, raw });
+    }
     hashed.push({ row, hash: row.hash, order: toBinary(row.key) });
     if (work >= SLICE_BYTES) {
       work = 0;
@@ -91,7 +95,7 @@ function rowHasher(salt) {
     buffer.set(bytes, at);
     return at + bytes.length;
   };
-  return (/** @type {HeldRow} */ row) => {
+  return (/** @type {{ key: Bytes, raw: Bytes }} */ row) => {
     // A UTF-16 code unit takes up to three bytes. The overhead covers the length and the padding.
     if (buffer.length < 3 * sizeOf(row)) {
       buffer = new Uint8Array(4 * sizeOf(row));

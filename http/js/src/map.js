@@ -10,7 +10,7 @@ import { Tables } from "./tables.js";
 import { revisionOf } from "./updates.js";
 import { reconnect } from "./watch.js";
 /** @import { Table } from "./tables.js" */
-/** @import { Bytes, Freshness, Options, Status, Update } from "./types.js" */
+/** @import { Bytes, Freshness, Options, Row, Status, Update } from "./types.js" */
 
 /** In milliseconds. */
 const SYNC_TIMEOUT = 10_000;
@@ -29,6 +29,14 @@ const isConnected = (status) => status === "live" || status === "stale";
  * @property {readonly T[]} values
  * @property {Status | "closed"} status
  * @property {any} error
+ */
+
+/** @typedef {Record<string, Row[string] | unknown[] | Record<string, unknown>>} TypedRow A row whose columns can also hold JSON and arrays. */
+
+/**
+ * The type of a map's values: `T`, or `TypedRow` if the map is `typed` and `T` has its default.
+ * @template T, Typed
+ * @typedef {[Typed] extends [true] ? ([T] extends [Bytes] ? TypedRow : T) : T} MapValue
  */
 
 /** @typedef {CustomEvent<Extract<Update, { type: "state" | "changes" }>>} ChangeEvent */
@@ -50,13 +58,14 @@ const ChangeTarget = /** @type {any} */ (EventTarget);
  * {@link LiveMap.status} changes.
  *
  * @template [T=Bytes]
+ * @template {boolean} [Typed=boolean] Inferred from the option `typed`. Leave it out.
  */
 export class LiveMap extends ChangeTarget {
   #content;
   /** @type {Tables | undefined} */
   #tables;
   #syncs = new Syncs(() => this.#tables?.publish());
-  /** @type {Snapshot<T> | undefined} Made on demand, because it takes linear time. */
+  /** @type {Snapshot<MapValue<T, Typed>> | undefined} Made on demand, because it takes linear time. */
   #snapshot;
   #closer = new AbortController();
   /** @type {Status | undefined} The status of a new connection. It applies once the content belongs to that connection. */
@@ -71,9 +80,20 @@ export class LiveMap extends ChangeTarget {
   freshness;
 
   /**
+   * @overload
+   * @param {string | URL} url Where the server is mounted, without `/v1/watch`.
+   * @param {Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & { parse?: undefined, typed: Typed }} options
+   *   With `typed`, the values are rows, whose JSON and array columns are values instead of text.
+   */
+  /**
+   * @overload
    * @param {string | URL} url Where the server is mounted, without `/v1/watch`.
    * @param {Omit<Options, "state" | "after" | "signal" | "onStatus" | "onFreshness"> & { parse?: (value: Bytes) => T, typed?: boolean }} [options]
    *   With `typed`, JSON and array columns are values instead of text, and `parse` defaults to `parseRow`.
+   */
+  /**
+   * @param {string | URL} url
+   * @param {Options & { parse?: (value: Bytes) => T, typed?: boolean }} [options]
    */
   constructor(url, { typed = false, parse = typed ? parseRow : (value) => /** @type {T} */ (value), ...options } = {}) {
     super();
@@ -176,10 +196,10 @@ export class LiveMap extends ChangeTarget {
 
   /**
    * @param {Bytes} key
-   * @returns {T | undefined}
+   * @returns {MapValue<T, Typed> | undefined}
    */
   get(key) {
-    return this.#content.rows.get(identify(key))?.entry[1];
+    return this.#content.rows.get(identify(key))?.parsed;
   }
 
   /** @param {Bytes} key */
@@ -187,24 +207,36 @@ export class LiveMap extends ChangeTarget {
     return this.#content.rows.has(identify(key));
   }
 
-  /** @returns {IterableIterator<[Bytes, T]>} */
+  /** @returns {IterableIterator<[Bytes, MapValue<T, Typed>]>} */
   *[Symbol.iterator]() {
     for (const row of this.#content.rows.values()) {
       yield row.entry;
     }
   }
 
-  /** @returns {Generator<T, void, void>} */
+  /** @returns {IterableIterator<[Bytes, MapValue<T, Typed>]>} */
+  entries() {
+    return this[Symbol.iterator]();
+  }
+
+  /** @returns {Generator<Bytes, void, void>} */
+  *keys() {
+    for (const row of this.#content.rows.values()) {
+      yield row.key;
+    }
+  }
+
+  /** @returns {Generator<MapValue<T, Typed>, void, void>} */
   *values() {
-    for (const [, value] of this) {
-      yield value;
+    for (const row of this.#content.rows.values()) {
+      yield row.parsed;
     }
   }
 
   /**
    * Returns the same object until the content or the status changes. It works without `this`, as React needs it:
    * `useSyncExternalStore(map.subscribe, map.getSnapshot)`.
-   * @returns {Snapshot<T>}
+   * @returns {Snapshot<MapValue<T, Typed>>}
    */
   getSnapshot() {
     if (!this.#snapshot) {
@@ -229,7 +261,7 @@ export class LiveMap extends ChangeTarget {
 
   /**
    * Returns an empty snapshot, for rendering on a server and for hydration. It works without `this`.
-   * @returns {Snapshot<T>}
+   * @returns {Snapshot<MapValue<T, Typed>>}
    */
   getServerSnapshot() {
     return EMPTY_MAP;
@@ -237,7 +269,7 @@ export class LiveMap extends ChangeTarget {
 
   /**
    * Returns the view of a table, which is the same object for each call. An unknown table is empty.
-   * @template [R=T] The type of the table's rows. Nothing checks it at run time.
+   * @template [R=MapValue<T, Typed>] The type of the table's rows. Nothing checks it at run time.
    * @param {string} name
    * @returns {Table<R>}
    */

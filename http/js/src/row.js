@@ -25,16 +25,21 @@ function wrapLargeIntegers(text) {
  */
 export function parseRow(value) {
   const text = typeof value === "string" ? value : new TextDecoder("utf-8", { fatal: true }).decode(value);
-  const row = JSON.parse(/\d{16}/.test(text) ? wrapLargeIntegers(text) : text);
-  /** @param {any} cell */
-  const parse = (cell) => {
-    if (cell === null || typeof cell !== "object") {
-      return cell;
+  const json = JSON.parse(/\d{16}/.test(text) ? wrapLargeIntegers(text) : text);
+  // The spread gives any other JSON the form of a row too.
+  const row = { ...json };
+  for (const column of Object.keys(row)) {
+    if (row[column] !== null && typeof row[column] === "object") {
+      row[column] = parseCell(row[column]);
     }
-    if ("integer" in cell) {
-      return BigInt(cell.integer);
-    }
-    return "real" in cell ? Number(cell.real.replace("inf", "Infinity")) : fromBase64(cell.blob ?? cell.text);
-  };
-  return /** @type {T} */ (Object.fromEntries(Object.entries(row).map(([column, cell]) => [column, parse(cell)])));
+  }
+  return row;
+}
+
+/** @param {any} cell */
+function parseCell(cell) {
+  if ("integer" in cell) {
+    return BigInt(cell.integer);
+  }
+  return "real" in cell ? Number(cell.real.replace("inf", "Infinity")) : fromBase64(cell.blob ?? cell.text);
 }

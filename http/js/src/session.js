@@ -1,48 +1,51 @@
-// The state that outlasts a connection, and the renewal of its token.
+// The state that outlasts a connection.
 
-import { waitFor } from "./wait.js";
+import { WATCH_OPTIONS, checkOptions, encodeQuery, encodeRows, endpointOf } from "./options.js";
+import { StatusReporter } from "./status.js";
+import { Tokens } from "./tokens.js";
+/** @import { Connection } from "./connection.js" */
 /** @import { Resume } from "./resume.js" */
-/** @import { StatusReporter } from "./status.js" */
 /** @import { Options } from "./types.js" */
-
-/** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
-const PROMPT_REFRESHES = 3;
-const REFRESH_PAUSE = 60_000;
 
 /**
  * @typedef {object} Session What outlasts a connection.
+ * @property {URL} endpoint
+ * @property {Options} options
  * @property {string} query
  * @property {string[]} rows The parameters that must be in the URL.
  * @property {number} failures
+ * @property {number} timeouts The requests in a row that got no `hello` in time.
+ * @property {number} crowded The successors in a row that found no spare connection or stream.
+ * @property {boolean} mayWait Whether the next connection serves `sync` itself. Otherwise the map gets its stream first.
+ * @property {number} roundTrip The shortest time from a request to its response, in milliseconds.
  * @property {StatusReporter} status
+ * @property {Tokens} tokens
  * @property {Resume} [resume] Only a map has it.
- * @property {"clock" | "permission" | "digests" | "sync" | "pause"} [end] Why the last connection has ended, if as planned.
+ * @property {Connection} [successor] A request that was sent beside the running connection.
+ * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
  * @property {string} [after]
  * @property {string} [keys] The keys that the server has chosen.
  * @property {string} [missed] The reason of a reset that is still to be reported.
  * @property {boolean} [hasWorked]
- * @property {boolean} [isTokenRefused]
- * @property {boolean} [hadToken]
- * @property {number} refreshes The calls with `refused` since the last `hello`.
- * @property {number} [refreshedAt]
  */
 
-/**
- * A token may take as long as a user's login, so only the end of the connection stops the wait.
- * @param {Options} options
- * @param {Session} session
- * @param {AbortSignal} signal
- */
-export async function nextToken(options, session, signal) {
-  const closed = waitFor(signal).then(() => undefined);
-  const mayRefresh = session.refreshes < PROMPT_REFRESHES || performance.now() - (session.refreshedAt ?? 0) >= REFRESH_PAUSE;
-  const refused = Boolean(session.isTokenRefused && session.hadToken && mayRefresh);
-  if (refused) {
-    session.refreshes++;
-    session.refreshedAt = performance.now();
-  }
-  const token = typeof options.token === "function" ? await Promise.race([options.token({ refused }), closed]) : options.token;
-  session.isTokenRefused = false;
-  session.hadToken = Boolean(token);
-  return token;
+/** @type {(url: string | URL, options: Options, resume: Resume | undefined) => Session} */
+export function startSession(url, options, resume) {
+  const endpoint = endpointOf(url);
+  checkOptions(options, WATCH_OPTIONS);
+  return {
+    endpoint,
+    options,
+    query: encodeQuery(options),
+    rows: encodeRows(options),
+    failures: 0,
+    timeouts: 0,
+    crowded: 0,
+    mayWait: true,
+    roundTrip: Infinity,
+    status: new StatusReporter(options),
+    tokens: new Tokens(options, resume?.syncs),
+    resume,
+    after: options.after,
+  };
 }

@@ -1,10 +1,9 @@
 // The status of a watch, and the age of its content.
 
 import { revisionOf } from "./updates.js";
+import { CLOCK_CHECK } from "./wait.js";
 /** @import { Freshness, Message, Options, Status } from "./types.js" */
 
-/** Timers stand still during a suspend, so the age is checked at least this often, in milliseconds. */
-const AGE_CHECK = 1000;
 /** The share by which the clocks of server and client may drift apart. */
 const DRIFT = 1 / 5000;
 const ROUND_TRIPS_PER_RENEWAL = 20;
@@ -106,7 +105,7 @@ export class StatusReporter {
     const left = this.#isLive && freshness ? freshness.staleAfter - freshness.age : Infinity;
     this.#isExpired = left < 0;
     if (left >= 0 && left < Infinity && !this.#options.signal?.aborted) {
-      this.#timer = setTimeout(() => this.#check(), Math.min(left + 1, AGE_CHECK));
+      this.#timer = setTimeout(() => this.#check(), Math.min(left + 1, CLOCK_CHECK));
     }
   }
 }
@@ -134,7 +133,7 @@ export class StreamClock {
     const elapsed = () => Math.max(performance.now() - this.#sent, Date.now() - this.#sentWall);
     const noted = Math.min(time * (1 - DRIFT), elapsed()) - age;
     this.#roundTrip ??= elapsed() - time;
-    this.#tolerance = Math.max(staleAfter / 10, AGE_CHECK);
+    this.#tolerance = Math.max(staleAfter / 10, CLOCK_CHECK);
     return {
       staleAfter,
       get age() {

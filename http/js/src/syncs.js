@@ -11,12 +11,13 @@ const LONGEST_TIMER = 2 ** 31 - 1;
  * It fires `call` for each new call, and `settle` when a call ends or the connection has caught up.
  */
 export class Syncs extends EventTarget {
-  /** @type {Set<(error?: unknown) => void>} The calls that need a new request. Each function ends its call. */
-  #unsent = new Set();
-  /** @type {Set<(error?: unknown) => void>} The calls from before the last request. */
-  #sent = new Set();
-  /** @type {bigint | undefined} The revision that the server has confirmed on this connection. */
-  #confirmed;
+  /** @type {Map<(error?: unknown) => void, "unsent" | "sent" | "confirmed">} Each function ends its call. */
+  #calls = new Map();
+  /** @type {string | undefined} The hub that has the commits of the confirmed calls. */
+  #hub;
+  /** @type {bigint | undefined} A revision of this connection that includes them. */
+  #target;
+  #asksForBarrier = false;
   #hasCaughtUp = false;
   /** @type {unknown} */
   #closeReason;
@@ -29,16 +30,16 @@ export class Syncs extends EventTarget {
   }
 
   get hasUnsent() {
-    return this.#unsent.size > 0;
+    return this.#callsIn("unsent").length > 0;
   }
 
   get isPending() {
-    return this.hasUnsent || this.#sent.size > 0;
+    return this.#calls.size > 0;
   }
 
   /** A connection first delivers its state or backlog and serves its own calls, so that new calls starve nothing. */
-  get needsConnection() {
-    return this.hasUnsent && this.#hasCaughtUp && this.#sent.size === 0;
+  get needsRequest() {
+    return this.#hasCaughtUp && this.isPending && this.#callsIn("confirmed").length === 0;
   }
 
   /**
@@ -54,8 +55,7 @@ export class Syncs extends EventTarget {
       const timer = setTimeout(expire, Math.min(timeout, LONGEST_TIMER));
       const settle = (/** @type {unknown} */ error) => {
         clearTimeout(timer);
-        this.#unsent.delete(settle);
-        this.#sent.delete(settle);
+        this.#calls.delete(settle);
         if (error === undefined) {
           resolve();
         } else {
@@ -63,35 +63,48 @@ export class Syncs extends EventTarget {
         }
         this.dispatchEvent(new Event("settle"));
       };
-      this.#unsent.add(settle);
+      this.#calls.set(settle, "unsent");
       this.dispatchEvent(new Event("call"));
     });
   }
 
-  /** Assigns all calls to the request that is about to be sent. */
-  send() {
-    this.#unsent.forEach((settle) => this.#sent.add(settle));
-    this.#unsent.clear();
+  /**
+   * Assigns calls to the request that is about to be sent, and returns whether it needs a barrier for them.
+   * @param {string | undefined} hub The hub that the request names. Any other one waits for a barrier anyway.
+   * @param {boolean} mayWait
+   */
+  send(hub, mayWait) {
+    if (!hub || hub !== this.#hub) {
+      this.#move("confirmed", "unsent");
+    }
+    this.#move("unsent", "sent");
+    this.#asksForBarrier = mayWait && this.isPending && this.#callsIn("confirmed").length === 0;
+    return this.#asksForBarrier;
   }
 
-  /** @param {{ synced?: boolean, cannot_sync?: string, revision: string }} hello */
-  greet({ synced, cannot_sync: reason = "the server is too old: upgrade kvwatch", revision }) {
-    // A server repeats its hello when the epoch changes.
-    if (this.#confirmed !== undefined) {
-      return;
-    }
+  /** @param {{ synced?: boolean, cannot_sync?: string, hub?: string, revision?: string }} hello The first of a response. */
+  greet({ synced, cannot_sync: reason = "the server is too old: upgrade kvwatch", hub, revision = "0" }) {
     if (synced === true) {
-      this.#confirmed = BigInt(revision);
-    } else {
-      this.#sent.forEach((settle) => settle(new Error(`cannot sync: ${reason}`)));
+      this.#move("sent", "confirmed");
+    } else if (hub !== this.#hub) {
+      this.#move("confirmed", "unsent");
+    }
+    this.#hub = hub;
+    this.#target = BigInt(revision);
+    if (this.#asksForBarrier) {
+      this.#callsIn("sent").forEach((settle) => settle(new Error(`cannot sync: ${reason}`)));
     }
   }
 
   /** @param {string} bookmark The map's position, once it has the state or the backlog of this connection. */
   reach(bookmark) {
-    if (this.#sent.size > 0 && this.#confirmed !== undefined && revisionOf(bookmark) >= this.#confirmed) {
-      this.#beforeResolve();
-      this.#sent.forEach((settle) => settle());
+    if (this.#target !== undefined && revisionOf(bookmark) >= this.#target) {
+      this.#target = undefined;
+      const confirmed = this.#callsIn("confirmed");
+      if (confirmed.length > 0) {
+        this.#beforeResolve();
+        confirmed.forEach((settle) => settle());
+      }
     }
     if (!this.#hasCaughtUp) {
       this.#hasCaughtUp = true;
@@ -100,13 +113,23 @@ export class Syncs extends EventTarget {
   }
 
   disconnect() {
-    this.#confirmed = undefined;
+    this.#target = undefined;
     this.#hasCaughtUp = false;
   }
 
   /** @param {unknown} reason */
   close(reason) {
     this.#closeReason = reason;
-    [...this.#sent, ...this.#unsent].forEach((settle) => settle(reason));
+    this.#calls.forEach((_, settle) => settle(reason));
+  }
+
+  /** @param {string} stage */
+  #callsIn(stage) {
+    return [...this.#calls.keys()].filter((settle) => this.#calls.get(settle) === stage);
+  }
+
+  /** @type {(from: string, to: "unsent" | "sent" | "confirmed") => void} */
+  #move(from, to) {
+    this.#callsIn(from).forEach((settle) => this.#calls.set(settle, to));
   }
 }

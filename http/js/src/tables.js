@@ -30,7 +30,7 @@ import { normalize, prefixOf, primaryKeyOf, tablePrefix } from "./keys.js";
 const EMPTY_TABLE = Object.freeze({ rows: Object.freeze([]), status: "connecting", error: undefined });
 
 /** @param {Map<string, HeldRow>} rows */
-const valuesOf = (rows) => Object.freeze([...rows.values()].map((row) => row.entry[1]));
+const valuesOf = (rows) => Object.freeze([...rows.values()].map((row) => row.parsed));
 
 /** The current rows of one table. */
 class TableRows {
@@ -71,7 +71,7 @@ class TableRows {
     const count = primaryKey.length;
     const index = this.#indexes.get(count) ?? new Map([...this.#rows.values()].map((row) => [primaryKeyOf(row.key, count), row]));
     this.#indexes.set(count, index);
-    return index.get(normalize(primaryKey))?.entry[1];
+    return index.get(normalize(primaryKey))?.parsed;
   }
 
   /** @param {Map<string, HeldRow | undefined>} [undo] Earlier rows to return instead of the current ones. */

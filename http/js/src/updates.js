@@ -7,6 +7,12 @@ import { fromBase64 } from "./bytes.js";
 /** @param {string} bookmark */
 export const revisionOf = (bookmark) => BigInt(bookmark.split("-")[1] ?? 0);
 
+/** @param {string} bookmark */
+export const epochOf = (bookmark) => bookmark.split("-")[0];
+
+/** @type {(message: Message) => string | undefined} */
+export const endReason = ({ name, data }) => (name === "end" ? JSON.parse(data).reason : undefined);
+
 /**
  * Returns a function that joins messages to updates.
  *
@@ -28,9 +34,11 @@ export function assembler(session, hasState) {
         return undefined;
       case "state":
         parts.push(JSON.parse(data).entries.map(decodeChange));
+        session.resume?.addPage(parts.at(-1));
         return undefined;
       case "keep":
         parts.push(session.resume?.keep(JSON.parse(data)) ?? []);
+        session.resume?.addPage(parts.at(-1));
         return undefined;
       case "ready": {
         reason = undefined;
@@ -48,6 +56,7 @@ export function assembler(session, hasState) {
       case "changes": {
         const { revision, changes, more } = JSON.parse(data);
         parts.push(changes.map(decodeChange));
+        session.resume?.addPart(more);
         return bookmark && !more ? { type: "changes", bookmark, revision, changes: take() } : undefined;
       }
       case "lagged": {

@@ -1,17 +1,14 @@
 // The loop that connects, pauses and retries.
 
-import { follow } from "./connection.js";
-import { WATCH_OPTIONS, checkOptions, encodeQuery, encodeRows, endpointOf } from "./options.js";
+import { Connection } from "./connection.js";
+import { follow } from "./follow.js";
 import { RefusedError } from "./request.js";
-import { StatusReporter } from "./status.js";
-import { waitFor } from "./wait.js";
+import { startSession } from "./session.js";
+import { canTakeOver, prepareSuccessor } from "./successor.js";
+import { backOff, waitFor } from "./wait.js";
 /** @import { Resume } from "./resume.js" */
 /** @import { Session } from "./session.js" */
-/** @import { Options, Update } from "./types.js" */
-
-// In milliseconds.
-const FIRST_RETRY = 250;
-const LONGEST_RETRY = 10_000;
+/** @import { Options, Token, Update } from "./types.js" */
 
 /**
  * Watches keys, and yields every change in order. It reconnects and resumes by itself, and reads only as fast as you do.
@@ -35,77 +32,121 @@ export function watch(url, options = {}) {
  * @returns {AsyncGenerator<Update, void, void>}
  */
 export async function* reconnect(url, options, resume) {
+  const session = startSession(url, options, resume);
+  const { status } = session;
   const { signal } = options;
-  const status = new StatusReporter(options);
-  const endpoint = endpointOf(url);
-  checkOptions(options, WATCH_OPTIONS);
   const page = options.background ? undefined : globalThis.document;
   const syncs = resume?.syncs;
-  const isPaused = () => page?.hidden && !syncs?.isPending;
-  /** @type {Session} */
-  const session = { after: options.after, query: encodeQuery(options), rows: encodeRows(options), failures: 0, refreshes: 0, status, resume };
-  while (!signal?.aborted) {
+  const isPaused = () => signal?.aborted || (page?.hidden && !syncs?.isPending);
+  /** @type {Connection | undefined} */
+  let connection;
+  const check = () => {
     if (isPaused()) {
-      // A listener of the status may call `sync`, so the wait begins first.
-      const woken = waitFor(signal, { visibilitychange: page, call: syncs });
-      status.report("paused");
-      await woken;
-      continue;
+      connection?.close("pause");
+      dropSuccessor(session);
     }
-    const connection = new AbortController();
-    /** @type {Session["end"]} */
-    let interruption;
-    const check = () => {
-      interruption ??= signal?.aborted || isPaused() ? "pause" : syncs?.needsConnection ? "sync" : undefined;
-      if (interruption) {
-        connection.abort();
+  };
+  const events = Object.entries({ abort: signal, visibilitychange: page, settle: syncs });
+  events.forEach(([event, target]) => target?.addEventListener(event, check));
+  try {
+    while (!signal?.aborted) {
+      if (isPaused()) {
+        session.end = "pause";
+        // A listener of the status may call `sync`, so the wait begins first.
+        const woken = waitFor(signal, { visibilitychange: page, call: syncs });
+        status.report("paused");
+        await woken;
+        if (!isPaused()) {
+          status.report("connecting");
+        }
+        continue;
       }
-    };
-    const events = Object.entries({ abort: signal, visibilitychange: page, call: syncs, settle: syncs });
-    events.forEach(([event, target]) => target?.addEventListener(event, check));
-    /** @type {Session["end"]} */
-    let end;
-    try {
-      end = yield* follow(endpoint, options, session, connection);
-      if (end === "permission") {
-        status.report("connecting");
-      }
-    } catch (error) {
-      end = interruption ?? recover(error, options, session);
-    } finally {
-      events.forEach(([event, target]) => target?.removeEventListener(event, check));
-      connection.abort();
-      syncs?.disconnect();
-      if (!end || end === "permission" || end === "pause") {
-        status.stop();
+      connection = session.successor ?? new Connection(session);
+      if (yield* attempt(connection, session)) {
+        await backOff(session.failures++, signal, { visibilitychange: globalThis.document, call: syncs });
       }
     }
-    // The round trip for digests has no delay, unless the server asks for them again and again.
-    const isPrompt = end === "pause" || end === "sync" || (end === "digests" && !resume?.hasDigests) || (end && syncs?.hasUnsent);
-    session.end = end;
-    if (!isPrompt) {
-      // The random part keeps the clients of a restarted server from returning at the same moment.
-      const delay = Math.min(FIRST_RETRY * 2 ** session.failures++, LONGEST_RETRY) * (0.5 + Math.random() / 2);
-      await waitFor(signal, { online: page?.defaultView, call: syncs }, delay);
-    }
+  } finally {
+    events.forEach(([event, target]) => target?.removeEventListener(event, check));
+    dropSuccessor(session);
+    status.stop();
   }
-  status.stop();
+}
+
+/** @param {Session} session */
+function dropSuccessor(session) {
+  session.successor?.close();
+  session.successor = undefined;
+}
+
+/**
+ * Yields the updates of one connection. Returns whether the next one must wait for the backoff.
+ * @param {Connection} connection
+ * @param {Session} session
+ * @returns {AsyncGenerator<Update, boolean, void>}
+ */
+async function* attempt(connection, session) {
+  const { resume, status } = session;
+  const isSuccessor = connection === session.successor;
+  session.successor = undefined;
+  /** @type {Session["end"]} */
+  let end;
+  try {
+    if (!isSuccessor) {
+      await resume?.prepare(session.end === "digests", connection.signal);
+      connection.open(await nextToken(session, connection.signal));
+    } else if (!(await canTakeOver(connection, session))) {
+      return false;
+    }
+    if (resume) {
+      prepareSuccessor(connection, session, resume.syncs);
+    }
+    end = yield* follow(connection, session, isSuccessor ? session.after : undefined);
+    if (end === "permission") {
+      status.report("connecting");
+    }
+  } catch (error) {
+    end = connection.interruption ?? recover(error, connection, session);
+  } finally {
+    connection.close();
+    resume?.disconnect();
+  }
+  session.end = end;
+  if (end !== "digests") {
+    session.mayWait = end === "sync" || end === "pause";
+    session.crowded = end === "sync" ? session.crowded : 0;
+  }
+  if (end === "wake") {
+    session.failures = 0;
+  }
+  // The round trip for digests has no delay, unless the server asks for them again and again.
+  const isPrompt = connection.interruption || end === "sync" || (end === "digests" && connection.offer !== "digests");
+  return !(isPrompt || session.successor || (end && resume?.syncs.hasUnsent));
+}
+
+/** @type {(session: Session, signal: AbortSignal) => Promise<Token>} */
+function nextToken({ end, tokens, status }, signal) {
+  if (end && end !== "permission" && end !== "pause") {
+    return tokens.renew(signal);
+  }
+  return tokens.next(signal, (error) => status.report("connecting", error));
 }
 
 /**
  * Reports the failure of a connection, or throws it if a retry cannot help.
- * @type {(error: unknown, options: Options, session: Session) => Session["end"]}
+ * @type {(error: unknown, connection: Connection, session: Session) => Session["end"]}
  */
-function recover(error, options, session) {
-  if (session.resume?.fallBack(error)) {
+function recover(error, connection, session) {
+  const { options, tokens } = session;
+  if (session.resume?.fallBack(error, connection)) {
     return "digests";
   }
   if (error instanceof RefusedError && !canRetry(error, options, session)) {
     throw error;
   }
-  session.isTokenRefused ||= error instanceof RefusedError && error.status === 401;
+  tokens.isRefused ||= error instanceof RefusedError && error.status === 401;
   // A login library may return the expired token once more. The renewal has not failed yet.
-  session.status.report("connecting", session.end === "permission" && session.isTokenRefused ? undefined : error);
+  session.status.report("connecting", session.end === "permission" && tokens.isRefused ? undefined : error);
   return undefined;
 }
 

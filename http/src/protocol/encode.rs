@@ -20,6 +20,8 @@ pub(crate) struct Hello {
     pub(crate) lineage: Option<Lineage>,
     /// The selectors that the server chose, as a query.
     pub(crate) keys: Option<String>,
+    /// The name of the hub, if the client wants it.
+    pub(crate) hub: Option<String>,
     /// The outcome of the request's barrier. The error says why the source has none.
     pub(crate) synced: Option<Result<(), &'static str>>,
     /// The fields of a `types` event.
@@ -106,6 +108,9 @@ impl Encoder {
         }
         if let Some(keys) = &hello.keys {
             write!(self, r#","keys":"{keys}""#);
+        }
+        if let Some(hub) = &hello.hub {
+            write!(self, r#","hub":"{hub}""#);
         }
         match hello.synced {
             Some(Ok(())) => self.raw(r#","synced":true"#),

@@ -29,6 +29,8 @@ pub(crate) struct Query {
     pub(crate) progress: Option<Duration>,
     pub(crate) lineage: bool,
     pub(crate) barrier: Barrier,
+    /// Set if the client wants the hub's name: that of a hub which is not older than the client's rows.
+    pub(crate) hub: Option<String>,
     pub(crate) have: Have,
     /// Set if the client wants the types of columns: the tag of those that it has.
     pub(crate) types: Option<String>,
@@ -39,7 +41,7 @@ pub(crate) struct Query {
 pub(crate) enum Barrier {
     #[default]
     Never,
-    /// Unless its bookmark has the server's epoch.
+    /// Unless its bookmark has the server's epoch, or it names the server's hub.
     IfMoved,
     Always,
 }
@@ -122,6 +124,7 @@ impl Query {
             b"rows" => return Err("only `kvwatch serve` knows it, in the URL: use key or prefix"),
             b"_sync" if value == "moved" => self.barrier = Barrier::IfMoved,
             b"_sync" if flag() == Ok(true) => self.barrier = Barrier::Always,
+            b"_hub" => self.hub = Some(value.to_owned()),
             b"_have" => {
                 let rule = "it must be `ask`, or the digests of at most 20,000 runs";
                 self.have = Have::parse(value).ok_or(rule)?;

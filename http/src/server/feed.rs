@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::ready;
+use std::hash::RandomState;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +23,10 @@ use super::grant::Grant;
 use super::guard::{Guard, guard};
 use super::health::{metrics, probes};
 use super::refusal::Refusal;
+use super::shared::{Authorize, OnWatch, Served, Shared};
+use super::start::LOG_CHECKS;
 use super::timers::Shutdown;
-use super::watch::{Authorize, LOG_CHECKS, OnWatch, Served, Shared, watch};
+use super::watch::watch;
 use crate::protocol::PATH;
 
 const MODULE_HEADERS: [(&str, &str); 3] = [
@@ -313,6 +316,7 @@ impl Feed {
             log_checks: Arc::new(Semaphore::new(LOG_CHECKS)),
             accounts: Arc::default(),
             frames: Arc::default(),
+            hub_names: RandomState::new(),
             on_watch: self.on_watch,
             database: self.database,
         };

@@ -109,6 +109,26 @@ impl Followed {
         })
     }
 
+    /// Completes once the source has not been live for this long.
+    pub(super) async fn stale_for(&self, patience: Duration) {
+        loop {
+            self.wait_for_status(|status| !status.is_live()).await;
+            if timeout(patience, self.wait_for_status(Status::is_live))
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    }
+
+    async fn wait_for_status(&self, is_wanted: impl Fn(&Status) -> bool) {
+        let mut status = self.source.status();
+        while !is_wanted(&status) {
+            status = self.source.status_after_async(&status).await;
+        }
+    }
+
     async fn wait(&self, wants_state: bool) -> Result<Current, &'static str> {
         loop {
             let (status, hub, kept) = (self.source.status(), self.source.hub(), (self.mirror)());

@@ -13,7 +13,7 @@ use kvwatch::source::Status;
 
 use super::followed::Followed;
 use super::refusal::Refusal;
-use super::watch::Shared;
+use super::shared::Shared;
 
 const NO_STORE: (&str, &str) = ("cache-control", "no-store");
 

@@ -8,7 +8,7 @@ use serde_json::json;
 
 #[derive(Debug)]
 pub(super) struct Refusal {
-    status: StatusCode,
+    pub(super) status: StatusCode,
     error: &'static str,
     message: String,
 }

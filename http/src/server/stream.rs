@@ -139,6 +139,7 @@ impl Stream {
         self.hello.types = self.new_types();
         self.greet(position);
         self.hello.keys = None;
+        self.hello.hub = None;
         self.hello.types = None;
         if self.hello.synced.take() == Some(Ok(())) {
             // The client waits for this revision even if the source is stale.

@@ -1,0 +1,260 @@
+// A map moves on, however slow its server, its link or its token function is.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+
+import { ASK, DENIED, EMPTY, FULL, LAST, ROWS } from "./scripted.js";
+import { changes, cut, event, fakePage, greet, held, hello, keepAll, open, parametersOf, put, refuse, start, state, stay, synced, until } from "./scripted.js";
+
+const EXPIRED = event("end", { reason: "expired" });
+const BEHIND = cut(event("end", { reason: "behind" }));
+const FOR_EVER = { timeout: Infinity };
+const REAL_NOW = Date.now;
+const never = () => new Promise(() => {});
+const goOnline = () => document.defaultView.dispatchEvent(new Event("online"));
+
+/** Replaces the delay of each later timer. */
+function retime(t, delayFor) {
+  const { setTimeout } = globalThis;
+  t.mock.method(globalThis, "setTimeout", (run, delay, ...rest) => setTimeout(run, delayFor(delay), ...rest));
+}
+
+/** A busy machine then does not look like a browser without a spare connection, and no timeout helps a test. */
+const stopTimers = (t) => retime(t, (delay) => (delay >= 250 ? 2 ** 30 : delay));
+
+function passTime(t, milliseconds) {
+  const { now } = Date;
+  Date.now = () => now() + milliseconds;
+  t.after(() => (Date.now = REAL_NOW));
+}
+
+async function eventually(condition) {
+  while (!condition()) {
+    await setImmediate();
+  }
+}
+
+function record(map) {
+  const seen = [];
+  map.addEventListener("status", () => seen.push(map.status));
+  map.addEventListener("change", () => seen.push(map.bookmark));
+  return seen;
+}
+
+test("changes arrive once while a sync waits", async (t) => {
+  stopTimers(t);
+  const running = held(EMPTY);
+  const successor = held(":\n");
+  const { map, requests } = await open(t, running, successor);
+  const seen = record(map);
+  const call = map.sync(FOR_EVER);
+  await successor.opened;
+  running.write(changes(2) + changes(3));
+  await until(map, () => map.bookmark === "e-3");
+  successor.write(synced(4, "e-1") + changes(2) + changes(3) + changes(4));
+  await Promise.all([call, requests[0].closed]);
+  assert.deepEqual(seen, ["e-2", "e-3", "e-4"]);
+});
+
+for (const [name, text] of Object.entries({
+  "a state": synced(2) + state(2),
+  "another epoch": synced(2, "f-1") + event("progress", {}, "f-9"),
+  "a lag": synced(4, "e-1") + event("lagged", { heals: true }) + changes(4),
+  "a reset": synced(4, "e-1") + event("reset", {}, "") + state(2),
+})) {
+  test(`asks anew after a successor with ${name}`, async (t) => {
+    stopTimers(t);
+    const running = held(EMPTY);
+    const successor = held(":\n");
+    const { map, asked } = await open(t, running, successor, stay(synced(5, "e-3") + changes(5)));
+    const seen = record(map);
+    const call = map.sync(FOR_EVER);
+    await successor.opened;
+    running.write(changes(3));
+    await until(map, () => map.bookmark === "e-3");
+    successor.write(text);
+    await call;
+    assert.deepEqual([seen, asked()], [["e-3", "e-5"], ["", "true ask e-1", "true e-3"]]);
+  });
+}
+
+test("a changed grant repeats no barrier", async (t) => {
+  stopTimers(t);
+  const running = held(greet(1, { hub: "a" }) + state(1, ...ROWS));
+  const successor = held(":\n");
+  const { map, asked, requests } = await open(t, running, successor, ASK, stay(greet(2, { hub: "a" }) + state(2)));
+  const call = map.sync(FOR_EVER);
+  await successor.opened;
+  running.write(EXPIRED);
+  await requests[0].closed;
+  successor.write(greet(2, { hub: "a", synced: true }));
+  await call;
+  assert.deepEqual([map.size, asked()], [0, ["", "true ask e-1", "moved ask e-1", "moved digests"]]);
+});
+
+test("a confirmation holds only for its hub", async (t) => {
+  const confirming = cut(greet(3, { hub: "a", synced: true }, "e-1"));
+  const { map } = await open(t, stay(EMPTY), confirming, stay(greet(1, { hub: "b" }, "e-1")), stay(synced(3, "e-1") + changes(3)));
+  await map.sync(FOR_EVER);
+  assert.equal(map.bookmark, "e-3");
+});
+
+test("names only a hub that is not older", async (t) => {
+  const answers = [greet(1, { hub: "a" }) + state(1), greet(1, { hub: "b" }), greet(1, { hub: "c", synced: true })];
+  const { map, requests } = await open(t, ...answers.map(cut), LAST);
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(requests.map((request) => parametersOf(request)._hub), ["", "a", "a", "c"]);
+});
+
+test("a failing sync keeps the running stream", async (t) => {
+  stopTimers(t);
+  const running = held(EMPTY);
+  const last = held(":\n");
+  const { map } = await open(t, running, (response) => response.destroy(), BEHIND, refuse(401, DENIED), last);
+  const seen = record(map);
+  const call = map.sync(FOR_EVER);
+  await last.opened;
+  running.write(changes(2));
+  await until(map, () => map.bookmark === "e-2");
+  last.write(synced(2, "e-1"));
+  await call;
+  assert.deepEqual(seen, ["e-2"]);
+});
+
+test("a pending sync keeps no map from loading", async (t) => {
+  const { map, asked } = await start(t, BEHIND, stay(EMPTY), stay(synced(1, "e-1")));
+  await map.sync(FOR_EVER);
+  assert.deepEqual(asked(), ["true", "", "true ask e-1"]);
+});
+
+test("sync needs no spare connection", async (t) => {
+  const queued = (response) => requests.at(-2).closed.then(() => stay(synced(1, "e-1"))(response));
+  const { map, requests } = await open(t, stay(EMPTY), queued, queued, queued);
+  const seen = record(map);
+  await map.sync(FOR_EVER);
+  await map.sync(FOR_EVER);
+  // By now, the map does not wait for one.
+  stopTimers(t);
+  await map.sync(FOR_EVER);
+  assert.deepEqual(seen, []);
+});
+
+test("sync needs no spare stream and no provider", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), refuse(429, DENIED), stay(synced(1, "e-1")));
+  const seen = record(map);
+  token.mockImplementation(() => Promise.reject(new Error("the provider is down")));
+  await map.sync(FOR_EVER);
+  assert.deepEqual([seen, requests[2].headers.authorization], [[], "Bearer token"]);
+});
+
+test("changes arrive while a sync awaits its token", async (t) => {
+  stopTimers(t);
+  const running = held(EMPTY);
+  const { map, token } = await open(t, running);
+  token.mockImplementation(never);
+  await assert.rejects(map.sync({ timeout: 1 }), { name: "TimeoutError" });
+  running.write(changes(2));
+  await until(map, () => map.bookmark === "e-2");
+});
+
+test("sync waits only once for a hanging provider", async (t) => {
+  let waits = 0;
+  retime(t, (delay) => (delay === 5000 ? ++waits : delay));
+  const { map, token, asked } = await open(t, stay(EMPTY), ASK, stay(synced(2) + state(2)));
+  waits = 0;
+  token.mockImplementation(never);
+  await map.sync(FOR_EVER);
+  assert.deepEqual([waits, asked()], [1, ["", "true ask e-1", "true e-1"]]);
+});
+
+test("a successor's timeout is reported", async (t) => {
+  const { map, requests } = await open(t, stay(EMPTY), never, never);
+  map.sync(FOR_EVER).catch(() => {});
+  await requests[0].closed;
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + 10_000);
+  await until(map, () => /sends nothing/.test(map.error));
+  assert.ok(requests.length <= 2);
+});
+
+test("closing a map closes its successor", async (t) => {
+  const successor = held(":\n");
+  const { map, requests } = await open(t, stay(EMPTY), successor);
+  const call = map.sync(FOR_EVER);
+  await successor.opened;
+  map.close();
+  await Promise.all([assert.rejects(call, /closed/), ...requests.map(({ closed }) => closed)]);
+});
+
+test("a hanging token is reported, repeated and awaited", async (t) => {
+  fakePage(t);
+  retime(t, (delay) => (delay === 5000 ? 1 : delay));
+  const { map, token, requests } = await start(t, stay(synced(1) + state(1)));
+  const calls = [];
+  token.mockImplementation(() => new Promise((resolve) => calls.push(resolve)));
+  await until(map, () => /token function/.test(map.error));
+  passTime(t, 5000);
+  goOnline();
+  passTime(t, 5000);
+  const call = map.sync(FOR_EVER);
+  assert.equal(calls.length, 3);
+  calls[0]("late");
+  await call;
+  assert.deepEqual([map.error, requests[0].headers.authorization], [undefined, "Bearer late"]);
+});
+
+test("a first load keeps its rows across pauses", async (t) => {
+  const hide = fakePage(t);
+  const parse = t.mock.method(JSON, "parse").mock;
+  const page = (from, to) => event("state", { entries: ROWS.slice(from, to) });
+  const keeping = (send, rest) => (response, request) => send(hello() + keepAll(request) + rest)(response);
+  const { map, asked } = await start(t, stay(hello() + page(0, 100)), ASK, keeping(cut, page(100, 150)), ASK, keeping(stay, page(150) + state(1)));
+  await eventually(() => parse.calls.some(({ result }) => result?.entries));
+  hide(true);
+  await until(map, () => map.status === "paused");
+  hide(false);
+  await once(map, "status");
+  assert.deepEqual([map.status, map.size], ["connecting", 0]);
+  const [{ detail }] = await once(map, "change");
+  assert.deepEqual(detail.entries, ROWS.map((row) => ({ ...row, revision: "1" })));
+  assert.deepEqual(asked(), ["", "ask", "digests", "ask", "digests"]);
+});
+
+test("offers old rows after an unfinished state's last", async (t) => {
+  const arrived = put(ROWS[100].key, "[]");
+  const keeping = (response, request) => stay(hello() + keepAll(request) + state(2))(response);
+  const { map } = await open(t, cut(FULL), ASK, cut(hello() + event("state", { entries: [arrived] })), ASK, keeping);
+  const [{ detail }] = await once(map, "change");
+  assert.deepEqual(detail.entries.map(({ key, value }) => put(key, value)), [arrived, ...ROWS.slice(101)]);
+});
+
+test("a state replaces a transaction that never fits", async (t) => {
+  const half = cut(greet(2, {}, "e-1") + event("changes", { revision: "2", changes: [], more: true }) + EXPIRED);
+  const older = cut(greet(0, { epoch: "e" }) + state(0));
+  const { map, asked } = await open(t, cut(EMPTY), half, half, older, cut(hello() + state(2)), LAST);
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(asked(), ["", "moved e-1", "moved e-1", "moved", "moved", "moved e-2"]);
+});
+
+test("online replaces a silent connection at once", async (t) => {
+  fakePage(t);
+  stopTimers(t);
+  const { map, requests, token } = await open(t, stay(EMPTY), never, LAST);
+  token.mockImplementation(() => Promise.reject(new Error("the provider is down")));
+  await setImmediate();
+  for (const count of [2, 3]) {
+    passTime(t, 5000);
+    goOnline();
+    await eventually(() => requests.length === count);
+  }
+  await until(map, () => map.bookmark === "e-9");
+});
+
+test("a suspend replaces a silent connection", async (t) => {
+  const { map } = await open(t, stay(EMPTY), LAST);
+  await setImmediate();
+  passTime(t, 5000);
+  await until(map, () => map.bookmark === "e-9");
+});

@@ -1,0 +1,98 @@
+// The request of `sync`, which waits for its barrier beside the running connection.
+
+import { Connection } from "./connection.js";
+import { RefusedError } from "./request.js";
+import { endReason, epochOf } from "./updates.js";
+import { backOff, waitFor } from "./wait.js";
+/** @import { Session } from "./session.js" */
+/** @import { Syncs } from "./syncs.js" */
+
+/** A new connection takes a round trip each for TCP, TLS, a preflight and the request. */
+const ROUND_TRIPS = 4;
+/** In milliseconds. */
+const RESPONSE_MARGIN = 250;
+/** After this many successors in a row without a spare connection or stream, the next ones do not try. */
+const MOST_CROWDED = 2;
+
+/**
+ * Sends a request once a call needs one, and closes the running connection when that request has its first message or needs
+ * its place. The request stays in `session.successor`, also if the running connection ends first.
+ * @param {Connection} running
+ * @param {Session} session
+ * @param {Syncs} syncs
+ */
+export async function prepareSuccessor(running, session, syncs) {
+  const { signal } = running;
+  let failures = 0;
+  while (!signal.aborted) {
+    if (!syncs.needsRequest) {
+      await waitFor(signal, { call: syncs, settle: syncs });
+      continue;
+    }
+    // This rejects only after an abort.
+    const token = await session.tokens.renew(signal).catch(() => undefined);
+    if (signal.aborted || !syncs.needsRequest) {
+      continue;
+    }
+    const successor = new Connection(session);
+    session.successor = successor;
+    const makeRoom = () => {
+      session.crowded++;
+      running.close("sync");
+    };
+    if (session.crowded >= MOST_CROWDED) {
+      makeRoom();
+    }
+    successor.open(token);
+    // A browser without a spare connection holds the request back, and does not say so.
+    const timer = setTimeout(() => successor.hasStream || makeRoom(), ROUND_TRIPS * session.roundTrip + RESPONSE_MARGIN);
+    const outcome = await outcomeOf(successor);
+    clearTimeout(timer);
+    if (signal.aborted) {
+      return;
+    }
+    if (outcome === "greeted") {
+      session.crowded = 0;
+      return running.close("sync");
+    }
+    // A proxy may also enforce its limit by dropping connections.
+    if (outcome === "refused" || (outcome === "failed" && failures > 0)) {
+      return makeRoom();
+    }
+    // The running connection is better than none, until a request has a valid token and reaches a live instance.
+    session.tokens.isRefused ||= outcome === "denied";
+    session.successor = undefined;
+    successor.close();
+    await backOff(failures++, signal);
+  }
+}
+
+/** @param {Connection} successor */
+async function outcomeOf({ greeting }) {
+  try {
+    return endReason(await greeting) === "behind" ? "behind" : "greeted";
+  } catch (error) {
+    if (!(error instanceof RefusedError)) {
+      return "failed";
+    }
+    return error.status === 401 ? "denied" : "refused";
+  }
+}
+
+/**
+ * Returns whether a successor can continue from the map's position. A state of its own could be older than the map.
+ * @param {Connection} successor
+ * @param {Session} session
+ */
+export async function canTakeOver(successor, { after, resume }) {
+  // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
+  const greeting = await successor.greeting.catch(() => successor.signal.throwIfAborted());
+  if (greeting?.name !== "hello") {
+    return greeting?.name === "end";
+  }
+  if (greeting.id && after && epochOf(greeting.id) === epochOf(after)) {
+    return true;
+  }
+  resume?.syncs.greet(JSON.parse(greeting.data));
+  return false;
+}

@@ -1,0 +1,95 @@
+// The token of each request.
+
+import { startTimer, unlessAborted } from "./wait.js";
+/** @import { Options, Token } from "./types.js" */
+
+/** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
+const PROMPT_REFRESHES = 3;
+const REFRESH_PAUSE = 60_000;
+/** A call that takes longer is reported, in milliseconds. It may take as long as a user's login, so it never expires. */
+const TOKEN_OVERDUE = 5000;
+
+export class Tokens {
+  /** Whether the server has refused the last token. */
+  isRefused = false;
+  #options;
+  #syncs;
+  /** @type {Token} */
+  #last;
+  /** @type {Token} */
+  #accepted;
+  /** The calls with `refused` since the last `hello`. */
+  #refreshes = 0;
+  #refreshedAt = 0;
+  /** @type {{ resolve?: (token: Token) => void, isOverdue?: boolean }} Shared by all calls since the last token. */
+  #round = {};
+
+  /**
+   * @param {Options} options
+   * @param {EventTarget} [syncs] Its event `call` repeats a call that hangs.
+   */
+  constructor(options, syncs) {
+    this.#options = options;
+    this.#syncs = syncs;
+  }
+
+  /** Notes that the server has accepted the last token. */
+  accept() {
+    this.#accepted = this.#last;
+    this.#refreshes = 0;
+  }
+
+  /**
+   * Waits for a token, and throws if the function does.
+   * @param {AbortSignal} signal
+   * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
+   */
+  async next(signal, onOverdue) {
+    const round = this.#round;
+    /** @type {(() => void)[]} */
+    const timers = [];
+    /** @type {Promise<Token>} */
+    const result = new Promise((resolve, reject) => {
+      round.resolve = resolve;
+      const call = () => {
+        timers.push(startTimer(Infinity, call, { call: this.#syncs }));
+        this.#call().then((token) => {
+          round.isOverdue = false;
+          round.resolve?.(token);
+        }, reject);
+      };
+      const report = () => {
+        round.isOverdue = true;
+        (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
+      };
+      const overdue = setTimeout(report, round.isOverdue ? 0 : TOKEN_OVERDUE);
+      timers.push(() => clearTimeout(overdue));
+      call();
+    });
+    this.#last = await unlessAborted(result, signal).finally(() => timers.forEach((cancel) => cancel()));
+    this.#round = {};
+    this.isRefused = false;
+    return this.#last;
+  }
+
+  /**
+   * Like `next`, for a request that replaces a working connection. If the function fails, that connection's token serves.
+   * @param {AbortSignal} signal
+   */
+  async renew(signal) {
+    this.#last = await this.next(signal).catch(() => this.#accepted ?? this.#last);
+    signal.throwIfAborted();
+    return this.#last;
+  }
+
+  async #call() {
+    const mayRefresh = this.#refreshes < PROMPT_REFRESHES || performance.now() - this.#refreshedAt >= REFRESH_PAUSE;
+    const refused = Boolean(this.isRefused && this.#last && mayRefresh);
+    if (refused) {
+      this.#refreshes++;
+      this.#refreshedAt = performance.now();
+    }
+    const options = this.#options;
+    return typeof options.token === "function" ? options.token({ refused }) : options.token;
+  }
+}
