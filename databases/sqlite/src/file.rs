@@ -6,11 +6,13 @@
 mod connection;
 pub(crate) mod dot_lock;
 mod followers;
+pub(crate) mod headers;
 mod identity;
 mod lock;
 pub(crate) mod migration_lock;
 mod paths;
 mod read;
+pub(crate) mod version;
 pub(crate) mod witness;
 mod write;
 

@@ -20,11 +20,12 @@ use rusqlite::Connection;
 pub use self::driver::ReadOnlyDriver;
 use self::layout::Layout;
 use self::poller::Poller;
-use self::schedule::{Schedule, Timing};
+use self::schedule::{Read, Schedule};
 use self::tables::Tables;
 use crate::capture::choices::Choices;
 use crate::capture::schema::Table;
 use crate::error::Error;
+use crate::file::version::Version;
 use crate::follow::latest::{Latest, State};
 use crate::follow::reader::TableReader;
 use crate::follow::running::Running;
@@ -68,6 +69,8 @@ pub(crate) fn read<T>(
 ///   it is back.
 /// - It remembers nothing across restarts, and refuses the bookmarks of an earlier run.
 /// - Each read takes time in proportion to the tables, which [`max_bytes`](Self::max_bytes) limits.
+/// - On Unix, the process keeps a descriptor of the database and of its `-shm` until that file is deleted, even after
+///   the driver is dropped. Closing it would drop the locks of your own connections.
 #[derive(Debug)]
 #[must_use = "nothing is watched until `spawn`"]
 pub struct ReadOnly {
@@ -115,21 +118,20 @@ impl ReadOnly {
     }
 
     /// Limits the size of all watched tables together. A row counts as its key, its JSON value and 128 bytes. The
-    /// driver holds two states while it compares them. Default: 32 MiB, or about 150,000 short rows.
+    /// driver also holds a raw copy of the tables during a read. Default: 32 MiB, or about 150,000 short rows.
     pub fn max_bytes(mut self, bytes: usize) -> Self {
         self.tables.max_bytes = bytes;
         self
     }
 
-    /// Sets the time between two checks of the file's size and modification time. Default: 50 ms. At least 1 ms.
+    /// Sets the time between two checks for commits, which take no lock. Default: 50 ms. At least 1 ms.
     pub fn poll_interval(mut self, interval: Duration) -> Self {
         self.poll = interval.max(Duration::from_millis(1));
         self
     }
 
     /// Sets the [age](kvwatch::source::Source::freshness) above which the source is stale. Default: 10 s, plus two
-    /// usual reads and the pauses between them. File times prove nothing, so the driver hashes idle tables every 5 s, or
-    /// twice within the bound that you set.
+    /// usual reads and the pauses between them.
     pub fn stale_after(mut self, bound: Duration) -> Self {
         self.stale_after = Some(bound);
         self
@@ -157,19 +159,23 @@ impl ReadOnly {
             return Err(Error::HasChosenColumns { table });
         }
         let noted = Freshness::now().with_stale_after(self.stale_after);
+        let version = Version::read(&self.tables.path)?;
+        let age = version
+            .stamp
+            .last_write()
+            .and_then(|time| time.elapsed().ok());
         let start = Instant::now();
         let snapshot = self.tables.copy(PATIENCE)?;
-        let copied = Instant::now();
-        let mut state = self.tables.encode(snapshot, &State::default())?;
-        let first_read = Timing {
-            start,
-            copy: copied - start,
-            encoding: Some(copied.elapsed()),
-        };
-        if let Some(table) = state.missing.pop() {
+        let mut rows = self.tables.compare(snapshot, &State::default())?;
+        if let Some(table) = rows.missing.pop() {
             return Err(Error::NoSuchTable { table });
         }
-        let latest = Arc::new(Latest::new(self.tables.names.clone(), state));
+        let latest = Arc::new(Latest::new(self.tables.names.clone(), rows.added));
+        let first_read = Read {
+            start,
+            duration: start.elapsed(),
+            evidence: Some(version.evidence()),
+        };
         // Revisions of another run mean other states, whatever the caller has set.
         let engine = self.engine.epoch(RandomState::new().hash_one(()));
         let (publisher, hub) = engine
@@ -185,11 +191,11 @@ impl ReadOnly {
             latest,
             interval: self.poll,
             stale_after: self.stale_after,
-            schedule: Schedule::new(first_read, noted.stale_after()),
+            schedule: Schedule::new(first_read, age.unwrap_or_default(), noted.stale_after()),
+            version: Some(version),
         };
         let mut sink = Sink::new(publisher).reader(reader.clone());
-        poller.prove(&mut sink, noted);
-        sink.live();
+        poller.report(&mut sink, noted);
         let running = Running::spawn(sink, |sink| poller.run(sink))?;
         Ok((
             hub,

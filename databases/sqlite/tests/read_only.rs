@@ -327,6 +327,36 @@ fn waits_for_an_exclusive_lock() {
 }
 
 #[test]
+#[cfg(unix)]
+fn drivers_leave_their_process_its_locks() {
+    for journal in JOURNALS {
+        let database = Database::new(journal);
+        // Only another process notices a dropped lock.
+        let is_locked = || {
+            let program =
+                "import sqlite3, sys; sqlite3.connect(sys.argv[1], 0).execute('BEGIN IMMEDIATE')";
+            let mut python = std::process::Command::new("python3");
+            let output = python
+                .args(["-c", program])
+                .arg(&database.path)
+                .output()
+                .unwrap();
+            String::from_utf8_lossy(&output.stderr).contains("is locked")
+        };
+        let writer = database.connect();
+        writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+        assert!(database.open().max_bytes(1).spawn().is_err());
+        for driver in [database.watch(), database.watch()] {
+            assert!(is_locked());
+            drop(driver);
+        }
+        assert!(is_locked());
+        drop(writer);
+        assert!(!is_locked());
+    }
+}
+
+#[test]
 fn names_the_remedy_for_a_killed_writer() {
     let killed = Database::new("DELETE");
     let writer = killed.connect();
@@ -336,6 +366,7 @@ fn names_the_remedy_for_a_killed_writer() {
     let (mut watcher, driver) = database.watch();
     let journal = |database: &Database| database.path.with_extension("db-journal");
     fs::copy(journal(&killed), journal(&database)).unwrap();
+    fs::copy(&killed.path, &database.path).unwrap();
     wait_for_error(&driver, |error| matches!(error, Error::Sqlite { .. }));
     let message = driver.error().unwrap().to_string();
     assert!(message.contains("once with write access"), "{message}");

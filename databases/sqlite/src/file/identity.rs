@@ -72,20 +72,10 @@ fn wal_written(wal: &Path) -> Option<Written> {
 }
 
 /// `None` if there is no WAL.
-///
-/// Reading a file's time opens it. The handle of `fs::metadata` lets the application delete the WAL meanwhile, and that
-/// deletion may stay pending. Under Wine, it then removes the WAL of the next connection, with its commits. This handle
-/// makes the deletion fail instead, and SQLite repeats it.
 #[cfg(windows)]
 fn wal_written(wal: &Path) -> Option<Written> {
-    use std::os::windows::fs::OpenOptionsExt as _;
-
-    const FILE_SHARE_READ_AND_WRITE: u32 = 0b11;
-
-    let mut options = fs::File::options();
-    // Windows ignores the share mode of a handle without read or write access.
-    options.read(true).share_mode(FILE_SHARE_READ_AND_WRITE);
-    match options.open(wal).and_then(|file| file.metadata()) {
+    // Reading a file's time opens it there.
+    match crate::file::headers::open(wal).and_then(|file| file.metadata()) {
         Ok(found) => Some((found.len(), found.modified().ok())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         // The WAL may have commits, so a read must not skip it.
@@ -93,7 +83,7 @@ fn wal_written(wal: &Path) -> Option<Written> {
     }
 }
 
-/// The state of a database and its WAL. Commits change it.
+/// The sizes and times of a database and its WAL. A [`Version`](super::version::Version) adds the counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     /// Without symbolic links, as SQLite keeps the WAL beside their target.
@@ -107,9 +97,10 @@ impl Stamp {
     pub(crate) fn of(path: &Path) -> Result<Self, Error> {
         let stamp = fs::canonicalize(path).and_then(|path| {
             Ok(Self {
+                // The WAL comes first, because a checkpoint writes the database before it removes the WAL.
+                wal: wal_written(&beside(&path, "-wal")),
                 identity: Identity::of(&path),
                 database: written(&path)?,
-                wal: wal_written(&beside(&path, "-wal")),
                 path,
             })
         });

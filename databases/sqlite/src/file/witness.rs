@@ -14,12 +14,12 @@
 //! A write within the same tick of the file system's clock could leave the same times. The witness keeps the write lock
 //! until that clock has advanced. A write without a commit only costs the proof.
 //!
-//! Some file systems stamp writes late, and so may a mapped file. The content of both files must therefore be equal too.
-//! The times add the commits that were reverted.
+//! Some file systems stamp writes late, and so may a mapped file. The content of the WAL and SQLite's
+//! [counters](super::version) must therefore be equal too.
 
 use std::fs::File;
 use std::hash::{DefaultHasher, Hasher as _};
-use std::io::{self, ErrorKind, Read as _, Seek as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -28,24 +28,23 @@ use rusqlite::Connection;
 
 use crate::error::Doing as _;
 use crate::file::connection::{checkpoint, data_version};
-use crate::file::identity::Stamp;
 use crate::file::paths::{beside, has_wal};
+use crate::file::version::Version;
 use crate::file::write::in_transaction;
 
 /// How long readers may hold up the checkpoint.
 const FOR_READERS: Duration = Duration::from_secs(1);
 /// How long writers wait for the clock. A file system with a coarser one gives no proof.
 const FOR_TICK: Duration = Duration::from_millis(50);
-/// Writers wait while a file is hashed, so a larger one gives no proof.
+/// Writers wait while the WAL is hashed, so a larger one gives no proof.
 const MAX_BYTES: u64 = 1 << 30;
 const POLL: Duration = Duration::from_millis(1);
 
 /// The files of a database right after a commit.
 #[derive(Debug)]
 pub(crate) struct Witness {
-    stamp: Stamp,
+    files: Version,
     changed: SystemTime,
-    database_hash: u64,
     /// `None` if the WAL is empty or missing.
     wal_hash: Option<u64>,
     /// Whether the database had all commits of the WAL, so that the last connection may remove it.
@@ -55,26 +54,23 @@ pub(crate) struct Witness {
 impl Witness {
     /// Observes the files after the last commit of `writer`, whose transaction has read this [`data_version`]. `clock` is
     /// an empty file beside the database. Returns `None` if others have committed since, or no proof is possible.
-    ///
-    /// `database` is the open file. Closing it drops the POSIX locks of the process, so it must outlive all connections.
     pub(crate) fn after_commit(
         writer: &Connection,
         version: i64,
-        (path, database): (&Path, &File),
+        path: &Path,
         clock: &File,
     ) -> Option<Self> {
         // A later checkpoint of this commit would look like another commit.
         let is_copied = || checkpoint(writer, "PASSIVE") == Ok(true);
         let is_checkpointed = !has_wal(writer) || wait_for(FOR_READERS, is_copied);
         let observe = || {
-            let stamp = Stamp::of(path).ok()?;
+            let files = Version::read(path).ok()?;
             let changed = change_time(path).ok()?;
-            let last_write = stamp.last_write()?.max(changed);
+            let last_write = files.stamp.last_write()?.max(changed);
             let has_ticked = || read_clock(clock).is_ok_and(|now| now > last_write);
             wait_for(FOR_TICK, has_ticked).then_some(Self {
-                database_hash: hash(database).ok()?,
-                wal_hash: hash_wal(&stamp.path).ok()?,
-                stamp,
+                wal_hash: hash_wal(&files.stamp.path).ok()?,
+                files,
                 changed,
                 is_checkpointed,
             })
@@ -87,21 +83,22 @@ impl Witness {
     }
 
     /// Whether nobody has committed since. The result stays true only while the caller holds the write lock.
-    pub(crate) fn is_untouched(&self, path: &Path, database: &File) -> bool {
-        let Ok(now) = Stamp::of(path) else {
+    pub(crate) fn is_untouched(&self, path: &Path) -> bool {
+        let Ok(now) = Version::read(path) else {
             return false;
         };
-        let has_same_wal = match hash_wal(&now.path) {
+        let has_same_wal = match hash_wal(&now.stamp.path) {
             // Readers create and remove an empty WAL.
-            Ok(None) if self.is_checkpointed => true,
-            Ok(wal_hash) => now == self.stamp && wal_hash == self.wal_hash,
+            Ok(None) if self.is_checkpointed => {
+                [0, self.files.wal_commits()].contains(&now.wal_commits())
+            }
+            Ok(wal_hash) => now.stamp == self.files.stamp && wal_hash == self.wal_hash,
             Err(_) => false,
         };
         // The database comes last, because a checkpoint writes it before it empties the WAL.
         has_same_wal
-            && now.has_database_of(&self.stamp)
+            && now.has_database_of(&self.files)
             && change_time(path).is_ok_and(|changed| changed == self.changed)
-            && hash(database).is_ok_and(|hash| hash == self.database_hash)
     }
 }
 
@@ -109,7 +106,6 @@ fn hash(mut file: &File) -> io::Result<u64> {
     if file.metadata()?.len() > MAX_BYTES {
         return Err(ErrorKind::FileTooLarge.into());
     }
-    file.rewind()?;
     let mut hasher = DefaultHasher::new();
     let mut buffer = vec![0; 1 << 16];
     loop {
@@ -168,7 +164,7 @@ mod tests {
     use super::*;
 
     /// Runs `test` with a writer that has committed, and a function that takes the witness of that commit.
-    fn in_each_mode(test: impl Fn(&Path, &File, &dyn Fn() -> Option<Witness>)) {
+    fn in_each_mode(test: impl Fn(&Path, &dyn Fn() -> Option<Witness>)) {
         for mode in ["DELETE", "PERSIST", "WAL"] {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("app.db");
@@ -178,16 +174,15 @@ mod tests {
                 format!("PRAGMA journal_mode = {mode}; CREATE TABLE t(v); INSERT INTO t VALUES(0)");
             writer.execute_batch(&create).unwrap();
             let version = data_version(&writer).unwrap();
-            let database = File::open(&path).unwrap();
-            test(&path, &database, &|| {
-                Witness::after_commit(&writer, version, (&path, &database), &clock)
+            test(&path, &|| {
+                Witness::after_commit(&writer, version, &path, &clock)
             });
         }
     }
 
     #[test]
     fn a_commit_before_the_observation_leaves_no_witness() {
-        in_each_mode(|path, _, observe| {
+        in_each_mode(|path, observe| {
             let other = Connection::open(path).unwrap();
             other.execute_batch("UPDATE t SET v = 1").unwrap();
             assert!(observe().is_none());
@@ -196,27 +191,30 @@ mod tests {
 
     #[test]
     fn witness_notices_a_commit_right_after_it() {
-        in_each_mode(|path, database, observe| {
+        in_each_mode(|path, observe| {
             let other = Connection::open(path).unwrap();
             other.execute_batch("PRAGMA synchronous = OFF").unwrap();
             let witness = observe().unwrap();
-            assert!(witness.is_untouched(path, database));
+            assert!(witness.is_untouched(path));
             other.execute_batch("UPDATE t SET v = 1").unwrap();
-            assert!(!witness.is_untouched(path, database));
+            assert!(!witness.is_untouched(path));
             checkpoint(&other, "TRUNCATE").unwrap();
-            assert!(!witness.is_untouched(path, database));
+            assert!(!witness.is_untouched(path));
         });
     }
 
     #[test]
     fn witness_notices_a_commit_that_is_not_stamped() {
-        in_each_mode(|path, database, observe| {
+        in_each_mode(|path, observe| {
             let mut witness = observe().unwrap();
             let other = Connection::open(path).unwrap();
             other.execute_batch("UPDATE t SET v = 1").unwrap();
-            witness.stamp = Stamp::of(path).unwrap();
-            witness.changed = change_time(path).unwrap();
-            assert!(!witness.is_untouched(path, database));
+            for _ in 0..2 {
+                witness.files.stamp = Version::read(path).unwrap().stamp;
+                witness.changed = change_time(path).unwrap();
+                assert!(!witness.is_untouched(path));
+                checkpoint(&other, "TRUNCATE").unwrap();
+            }
         });
     }
 }

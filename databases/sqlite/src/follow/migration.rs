@@ -1,6 +1,5 @@
 //! A database without its triggers, while another program migrates it.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,8 +30,6 @@ pub struct Migration {
     schema: i64,
     /// `None` if changes may be missing even without a further commit.
     witness: Option<Witness>,
-    /// For the witness. Closing it would drop the locks of any open connection of this process.
-    database: File,
     lock: LockFile,
 }
 
@@ -50,10 +47,6 @@ impl Migration {
         let settings = Watched::open(path)?.settings()?;
         let ends = Ends::open(&location).doing("open the -kvwatch-ends file")?;
         let doing = "drop the triggers";
-        let database = File::open(path).map_err(|source| Error::File {
-            path: path.to_owned(),
-            source,
-        })?;
         // Both steps need the same connection, because each has its own `data_version`.
         let begun = file::write(&file::connect(path)?, PATIENCE, |writer| {
             let (before, schema, version) = file::in_transaction(writer, |log| {
@@ -64,9 +57,8 @@ impl Migration {
                 let before = Inventory::read(log).doing("list the tables")?;
                 Ok((before, schema, is_sound.then_some(version)))
             })?;
-            let witness = version.and_then(|version| {
-                Witness::after_commit(writer, version, (path, &database), &lock)
-            });
+            let witness =
+                version.and_then(|version| Witness::after_commit(writer, version, path, &lock));
             Ok::<_, Error>((before, schema, witness))
         });
         let (before, schema, witness) = begun.doing("write to the database")??;
@@ -76,7 +68,6 @@ impl Migration {
             before,
             schema,
             witness,
-            database,
             lock,
         })
     }
@@ -115,7 +106,7 @@ impl Migration {
         let Some(witness) = &self.witness else {
             return false;
         };
-        let is_idle = || witness.is_untouched(&self.path, &self.database);
+        let is_idle = || witness.is_untouched(&self.path);
         let resume = || {
             file::in_transaction(&file::connect(&self.path)?, |log| {
                 // Only this check counts, because it has the write lock.

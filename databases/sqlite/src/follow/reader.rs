@@ -104,7 +104,9 @@ impl TableReader {
             .filter(|table| may_match(selector, table));
         Ok(Content {
             revision: revision.cast_signed(),
-            rows: rows.map(|(key, row)| (key.clone(), row.clone())).collect(),
+            rows: rows
+                .map(|(key, row)| (key.clone(), row.value.clone()))
+                .collect(),
             missing: missing.cloned().collect(),
         })
     }

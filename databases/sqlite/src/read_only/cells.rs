@@ -1,5 +1,7 @@
 //! Rows as SQLite returns them. Copying them takes a fraction of the time of writing their keys and JSON.
 
+use std::hash::Hasher;
+
 use rusqlite::Row;
 use rusqlite::types::ValueRef;
 
@@ -17,7 +19,6 @@ const TEXT: u8 = 3;
 const BLOB: u8 = 4;
 
 /// Rows of one width. Each cell is its type, then a number or a length in eight bytes, and then its text or blob.
-#[derive(Hash)]
 pub(super) struct Cells {
     width: usize,
     chunks: Vec<Vec<u8>>,
@@ -51,6 +52,24 @@ impl Cells {
                 .push(Vec::with_capacity(CHUNK_BYTES + SLACK_BYTES));
         }
         Ok(size)
+    }
+
+    /// The hash of each row, which continues from `seed`.
+    pub(super) fn hashes(&self, seed: &(impl Hasher + Clone)) -> Vec<u64> {
+        let mut hashes = Vec::new();
+        for chunk in &self.chunks {
+            let mut rest = chunk.as_slice();
+            while !rest.is_empty() {
+                let row = rest;
+                for _ in 0..self.width {
+                    take_cell(&mut rest).expect("a chunk has whole rows");
+                }
+                let mut hasher = seed.clone();
+                hasher.write(&row[..row.len() - rest.len()]);
+                hashes.push(hasher.finish());
+            }
+        }
+        hashes
     }
 
     /// Calls `visit` with each row, until it fails.

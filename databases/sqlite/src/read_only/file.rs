@@ -1,8 +1,6 @@
-//! Access to a database that leaves no trace: no change, no side file, and no lock or descriptor between reads.
+//! Access to a database that leaves no trace: no change, no side file, and no lock or connection between reads.
 
 use std::fmt::Write as _;
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 use std::sync::Once;
 use std::thread;
@@ -89,25 +87,6 @@ fn warn_of_long_lock(held: Duration) {
             );
         });
     }
-}
-
-/// Whether a journal has pages of an unfinished transaction. SQLite removes or empties a finished one, or zeroes its
-/// header. It holds no lock on a journal, so closing that drops none.
-///
-/// Always `false` on Windows, where the writer could not delete and recreate a journal that is open here.
-pub(super) fn has_live_journal(stamp: &Stamp) -> bool {
-    let mut header = [0];
-    let mut read = || File::open(file::beside(&stamp.path, "-journal"))?.read_exact(&mut header);
-    cfg!(not(windows)) && read().is_ok() && header != [0]
-}
-
-/// Calls `read` without a lock. It sees only the database file, with any pages of an unfinished transaction.
-pub(super) fn read_unlocked<T>(
-    path: &Path,
-    read: impl FnOnce(&Connection) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let connection = begin(path, "&immutable=1", Duration::ZERO);
-    read(&connection.doing("read the database")?)
 }
 
 /// Whether files that this process creates would not belong to the database's owner. SQLite hands over those of root.

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use kvwatch::source::{Freshness, Sink, Update};
 
-use super::file::{Stamp, has_live_journal};
-use super::schedule::{Schedule, Timing};
-use super::tables::{Snapshot, Tables, difference};
+use super::schedule::{Read, Schedule};
+use super::tables::Tables;
 use crate::error::{Error, LostTable};
-use crate::file::is_locked;
+use crate::file::version::{Evidence, Version};
+use crate::file::{headers, is_locked};
 use crate::follow::latest::Latest;
 use crate::follow::running::{give_up, reset};
 use crate::row::key::tables;
@@ -26,32 +26,24 @@ pub(super) struct Poller {
     pub(super) interval: Duration,
     pub(super) stale_after: Option<Duration>,
     pub(super) schedule: Schedule,
+    /// That of the last poll. `None` if the file was missing.
+    pub(super) version: Option<Version>,
     pub(super) wants_proof: Arc<AtomicBool>,
 }
 
 impl Poller {
     /// Polls until the source is closed, or until an error that no retry fixes.
     pub(super) fn run(mut self, mut sink: Sink) {
-        let mut known = None;
         let mut locked_since = None;
         while !sink.wait(self.interval) {
             let noted = Freshness::now();
-            let stamp = Stamp::of(&self.tables.path).ok();
-            let has_wal = stamp.as_ref().is_some_and(Stamp::has_wal);
-            let has_changed = stamp != known;
-            known = stamp;
-            let start = Instant::now();
-            if self.wants_proof.swap(false, Ordering::Relaxed) {
-                self.schedule.hasten(start);
-            }
-            if !self.schedule.is_due(start, has_changed, has_wal) {
+            let result = if self.is_read_due() {
+                self.read(&mut sink)
+            } else if self.schedule.is_current() {
+                Ok(())
+            } else {
                 continue;
-            }
-            // Without a WAL, the lock of a read could fail a commit, so an idle database is first compared without one.
-            let is_idle = self.schedule.is_settled()
-                && !has_wal
-                && !known.as_ref().is_some_and(has_live_journal);
-            let result = self.read(&mut sink, is_idle);
+            };
             let has_met_lock =
                 matches!(&result, Err(Error::Sqlite { source, .. }) if is_locked(source));
             locked_since = has_met_lock.then(|| locked_since.unwrap_or_else(Instant::now));
@@ -60,11 +52,7 @@ impl Poller {
                 continue;
             }
             match result {
-                Ok(None) => {
-                    self.prove(&mut sink, noted);
-                    sink.live();
-                }
-                Ok(Some(lost)) => sink.behind(Error::from(lost)),
+                Ok(()) => self.report(&mut sink, noted),
                 // The schedule decides when to try again.
                 Err(error) if error.is_retryable() => _ = sink.failed(error),
                 Err(error) => {
@@ -75,60 +63,62 @@ impl Poller {
         }
     }
 
-    /// Reports that every commit before the time `noted` is published.
-    pub(super) fn prove(&self, sink: &mut Sink, noted: Freshness) {
+    fn is_read_due(&mut self) -> bool {
+        let version = Version::read(&self.tables.path).ok();
+        let has_wal = version
+            .as_ref()
+            .is_some_and(|version| version.stamp.has_wal());
+        let has_changed = version != self.version;
+        self.version = version;
+        let now = Instant::now();
+        if self.wants_proof.swap(false, Ordering::Relaxed) {
+            self.schedule.hasten(now);
+        }
+        self.schedule.is_due(now, has_changed, has_wal)
+    }
+
+    /// Reports that every commit before the time `noted` is published, or else the first missing table.
+    pub(super) fn report(&self, sink: &mut Sink, noted: Freshness) {
+        if let Some(table) = self.latest.get().1.missing.first() {
+            return sink.behind(Error::from(LostTable::missing(table)));
+        }
         // One poll notices a write, and the next may read it.
         let proof = noted
             .with_cycle(self.interval.saturating_mul(2))
             .with_cycle(self.schedule.cycle());
         sink.fresh(proof.with_stale_after(self.stale_after));
+        sink.live();
     }
 
-    /// Reads the tables, and publishes their changes. Returns the first missing table.
-    fn read(&mut self, sink: &mut Sink, is_idle: bool) -> Result<Option<LostTable>, Error> {
+    fn read(&mut self, sink: &mut Sink) -> Result<(), Error> {
         let start = Instant::now();
-        let copied = self.copy_if_changed(is_idle);
-        let mut timing = Timing {
+        let result = self.publish_changes(sink);
+        let evidence = self
+            .version
+            .as_ref()
+            .map_or(Evidence::Nothing, Version::evidence);
+        self.schedule.note_read(Read {
             start,
-            copy: start.elapsed(),
-            encoding: None,
-        };
-        let result = match copied {
-            Ok(Some(snapshot)) => {
-                let published = self.publish(sink, snapshot);
-                timing.encoding = Some(start.elapsed() - timing.copy);
-                published
-            }
-            Ok(None) => Ok(()),
-            Err(error) => Err(error),
-        };
-        self.schedule.note_read(timing, result.is_ok());
-        result?;
-        let (_, state) = self.latest.get();
-        Ok(state.missing.first().map(|table| LostTable::missing(table)))
+            duration: start.elapsed(),
+            evidence: result.is_ok().then_some(evidence),
+        });
+        result
     }
 
-    fn copy_if_changed(&self, is_idle: bool) -> Result<Option<Snapshot>, Error> {
-        if is_idle && self.tables.is_unchanged() {
-            return Ok(None);
-        }
+    /// Reads the tables, and publishes their changes as one revision.
+    fn publish_changes(&mut self, sink: &mut Sink) -> Result<(), Error> {
         let snapshot = self.tables.copy(PATIENCE)?;
-        Ok(self.tables.is_new(&snapshot).then_some(snapshot))
-    }
-
-    /// Publishes the changes of a snapshot as one revision.
-    fn publish(&mut self, sink: &mut Sink, snapshot: Snapshot) -> Result<(), Error> {
-        let (revision, old) = self.latest.get();
-        let new = self.tables.encode(snapshot, &old)?;
-        let changes = difference(&old.rows, &new.rows);
+        let (_, old) = self.latest.get();
+        let difference = self.tables.compare(snapshot, &old)?;
         let mut gone_or_back = self.tables.names.clone();
-        gone_or_back.retain(|table| old.missing.contains(table) != new.missing.contains(table));
-        if changes.is_empty() && gone_or_back.is_empty() {
+        gone_or_back
+            .retain(|table| old.missing.contains(table) != difference.missing.contains(table));
+        // A shared state would be copied.
+        drop(old);
+        // A mirror that has seen a revision must be able to read it, so the state changes first.
+        let Some((revision, changes)) = self.latest.apply(difference) else {
             return Ok(());
-        }
-        let revision = revision + 1;
-        // A mirror that has seen a revision must be able to read it.
-        self.latest.set(revision, new);
+        };
         let published = match tables(&gone_or_back) {
             Some(keys) => {
                 let publisher = sink.publisher().ok_or(Error::Stopped)?;
@@ -139,5 +129,11 @@ impl Poller {
             None => sink.apply(Update::Transactions(vec![(revision, changes)])),
         };
         published.map_err(|_| Error::Stopped)
+    }
+}
+
+impl Drop for Poller {
+    fn drop(&mut self) {
+        headers::close_deleted();
     }
 }

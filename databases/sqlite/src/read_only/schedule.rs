@@ -2,136 +2,111 @@
 
 use std::time::{Duration, Instant};
 
-/// The coarsest file times in use. A second write within this time may leave the stamp unchanged.
+use crate::file::version::Evidence;
+
+/// The coarsest file times in use. A second write within this time may leave them unchanged.
 const TICK: Duration = Duration::from_secs(2);
 /// How long a burst of commits to a database with a rollback journal may put a read off.
 const BURST: Duration = Duration::from_secs(1);
 /// A read is followed by a pause this many times as long, which limits reading to a fifth of the time.
 const REST: u32 = 4;
-/// An encoding that takes longer than this many copies was probably interrupted.
-const SLOWEST_ENCODING: u32 = 30;
 
-/// The times of one read.
+/// One read of the tables.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Timing {
+pub(super) struct Read {
     pub(super) start: Instant,
-    pub(super) copy: Duration,
-    /// The time to encode and publish the copy. `None` if it had nothing new.
-    pub(super) encoding: Option<Duration>,
+    pub(super) duration: Duration,
+    /// That of the version from before the read. `None` if the read has failed.
+    pub(super) evidence: Option<Evidence>,
 }
 
-impl Timing {
-    fn end(self) -> Instant {
-        self.start + self.copy + self.encoding.unwrap_or_default()
-    }
-}
-
-/// The last two durations of a step.
-#[derive(Debug)]
-struct Durations([Duration; 2]);
-
-impl Durations {
-    fn push(&mut self, duration: Duration) {
-        self.0 = [self.last(), duration];
-    }
-
-    fn last(&self) -> Duration {
-        self.0[1]
-    }
-
-    /// One slow step stretches neither the rest nor the bound.
-    fn usual(&self) -> Duration {
-        self.0[0].min(self.0[1])
-    }
-}
-
-/// Decides from the changes of a file's stamp when its tables are read.
+/// Decides from the changes of a database's version when its tables are read.
 ///
-/// One read per change is not enough. File times are coarse, and a commit to a WAL becomes visible only after its last
-/// write has been synced. Reads therefore repeat, each when the change is four times as old as at the one before.
-///
-/// Some systems change file times only when the writer closes the file. Only reads prove freshness, so they repeat at
-/// least twice within the bound.
+/// A new version causes one read. Reads repeat only while the version cannot prove that the last one is current, and
+/// then at least twice within the bound.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// When the stamp last changed.
+    /// When the version last changed.
     changed: Instant,
     /// When it first changed after the last read.
     unread: Option<Instant>,
-    repeat: Instant,
+    repeat: Option<Instant>,
     rested: Instant,
-    copies: Durations,
-    encodings: Durations,
+    /// Those of the last two reads.
+    durations: [Duration; 2],
     stale_after: Duration,
-    is_settled: bool,
 }
 
 impl Schedule {
-    pub(super) fn new(first_read: Timing, stale_after: Duration) -> Self {
-        let now = first_read.end();
-        Self {
-            changed: now,
+    /// Starts after a first read, of files that had not been written for `age`.
+    pub(super) fn new(first: Read, age: Duration, stale_after: Duration) -> Self {
+        let mut schedule = Self {
+            changed: first
+                .start
+                .checked_sub(age.min(TICK))
+                .unwrap_or(first.start),
             unread: None,
-            repeat: now,
-            rested: now,
-            copies: Durations([first_read.copy; 2]),
-            encodings: Durations([first_read.encoding.unwrap_or_default(); 2]),
+            repeat: None,
+            rested: first.start,
+            durations: [first.duration; 2],
             stale_after,
-            is_settled: false,
-        }
+        };
+        schedule.repeat = schedule.repeat_after(first);
+        schedule
     }
 
-    /// Whether the last read came so long after the last change that the next will probably find nothing new.
-    pub(super) fn is_settled(&self) -> bool {
-        self.is_settled
+    /// One slow read stretches neither the rest nor the bound.
+    fn usual_duration(&self) -> Duration {
+        self.durations[0].min(self.durations[1])
     }
 
     /// The usual time from the start of a read to the end of the next, under steady writes.
     pub(super) fn cycle(&self) -> Duration {
-        let copy = self.copies.usual();
-        // After a bulk load, no second encoding confirms the first. The copies do, because they repeat.
-        let confirmed = self.encodings.last().min(copy * SLOWEST_ENCODING);
-        (copy + self.encodings.usual().max(confirmed)) * (2 + REST) + BURST
+        self.usual_duration() * (2 + REST) + BURST
     }
 
-    /// Brings the next read forward.
+    /// Whether the last poll has proved that the last read has every commit.
+    pub(super) fn is_current(&self) -> bool {
+        self.unread.is_none() && self.repeat.is_none()
+    }
+
+    /// Brings a repeated read forward.
     pub(super) fn hasten(&mut self, now: Instant) {
-        self.repeat = now;
+        self.repeat = self.repeat.and(Some(now));
     }
 
-    /// Whether to read at this poll.
+    /// Notes a poll, and returns whether to read now.
     pub(super) fn is_due(&mut self, now: Instant, has_changed: bool, has_wal: bool) -> bool {
         if has_changed {
             self.changed = now;
-            self.is_settled = false;
             self.unread.get_or_insert(now);
         }
         let is_due = match self.unread {
             // Without a WAL, a reader's lock is in the way of the next commit.
             Some(since) => has_wal || !has_changed || now >= since + BURST,
-            None => now >= self.repeat,
+            None => self.repeat.is_some_and(|repeat| now >= repeat),
         };
         is_due && now >= self.rested
     }
 
-    /// Notes a read. One that has failed is due again.
-    pub(super) fn note_read(&mut self, timing: Timing, is_done: bool) {
-        let start = timing.start;
-        let end = timing.end();
-        self.copies.push(timing.copy);
-        self.rested = end + self.copies.usual() * REST;
-        if let Some(encoding) = timing.encoding {
-            self.encodings.push(encoding);
-            self.rested += self.encodings.usual() * REST;
-        }
-        let age = start - self.changed;
+    pub(super) fn note_read(&mut self, read: Read) {
+        self.durations = [self.durations[1], read.duration];
+        self.rested = read.start + read.duration + self.usual_duration() * REST;
         self.unread = None;
-        self.is_settled = is_done && age >= TICK;
-        self.repeat = if is_done {
-            start + (age * 3).min(self.stale_after / 2)
-        } else {
-            end + age.min(BURST)
+        self.repeat = self.repeat_after(read);
+    }
+
+    fn repeat_after(&self, read: Read) -> Option<Instant> {
+        let age = read.start - self.changed;
+        let pause = match read.evidence {
+            None => return Some(read.start + read.duration + age.min(BURST)),
+            Some(Evidence::Counter) => return None,
+            Some(Evidence::Time) if age >= TICK => return None,
+            Some(Evidence::Time) => TICK - age,
+            // A commit to a WAL becomes visible only after its last write has been synced.
+            Some(Evidence::Nothing) => age * 3,
         };
+        Some(read.start + pause.min(self.stale_after / 2))
     }
 }
 
@@ -141,24 +116,24 @@ mod tests {
 
     const BOUND: Duration = Duration::from_secs(10);
 
-    /// A read that finds nothing new.
-    fn check(start: Instant, copy: Duration) -> Timing {
-        Timing {
-            start,
-            copy,
-            encoding: None,
+    fn read_now(evidence: Evidence, duration: Duration) -> Read {
+        Read {
+            start: Instant::now(),
+            duration,
+            evidence: Some(evidence),
         }
     }
 
-    /// The times of the reads in an hour of polls, in ms. The stamp changes at each poll before `quiet`.
-    fn reads(quiet: u64, has_wal: bool, duration: u64) -> Vec<u64> {
-        let first = check(Instant::now(), Duration::from_millis(duration));
-        let at = |ms| first.end() + Duration::from_millis(ms);
-        let mut schedule = Schedule::new(first, BOUND);
+    /// The times of the reads in an hour of polls, in ms. The version changes at each poll before `quiet`.
+    fn reads(evidence: Evidence, quiet: u64, has_wal: bool, duration: u64) -> Vec<u64> {
+        let first = read_now(evidence, Duration::from_millis(duration));
+        let mut schedule = Schedule::new(first, TICK, BOUND);
         let is_read = |ms: &u64| {
-            let is_due = schedule.is_due(at(*ms), *ms < quiet, has_wal);
+            let start = first.start + Duration::from_millis(*ms);
+            let is_due = schedule.is_due(start, *ms < quiet, has_wal);
             if is_due {
-                schedule.note_read(check(at(*ms), first.copy), true);
+                assert!(!schedule.is_current());
+                schedule.note_read(Read { start, ..first });
             }
             is_due
         };
@@ -166,80 +141,51 @@ mod tests {
     }
 
     #[test]
-    fn repeats_slow_down_to_half_the_bound() {
-        let repeats = [25, 100, 400, 1_600].into_iter();
+    fn reads_repeat_only_without_a_counter() {
+        assert_eq!(reads(Evidence::Counter, 1, true, 0), [0]);
+        assert_eq!(reads(Evidence::Time, 1, false, 0), [25, 2_000]);
+        assert!(reads(Evidence::Time, 0, false, 0).is_empty());
+        let repeats = [0, 25, 100, 400, 1_600].into_iter();
         let repeats = Vec::from_iter(repeats.chain((6_400..3_600_000).step_by(5_000)));
-        assert_eq!(reads(1, false, 0), repeats);
-        assert_eq!(reads(1, true, 0)[1..], repeats);
+        assert_eq!(reads(Evidence::Nothing, 1, true, 0), repeats);
+    }
+
+    #[test]
+    fn failed_read_proves_nothing() {
+        let first = read_now(Evidence::Counter, Duration::ZERO);
+        let mut schedule = Schedule::new(first, TICK, BOUND);
+        schedule.note_read(Read {
+            evidence: None,
+            ..first
+        });
+        assert!(!schedule.is_current());
+        assert!(schedule.is_due(first.start + BURST, false, false));
     }
 
     #[test]
     fn puts_locks_off_during_a_burst() {
-        assert_eq!(reads(2_500, false, 0)[..3], [1_000, 2_025, 2_500]);
+        assert_eq!(
+            reads(Evidence::Counter, 2_500, false, 0),
+            [1_000, 2_025, 2_500]
+        );
     }
 
     #[test]
     fn one_slow_read_stretches_nothing() {
-        let start = Instant::now();
-        let mut schedule = Schedule::new(check(start, Duration::ZERO), BOUND);
-        schedule.note_read(check(start, BOUND), true);
+        let mut schedule = Schedule::new(read_now(Evidence::Counter, Duration::ZERO), TICK, BOUND);
+        let slow = read_now(Evidence::Counter, BOUND);
+        schedule.note_read(slow);
         assert_eq!(schedule.cycle(), BURST);
-        assert!(schedule.is_due(start + BOUND, true, true));
-    }
-
-    #[test]
-    fn settles_only_after_a_late_read() {
-        let start = Instant::now();
-        let mut schedule = Schedule::new(check(start, Duration::ZERO), BOUND);
-        for (age, is_done, is_settled) in [
-            (TICK / 2, true, false),
-            (TICK, false, false),
-            (TICK, true, true),
-        ] {
-            schedule.note_read(check(start + age, Duration::ZERO), is_done);
-            assert_eq!(schedule.is_settled(), is_settled);
-        }
-        schedule.is_due(start + TICK, true, true);
-        assert!(!schedule.is_settled());
-    }
-
-    #[test]
-    fn checks_rest_briefly_and_keep_the_bound() {
-        let ms = Duration::from_millis;
-        let change = |start| Timing {
-            encoding: Some(ms(90)),
-            ..check(start, ms(10))
-        };
-        let mut schedule = Schedule::new(change(Instant::now()), BOUND);
-        for _ in 0..3 {
-            let start = schedule.rested;
-            schedule.note_read(check(start, ms(10)), true);
-            assert_eq!(schedule.rested, start + ms(50));
-            assert_eq!(schedule.cycle(), BURST + ms(600));
-            schedule.note_read(change(schedule.rested), true);
-            assert_eq!(schedule.rested, start + ms(550));
-        }
-    }
-
-    #[test]
-    fn bound_follows_a_load_but_no_pause() {
-        let ms = Duration::from_millis;
-        let start = Instant::now();
-        for (copy, cycle) in [(ms(1_000), ms(66_000)), (ms(1), ms(186))] {
-            let mut schedule = Schedule::new(check(start, ms(1)), BOUND);
-            let slow = Timing {
-                start,
-                copy,
-                encoding: Some(ms(10_000)),
-            };
-            schedule.note_read(slow, true);
-            schedule.note_read(check(slow.end(), copy), true);
-            assert_eq!(schedule.cycle(), BURST + cycle);
-        }
+        assert!(schedule.is_due(slow.start + BOUND, true, true));
+        schedule.note_read(slow);
+        assert_eq!(schedule.cycle(), BURST + 6 * BOUND);
     }
 
     #[test]
     fn rests_after_a_slow_read() {
-        assert_eq!(reads(2_000, true, 100)[..3], [0, 500, 1_000]);
+        assert_eq!(
+            reads(Evidence::Counter, 2_000, true, 100)[..3],
+            [0, 500, 1_000]
+        );
     }
 }

@@ -1,15 +1,14 @@
-//! The state of the watched tables, and the difference between two states.
+//! The read of the watched tables, and its difference from the last state.
 //!
-//! A read has two steps. The first copies the cells in one transaction, and may hold up commits. The second encodes them
-//! as keys and JSON. It takes most of the time, so it holds no lock, and is skipped if the copy has a known hash.
+//! A read has two steps. The first copies the cells in one transaction, and may hold up commits. The second holds no
+//! lock. It hashes each row, and encodes only those with a new hash as keys and JSON.
 
-use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
-use std::io;
+use std::hash::{BuildHasher as _, Hash as _, RandomState};
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{io, iter};
 
 use bytes::Bytes;
-use kvwatch::{Change, PrevValue};
 use kvwatch_rows::schema::{self, Schema};
 use rusqlite::Connection;
 
@@ -19,9 +18,7 @@ use super::layout::Layout;
 use crate::capture::references;
 use crate::capture::settings::Settings;
 use crate::error::{Doing as _, Error};
-use crate::follow::latest::{RowMap, State};
-use crate::history::log::Shape;
-use crate::row::key::table_prefix;
+use crate::follow::latest::{Difference, HashedRow, State};
 
 /// What a row takes in memory beside its key and its value.
 const ROW_OVERHEAD: usize = 128;
@@ -37,38 +34,22 @@ pub(super) struct Tables {
     described: String,
     /// Its key is random, so that nobody can choose a row that hides a change.
     hasher: RandomState,
-    /// The hash of the snapshot that was encoded last.
-    encoded: Option<u64>,
 }
 
 /// The watched tables in one transaction.
 pub(super) struct Snapshot {
-    content: Content,
-    hash: u64,
-}
-
-#[derive(Hash)]
-struct Content {
     statements: String,
     /// One for each name. `None` if the table is missing.
     tables: Vec<Option<CopiedTable>>,
 }
 
 struct CopiedTable {
-    shape: Shape,
+    layout: Layout,
     cells: Cells,
-    /// Whether the copy stopped at the limit. Only encoding finds the exact sizes, and the table to blame.
+    /// Whether the copy stopped at the limit. Only encoding finds the exact sizes, so an earlier table may be to blame.
     is_truncated: bool,
     /// `None` if the schema already describes the table.
     columns: Option<Vec<schema::Column>>,
-}
-
-impl Hash for CopiedTable {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        // The statements determine the rest.
-        self.shape.keys().hash(hasher);
-        self.cells.hash(hasher);
-    }
 }
 
 impl Tables {
@@ -86,66 +67,89 @@ impl Tables {
         if Stamp::of(&self.path)?.is_empty() {
             return Err(self.empty());
         }
-        let content = file::read(&self.path, patience, |connection| self.copy_all(connection))?;
-        let hash = self.hasher.hash_one(&content);
-        Ok(Snapshot { content, hash })
+        file::read(&self.path, patience, |connection| self.copy_all(connection))
     }
 
-    /// Whether a snapshot differs from the one that was encoded last.
-    pub(super) fn is_new(&self, snapshot: &Snapshot) -> bool {
-        self.encoded != Some(snapshot.hash)
-    }
-
-    /// Whether a database without a WAL still has the snapshot that was encoded last. It takes no lock.
-    ///
-    /// A writer may begin to change the file during the read, so only a match tells anything.
-    pub(super) fn is_unchanged(&self) -> bool {
-        let found = file::read_unlocked(&self.path, |connection| self.copy_all(connection));
-        found.is_ok_and(|content| self.encoded == Some(self.hasher.hash_one(content)))
-    }
-
-    /// Returns the state of a snapshot, and updates the schema. A missing table keeps its rows of the `last` state.
-    pub(super) fn encode(&mut self, snapshot: Snapshot, last: &State) -> Result<State, Error> {
-        let mut state = State::default();
+    /// Compares a snapshot with the `last` state, and updates the schema. A missing table keeps its rows.
+    pub(super) fn compare(
+        &mut self,
+        snapshot: Snapshot,
+        last: &State,
+    ) -> Result<Difference, Error> {
+        let mut difference = Difference::default();
         let mut total = 0;
-        for (name, table) in self.names.iter().zip(snapshot.content.tables) {
-            let mut keep = |key: Bytes, value: Bytes| {
-                total += key.len() + value.len() + ROW_OVERHEAD;
-                if total > self.max_bytes {
-                    return Err(self.too_large(name));
-                }
-                state.rows.insert(key, value);
-                Ok(())
-            };
-            let Some(table) = table else {
-                let prefix = Bytes::from(table_prefix(name));
-                let later = last.rows.range(prefix.clone()..);
-                for (key, value) in later.take_while(|(key, _)| key.starts_with(&prefix)) {
-                    keep(key.clone(), value.clone())?;
-                }
-                state.missing.push(name.clone());
+        for (name, table) in self.names.iter().zip(snapshot.tables) {
+            total += last.rows_of(name).map(size_of_row).sum::<usize>();
+            let Some(mut table) = table else {
+                self.check_size(name, total)?;
+                difference.missing.push(name.clone());
                 continue;
             };
-            table.cells.try_for_each(|row| {
-                let (key, value) = table
-                    .shape
-                    .encode(|nth| Ok(row[nth]))
-                    .doing("read a table")?;
-                keep(key, value)
-            })?;
             if table.is_truncated {
                 return Err(self.too_large(name));
             }
-            if let Some(columns) = table.columns {
+            let columns = table.columns.take();
+            self.compare_table(name, table, last, &mut total, &mut difference)?;
+            self.check_size(name, total)?;
+            if let Some(columns) = columns {
                 self.schema.set(name, columns);
             }
         }
-        self.described = snapshot.content.statements;
-        self.encoded = Some(snapshot.hash);
-        Ok(state)
+        self.described = snapshot.statements;
+        difference.gone.sort_unstable();
+        difference
+            .added
+            .sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        Ok(difference)
     }
 
-    fn copy_all(&self, connection: &Connection) -> Result<Content, Error> {
+    /// Adds a table's rows to the difference, and corrects the `total` size by them.
+    fn compare_table(
+        &self,
+        name: &str,
+        table: CopiedTable,
+        last: &State,
+        total: &mut usize,
+        difference: &mut Difference,
+    ) -> Result<(), Error> {
+        let Layout { query, shape, .. } = &table.layout;
+        let mut seed = self.hasher.build_hasher();
+        (query, shape.keys()).hash(&mut seed);
+        let hashes = table.cells.hashes(&seed);
+        let known = last.rows_of(name).map(|(_, row)| row.hash);
+        // Most commits concern other tables.
+        if known.clone().fold(0, u64::wrapping_add)
+            == hashes.iter().copied().fold(0, u64::wrapping_add)
+        {
+            return Ok(());
+        }
+        let is_kept = keeps(known.collect(), hashes.clone());
+        for (key, row) in last.rows_of(name).filter(|(_, row)| !is_kept(row.hash)) {
+            *total -= size_of_row((key, row));
+            difference.gone.push(key.clone());
+        }
+        let mut hashes = hashes.into_iter();
+        table.cells.try_for_each(|cells| {
+            let hash = hashes.next().expect("each row has a hash");
+            if is_kept(hash) {
+                return Ok(());
+            }
+            let (key, value) = shape.encode(|nth| Ok(cells[nth])).doing("read a table")?;
+            let row = HashedRow { value, hash };
+            *total += size_of_row((&key, &row));
+            difference.added.push((key, row));
+            self.check_size(name, *total)
+        })
+    }
+
+    fn check_size(&self, table: &str, total: usize) -> Result<(), Error> {
+        if total > self.max_bytes {
+            return Err(self.too_large(table));
+        }
+        Ok(())
+    }
+
+    fn copy_all(&self, connection: &Connection) -> Result<Snapshot, Error> {
         let sql = "SELECT (SELECT page_count FROM pragma_page_count), ifnull(group_concat(hex(sql)), '') FROM sqlite_master";
         let found = connection.query_row(sql, [], |row| <(i64, String)>::try_from(row));
         let (pages, statements) = found.doing("read the database")?;
@@ -167,7 +171,7 @@ impl Tables {
             }
             tables.push(self.copy_table(connection, name, is_described, &mut total)?);
         }
-        Ok(Content { statements, tables })
+        Ok(Snapshot { statements, tables })
     }
 
     fn copy_table(
@@ -195,7 +199,7 @@ impl Tables {
             Some(references::describe(connection, name, &layout.columns)?)
         };
         Ok(Some(CopiedTable {
-            shape: layout.shape,
+            layout,
             cells,
             is_truncated: *total > self.max_bytes,
             columns,
@@ -217,26 +221,36 @@ impl Tables {
     }
 }
 
-/// The changes that turn one state into the next: deletes and then puts, each in the order of their keys.
-pub(super) fn difference(old: &RowMap, new: &RowMap) -> Vec<Change> {
-    let deleted = old.iter().filter(|(key, _)| !new.contains_key(*key));
-    let deletes = deleted.map(|(key, value)| {
-        Change::delete(key.clone()).with_prev_value(PrevValue::Value(value.clone()))
-    });
-    let puts = new.iter().filter_map(|(key, value)| {
-        let previous = match old.get(key) {
-            Some(previous) if previous == value => return None,
-            Some(previous) => PrevValue::Value(previous.clone()),
-            None => PrevValue::Absent,
-        };
-        Some(Change::put(key.clone(), value.clone()).with_prev_value(previous))
-    });
-    deletes.chain(puts).collect()
+fn size_of_row((key, row): (&Bytes, &HashedRow)) -> usize {
+    key.len() + row.value.len() + ROW_OVERHEAD
+}
+
+/// Returns a function that tells whether a hash from either list is in both.
+fn keeps(mut old: Vec<u64>, mut new: Vec<u64>) -> impl Fn(u64) -> bool {
+    old.sort_unstable();
+    new.sort_unstable();
+    let mut kept = Vec::new();
+    let mut changed = Vec::new();
+    let mut old = old.into_iter().peekable();
+    for hash in new {
+        changed.extend(iter::from_fn(|| old.next_if(|old| *old < hash)));
+        if old.next_if_eq(&hash).is_some() {
+            kept.push(hash);
+        } else {
+            changed.push(hash);
+        }
+    }
+    changed.extend(old);
+    // Usually few rows change, or all. The shorter list then fits the cache.
+    let lists_kept = kept.len() < changed.len();
+    let listed = if lists_kept { kept } else { changed };
+    move |hash| listed.binary_search(&hash).is_ok() == lists_kept
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::follow::latest::Latest;
 
     /// A watched table `t` with a rollback journal, and a writer that waits for no lock.
     fn watched() -> (tempfile::TempDir, Tables, Connection) {
@@ -249,8 +263,8 @@ mod tests {
         (directory, tables, writer)
     }
 
-    fn read(tables: &mut Tables) -> Result<State, Error> {
-        tables.encode(tables.copy(Duration::ZERO)?, &State::default())
+    fn read(tables: &mut Tables) -> Result<Difference, Error> {
+        tables.compare(tables.copy(Duration::ZERO)?, &State::default())
     }
 
     #[test]
@@ -260,34 +274,41 @@ mod tests {
         writer
             .execute_batch("UPDATE t SET a = 3; BEGIN EXCLUSIVE")
             .unwrap();
-        let state = tables.encode(snapshot, &State::default()).unwrap();
-        assert_eq!(state.rows[&b"t/1"[..]], r#"{"a":1,"b":2}"#);
+        let difference = tables.compare(snapshot, &State::default()).unwrap();
+        assert_eq!(difference.added[0].1.value, r#"{"a":1,"b":2}"#);
     }
 
     #[test]
-    fn only_changed_tables_need_encoding() {
+    fn only_changed_rows_need_encoding() {
         let (_directory, mut tables, writer) = watched();
-        for (sql, is_new) in [
-            ("INSERT INTO other VALUES(1)", false),
-            ("UPDATE t SET a = a", false),
-            ("UPDATE t SET a = NULL", true),
-            ("UPDATE t SET a = 0", true),
-            ("UPDATE t SET a = 0.0", true),
-            ("UPDATE t SET a = ''", true),
-            ("UPDATE t SET a = x''", true),
-            ("UPDATE t SET a = 'xy', b = 'z'", true),
-            ("UPDATE t SET a = 'x', b = 'yz'", true),
-            ("UPDATE t SET rowid = 2", true),
-            ("ALTER TABLE t RENAME a TO c", true),
-            ("DELETE FROM t", true),
-            ("DROP TABLE t", true),
-            ("INSERT INTO other VALUES(2)", false),
+        let latest = Latest::new(Vec::new(), read(&mut tables).unwrap().added);
+        for (sql, encoded, changes) in [
+            ("INSERT INTO other VALUES(1)", 0, 0),
+            ("UPDATE t SET a = a", 0, 0),
+            ("UPDATE t SET a = NULL", 1, 1),
+            ("UPDATE t SET a = 0", 1, 1),
+            ("UPDATE t SET a = 0.0", 1, 1),
+            ("UPDATE t SET a = ''", 1, 1),
+            ("UPDATE t SET a = x''", 1, 1),
+            ("UPDATE t SET a = 'xy', b = 'z'", 1, 1),
+            ("UPDATE t SET a = 'x', b = 'yz'", 1, 1),
+            ("UPDATE t SET rowid = 2", 1, 2),
+            ("INSERT INTO t VALUES(1, 1), (1, 1), (2, 2)", 3, 3),
+            ("UPDATE t SET a = 3 WHERE a = 2", 1, 1),
+            ("ALTER TABLE t RENAME a TO c", 4, 4),
+            ("DELETE FROM t WHERE c = 1", 0, 2),
+            ("DROP TABLE t", 0, 0),
+            ("CREATE TABLE t(a)", 0, 2),
         ] {
-            read(&mut tables).unwrap();
             writer.execute_batch(sql).unwrap();
             let snapshot = tables.copy(Duration::ZERO).unwrap();
-            assert_eq!(tables.is_new(&snapshot), is_new, "{sql}");
-            assert_eq!(tables.is_unchanged(), !is_new, "{sql}");
+            let difference = tables.compare(snapshot, &latest.get().1).unwrap();
+            assert_eq!(difference.added.len(), encoded, "{sql}");
+            assert_eq!(
+                latest.apply(difference).unwrap_or_default().1.len(),
+                changes,
+                "{sql}"
+            );
         }
     }
 
@@ -297,11 +318,11 @@ mod tests {
         let fill = "WITH n(i) AS (SELECT 2 UNION ALL SELECT i + 1 FROM n WHERE i < 50) \
                     INSERT INTO t SELECT hex(zeroblob(i * i * i)), -i FROM n";
         writer.execute_batch(fill).unwrap();
-        let rows = read(&mut tables).unwrap().rows;
+        let rows = std::collections::BTreeMap::from_iter(read(&mut tables).unwrap().added);
         assert_eq!(rows.len(), 50);
         for i in 2..=50 {
             let wanted = format!(r#"{{"a":"{}","b":-{i}}}"#, "00".repeat(i * i * i));
-            assert!(rows[format!("t/{i}").as_bytes()] == wanted, "row {i}");
+            assert!(rows[format!("t/{i}").as_bytes()].value == wanted, "row {i}");
         }
     }
 

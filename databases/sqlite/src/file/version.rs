@@ -1,0 +1,129 @@
+//! The version of a database, from SQLite's own counters. It needs no connection and no lock.
+//!
+//! | the database has | a commit changes |
+//! | --- | --- |
+//! | a rollback journal | the change counter in its header. In exclusive mode only the first does, but reads then fail |
+//! | an open WAL | the index header in `-shm`, just as the commit becomes visible |
+//! | a WAL in exclusive mode | the size or the time of the WAL, and reads then fail |
+//! | WAL mode, but no `-wal` | the time of the file, which is final because no writer has it open |
+//!
+//! The offsets are those of <https://sqlite.org/fileformat.html> and <https://sqlite.org/walformat.html>.
+
+use std::path::Path;
+
+use crate::error::Error;
+use crate::file::headers;
+use crate::file::identity::Stamp;
+use crate::file::paths::beside;
+
+/// This byte of the database is 2 in WAL mode.
+const READ_VERSION: usize = 19;
+/// The fields `iChange`, `isInit` and `mxFrame` of the index header.
+const COMMITS: usize = 8;
+const IS_INITIALIZED: usize = 12;
+const FRAMES: usize = 16;
+
+/// What it tells that a version has stayed the same since before a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// The read has every commit.
+    Counter,
+    /// The same, unless the read began within one tick of the file's time.
+    Time,
+    Nothing,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Version {
+    pub(crate) stamp: Stamp,
+    header: Option<[u8; 100]>,
+    /// Both copies of the index header. A writer may be killed between them.
+    index: Option<[u8; 96]>,
+}
+
+impl Version {
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        let stamp = Stamp::of(path).inspect_err(|_| headers::close_deleted())?;
+        let shm = stamp.has_wal().then(|| beside(&stamp.path, "-shm"));
+        let index = shm.and_then(|shm| headers::read(&shm).ok());
+        Ok(Self {
+            index: index.filter(|index| index[IS_INITIALIZED] != 0),
+            header: headers::read(&stamp.path).ok(),
+            stamp,
+        })
+    }
+
+    pub(crate) fn evidence(&self) -> Evidence {
+        if self.stamp.has_wal() {
+            return match self.index_field(FRAMES) {
+                None => Evidence::Nothing,
+                // Each first connection starts with this header, whatever was committed before.
+                Some(0) => Evidence::Time,
+                Some(_) => Evidence::Counter,
+            };
+        }
+        match self.header.map(|header| header[READ_VERSION]) {
+            Some(1) => Evidence::Counter,
+            Some(2) => Evidence::Time,
+            _ => Evidence::Nothing,
+        }
+    }
+
+    /// Whether the two are known to differ at most in their WAL.
+    pub(crate) fn has_database_of(&self, other: &Self) -> bool {
+        self.stamp.has_database_of(&other.stamp)
+            && self.header.is_some()
+            && self.header == other.header
+    }
+
+    /// The commits to the WAL since the first of its connections has opened it.
+    pub(crate) fn wal_commits(&self) -> u32 {
+        self.index_field(COMMITS).unwrap_or(0)
+    }
+
+    fn index_field(&self, offset: usize) -> Option<u32> {
+        let bytes = self.index.as_ref()?[offset..].first_chunk()?;
+        Some(u32::from_ne_bytes(*bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::Connection;
+
+    use super::*;
+
+    #[test]
+    fn counters_show_commits_without_file_times() {
+        for mode in ["DELETE", "TRUNCATE", "PERSIST", "MEMORY", "OFF", "WAL"] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("app.db");
+            let writer = Connection::open(&path).unwrap();
+            let create = format!("PRAGMA journal_mode = {mode}; CREATE TABLE t AS SELECT 0 v");
+            writer.execute_batch(&create).unwrap();
+            let before = Version::read(&path).unwrap();
+            assert_eq!(before.evidence(), Evidence::Counter);
+            writer.execute_batch("UPDATE t SET v = 1").unwrap();
+            let mut after = Version::read(&path).unwrap();
+            after.stamp = before.stamp.clone();
+            assert_ne!(before, after, "{mode}");
+        }
+    }
+
+    #[test]
+    fn wal_without_an_index_proves_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("app.db");
+        let evidence = || Version::read(&path).unwrap().evidence();
+        let writer = Connection::open(&path).unwrap();
+        let create =
+            "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; CREATE TABLE t(v)";
+        writer.execute_batch(create).unwrap();
+        assert_eq!(evidence(), Evidence::Nothing);
+        drop(writer);
+        assert_eq!(evidence(), Evidence::Time);
+        let reader = Connection::open(&path).unwrap();
+        reader.execute_batch("PRAGMA schema_version").unwrap();
+        assert_eq!(evidence(), Evidence::Time);
+    }
+}

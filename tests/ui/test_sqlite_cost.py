@@ -1,0 +1,57 @@
+"""What following a SQLite file costs, in bytes that the command reads. It needs Linux's /proc."""
+
+import contextlib
+import os
+import pathlib
+
+import teams
+from processes import CommandTest
+
+TABLE_BYTES = 4_000_000
+
+
+def bytes_read(text):
+    return int(text.split("rchar:")[1].split()[0])
+
+
+class CostTest(CommandTest):
+    def fill(self, journal):
+        self.sql(f"PRAGMA journal_mode = {journal}")
+        self.sql("INSERT INTO users(id, name) VALUES(1, ''), (2, zeroblob(?))", TABLE_BYTES)
+
+    def scans_until_synced(self, server):
+        with contextlib.closing(teams.Stream(server.url, "", state="false", _sync="true")) as stream:
+            self.assertTrue(stream.next()[1]["synced"])
+        return bytes_read(pathlib.Path(f"/proc/{server.process.pid}/io").read_text()) / TABLE_BYTES
+
+    def check_commit(self, journal):
+        self.fill(journal)
+        writer = self.enterContext(self.connect())
+        writer.execute("UPDATE users SET name = 'a' WHERE id = 1")
+        server = self.serve(self.file, "--table", "users")
+        before = self.scans_until_synced(server)
+        # With a rollback journal, this keeps every reader out.
+        writer.execute("BEGIN EXCLUSIVE")
+        self.assertLess(self.scans_until_synced(server) - before, 0.5)
+        writer.executescript("UPDATE users SET name = 'b' WHERE id = 1")
+        scans = [round(self.scans_until_synced(server) - before) for _ in range(6)]
+        # Polls within the commit can see its write, and then its index.
+        self.assertIn(scans[-1], [1, 2, 3])
+
+    def test_a_journal_is_scanned_only_after_commits(self):
+        self.check_commit("DELETE")
+
+    def test_a_wal_is_scanned_only_after_commits(self):
+        self.check_commit("WAL")
+
+    def test_a_closed_wal_is_not_scanned_again(self):
+        self.fill("WAL")
+        os.utime(self.file, (0, 0))
+        server = self.serve(self.file, "--table", "users")
+        scans = [self.scans_until_synced(server) for _ in range(3)]
+        self.assertLess(scans[-1] - scans[0], 0.5)
+
+    def test_migrate_reads_no_table(self):
+        self.fill("WAL")
+        self.kvwatch("install", self.file, "--table", "settings")
+        self.assertLess(bytes_read(self.kvwatch("migrate", self.file, "--", "sh", "-c", "cat /proc/$PPID/io")), TABLE_BYTES)
