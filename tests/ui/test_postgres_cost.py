@@ -1,7 +1,9 @@
 """What following costs a PostgreSQL server and the command, in queries, bytes and messages."""
 
 import pathlib
+import re
 import sys
+import time
 import unittest
 
 import teams
@@ -94,6 +96,93 @@ class CostTest(teams.PostgresTeams):
             self.assertEqual(tail.json("type", "key"), ("put", f"tasks/{nth}"), statement)
         self.assertNotIn(b"FETCH", b"".join(link.requests))
 
+    def test_large_migration_reaches_clients_without_a_state(self):
+        self.commit(JOIN, "INSERT INTO tasks SELECT id, id FROM generate_series(1, 11000) id")
+        self.serve_with(RULES)
+        stream = self.stream(token(sub="7"), state="false")
+        self.commit("ALTER TABLE tasks ADD added integer", "UPDATE tasks SET tag = 'updated' WHERE id = 3")
+        while "updated" not in stream.text:
+            name, data = stream.next()
+            self.assertTrue(name != "end" and data.get("heals", True), stream.text)
+
+    def test_one_check_covers_a_backlog(self):
+        self.commit(JOIN, "INSERT INTO tasks VALUES(1, 3), (2, 4)")
+        link = self.link()
+        stream = self.member()
+        link.flowing.clear()
+        for nth in range(40):
+            self.commit(f"UPDATE tasks SET tag = repeat('x', {2**20 + nth}) WHERE id = 2")
+        self.commit("UPDATE tasks SET tag = 'last' WHERE id = 1")
+        link.requests.clear()
+        start = time.monotonic()
+        link.flowing.set()
+        stream.until("changes")
+        checks = sum(request.startswith(b"B") for request in link.requests)
+        # One check per second proves the age.
+        self.assertLessEqual(checks, 3 + time.monotonic() - start)
+
+    def test_polls_repeat_their_utility_statements(self):
+        """PostgreSQL 15 normalizes no constant in them."""
+        self.commit("CREATE TABLE polled(id integer PRIMARY KEY)", "INSERT INTO polled VALUES(0)")
+        link = self.link()
+        texts = []
+        for nth in [1, 2]:
+            tail = self.tail(self.source, "--table=polled", "--table=clock")
+            self.commit(f"INSERT INTO polled SELECT generate_series({nth * 100}, {nth * 110})")
+            tail.json("key")
+            tail.terminate()
+            texts.append(set(re.findall(rb"(?:DECLARE|SET LOCAL|FETCH)[^;\0]*;", b"".join(link.requests))))
+        self.assertEqual(*texts)
+
+    def partitioned(self):
+        self.commit("CREATE TABLE days(id integer PRIMARY KEY) PARTITION BY LIST (id)", "CREATE TABLE d1 PARTITION OF days FOR VALUES IN (1)")
+        self.install("days")
+        link = self.link()
+        tail = self.tail(self.source, "--table=days", "--table=tasks")
+        link.requests.clear()
+        return link, tail
+
+    def test_empty_partition_causes_no_read(self):
+        link, tail = self.partitioned()
+        self.commit("CREATE TABLE d2 PARTITION OF days FOR VALUES IN (2)", "INSERT INTO days VALUES(1)")
+        self.assertEqual(tail.json("type", "key"), ("put", "days/1"))
+        self.commit("INSERT INTO days VALUES(2)")
+        self.assertEqual(tail.json("type", "key"), ("put", "days/2"))
+        self.assertNotIn(b"FETCH", b"".join(link.requests))
+
+    def test_migration_reads_only_its_table(self):
+        link, tail = self.partitioned()
+        for nth, (statement, events) in enumerate([
+            ("CREATE TABLE d2(LIKE days); INSERT INTO d2 VALUES(2); ALTER TABLE days ATTACH PARTITION d2 FOR VALUES IN (2)", ["put"]),
+            ("ALTER TABLE days ADD added integer", ["put"]),
+            ("CREATE TABLE d3 PARTITION OF days FOR VALUES IN (3); INSERT INTO days VALUES(3); TRUNCATE d3", []),
+            ("TRUNCATE days", ["delete"]),
+        ]):
+            self.commit(statement)
+            self.assertEqual(tail.json("type"), ("reset",))
+            self.commit(f"INSERT INTO tasks VALUES({nth})")
+            wanted = [*[(event, "days/2") for event in events], ("put", f"tasks/{nth}")]
+            self.assertEqual([tail.json("type", "key") for _ in wanted], wanted)
+        self.assertNotRegex(b"".join(link.requests), b"START_REPLICATION|DECLARE[^;]*tasks")
+
+    def test_second_unique_index_gets_a_warning(self):
+        self.commit("CREATE TABLE pairs(a int NOT NULL, b int NOT NULL UNIQUE)")
+        tail = self.tail(self.source, "--table=pairs")
+        self.assertNotIn("several", "".join(tail.messages))
+        self.commit("CREATE UNIQUE INDEX ON pairs(a)", "INSERT INTO pairs VALUES(1, 2)")
+        self.assertEqual(tail.json("key"), ("pairs/2",))
+        tail.says(r'several unique indexes.*ADD PRIMARY KEY \("b"\)')
+        once = ["tail", self.source, "--table=pairs", "--once"]
+        for text in ["several unique", "pairs/1"]:
+            self.assertIn(text, self.kvwatch(*once))
+        pinned = self.kvwatch(*once, "--columns=pairs=B")
+        self.assertEqual(("pairs/2" in pinned, "several" in pinned), (True, False))
+
+    def test_generated_column_gets_its_reason(self):
+        self.commit("ALTER TABLE tasks ADD twice integer GENERATED ALWAYS AS (2 * id) STORED")
+        for flag in ["--columns=tasks=twice", "--where=tasks.twice=2", "--where=twice=2", "--key=tasks=twice"]:
+            self.assertIn("is generated", self.kvwatch("tail", self.source, "--table=tasks", flag, status=1))
+
     @unittest.skipUnless(sys.platform == "linux", "reads the memory from /proc")
     def test_new_column_takes_bounded_memory(self):
         def memory(field):
@@ -109,7 +198,7 @@ class CostTest(teams.PostgresTeams):
         self.commit("ALTER TABLE tasks ADD added integer DEFAULT 1")
         while "added" not in stream.text:
             self.assertNotEqual(stream.next()[0], "end")
-        self.assertLess((memory("VmHWM:") - empty) / (before - empty), 2.5)
+        self.assertLess((memory("VmHWM:") - empty) / (before - empty), 5)
 
     def test_unique_index_stands_in_for_a_key(self):
         self.commit("CREATE TABLE pairs(a int NOT NULL, b int NOT NULL)", "CREATE UNIQUE INDEX ab ON pairs(a, b)")

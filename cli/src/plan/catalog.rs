@@ -1,6 +1,6 @@
 //! The tables of a source and their columns, at one time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use kvwatch::{Selector, SelectorPart};
 use kvwatch_rows::RowKey;
@@ -13,6 +13,7 @@ pub(crate) struct Catalog {
     pub(super) columns: Option<BTreeMap<String, Vec<Column>>>,
     /// The tables and names of the columns that only an earlier catalog had.
     pub(super) lost: BTreeSet<(String, String)>,
+    generated: HashMap<String, Vec<String>>,
 }
 
 impl Catalog {
@@ -45,11 +46,18 @@ impl Catalog {
             followed: followed.clone(),
             columns,
             lost,
+            generated: schema.map(Schema::generated).unwrap_or_default(),
         }
     }
 
     pub(super) fn get(&self, table: &str) -> Option<&[Column]> {
         Some(self.columns.as_ref()?.get(table)?)
+    }
+
+    /// Whether the table has this column, and its rows lack it.
+    pub(super) fn is_generated(&self, table: &str, column: &str) -> bool {
+        let mut generated = self.generated.get(table).into_iter().flatten();
+        generated.any(|name| name.eq_ignore_ascii_case(column))
     }
 
     /// Whether the source has a table of this name.

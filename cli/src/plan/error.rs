@@ -14,6 +14,10 @@ pub(crate) struct PlanError {
 pub(super) enum Cause {
     #[error("table `{0}` has no column `{1}`: choose among {2}")]
     NoColumn(String, String, String),
+    #[error(
+        "column `{1}` of table `{0}` is generated, and PostgreSQL's changes lack such columns: use those that it derives from"
+    )]
+    Generated(String, String),
     #[error("the keys have no table `{0}`: name it with its schema")]
     NoTable(String),
     #[error("`{0}` is not among the chosen tables: check the spelling, or add --table {0}")]

@@ -44,6 +44,11 @@ impl<'a> Planner<'a> {
                 return Err(Cause::EmptyKey.at(&flag.label));
             }
             let nth = planner.add(&flag.table);
+            for name in &flag.columns {
+                if let Err(cause @ Cause::Generated(..)) = planner.column(nth, name) {
+                    return Err(cause.at(&flag.label));
+                }
+            }
             planner.tables[nth].leading.clone_from(&flag.columns);
         }
         Ok(planner)
@@ -91,6 +96,9 @@ impl<'a> Planner<'a> {
                 .find(|column| column.name.eq_ignore_ascii_case(name))
         };
         let Some(column) = exact.or_else(similar) else {
+            if self.catalog.is_generated(&table, name) {
+                return Err(Cause::Generated(table, name.to_owned()));
+            }
             let names = Vec::from_iter(columns.iter().map(|column| &*column.name));
             return Err(Cause::NoColumn(table, name.to_owned(), names.join(", ")));
         };

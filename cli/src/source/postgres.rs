@@ -70,7 +70,6 @@ pub(super) async fn open(
     }
     // A migration of one table may take away the grant to the rows of another. A rule on a claim reads only the row itself.
     safeguards.checks_each_batch = keys.rules.join_tables();
-    safeguards.skips_large_differences = !keys.rules.grants.is_empty();
     watched = watched.safeguards(safeguards);
     if let Some(bytes) = keys.max_size {
         watched = watched.max_bytes(bytes);

@@ -1,5 +1,6 @@
 //! What the server's catalog says about the watched tables.
 
+pub(crate) mod choice;
 pub(crate) mod fingerprint;
 pub(crate) mod key;
 pub(crate) mod lists;
@@ -26,6 +27,11 @@ pub(crate) const PREFIX: &str = "kvwatch_";
 /// Whether other nodes commit to the server's tables, with logs and transactions of their own.
 const IS_DISTRIBUTED: &str =
     "(EXISTS(SELECT FROM pg_extension WHERE extname = 'citus') OR version() LIKE '%-YB-%')";
+
+/// Like `SET LOCAL`, but all names and values count as one statement in `pg_stat_statements`. Neither may have a quote.
+pub(crate) fn set_local(name: &str, value: &str) -> String {
+    format!("SELECT WHERE pg_catalog.set_config('{name}', '{value}', true) IS NULL;")
+}
 
 pub(crate) fn random_name() -> String {
     format!("{PREFIX}{:016x}", RandomState::new().hash_one(()))

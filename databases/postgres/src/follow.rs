@@ -4,6 +4,7 @@ mod apply;
 mod blocks;
 mod check;
 mod decoder;
+mod description;
 mod fetch;
 pub(crate) mod follower;
 mod hashes;

@@ -43,8 +43,11 @@
 //! 7. Each check also notes the time and the server's flushed position. Once the published rows have passed that
 //!    position, the source's age counts from that time.
 //!
-//! Any doubt ends the round, and the next one starts from nothing. That one recovery covers crashes, restores,
-//! failovers, lost slots and migrations. Polling repeats steps 1 and 4 for the rows whose hashes have changed. Where it is
+//! After a migration of only some tables, it keeps the slot, and repeats steps 1, 4 and 5 for those. The stream brings
+//! the other tables to the same snapshot.
+//!
+//! Any other doubt ends the round, and the next one starts from nothing. That one recovery covers crashes, restores,
+//! failovers and lost slots. Polling repeats steps 1 and 4 for the rows whose hashes have changed. Where it is
 //! allowed, it also bridges the waits of steps 2 and 3.
 //!
 //! Each wait also checks the fingerprint, and the log that the slot holds back. If step 1 finds that the role may no

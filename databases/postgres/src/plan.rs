@@ -3,10 +3,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::catalog::choice::{Choice, Columns};
 use crate::catalog::lists::Lists;
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::search_path;
-use crate::catalog::table::{Choice, Columns};
 use crate::connection::config::Config;
 use crate::connection::wire::Connection;
 use crate::error::Error;
@@ -20,9 +20,6 @@ pub struct Safeguards {
     /// Publishes no commit that follows a migration of any watched table before the reload. It costs a catalog query
     /// per batch of commits, and batches grow under load.
     pub checks_each_batch: bool,
-    /// Reports a reload that changes most rows as a plain lag. That suits mirrors, which then take the driver's copy, and
-    /// saves three copies of the rows.
-    pub skips_large_differences: bool,
     /// Clones share these, so a later driver keeps hiding the columns of a lost list.
     pub(crate) lists: Lists,
 }

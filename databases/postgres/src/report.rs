@@ -1,9 +1,8 @@
 //! The report on a database.
 
+use crate::catalog::choice::{Choice, Columns};
 use crate::catalog::name::Name;
-use crate::catalog::table::{
-    Choice, Columns, Table, describe_all, describe_each, number, publications,
-};
+use crate::catalog::table::{Table, describe_all, describe_each, number, publications};
 use crate::catalog::{PREAMBLE, PREFIX, obstacles};
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;

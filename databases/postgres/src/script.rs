@@ -6,7 +6,7 @@
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
 use crate::catalog::PREFIX;
-use crate::catalog::key::{identifies_rows, key_index};
+use crate::catalog::key::{Preference, identifies_rows, key_index};
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::table::publications;
 use crate::plan::Plan;
@@ -14,7 +14,7 @@ use crate::plan::Plan;
 pub(crate) fn install(plan: &Plan) -> String {
     let tables = tables(plan, "regclass");
     let publications = indented_publications();
-    let key_index = key_index("c.oid", &[]);
+    let key_index = key_index("c.oid", &Preference::default());
     let identifies_rows = identifies_rows("c");
     block(plan, "watched regclass", &format!(
         "FOREACH watched IN ARRAY {tables} LOOP

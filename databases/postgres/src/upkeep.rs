@@ -3,7 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 
 use crate::catalog::name::Name;
-use crate::catalog::table::{describe_all, publications};
+use crate::catalog::table::{Table, describe_all, publications};
 use crate::catalog::{PREAMBLE, obstacles, random_name};
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;
@@ -17,6 +17,7 @@ pub(crate) async fn install(plan: Plan) -> Result<(), Error> {
     let mut db = connect(&plan.config, plan.timeout).await?;
     let plan = plan.resolve(&mut db).await?;
     let tables = describe_all(&mut db, &plan.tables, &[]).await?;
+    tables.iter().for_each(Table::warn_of_rival_key);
     if let Some(obstacle) = tables.iter().find_map(|it| it.obstacle.clone()) {
         return Err(Error::NoSlot(obstacle));
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvwatch::{Builder, Hub};
 
-use crate::catalog::table::{Choice, Columns};
+use crate::catalog::choice::{Choice, Columns};
 use crate::connection::config::Config;
 use crate::driver::Driver;
 use crate::error::Error;

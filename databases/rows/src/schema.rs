@@ -107,6 +107,7 @@ pub struct Schema(Arc<RwLock<Tables>>);
 #[derive(Debug, Default)]
 struct Tables {
     columns: HashMap<String, Arc<[Column]>>,
+    generated: HashMap<String, Vec<String>>,
     version: u64,
 }
 
@@ -119,6 +120,19 @@ impl Schema {
             tables.columns.insert(table.to_owned(), columns);
             tables.version += 1;
         }
+    }
+
+    /// Notes the columns that a table's rows lack because they are generated. They serve only for messages.
+    pub fn set_generated(&self, table: &str, columns: Vec<String>) {
+        let mut tables = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        tables.generated.insert(table.to_owned(), columns);
+    }
+
+    /// Those columns, by table.
+    #[must_use]
+    pub fn generated(&self) -> HashMap<String, Vec<String>> {
+        let tables = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        tables.generated.clone()
     }
 
     /// The number of changes so far.

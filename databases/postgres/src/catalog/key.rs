@@ -8,21 +8,33 @@ use crate::error::Error;
 /// A condition on `pg_index` and its column numbers, `key`, that holds for the index that already names published rows.
 pub(crate) struct KnownKey(pub(super) String);
 
+/// Conditions on `pg_index` and `key` that choose among unique indexes.
+#[derive(Default)]
+pub(crate) struct Preference<'a> {
+    pub(super) known: &'a [KnownKey],
+    /// Each holds for the indexes that have a column which the user has left out.
+    pub(super) left_out: Vec<String>,
+}
+
 /// A subquery for the key of the table with this oid: its primary key, or else a unique index on `NOT NULL` columns.
 ///
-/// It has the columns of `pg_index`, and the column numbers as `key`. The choice survives a dump, a `REINDEX`,
-/// and a new index on later columns. Among unique indexes, a `known` one wins.
-pub(crate) fn key_index(oid: &str, known: &[KnownKey]) -> String {
-    let is_known = String::from_iter(known.iter().map(|key| format!(" OR {}", key.0)));
+/// It has the columns of `pg_index`, the column numbers as `key`, and `has_rival` if another key would qualify too. The
+/// choice survives a dump, a `REINDEX`, and a new index on later columns.
+pub(crate) fn key_index(oid: &str, preference: &Preference<'_>) -> String {
+    let is_known = String::from_iter(preference.known.iter().map(|key| format!(" OR {}", key.0)));
+    let is_left_out = String::from_iter(preference.left_out.iter().map(|key| format!(" OR {key}")));
     // From PostgreSQL 18 on, a column with `NOT NULL .. NOT VALID` may hold NULL.
     format!(
-        "(SELECT * FROM pg_index, trim_array(indkey::int2[], indnatts - indnkeyatts) key
+        "(SELECT *, min(key) OVER rivals <> max(key) OVER rivals AS has_rival
+            FROM pg_index, trim_array(indkey::int2[], indnatts - indnkeyatts) key,
+                LATERAL (SELECT (false{is_left_out}) IS TRUE) choice(is_left_out)
             WHERE indrelid = {oid} AND (indisprimary OR indisunique AND indisvalid AND indpred IS NULL
                 AND key <@ ARRAY(SELECT attnum FROM pg_attribute
                     WHERE attrelid = indrelid AND attnotnull AND attgenerated = '')
                 AND NOT EXISTS(SELECT FROM pg_constraint
                     WHERE conrelid = indrelid AND contype = 'n' AND NOT convalidated AND conkey <@ key))
-            ORDER BY indisprimary DESC, (false{is_known}) IS TRUE DESC,
+            WINDOW rivals AS (PARTITION BY is_left_out)
+            ORDER BY indisprimary DESC, (false{is_known}) IS TRUE DESC, is_left_out,
                 indisreplident DESC, indimmediate DESC, key LIMIT 1)"
     )
 }

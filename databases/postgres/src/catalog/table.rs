@@ -5,46 +5,15 @@ use std::collections::HashMap;
 use kvwatch_rows::schema::ForeignKey;
 use postgres_protocol::escape::escape_identifier;
 
-use super::key::{FOREIGN_KEYS, KnownKey, identifies_rows, key_index, parse_foreign_keys};
+use super::choice::{Choice, Columns};
+use super::key::{
+    FOREIGN_KEYS, KnownKey, Preference, identifies_rows, key_index, parse_foreign_keys,
+};
 use super::name::Name;
 use super::{IS_DISTRIBUTED, PREAMBLE, PREFIX};
 use crate::connection::wire::{Connection, Encoding};
 use crate::error::{Error, Obstacle};
-
-/// A table that the user has asked for.
-#[derive(Clone, Debug)]
-pub(crate) struct Choice {
-    pub(crate) name: Name,
-    pub(crate) columns: Columns,
-}
-
-/// The columns to publish beside the primary key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Columns {
-    /// All that the role may read.
-    All,
-    /// Each must exist and be readable.
-    Exactly(Vec<String>),
-    /// The readable columns with these names, in any case.
-    AtMost(Vec<String>),
-}
-
-impl Columns {
-    fn required(&self) -> &[String] {
-        match self {
-            Self::Exactly(names) => names,
-            Self::All | Self::AtMost(_) => &[],
-        }
-    }
-
-    fn contains(&self, column: &str) -> bool {
-        match self {
-            Self::All => true,
-            Self::Exactly(names) => names.iter().any(|name| name == column),
-            Self::AtMost(names) => names.iter().any(|name| name.eq_ignore_ascii_case(column)),
-        }
-    }
-}
+use crate::warning::warn_once;
 
 #[derive(Debug)]
 pub(crate) struct Column {
@@ -81,6 +50,10 @@ pub(crate) struct Table {
     pub(crate) key: Vec<usize>,
     /// Otherwise, the key is a unique index.
     pub(crate) has_primary_key: bool,
+    /// Whether another unique index could be the key.
+    pub(crate) has_rival_key: bool,
+    /// The generated columns, which no row has.
+    pub(crate) generated: Vec<String>,
     /// The name and the declared type of each column that every stream has, in order.
     pub(crate) streamed: Vec<(String, u32)>,
     pub(crate) publication: Option<String>,
@@ -138,12 +111,14 @@ pub(crate) async fn describe_each(
     if choices.is_empty() {
         return Ok(Vec::new());
     }
-    let relations = db.query(&relations_query(choices, known)).await?;
+    let left_out = choices.iter().filter_map(Choice::left_out).collect();
+    let preference = &Preference { known, left_out };
+    let relations = db.query(&relations_query(choices, preference)).await?;
     let described = choices.iter().zip(relations);
     let tables = Vec::from_iter(described.map(|(choice, row)| parse_relation(&choice.name, row)));
     let mut columns = HashMap::<u32, Vec<ColumnRow>>::new();
     for [oid, column @ ..] in db
-        .query::<14>(&columns_query(tables.iter().flatten(), known))
+        .query::<14>(&columns_query(tables.iter().flatten(), preference))
         .await?
     {
         columns.entry(number(&oid)?).or_default().push(column);
@@ -166,10 +141,10 @@ pub(crate) async fn describe_each(
 }
 
 /// A query with one row per choice. That of a missing table is all NULL.
-fn relations_query(choices: &[Choice], known: &[KnownKey]) -> String {
+fn relations_query(choices: &[Choice], preference: &Preference<'_>) -> String {
     let roots = Vec::from_iter(choices.iter().map(|choice| choice.name.oid())).join(", ");
     let publications = publications();
-    let key_index = key_index("c.oid", known);
+    let key_index = key_index("c.oid", preference);
     let identifies_rows = identifies_rows("members");
     format!(
         "{PREAMBLE} WITH ours AS MATERIALIZED ({publications})
@@ -185,7 +160,8 @@ fn relations_query(choices: &[Choice], known: &[KnownKey]) -> String {
                 EXISTS(SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
                     WHERE prrelid = c.oid AND starts_with(pubname, '{PREFIX}') AND prattrs IS NOT NULL),
                 NOT {IS_DISTRIBUTED} AND NOT EXISTS(SELECT FROM members
-                    WHERE relkind <> 'p' AND relam <> (SELECT oid FROM pg_am WHERE amname = 'heap'))
+                    WHERE relkind <> 'p' AND relam <> (SELECT oid FROM pg_am WHERE amname = 'heap')),
+                has_rival AND NOT indisprimary AND NOT indisreplident
             FROM pg_class c LEFT JOIN LATERAL {key_index} key_index ON true WHERE c.oid = root
         ) found ON true ORDER BY nth"
     )
@@ -194,10 +170,13 @@ fn relations_query(choices: &[Choice], known: &[KnownKey]) -> String {
 /// A row of [`columns_query`], after the table's oid.
 type ColumnRow = [String; 13];
 
-fn columns_query<'a>(tables: impl Iterator<Item = &'a Table>, known: &[KnownKey]) -> String {
+fn columns_query<'a>(
+    tables: impl Iterator<Item = &'a Table>,
+    preference: &Preference<'_>,
+) -> String {
     let oids = Vec::from_iter(tables.map(|table| table.oid.to_string())).join(",");
     let unlisted_by = unlisted_by();
-    let key_index = key_index("root", known);
+    let key_index = key_index("root", preference);
     format!(
         "{PREAMBLE} SELECT attrelid, attname, attnum, array_position(key, attnum), attgenerated <> '',
             has_column_privilege(attrelid, attnum, 'SELECT'), {unlisted_by}, quote_ident(current_user),
@@ -219,7 +198,7 @@ fn columns_query<'a>(tables: impl Iterator<Item = &'a Table>, known: &[KnownKey]
 }
 
 /// Turns a row of [`relations_query`] into a table without columns.
-fn parse_relation(name: &Name, row: [String; 10]) -> Result<Table, Error> {
+fn parse_relation(name: &Name, row: [String; 11]) -> Result<Table, Error> {
     let [
         oid,
         kind,
@@ -231,6 +210,7 @@ fn parse_relation(name: &Name, row: [String; 10]) -> Result<Table, Error> {
         is_primary,
         has_list,
         is_local,
+        has_rival_key,
     ] = row;
     if oid.is_empty() {
         return Err(Error::NoSuchTable {
@@ -252,6 +232,8 @@ fn parse_relation(name: &Name, row: [String; 10]) -> Result<Table, Error> {
         relies_on_list: false,
         key: Vec::new(),
         has_primary_key: is_primary == "t",
+        has_rival_key: has_rival_key == "t",
+        generated: Vec::new(),
         streamed: Vec::new(),
         publication: Some(publication).filter(|it| !it.is_empty()),
         obstacle: None,
@@ -283,6 +265,22 @@ impl Table {
     pub(crate) fn unfit(&self, reason: impl Into<String>) -> Error {
         let (table, reason) = (self.name.to_string(), reason.into());
         Error::Table { table, reason }
+    }
+
+    pub(crate) fn warn_of_rival_key(&self) {
+        if !self.has_rival_key {
+            return;
+        }
+        let key = Vec::from_iter(
+            self.key_columns()
+                .map(|column| escape_identifier(&column.name)),
+        )
+        .join(", ");
+        warn_once(&format!(
+            "table {0} has several unique indexes that could name its rows, so another follower may use other keys than \
+             ({key}): pin them with `ALTER TABLE {0} ADD PRIMARY KEY ({key})`, or leave the other columns out with --columns",
+            self.name
+        ));
     }
 
     /// The columns as a list for SQL.
@@ -438,8 +436,10 @@ impl Table {
                     element: element.parse().ok(),
                     foreign_keys: parse_foreign_keys(&foreign_keys)?,
                 });
+            } else if is_generated == "t" {
+                self.generated.push(name);
             } else {
-                self.is_partial |= is_generated != "t";
+                self.is_partial = true;
             }
         }
         key.sort_unstable();
@@ -453,7 +453,7 @@ impl Table {
     /// The table `t(id text PRIMARY KEY, v text)`, with the oid 0.
     pub(crate) fn example() -> Self {
         let name = Name::parse("t", "public").unwrap();
-        let row = ["0", "r", "", "", "", "", "f", "t", "f", "t"].map(String::from);
+        let row = ["0", "r", "", "", "", "", "f", "t", "f", "t", "f"].map(String::from);
         let mut table = parse_relation(&name, row).unwrap();
         let columns = [("id", "1", "1"), ("v", "2", "")].map(|(name, number, in_key)| {
             [

@@ -59,7 +59,7 @@ impl Applied {
         Ok(())
     }
 
-    fn push(
+    pub(super) fn push(
         &mut self,
         mut transaction: Transaction,
         tables: &[Table],

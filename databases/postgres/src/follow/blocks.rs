@@ -53,6 +53,14 @@ impl<T> Blocks<T> {
         item
     }
 
+    pub(super) fn retain(&mut self, keeps: impl Fn(&T) -> bool) {
+        self.blocks.retain_mut(|block| {
+            block.retain(&keeps);
+            !block.is_empty()
+        });
+        self.len = self.blocks.iter().map(VecDeque::len).sum();
+    }
+
     pub(super) fn truncate(&mut self, len: usize) {
         while self.len > len
             && let Some(mut last) = self.blocks.pop_back()

@@ -19,6 +19,7 @@ pub(super) struct Check {
 /// The server's state at a check.
 pub(super) struct Checked {
     pub(super) snapshot: String,
+    pub(super) fingerprint: String,
     /// The position in the log after all durable commits. `None` if the server does not have the slot.
     pub(super) flushed: Option<u64>,
     /// The time that the server has spent on the check.
@@ -26,9 +27,9 @@ pub(super) struct Checked {
 }
 
 impl Check {
-    pub(super) fn new(holds: &str, slot: &str) -> Self {
+    pub(super) fn new(fingerprint: &str, slot: &str) -> Self {
         let sql = format!(
-            "SELECT pg_current_snapshot(), {holds}, slot.*, extract(epoch FROM clock_timestamp() - now())
+            "SELECT pg_current_snapshot(), {fingerprint}, slot.*, extract(epoch FROM clock_timestamp() - now())
             FROM (SELECT) always LEFT JOIN (
                 SELECT pg_current_wal_lsn() - restart_lsn > {MAX_LOG}, pg_current_wal_flush_lsn() - '0/0'
                 FROM pg_replication_slots WHERE slot_name = '{slot}') slot ON true"
@@ -40,24 +41,23 @@ impl Check {
     }
 
     /// A check for repeated use on one connection. Planning takes several times as long as running it.
-    pub(super) fn prepared(holds: &str, slot: &str) -> Self {
-        let mut check = Self::new(holds, slot);
+    pub(super) fn prepared(fingerprint: &str, slot: &str) -> Self {
+        let mut check = Self::new(fingerprint, slot);
         check.prepared = Some(Prepared::new(slot, [PREPARED_PREAMBLE, &check.sql]));
         check
     }
 
-    /// Ends the round if the fingerprint has changed, or if the slot holds back too much log.
+    /// Ends the round if the slot holds back too much log.
     pub(super) async fn run(&mut self, db: &mut Connection) -> Result<Checked, Error> {
-        let [snapshot, holds, is_excessive, flushed, seconds] = self.query(db).await?;
-        if holds != "t" {
-            return Err(Error::schema_changed());
-        } else if is_excessive == "t" {
+        let [snapshot, fingerprint, is_excessive, flushed, seconds] = self.query(db).await?;
+        if is_excessive == "t" {
             return Err(Error::reloading(
                 "the slot has held back too much of the server's log",
             ));
         }
         Ok(Checked {
             snapshot,
+            fingerprint,
             flushed: (!flushed.is_empty())
                 .then(|| number(&flushed))
                 .transpose()?,

@@ -6,15 +6,20 @@
 use std::collections::HashMap;
 use std::mem;
 
-use super::transaction::{Layouts, Open, Transaction, Write};
+use super::transaction::{Layout, Layouts, Open, Transaction, Write, exceeds_limit};
 use crate::catalog::table::Table;
 use crate::connection::fields::Fields;
 use crate::encode::{Datum, Encoder};
 use crate::error::Error;
 
-pub(super) struct Decoder<'t> {
+/// Turns tuples into rows, by one description of the tables.
+pub(super) struct Encoders<'t> {
     tables: &'t [Table],
-    encoders: Vec<Encoder<'t>>,
+    each: Vec<Encoder<'t>>,
+    generation: u64,
+}
+
+pub(super) struct Decoder {
     /// The layouts that committed transactions have brought.
     layouts: Layouts,
     /// The transaction whose messages arrive now.
@@ -27,11 +32,9 @@ pub(super) struct Decoder<'t> {
     limit: usize,
 }
 
-impl<'t> Decoder<'t> {
-    pub(super) fn new(tables: &'t [Table], limit: usize) -> Self {
+impl Decoder {
+    pub(super) fn new(limit: usize) -> Self {
         Self {
-            tables,
-            encoders: tables.iter().map(Encoder::new).collect(),
             layouts: Layouts::new(),
             open: Open::default(),
             is_in_block: false,
@@ -41,8 +44,29 @@ impl<'t> Decoder<'t> {
         }
     }
 
+    /// Switches to a description of the tables. The server may have described them before, and does not repeat that.
+    pub(super) fn describe<'t>(&mut self, tables: &'t [Table], generation: u64) -> Encoders<'t> {
+        let paused = self.paused.values_mut().map(|open| &mut open.layouts);
+        for (table, layout) in paused
+            .chain([&mut self.open.layouts, &mut self.layouts])
+            .flatten()
+        {
+            layout.positions = positions(&tables[*table], &layout.columns);
+        }
+        let each = tables.iter().map(Encoder::new).collect();
+        Encoders {
+            tables,
+            each,
+            generation,
+        }
+    }
+
     /// Takes one message, and returns the transaction that it completes.
-    pub(super) fn push(&mut self, mut message: Fields<'_>) -> Result<Option<Transaction>, Error> {
+    pub(super) fn push(
+        &mut self,
+        encoders: &mut Encoders<'_>,
+        mut message: Fields<'_>,
+    ) -> Result<Option<Transaction>, Error> {
         match message.u8()? {
             b'B' => {
                 // The position and the time of the commit.
@@ -76,7 +100,7 @@ impl<'t> Decoder<'t> {
                 let open = mem::take(&mut self.open);
                 return open.commit(message.u64()?, &mut self.layouts).map(Some);
             }
-            kind @ (b'R' | b'I' | b'U' | b'D' | b'T') => self.change(kind, message)?,
+            kind @ (b'R' | b'I' | b'U' | b'D' | b'T') => self.change(encoders, kind, message)?,
             // Types and origins.
             b'Y' | b'O' => {}
             _ => return Err(Error::malformed()),
@@ -92,34 +116,60 @@ impl<'t> Decoder<'t> {
     fn pause(&mut self) {
         let open = mem::take(&mut self.open);
         // Most streamed transactions touch no watched table.
-        if open.has_relation || open.bytes() > 0 || open.doubt.is_some() {
+        if open.has_relation || open.bytes() > 0 || open.is_discarded {
             self.paused_bytes += open.bytes();
             self.paused.insert(open.xid, open);
         }
     }
 
-    fn change(&mut self, kind: u8, mut message: Fields<'_>) -> Result<(), Error> {
-        if self.open.doubt.is_some() {
+    fn change(
+        &mut self,
+        encoders: &mut Encoders<'_>,
+        kind: u8,
+        mut message: Fields<'_>,
+    ) -> Result<(), Error> {
+        if self.open.is_discarded {
             return Ok(());
         }
         if self.is_in_block {
             self.open.enter(message.u32()?);
         }
-        let decoded = match kind {
-            b'R' => self.relation(message),
-            b'T' => Err(Error::reloading("a table was truncated")),
-            _ => self.write(kind, message),
-        };
-        match decoded {
-            Err(doubt @ Error::Reloading { .. }) => self.open.doubt = Some(doubt),
-            other => other?,
+        self.open.generation.get_or_insert(encoders.generation);
+        match kind {
+            b'R' => self.relation(encoders, message)?,
+            b'T' => {
+                let count = message.u32()?;
+                let _options = message.u8()?;
+                for _ in 0..count {
+                    self.open
+                        .push(Write::unknown(encoders.find(message.u32()?)?));
+                }
+            }
+            _ => {
+                let table = encoders.find(message.u32()?)?;
+                let layout = self
+                    .open
+                    .layouts
+                    .get(&table)
+                    .or_else(|| self.layouts.get(&table));
+                let write = match encoders.write(
+                    table,
+                    layout.ok_or_else(Error::malformed)?,
+                    kind,
+                    message,
+                ) {
+                    Err(Error::Reloading { .. }) => Write::unknown(table),
+                    write => write?,
+                };
+                self.open.push(write);
+            }
         }
         self.keep_limit();
         // Outside a block, the transaction has committed already.
-        self.open
-            .doubt
-            .take_if(|_| !self.is_in_block)
-            .map_or(Ok(()), Err)
+        if self.open.is_discarded && !self.is_in_block {
+            return Err(exceeds_limit());
+        }
+        Ok(())
     }
 
     /// Discards the largest transactions, until the others fit.
@@ -135,58 +185,72 @@ impl<'t> Decoder<'t> {
         }
     }
 
-    fn relation(&mut self, mut message: Fields<'_>) -> Result<(), Error> {
+    fn relation(&mut self, encoders: &Encoders<'_>, mut message: Fields<'_>) -> Result<(), Error> {
         self.open.has_relation = true;
         let oid = message.u32()?;
-        let Some(table) = self.tables.iter().position(|it| it.oid == oid) else {
-            // A partition is described too, though its changes come under the parent. An unknown one may be gone
-            // again before the fingerprint could show it.
-            let is_known = self.tables.iter().any(|it| it.descendants.contains(&oid));
-            return is_known.then_some(()).ok_or_else(Error::schema_changed);
+        let Ok(table) = encoders.find(oid) else {
+            // A partition is described too, though its changes come under the parent.
+            if !self.open.partitions.contains(&oid) {
+                self.open.partitions.push(oid);
+            }
+            return Ok(());
         };
         let (_schema, _name, _identity) = (message.text()?, message.text()?, message.u8()?);
-        let mut names = Vec::new();
-        let described = &self.tables[table].streamed;
-        let mut expected = described.iter();
+        let mut columns = Vec::new();
         for _ in 0..message.u16()? {
             let _flags = message.u8()?;
-            let name = message.text()?;
-            let column = (String::from_utf8_lossy(name).into_owned(), message.u32()?);
+            columns.push((message.text()?.to_vec(), message.u32()?));
             let _modifier = message.u32()?;
-            // The fingerprint misses a new name or type that is undone before the next check.
-            let is_described = described.iter().any(|(name, _)| *name == column.0);
-            if is_described && expected.next() != Some(&column) {
-                return Err(Error::schema_changed());
-            }
-            names.push(name);
         }
-        if expected.next().is_some() {
-            return Err(Error::schema_changed());
-        }
-        let columns = self.tables[table].columns.iter();
-        let positions =
-            columns.map(|column| names.iter().position(|it| *it == column.name.as_bytes()));
-        let positions = positions
-            .collect::<Option<_>>()
-            .ok_or_else(Error::schema_changed)?;
-        self.open.layouts.insert(table, positions);
+        let positions = positions(&encoders.tables[table], &columns);
+        self.open
+            .layouts
+            .insert(table, Layout { columns, positions });
         Ok(())
     }
+}
 
-    fn write(&mut self, kind: u8, mut message: Fields<'_>) -> Result<(), Error> {
-        let oid = message.u32()?;
-        let table = self
-            .tables
+/// See [`Layout::positions`].
+fn positions(table: &Table, columns: &[(Vec<u8>, u32)]) -> Option<Vec<usize>> {
+    let described = &table.streamed;
+    let named = columns
+        .iter()
+        .map(|(name, kind)| (String::from_utf8_lossy(name).into_owned(), *kind));
+    let known = named.filter(|column| described.iter().any(|(name, _)| *name == column.0));
+    // The fingerprint misses a new name or type that is undone before the next check.
+    if Vec::from_iter(known) != *described {
+        return None;
+    }
+    let find = |wanted: &str| {
+        columns
             .iter()
-            .position(|it| it.oid == oid)
+            .position(|(name, _)| name == wanted.as_bytes())
+    };
+    table
+        .columns
+        .iter()
+        .map(|column| find(&column.name))
+        .collect()
+}
+
+impl Encoders<'_> {
+    fn find(&self, oid: u32) -> Result<usize, Error> {
+        let found = self.tables.iter().position(|table| table.oid == oid);
+        found.ok_or_else(Error::schema_changed)
+    }
+
+    fn write(
+        &mut self,
+        table: usize,
+        layout: &Layout,
+        kind: u8,
+        mut message: Fields<'_>,
+    ) -> Result<Write, Error> {
+        let encoder = &mut self.each[table];
+        let positions = layout
+            .positions
+            .as_ref()
             .ok_or_else(Error::schema_changed)?;
-        let encoder = &mut self.encoders[table];
-        let positions = self
-            .open
-            .layouts
-            .get(&table)
-            .or_else(|| self.layouts.get(&table))
-            .ok_or_else(Error::malformed)?;
         let width = positions.iter().max().ok_or_else(Error::malformed)? + 1;
         let (mut old, mut new) = (None, None);
         while !message.0.is_empty() {
@@ -213,12 +277,11 @@ impl<'t> Decoder<'t> {
                 .filter(|_| kind == b'U')
                 .map(|it| it.key.clone()),
         };
-        self.open.push(Write {
+        Ok(Write {
             table,
             old_key,
             new,
-        });
-        Ok(())
+        })
     }
 }
 
@@ -242,8 +305,14 @@ fn tuple<'a>(message: &mut Fields<'a>, width: usize) -> Result<Vec<Datum<'a>>, E
 mod tests {
     use super::*;
 
+    fn push(decoder: &mut Decoder, message: &[u8]) -> Result<Option<Transaction>, Error> {
+        let tables = [Table::example()];
+        let mut encoders = decoder.describe(&tables, 0);
+        decoder.push(&mut encoders, Fields(message))
+    }
+
     /// Streams the insert of a row of `bytes`, by a transaction or one of its subtransactions.
-    fn insert(decoder: &mut Decoder<'_>, xid: u32, writer: u32, bytes: u32) {
+    fn insert(decoder: &mut Decoder, xid: u32, writer: u32, bytes: u32) {
         let writer = writer.to_be_bytes();
         let text = vec![b'x'; bytes as usize];
         let messages: [&[&[u8]]; 4] = [
@@ -268,24 +337,23 @@ mod tests {
             &[b"E"],
         ];
         for parts in messages {
-            assert!(decoder.push(Fields(&parts.concat())).unwrap().is_none());
+            assert!(push(decoder, &parts.concat()).unwrap().is_none());
         }
     }
 
-    fn abort(decoder: &mut Decoder<'_>, xid: u32, aborted: u32) {
+    fn abort(decoder: &mut Decoder, xid: u32, aborted: u32) {
         let message = [&b"A"[..], &xid.to_be_bytes(), &aborted.to_be_bytes()].concat();
-        decoder.push(Fields(&message)).unwrap();
+        push(decoder, &message).unwrap();
     }
 
-    fn commit(decoder: &mut Decoder<'_>, xid: u32) -> Result<Transaction, Error> {
+    fn commit(decoder: &mut Decoder, xid: u32) -> Result<Transaction, Error> {
         let message = [&b"c"[..], &xid.to_be_bytes(), &[0; 25]].concat();
-        decoder.push(Fields(&message)).map(Option::unwrap)
+        push(decoder, &message).map(Option::unwrap)
     }
 
     #[test]
     fn largest_open_transaction_gives_way() {
-        let tables = [Table::example()];
-        let mut decoder = Decoder::new(&tables, 10_000);
+        let mut decoder = Decoder::new(10_000);
         insert(&mut decoder, 1, 1, 20_000);
         abort(&mut decoder, 1, 1);
         for (xid, bytes) in [(2, 6000), (3, 3000), (4, 3000)] {
@@ -303,8 +371,7 @@ mod tests {
 
     #[test]
     fn abort_undoes_inner_savepoints_across_the_wraparound() {
-        let tables = [Table::example()];
-        let mut decoder = Decoder::new(&tables, 10_000);
+        let mut decoder = Decoder::new(10_000);
         let [xid, kept, outer, inner] = [u32::MAX - 2, u32::MAX - 1, u32::MAX, 3];
         for writer in [kept, xid, inner, outer] {
             insert(&mut decoder, xid, writer, 2000);

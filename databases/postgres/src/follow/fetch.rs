@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot, View};
+use kvwatch_rows::encoding::table_prefix;
 use postgres_protocol::message::frontend;
 
 use super::apply::{size_of_row, too_large};
@@ -19,7 +20,7 @@ const PAGE_ROWS: usize = 1000;
 /// The copies on the server, one per table.
 pub(super) struct Cursors<'a> {
     pub(super) db: &'a mut Connection,
-    pub(super) tables: &'a [Table],
+    pub(super) tables: &'a [&'a Table],
     /// The expected number of rows in each.
     pub(super) counts: &'a [usize],
     pub(super) limit: usize,
@@ -82,9 +83,11 @@ pub(super) async fn fetch(
             }
         }
     } else {
-        published
-            .iter()
-            .for_each(|(key, value)| delete_if_gone(key, value));
+        for table in cursors.tables {
+            for (key, value) in published.prefix(&table_prefix(&table.name.in_keys())) {
+                delete_if_gone(key, value);
+            }
+        }
     }
     changed.sort_unstable_by(|one, other| one.0.cmp(&other.0));
     let content = Content::Difference(changed);

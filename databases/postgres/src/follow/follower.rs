@@ -1,6 +1,7 @@
 //! The follower's life: one round after another.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
@@ -89,7 +90,7 @@ async fn follow_server(
         .poll_interval
         .map(|interval| Poller::new(interval, limit));
     let (error, round) = loop {
-        let round = Round::begin(&mut db, plan, state).await?;
+        let round = Arc::new(Round::begin(&mut db, plan, state).await?);
         if let Err(error) = follow_round(&mut db, plan, &round, state, poller.as_mut()).await {
             break (error, round);
         }
@@ -111,7 +112,7 @@ async fn follow_server(
 async fn follow_round(
     db: &mut Connection,
     plan: &Plan,
-    round: &Round,
+    round: &Arc<Round>,
     state: &mut State,
     mut poller: Option<&mut Poller>,
 ) -> Result<(), Error> {
@@ -121,7 +122,7 @@ async fn follow_round(
     let mut waiting = Waiting::new(db, round, state, poller.as_deref_mut());
     let obstacle = match open_slot(plan, &mut waiting).await? {
         Ok(slot) => {
-            let Err(error) = stream(waiting, slot, plan).await;
+            let Err(error) = stream(waiting, Arc::clone(round), slot, plan).await;
             return Err(error);
         }
         Err(obstacle) => obstacle,

@@ -5,10 +5,14 @@
 //! enters another.
 //!
 //! The hash is SHA-256 with a secret, so a writer can neither hide a change nor crowd a bucket.
+//!
+//! Queries take the secret and the digests from settings of their transaction. Up to PostgreSQL 15, `pg_stat_statements`
+//! has an entry for each text of a `DECLARE`, and ours would evict those of the application.
 
 use bytes::Bytes;
 use postgres_protocol::escape::escape_identifier;
 
+use crate::catalog::set_local;
 use crate::catalog::table::Table;
 use crate::connection::wire::Encoding;
 
@@ -73,20 +77,26 @@ impl Hashes {
         self.mask = buckets.min(MAX_BUCKETS).next_power_of_two() - 1;
     }
 
+    /// A statement that must precede [`select_changed`](Self::select_changed) for the `nth` table.
+    pub(super) fn set_digests(&self, nth: usize) -> String {
+        let mut digests = vec![0; self.mask + 1];
+        for row in &self.rows {
+            digests[row.hash as usize & self.mask] ^= row.hash;
+        }
+        let digests = Vec::from_iter(digests.iter().map(i64::to_string)).join(",");
+        set_local(&format!("kvwatch.digests{nth}"), &format!("{{{digests}}}"))
+    }
+
     /// A query for the rows in the buckets that differ, and then for the numbers of those buckets. It has two columns
     /// after those of the table: a row's hash, and a bucket's number.
-    pub(super) fn select_changed(&self, table: &Table, hash: &str) -> String {
+    pub(super) fn select_changed(&self, nth: usize, table: &Table, hash: &str) -> String {
         let columns = table.column_list();
         let rows = table.rows();
         if self.rows.is_empty() {
             return format!("SELECT {columns}, {hash}, NULL FROM {rows}");
         }
-        let mask = self.mask;
-        let mut digests = vec![0; mask + 1];
-        for row in &self.rows {
-            digests[row.hash as usize & mask] ^= row.hash;
-        }
-        let digests = Vec::from_iter(digests.iter().map(i64::to_string)).join(",");
+        let digests = format!("current_setting('kvwatch.digests{nth}')::int8[]");
+        let mask = format!("(SELECT cardinality({digests}) - 1)");
         let aliases = String::from_iter((0..table.columns.len()).map(|nth| format!("c{nth}, ")));
         let nulls = "NULL, ".repeat(table.columns.len() + 1);
         // Equal digests cancel out. Without a join, no estimate can make the plan quadratic. `OFFSET 0` keeps the
@@ -95,7 +105,7 @@ impl Hashes {
             "WITH buckets AS MATERIALIZED (
                 SELECT bucket, bit_xor(hash) <> 0 AS differs FROM (
                     SELECT hash & {mask}, hash FROM (SELECT {hash} FROM {rows} OFFSET 0) hashed(hash)
-                    UNION ALL SELECT nth - 1, hash FROM unnest('{{{digests}}}'::int8[]) WITH ORDINALITY known(hash, nth)
+                    UNION ALL SELECT nth - 1, hash FROM unnest({digests}) WITH ORDINALITY known(hash, nth)
                 ) sides(bucket, hash) GROUP BY bucket
             ) SELECT *, NULL::int8 FROM (SELECT {columns}, {hash} FROM {rows} OFFSET 0) hashed({aliases} hash)
             WHERE EXISTS(SELECT FROM buckets WHERE differs)
@@ -113,9 +123,15 @@ impl Fetched {
     }
 }
 
+/// A statement that must precede [`row_hash`].
+pub(super) fn set_secret(secret: &str) -> String {
+    set_local("kvwatch.secret", secret)
+}
+
 /// An expression for the hash of a row.
-pub(super) fn row_hash(table: &Table, encoding: Encoding, secret: &str) -> String {
-    let hash = format!("sha256('{secret}' || {})", row_bytes(table, encoding));
+pub(super) fn row_hash(table: &Table, encoding: Encoding) -> String {
+    let secret = "(SELECT current_setting('kvwatch.secret')::bytea)";
+    let hash = format!("sha256({secret} || {})", row_bytes(table, encoding));
     // The outer hash only turns the bytes into a number.
     format!("hashtextextended(encode({hash}, 'hex') COLLATE \"C\", 0)")
 }

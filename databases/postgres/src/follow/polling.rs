@@ -33,7 +33,7 @@ pub(super) struct Poller {
     due: Instant,
     /// The key of the digests.
     secret: String,
-    /// The fingerprint of the published rows, and their hashes by table.
+    /// The [layout](Round::layout) of the published rows, and their hashes by table.
     known: Option<(String, Vec<Hashes>)>,
     /// The server's snapshot from before the last comparison of this round.
     compared_at: Option<String>,
@@ -67,11 +67,7 @@ impl Poller {
     ) -> Result<(), Error> {
         let begun = Instant::now();
         while begun.elapsed() < RETRY_SLOT {
-            _ = timeout_at(
-                self.due.into(),
-                state.sync_requested(|requests| requests.last_urgent),
-            )
-            .await;
+            _ = timeout_at(self.due.into(), state.urgent_sync_requested()).await;
             if !self.poll(db, round, obstacle, state).await? {
                 break;
             }
@@ -128,7 +124,7 @@ impl Poller {
         state: &mut State,
     ) -> Result<bool, Error> {
         self.known
-            .take_if(|(holds, _)| *holds != round.rows_hold || state.is_revoked);
+            .take_if(|(layout, _)| *layout != round.layout() || state.is_revoked);
         let known = self.known.as_ref().map(|(_, hashes)| &hashes[..]);
         let mut reader = Reader::new(db, round, state, self.limit);
         let has_changed = match known {
@@ -151,7 +147,7 @@ impl Poller {
             state.replace(rows, &round.tables, Some(obstacle))?;
             let (_, known) = self
                 .known
-                .get_or_insert_with(|| (round.rows_hold.clone(), Vec::new()));
+                .get_or_insert_with(|| (round.layout(), Vec::new()));
             known.resize_with(fetched.len(), Hashes::default);
             for (hashes, fetched) in known.iter_mut().zip(fetched) {
                 hashes.apply(fetched);

@@ -14,10 +14,11 @@ use tokio::time::sleep;
 
 use super::apply::{ROW_OVERHEAD, too_large};
 use super::fetch::{Cursors, fetch};
-use super::hashes::{Fetched, Hashes, row_hash};
+use super::hashes::{Fetched, Hashes, row_hash, set_secret};
 use super::round::{REPORT_AFTER, Round};
 use super::state::{Read, State};
 use super::visibility::Visible;
+use crate::catalog::set_local;
 use crate::catalog::table::{Table, number};
 use crate::connection::wire::Connection;
 use crate::encode::SETTINGS;
@@ -31,10 +32,22 @@ const COPY_MEMORY: usize = 32 << 10;
 /// The server is silent while it copies. Each multiple of this size adds one timeout.
 const BYTES_PER_TIMEOUT: usize = 32 << 20;
 
+/// Unlike the flushed position, this one follows commits with `synchronous_commit = off` too.
+pub(super) const END_OF_LOG: &str = "pg_current_wal_insert_lsn() - '0/0'";
+
+/// The transactions that a read contains.
+pub(super) struct Seen {
+    pub(super) snapshot: Visible,
+    /// All their commits precede this position.
+    pub(super) end_of_log: u64,
+}
+
 /// One attempt to read the tables of a round.
 pub(super) struct Reader<'a> {
     db: &'a mut Connection,
     round: &'a Round,
+    /// The tables to read: all, unless the caller chooses before it measures.
+    pub(super) tables: Vec<&'a Table>,
     state: &'a mut State,
     limit: usize,
     /// An estimate of the tables' size.
@@ -57,6 +70,7 @@ impl<'a> Reader<'a> {
         Self {
             db,
             round,
+            tables: round.tables.iter().collect(),
             bytes: state.bytes,
             state,
             limit,
@@ -68,7 +82,7 @@ impl<'a> Reader<'a> {
 
     /// Refuses tables that are too large for the limit, without copying them. It precedes a read of the rows.
     pub(super) async fn measure(&mut self) -> Result<(), Error> {
-        let tables = &self.round.tables;
+        let tables = self.tables.clone();
         let sql = String::from_iter(tables.iter().map(|table| least_size(table, self.limit)));
         let sizes = self.locked(&format!("{sql} COMMIT"), None).await?;
         self.bytes = 0;
@@ -84,12 +98,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn digest_query(&self, table: &Table, secret: &str) -> String {
-        let hashes = each_row(
-            table,
-            &row_hash(table, self.db.encoding, secret),
-            self.limit,
-        );
+    fn digest_query(&self, table: &Table) -> String {
+        let hashes = each_row(table, &row_hash(table, self.db.encoding), self.limit);
         // Inheriting tables may have equal rows, which would cancel out. Removing them would take a sort.
         let digest = if table.is_inherited {
             "mod(sum(value), 9e18)"
@@ -101,23 +111,28 @@ impl<'a> Reader<'a> {
 
     /// The digest of each table.
     pub(super) async fn digests(&mut self, secret: &str) -> Result<Vec<i64>, Error> {
-        let tables = self.round.tables.iter();
-        let sql = String::from_iter(tables.map(|table| self.digest_query(table, secret)));
-        let digests = self.locked(&format!("{sql} COMMIT"), None).await?;
+        let tables = self.tables.iter();
+        let sql = String::from_iter(tables.map(|table| self.digest_query(table)));
+        let digests = self
+            .locked(&format!("{} {sql} COMMIT", set_secret(secret)), None)
+            .await?;
         digests.iter().map(|digest| number(digest)).collect()
     }
 
     /// Returns the rows, and the transactions that they contain.
-    pub(super) async fn rows(&mut self) -> Result<(Read, Visible), Error> {
+    pub(super) async fn rows(&mut self) -> Result<(Read, Seen), Error> {
         let select =
             |table: &Table| format!("SELECT {} FROM {}", table.column_list(), table.rows());
-        let queries = self.round.tables.iter().map(select).collect();
-        let snapshot = self
-            .copy("SELECT pg_current_snapshot();", queries)
-            .await?
-            .concat();
-        let (rows, _) = self.fetch(None).await?;
-        Ok((rows, Visible::parse(&snapshot)?))
+        let queries = self.tables.iter().copied().map(select).collect();
+        let before = format!("SELECT pg_current_snapshot(); SELECT {END_OF_LOG};");
+        let [snapshot, end_of_log] = &self.copy(&before, queries).await?[..] else {
+            return Err(Error::malformed());
+        };
+        let seen = Seen {
+            snapshot: Visible::parse(snapshot)?,
+            end_of_log: number(end_of_log)?,
+        };
+        Ok((self.fetch(None).await?.0, seen))
     }
 
     /// Returns the rows with their hashes. It fetches only the buckets that differ from the `known` ones.
@@ -127,20 +142,18 @@ impl<'a> Reader<'a> {
         known: Option<&[Hashes]>,
     ) -> Result<(Read, Vec<Fetched>), Error> {
         let empty = Hashes::default();
+        let mut settings = set_secret(secret);
         let mut queries = Vec::new();
-        for (nth, table) in self.round.tables.iter().enumerate() {
+        for (nth, table) in self.tables.iter().enumerate() {
             let hashes = known.map_or(&empty, |known| &known[nth]);
             self.counts[nth] = self.counts[nth].saturating_sub(hashes.len());
-            queries.push(hashes.select_changed(table, &row_hash(table, self.db.encoding, secret)));
+            settings += &hashes.set_digests(nth);
+            queries.push(hashes.select_changed(nth, table, &row_hash(table, self.db.encoding)));
         }
-        let tables = &self.round.tables;
+        let tables = self.tables.clone();
         let inherited = (0..tables.len()).filter(|nth| tables[*nth].is_inherited);
-        let sql = String::from_iter(
-            inherited
-                .clone()
-                .map(|nth| self.digest_query(&tables[nth], secret)),
-        );
-        let digests = self.copy(&sql, queries).await?;
+        let sql = String::from_iter(inherited.clone().map(|nth| self.digest_query(tables[nth])));
+        let digests = self.copy(&(settings + &sql), queries).await?;
         let (rows, mut fetched) = self.fetch(known).await?;
         for (nth, digest) in inherited.zip(digests) {
             fetched[nth].digest = Some(number(&digest)?);
@@ -151,7 +164,7 @@ impl<'a> Reader<'a> {
     async fn fetch(&mut self, known: Option<&[Hashes]>) -> Result<(Read, Vec<Fetched>), Error> {
         let cursors = Cursors {
             db: self.db,
-            tables: &self.round.tables,
+            tables: &self.tables,
             counts: &self.counts,
             limit: self.limit,
         };
@@ -162,15 +175,12 @@ impl<'a> Reader<'a> {
 
     /// Copies the result of one query per table into cursors, and returns the values of `before` in the same snapshot.
     async fn copy(&mut self, before: &str, queries: Vec<String>) -> Result<Vec<String>, Error> {
-        let tables = &self.round.tables;
-        debug_assert_eq!(self.counts.len(), tables.len());
+        debug_assert_eq!(self.counts.len(), self.tables.len());
         let declare =
             |(nth, query)| format!("DECLARE copy{nth} NO SCROLL CURSOR WITH HOLD FOR {query};");
         let cursors = String::from_iter(queries.iter().enumerate().map(declare));
-        let memory = memory_per_copy(&self.sizes);
-        let sql = format!(
-            "{before} SET LOCAL work_mem = {memory}; CLOSE ALL; {cursors} COMMIT AND CHAIN"
-        );
+        let memory = set_local("work_mem", &memory_per_copy(&self.sizes).to_string());
+        let sql = format!("{before} {memory} CLOSE ALL; {cursors} COMMIT AND CHAIN");
         // A commit that fails begins no transaction, and may leave some of the cursors.
         let next = format!("ROLLBACK; {}", begin(self.db));
         self.locked(&sql, Some(&next)).await
@@ -183,7 +193,7 @@ impl<'a> Reader<'a> {
     async fn locked(&mut self, statements: &str, next: Option<&str>) -> Result<Vec<String>, Error> {
         // LOCK TABLE would need a right on all columns.
         let lock = |table: &Table| format!("SELECT FROM {} LIMIT 0;", table.name.sql());
-        let locks = String::from_iter(self.round.tables.iter().map(lock));
+        let locks = String::from_iter(self.tables.iter().copied().map(lock));
         let sql = format!("{} {locks} {statements}; {ELAPSED}", begin(self.db));
         let timeouts = u32::try_from(1 + self.bytes / BYTES_PER_TIMEOUT).unwrap_or(u32::MAX);
         let (start, timeout) = (Instant::now(), self.db.timeout);

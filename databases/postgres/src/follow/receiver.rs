@@ -4,16 +4,17 @@
 //! from it again, and the server need not keep its log.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use postgres_protocol::message::frontend::CopyData;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::decoder::Decoder;
+use super::decoder::{Decoder, Encoders};
+use super::description::Description;
 use super::transaction::{MAX_BYTES, Transaction};
-use crate::catalog::table::Table;
 use crate::connection::wire::Connection;
 use crate::error::Error;
 
@@ -49,6 +50,11 @@ impl Queue {
         std::mem::replace(&mut batch, empty)
     }
 
+    /// Whether any waiting transaction meets the condition.
+    pub(super) fn has(&self, condition: impl Fn(&Transaction) -> bool) -> bool {
+        self.batch.lock().transactions.iter().any(condition)
+    }
+
     pub(super) fn passed(&self) -> u64 {
         self.batch.lock().passed
     }
@@ -74,21 +80,36 @@ impl Queue {
 /// Fills the queue until the stream fails.
 pub(super) async fn receive(
     mut stream: Connection,
-    tables: &[Table],
+    mut descriptions: watch::Receiver<Arc<Description>>,
     queue: &Queue,
 ) -> Result<Infallible, Error> {
-    let mut decoder = Decoder::new(tables, MAX_BYTES);
+    let mut decoder = Decoder::new(MAX_BYTES);
+    loop {
+        let description = Arc::clone(&descriptions.borrow_and_update());
+        let encoders = decoder.describe(&description.round.tables, description.generation);
+        receive_until_described(&mut stream, &mut decoder, encoders, &descriptions, queue).await?;
+    }
+}
+
+/// Returns before the first message that follows a new description.
+async fn receive_until_described(
+    stream: &mut Connection,
+    decoder: &mut Decoder,
+    mut encoders: Encoders<'_>,
+    descriptions: &watch::Receiver<Arc<Description>>,
+    queue: &Queue,
+) -> Result<(), Error> {
     let mut silence = Duration::ZERO;
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
+    while !descriptions.has_changed().unwrap_or(false) {
         while stream.has_message()? {
             match stream.take()? {
                 (b'd', mut data) => match data.u8()? {
                     b'w' => {
                         // Two positions and a time.
                         data.bytes(24)?;
-                        if let Some(transaction) = decoder.push(data)? {
+                        if let Some(transaction) = decoder.push(&mut encoders, data)? {
                             // A streamed transaction arrives even if it has touched no watched table.
                             let is_relevant =
                                 transaction.has_relation || !transaction.writes.is_empty();
@@ -99,7 +120,7 @@ pub(super) async fn receive(
                         let (position, _time, wants_reply) = (data.u64()?, data.u64()?, data.u8()?);
                         queue.advance(position, None);
                         if wants_reply == 1 {
-                            confirm(&mut stream, queue, false).await?;
+                            confirm(stream, queue, false).await?;
                         }
                     }
                     _ => return Err(Error::malformed()),
@@ -121,7 +142,7 @@ pub(super) async fn receive(
                 if silence > stream.timeout {
                     return Err(stream.silent());
                 }
-                confirm(&mut stream, queue, !is_full).await?;
+                confirm(stream, queue, !is_full).await?;
             }
             () = queue.emptied.notified(), if is_full => {}
             filled = stream.fill(), if !is_full => {
@@ -130,6 +151,7 @@ pub(super) async fn receive(
             }
         }
     }
+    Ok(())
 }
 
 async fn confirm(stream: &mut Connection, queue: &Queue, wants_reply: bool) -> Result<(), Error> {

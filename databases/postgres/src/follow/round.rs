@@ -6,7 +6,7 @@ use postgres_protocol::escape::escape_literal;
 
 use super::check::Check;
 use super::state::State;
-use crate::catalog::fingerprint::{Edits, fingerprint};
+use crate::catalog::fingerprint::{Edits, Parts, fingerprint};
 use crate::catalog::rights::Shown;
 use crate::catalog::table::{Table, describe_all};
 use crate::catalog::{PREAMBLE, random_name, rights};
@@ -22,8 +22,9 @@ pub(super) struct Round {
     pub(super) tables: Vec<Table>,
     /// An expression that is true until any edit of the tables.
     pub(super) holds: String,
-    /// An expression that is true until a [relevant](Edits::Relevant) edit.
-    pub(super) rows_hold: String,
+    /// The value of the fingerprint of [relevant](Edits::Relevant) edits.
+    pub(super) relevant: String,
+    pub(super) parts: Parts,
     /// The name of the round's slot, if it gets one.
     pub(super) slot: String,
     /// Whether the server was a standby at the round's start.
@@ -40,8 +41,9 @@ impl Round {
         let names = || plan.tables.iter().map(|table| &table.name);
         let all = fingerprint(names(), Edits::All);
         let relevant = fingerprint(names(), Edits::Relevant);
-        let sql = format!("{PREAMBLE} SELECT {all}, {relevant}, pg_is_in_recovery()");
-        let [of_all, of_relevant, is_standby] = db.query_one(&sql).await?;
+        let parts = Parts::sql(names());
+        let sql = format!("{PREAMBLE} SELECT {all}, {relevant}, {parts}, pg_is_in_recovery()");
+        let [of_all, relevant, parts, is_standby] = db.query_one(&sql).await?;
         state.is_standby.send_replace(is_standby == "t");
         let is_revoked = rights::is_revoked(db, &state.shown, state.is_revoked).await?;
         state.set_revoked(is_revoked);
@@ -51,7 +53,8 @@ impl Round {
             is_standby: is_standby == "t",
             tables: describe_all(db, &plan.tables, &known).await?,
             holds: format!("{all} = {}", escape_literal(&of_all)),
-            rows_hold: format!("{relevant} = {}", escape_literal(&of_relevant)),
+            relevant,
+            parts: Parts::parse(&parts)?,
         };
         // A list that has vanished during the description would be noted with all columns.
         if round.tables.iter().any(|table| table.has_list) && !round.still_holds(db).await? {
@@ -64,6 +67,7 @@ impl Round {
                 ));
             }
             plan.safeguards.lists.apply(table);
+            table.warn_of_rival_key();
         }
         Ok(round)
     }
@@ -93,7 +97,17 @@ impl Round {
 
     /// Ends the round if the fingerprint has changed, or if the slot holds back too much log.
     pub(super) async fn check(&self, db: &mut Connection) -> Result<(), Error> {
-        Check::new(&self.holds, &self.slot).run(db).await.map(drop)
+        let checked = Check::new(&self.holds, &self.slot).run(db).await?;
+        if checked.fingerprint != "t" {
+            return Err(Error::schema_changed());
+        }
+        Ok(())
+    }
+
+    /// A text that changes whenever a row with the same values may print differently. Partitions play no part in it.
+    pub(super) fn layout(&self) -> String {
+        let tables = self.tables.iter().map(|table| self.parts.get(table.oid));
+        tables.chain([self.parts.shared()]).flatten().collect()
     }
 
     /// Reports why the round waits. A wait has no deadline, so each one must keep checking.

@@ -19,8 +19,6 @@ use crate::encode::published_columns;
 use crate::error::{Error, Obstacle};
 use crate::plan::Plan;
 
-/// A smaller difference is always published as changes.
-const MIN_SKIPPED: usize = 10_000;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(3));
 const REVOKED: &str = "the role may no longer read a published column";
 
@@ -77,7 +75,6 @@ pub(crate) struct State {
     /// The limits of the next hub.
     engine: Builder,
     stale_after: Option<Duration>,
-    skips_large_differences: bool,
     rows: SharedRows,
     schema: Schema,
     pub(super) bytes: usize,
@@ -116,7 +113,6 @@ impl State {
             bytes: 0,
             engine: limits,
             stale_after: plan.stale_after,
-            skips_large_differences: plan.safeguards.skips_large_differences,
             shown: Vec::new(),
             is_revoked: false,
             had_slot: false,
@@ -143,6 +139,11 @@ impl State {
     /// The published rows. `None` if the next read starts a hub.
     pub(super) fn published(&self) -> Option<View> {
         (self.starting.is_none() && !self.is_revoked).then(|| self.rows.get().into_view())
+    }
+
+    /// The published rows, to which transactions can be applied.
+    pub(super) fn applied(&self) -> Applied {
+        Applied::new(self.rows.get(), self.bytes)
     }
 
     /// While a column is revoked, the source is refused, and the next read starts a hub without a history.
@@ -187,25 +188,14 @@ impl State {
         self.bytes = read.bytes;
         self.exceeds_polling = None;
         for table in tables {
-            self.schema
-                .set(&table.name.in_keys(), published_columns(table));
+            let name = table.name.in_keys();
+            self.schema.set_generated(&name, table.generated.clone());
+            self.schema.set(&name, published_columns(table));
         }
-        let most = MIN_SKIPPED.max(self.rows.get().into_view().len() / 2);
         match read.content {
             Content::All(rows) if self.is_revoked => self.restart(rows)?,
             Content::All(rows) => self.rows.set(rows),
             Content::Difference(changed) if changed.is_empty() && !is_lag => {}
-            Content::Difference(changed)
-                if is_lag && self.skips_large_differences && changed.len() > most =>
-            {
-                let mut rows = self.rows.get();
-                let revision = rows.revision() + 1;
-                for (key, value) in changed {
-                    rows.apply(revision, [&change(None, key, value)]);
-                }
-                self.rows.set(rows);
-                self.publish(Update::Lost(revision))?;
-            }
             Content::Difference(changed) => {
                 let mut rows = self.rows.get();
                 let revision = rows.revision() + 1 + Revision::from(is_lag);
@@ -264,7 +254,7 @@ impl State {
         tables: &[Table],
         limit: usize,
     ) -> Result<(), Error> {
-        let mut applied = Applied::new(self.rows.get(), self.bytes);
+        let mut applied = self.applied();
         applied.extend(transactions, tables, limit)?;
         if applied.revisions.is_empty() {
             return Ok(());
@@ -290,15 +280,21 @@ impl State {
         self.requested.borrow().last_urgent > self.served.borrow().0
     }
 
-    /// Waits until the request that `pick` chooses is not served. Cancel safe.
-    pub(super) async fn sync_requested(&mut self, pick: fn(&Requests) -> u64) {
+    /// Waits for a request that is neither served nor among the first `started` ones. Cancel safe.
+    pub(super) async fn sync_requested_after(&mut self, started: u64) {
+        let known = self.served.borrow().0.max(started);
+        self.wait_for(|requests| requests.last > known).await;
+    }
+
+    /// Waits for an urgent request that is not served. Cancel safe.
+    pub(super) async fn urgent_sync_requested(&mut self) {
         let served = self.served.borrow().0;
-        if self
-            .requested
-            .wait_for(|requests| pick(requests) > served)
-            .await
-            .is_err()
-        {
+        self.wait_for(|requests| requests.last_urgent > served)
+            .await;
+    }
+
+    async fn wait_for(&mut self, condition: impl FnMut(&Requests) -> bool) {
+        if self.requested.wait_for(condition).await.is_err() {
             // The driver is gone, and has closed the source.
             std::future::pending::<()>().await;
         }

@@ -1,15 +1,21 @@
 //! Following each commit through a slot.
 
+mod migration;
+
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::mem;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvwatch::source::{Freshness, Probes};
+use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until};
 
 use super::check::Check;
+use super::description::Description;
 use super::pace::CheckPace;
-use super::read::Reader;
+use super::read::{END_OF_LOG, Reader};
 use super::receiver::{Queue, receive};
 use super::round::{REPORT_AFTER, Round};
 use super::slot::Slot;
@@ -18,6 +24,7 @@ use super::transaction::Transaction;
 use super::visibility::Visible;
 use super::waiting::{Waiting, pause};
 use crate::catalog::PREAMBLE;
+use crate::catalog::fingerprint::{Edits, fingerprint};
 use crate::catalog::table::number;
 use crate::connection::wire::Connection;
 use crate::error::Error;
@@ -32,45 +39,54 @@ const EAGER_CHECKS: u32 = 4;
 /// The OID of `pg_current_snapshot`. PostgreSQL keeps the OIDs of built-in functions across releases.
 const PG_CURRENT_SNAPSHOT: u32 = 5061;
 
-/// Reads the tables and follows the stream, until the first doubt.
+/// Reads the tables and follows the stream, until the first doubt that concerns all tables.
 pub(super) async fn stream(
     mut waiting: Waiting<'_>,
+    round: Arc<Round>,
     slot: Slot,
     plan: &Plan,
 ) -> Result<Infallible, Error> {
     let queue = Queue::default();
-    let round = waiting.round;
+    let relevant = fingerprint(plan.tables.iter().map(|table| &table.name), Edits::Relevant);
+    let check = Check::prepared(&relevant, &round.slot);
+    let (description, descriptions) = watch::channel(Arc::new(Description::new(round)));
     let publishing = async {
         // A commit from before the slot's start is not in the stream, and may still be invisible, for example while it
         // waits for a synchronous standby.
         waiting.wait_for_writers().await?;
         let streaming = Streaming {
             db: waiting.db,
-            round,
+            plan,
+            queue: &queue,
+            description,
             state: waiting.state,
-            limit: plan.limit(false),
-            checks_each_batch: plan.safeguards.checks_each_batch,
-            check: Check::new(&round.holds, &round.slot),
+            check,
+            loaded: Visible::default(),
+            covered: Visible::default(),
             pace: CheckPace::new(Instant::now()),
             checked: Instant::now(),
             probes: Probes::default(),
             flushed: 0,
         };
-        streaming.run(&queue).await
+        streaming.run().await
     };
     tokio::select! {
-        ended = receive(slot.stream, &round.tables, &queue) => ended,
+        ended = receive(slot.stream, descriptions, &queue) => ended,
         ended = publishing => ended,
     }
 }
 
 struct Streaming<'a> {
     db: &'a mut Connection,
-    round: &'a Round,
+    plan: &'a Plan,
+    queue: &'a Queue,
+    description: watch::Sender<Arc<Description>>,
     state: &'a mut State,
-    limit: usize,
-    checks_each_batch: bool,
     check: Check,
+    /// The transactions that the first read of the tables contains.
+    loaded: Visible,
+    /// The snapshot of the last probe. No migration precedes a transaction that it sees, so one probe covers a backlog.
+    covered: Visible,
     pace: CheckPace,
     checked: Instant,
     /// The flushed positions that the published rows have not passed yet.
@@ -84,29 +100,40 @@ struct Streaming<'a> {
 struct Sync {
     request: u64,
     position: u64,
-    flush_at: Instant,
+    started: Instant,
 }
 
 impl Streaming<'_> {
-    async fn run(mut self, queue: &Queue) -> Result<Infallible, Error> {
-        let read = self.load().await?;
-        let mut sync = None::<Sync>;
+    fn description(&self) -> Arc<Description> {
+        Arc::clone(&self.description.borrow())
+    }
+
+    async fn run(mut self) -> Result<Infallible, Error> {
+        self.load().await?;
+        let queue = self.queue;
+        let mut syncs = VecDeque::<Sync>::new();
         // The stream's position at the last tick, and the position up to which the log is known to have whole records.
         let mut rested_at = 0;
         let mut completed = 0;
         loop {
-            let sync_position = sync.map(|sync| sync.position);
+            let sync_position = syncs.front().map(|sync| sync.position);
             let awaited = self.probes.oldest().into_iter().chain(sync_position).min();
-            let unflushed = sync.filter(|sync| sync.position > completed);
+            let newest = syncs.back().copied();
+            let unflushed = newest.filter(|sync| sync.position > completed);
             let tick = self.checked + FULL_CHECK;
+            // Calls must not queue up behind one that only waits for a late stream. The checks pace their starts.
+            let may_start = newest.is_none_or(|sync| {
+                sync.started < self.checked && sync.position <= self.flushed.max(completed)
+            });
+            let started = newest.map_or(0, |sync| sync.request);
             let needs_flush = tokio::select! {
                 biased;
-                () = self.state.sync_requested(|requests| requests.last), if sync.is_none() => {
-                    sync = self.start_sync().await?;
+                () = self.state.sync_requested_after(started), if may_start => {
+                    syncs.extend(self.start_sync().await?);
                     false
                 }
                 () = queue.ready(awaited.unwrap_or(u64::MAX)) => false,
-                () = sleep_until(unflushed.map_or(tick, |sync| sync.flush_at).into()) => {
+                () = sleep_until(unflushed.map_or(tick, |sync| sync.started + FLUSH_AFTER).into()) => {
                     let passed = queue.passed();
                     let is_resting = mem::replace(&mut rested_at, passed) == passed;
                     unflushed.is_some() || is_resting && awaited > Some(completed)
@@ -116,19 +143,13 @@ impl Streaming<'_> {
                 // The log may end with records of an open transaction. One flush is enough for all positions so far, so a
                 // stream that is only slow causes no more.
                 self.flush(unflushed.is_some()).await?;
-                completed = self.flushed.max(sync_position.unwrap_or(0));
+                completed = self.flushed.max(newest.map_or(0, |sync| sync.position));
             }
-            let is_paced =
-                self.checks_each_batch || sync.is_some() && !self.state.has_urgent_request();
-            let rest = self.pace.delay(Instant::now());
-            if is_paced && !rest.is_zero() {
-                // The commits that arrive meanwhile share the next check.
-                sleep(rest).await;
-            }
+            self.rest(syncs.front()).await;
             let batch = queue.take();
-            let synced = sync.take_if(|it| it.position <= batch.passed);
-            self.publish(batch.transactions, &read, synced.is_some())
-                .await?;
+            let passed = syncs.partition_point(|sync| sync.position <= batch.passed);
+            let synced = syncs.drain(..passed).next_back();
+            self.publish(batch.transactions, synced.is_some()).await?;
             if let Some(noted) = self.probes.take(batch.passed) {
                 self.state.prove(Proof::Fresh(noted, FULL_CHECK));
             }
@@ -138,27 +159,48 @@ impl Streaming<'_> {
         }
     }
 
-    /// Runs the checks that are due, and publishes the transactions that the `read` of the tables has not seen.
+    /// Waits until the pace allows a probe, if the next batch needs one. The commits that arrive meanwhile share it.
+    async fn rest(&self, sync: Option<&Sync>) {
+        let has_passed = sync.is_some_and(|sync| sync.position <= self.queue.passed());
+        let is_paced = if self.plan.safeguards.checks_each_batch {
+            has_passed
+                || self
+                    .queue
+                    .has(|transaction| !self.covered.sees_streamed(transaction.xid))
+        } else {
+            has_passed && !self.state.has_urgent_request()
+        };
+        let rest = self.pace.delay(Instant::now());
+        if is_paced && !rest.is_zero() {
+            sleep(rest).await;
+        }
+    }
+
+    /// Runs the checks that are due, follows migrations, and publishes the transactions that no read has seen.
     async fn publish(
         &mut self,
         mut transactions: Vec<Transaction>,
-        read: &Visible,
-        is_sync: bool,
+        mut needs_probe: bool,
     ) -> Result<(), Error> {
-        let is_full = is_sync
-            || transactions
-                .iter()
-                .any(|transaction| self.checks_each_batch || transaction.has_relation);
-        if transactions.is_empty() && !is_full && self.checked.elapsed() < FULL_CHECK {
+        if transactions.is_empty() && !needs_probe && self.checked.elapsed() < FULL_CHECK {
             return Ok(());
         }
-        let now = self.check(&transactions, is_full).await?;
-        transactions.retain(|transaction| !read.sees(now.widen(transaction.xid)));
+        let now = loop {
+            if let Some(now) = self.check(&transactions, needs_probe).await? {
+                self.drop_loaded(&mut transactions, &now);
+                if self.description().doubts(&transactions, &now).is_empty() {
+                    break now;
+                }
+            }
+            transactions = self.migrate(transactions).await?;
+            needs_probe = true;
+        };
+        let tables = &self.description().round.tables;
         self.check_subtransactions(&transactions, &now).await?;
         let mut unread = transactions.into_iter();
         loop {
             self.state
-                .commit(&mut unread, &self.round.tables, self.limit)?;
+                .commit(&mut unread, tables, self.plan.limit(false))?;
             if unread.as_slice().is_empty() {
                 break;
             }
@@ -168,6 +210,10 @@ impl Streaming<'_> {
         // The check may have reported a wait, which is over.
         self.state.sink.live();
         Ok(())
+    }
+
+    fn drop_loaded(&self, transactions: &mut Vec<Transaction>, now: &Visible) {
+        transactions.retain(|transaction| !self.loaded.sees(now.widen(transaction.xid)));
     }
 
     /// Ends the round if a streamed subtransaction was rolled back without a message.
@@ -195,19 +241,20 @@ impl Streaming<'_> {
         Ok(())
     }
 
-    /// Publishes the content of the tables, and returns the transactions that it contains.
-    async fn load(&mut self) -> Result<Visible, Error> {
-        let tables = &self.round.tables;
-        let mut reader = Reader::new(self.db, self.round, self.state, self.limit);
+    /// Publishes the content of the tables.
+    async fn load(&mut self) -> Result<(), Error> {
+        let round = &self.description().round;
+        let mut reader = Reader::new(self.db, round, self.state, self.plan.limit(false));
         reader.measure().await?;
         let noted = Freshness::now();
-        let (rows, visible) = reader.rows().await?;
+        let (rows, seen) = reader.rows().await?;
+        self.loaded = seen.snapshot;
         // A table that was rewritten after the snapshot has looked empty.
-        self.check(&[], true).await?;
-        self.check = Check::prepared(&self.round.rows_hold, &self.round.slot);
-        self.state.replace(rows, tables, None)?;
+        round.check(self.db).await?;
+        self.probe().await?.ok_or_else(Error::schema_changed)?;
+        self.state.replace(rows, &round.tables, None)?;
         self.state.prove(Proof::Fresh(noted, FULL_CHECK));
-        Ok(visible)
+        Ok(())
     }
 
     /// Makes the server flush its log: at once, or else with the next round of its WAL writer.
@@ -229,58 +276,74 @@ impl Streaming<'_> {
 
     async fn start_sync(&mut self) -> Result<Option<Sync>, Error> {
         let request = self.state.sync_request();
-        // Unlike the flushed position, this one follows commits with `synchronous_commit = off` too.
         let [position] = self
             .db
-            .query_one(&format!(
-                "{PREAMBLE} SELECT pg_current_wal_insert_lsn() - '0/0'"
-            ))
+            .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
             .await?;
         let position = number(&position)?;
         Ok(request.map(|request| Sync {
             request,
             position,
-            flush_at: Instant::now() + FLUSH_AFTER,
+            started: Instant::now(),
         }))
     }
 
     /// Compares the fingerprint, proves that both connections lead to the same server, and notes the flushed position.
-    /// Returns the server's snapshot.
-    async fn probe(&mut self) -> Result<String, Error> {
+    /// Returns the server's snapshot, or `None` after a migration.
+    async fn probe(&mut self) -> Result<Option<Visible>, Error> {
         let noted = Freshness::now();
         let checked = self.check.run(self.db).await?;
         let no_slot =
             || Error::reloading("the slot is gone, or the host name leads to several servers");
         self.flushed = checked.flushed.ok_or_else(no_slot)?;
+        if checked.fingerprint != self.description().round.relevant {
+            return Ok(None);
+        }
         self.probes.push(self.flushed, noted);
         self.checked = Instant::now();
         self.pace.record(checked.work, self.checked);
-        Ok(checked.snapshot)
+        self.covered = Visible::parse(&checked.snapshot)?;
+        Ok(Some(self.covered.clone()))
     }
 
-    /// Waits until other sessions see these transactions, which the stream delivers before that. A full check is also
-    /// a [probe](Self::probe).
+    /// Waits until other sessions see these transactions, which the stream delivers before that. Returns the same as
+    /// a [probe](Self::probe), and runs one if they need it.
     async fn check(
         &mut self,
         transactions: &[Transaction],
-        is_full: bool,
-    ) -> Result<Visible, Error> {
+        needs_probe: bool,
+    ) -> Result<Option<Visible>, Error> {
+        let is_covered = |transaction: &Transaction| self.covered.sees_streamed(transaction.xid);
+        if transactions.iter().all(is_covered)
+            && !needs_probe
+            && self.checked.elapsed() < FULL_CHECK
+        {
+            return Ok(Some(self.covered.clone()));
+        }
+        let checks_each = self.plan.safeguards.checks_each_batch;
+        let is_suspect = |transaction: &Transaction| {
+            (checks_each || transaction.has_relation) && !is_covered(transaction)
+        };
+        let is_full = needs_probe || transactions.iter().any(is_suspect);
         let start = Instant::now();
         let mut attempts = 0;
         let mut expects_visible = true;
         loop {
             let probes = is_full && expects_visible || self.checked.elapsed() >= FULL_CHECK;
-            let [snapshot] = if probes {
-                [self.probe().await?]
+            let now = if probes {
+                self.probe().await?
             } else {
-                self.db.call(PG_CURRENT_SNAPSHOT).await?
+                let [snapshot] = self.db.call(PG_CURRENT_SNAPSHOT).await?;
+                Some(Visible::parse(&snapshot)?)
             };
-            let now = Visible::parse(&snapshot)?;
+            let Some(now) = now else {
+                return Ok(None);
+            };
             expects_visible = transactions
                 .iter()
-                .all(|transaction| now.sees(now.widen(transaction.xid)));
+                .all(|transaction| now.sees_streamed(transaction.xid));
             if expects_visible && (probes || !is_full) {
-                return Ok(now);
+                return Ok(Some(now));
             } else if expects_visible {
                 // Only a fingerprint that sees these transactions covers them.
                 continue;

@@ -27,6 +27,19 @@ pub(super) struct Write {
 }
 
 impl Write {
+    /// Stands for changes that the stream cannot tell, so the table must be read.
+    pub(super) fn unknown(table: usize) -> Self {
+        Self {
+            table,
+            old_key: None,
+            new: None,
+        }
+    }
+
+    pub(super) fn is_unknown(&self) -> bool {
+        self.old_key.is_none() && self.new.is_none()
+    }
+
     fn bytes(&self) -> usize {
         let new = self.new.as_ref().map_or(0, Encoded::bytes);
         size_of::<Self>() + new + self.old_key.as_ref().map_or(0, Bytes::len)
@@ -41,6 +54,10 @@ pub(super) struct Transaction {
     pub(super) end: u64,
     /// Whether the server has described a table anew, as it does after a change of the schema.
     pub(super) has_relation: bool,
+    /// The partitions that the server has described, as it does before its first change of each.
+    pub(super) partitions: Vec<u32>,
+    /// The [generation](super::description::Description::generation) with which its decoding has begun.
+    pub(super) generation: u64,
     /// The subtransactions that were streamed, and for which no abort has arrived.
     pub(super) subtransactions: Vec<u32>,
     pub(super) writes: Blocks<Write>,
@@ -48,8 +65,16 @@ pub(super) struct Transaction {
     pub(super) bytes: usize,
 }
 
-/// For each described table, the positions of the watched columns in the stream's tuples.
-pub(super) type Layouts = BTreeMap<usize, Vec<usize>>;
+/// The columns in the stream's tuples of one table.
+pub(super) struct Layout {
+    /// Each name, with its type.
+    pub(super) columns: Vec<(Vec<u8>, u32)>,
+    /// The positions of the watched ones. `None` if they do not fit the table's description.
+    pub(super) positions: Option<Vec<usize>>,
+}
+
+/// By the position of each table that the server has described.
+pub(super) type Layouts = BTreeMap<usize, Layout>;
 
 /// The start of consecutive messages of one subtransaction, or of the transaction itself.
 struct Mark {
@@ -65,8 +90,11 @@ pub(super) struct Open {
     /// Other transactions may rely on these only after the commit.
     pub(super) layouts: Layouts,
     pub(super) has_relation: bool,
-    /// Why a commit needs a reload. It belongs to the last mark, and later messages are dropped.
-    pub(super) doubt: Option<Error>,
+    pub(super) partitions: Vec<u32>,
+    /// That of its first message.
+    pub(super) generation: Option<u64>,
+    /// Whether its changes were dropped, and later messages are too.
+    pub(super) is_discarded: bool,
     writes: Blocks<Write>,
     marks: Vec<Mark>,
     bytes: usize,
@@ -107,7 +135,6 @@ impl Open {
         while let Some(mark) = self.marks.pop_if(is_within) {
             self.writes.truncate(mark.writes);
             self.bytes = mark.bytes;
-            self.doubt = None;
         }
         // The server describes the tables again after each abort.
         self.layouts.clear();
@@ -116,12 +143,12 @@ impl Open {
     /// Frees the changes. A commit then causes a reload.
     pub(super) fn discard(&mut self) {
         *self = Self::new(self.xid);
-        self.doubt = Some(exceeds_limit());
+        self.is_discarded = true;
     }
 
     pub(super) fn commit(self, end: u64, layouts: &mut Layouts) -> Result<Transaction, Error> {
-        if let Some(doubt) = self.doubt {
-            return Err(doubt);
+        if self.is_discarded {
+            return Err(exceeds_limit());
         }
         layouts.extend(self.layouts);
         let marked = self.marks.iter().map(|mark| mark.xid);
@@ -129,6 +156,8 @@ impl Open {
             xid: self.xid,
             end,
             has_relation: self.has_relation,
+            partitions: self.partitions,
+            generation: self.generation.unwrap_or_default(),
             subtransactions: marked.filter(|xid| *xid != self.xid).collect(),
             writes: self.writes,
             bytes: self.bytes + size_of::<Transaction>(),

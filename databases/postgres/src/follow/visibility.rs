@@ -4,7 +4,7 @@ use crate::catalog::table::number;
 use crate::error::Error;
 
 /// The result of `pg_current_snapshot()`.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Visible {
     /// The first transaction id after all finished ones.
     end: u64,
@@ -31,6 +31,11 @@ impl Visible {
     pub(super) fn widen(&self, xid: u32) -> u64 {
         let ahead = xid.wrapping_sub(self.end as u32).cast_signed();
         self.end.wrapping_add_signed(ahead.into())
+    }
+
+    /// Like [`sees`](Self::sees) for an id from the stream, if this snapshot is recent.
+    pub(super) fn sees_streamed(&self, xid: u32) -> bool {
+        self.sees(self.widen(xid))
     }
 
     pub(super) fn sees(&self, xid: u64) -> bool {

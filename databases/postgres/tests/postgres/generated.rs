@@ -205,6 +205,14 @@ impl History {
                 ALTER TYPE mood RENAME VALUE 'x' TO 'sad'"
                 .to_owned(),
             5 if !table.is_partitioned => format!("{alter} REPLICA IDENTITY FULL"),
+            5 => {
+                let (new, id) = (format!("part{}", self.names), 1_000 + self.names);
+                let create = format!("CREATE TABLE {new} PARTITION OF {name} FOR VALUES FROM ({id}) TO ({id} + 1)");
+                let fill = format!("UPDATE {name} SET id = {id} WHERE id = (SELECT min(id) FROM {name})");
+                let ends = ["TRUNCATE", "DROP TABLE", &format!("{alter} DETACH PARTITION")];
+                let end = format!("{} {new}", ends[self.random.usize(..3)]);
+                [create, fill, end][..self.random.usize(1..=3)].join("; ")
+            }
             6 => format!("{alter} RENAME TO away; DELETE FROM away WHERE id < 5; ALTER TABLE away RENAME TO {name}"),
             _ => {
                 table.columns.push(new.clone());

@@ -27,8 +27,6 @@ use crate::error::{Cause, RekeyError};
 
 /// The time between two checks of a mirror's health, whose changes wake nobody.
 const HEALTH_CHECK: Duration = Duration::from_millis(20);
-/// A smaller difference is always published as changes.
-const MIN_RELOADED: usize = 10_000;
 
 /// Sees the first hub of a derived source before any watcher or reader does.
 pub trait Observer: Send + 'static {
@@ -132,10 +130,7 @@ impl Follower {
             observer,
             readable,
         };
-        let mut initial = Vec::new();
-        follower
-            .keys
-            .observed(&attached.rows.view, true, &mut initial)?;
+        let initial = follower.keys.observed(&attached.rows.view)?;
         follower.observe(&initial, &attached.rows.view);
         follower.pass_age_on(&attached.mirror.hub(), attached.rows.view.revision());
         follower.pass_on(&follower.mirrors.source().status(), true);
@@ -217,7 +212,7 @@ impl Follower {
                     let needed = last + u64::from(heals);
                     if needed > rows.view.revision() {
                         match self.wait(heals, mirror.wait_for_async(needed))? {
-                            Ok(newer) => self.jump(rows, mirror, newer)?,
+                            Ok(newer) => self.jump(rows, newer)?,
                             Err(_) => return Ok(mirror.hub().end_reason()),
                         }
                     }
@@ -281,31 +276,21 @@ impl Follower {
         None
     }
 
-    fn jump(&mut self, copy: &mut RowCopy, mirror: &Mirror, newer: View) -> Result<(), Stop> {
+    fn jump(&mut self, copy: &mut RowCopy, newer: View) -> Result<(), Stop> {
         self.check()?;
         let old = mem::replace(copy, RowCopy::new(newer)).view;
         let rows = &copy.view;
-        // Publishing most rows would hold each of them three more times, and the users of rules can take a state.
-        let most = MIN_RELOADED.max(rows.len() / 2);
-        let reloads = self.keys.have_rules() && rows.diff(&old).nth(most).is_some();
         let mut changes = Vec::new();
-        if reloads {
-            self.keys.check(mirror.selector(), rows)?;
-            self.groups = Groups::load(&self.keys.tables, rows)?;
-            self.keys.observed(&old, false, &mut changes)?;
-            self.keys.observed(rows, true, &mut changes)?;
-        } else {
-            let mut grouped = Vec::new();
-            for row in rows.diff(&old) {
-                let values = [row.old, row.new].map(|entry| entry.map(Entry::value));
-                self.keys.change(row.key, values, &mut changes)?;
-                grouped.extend(self.groups.depend_on(row.key).then(|| row.key.clone()));
-            }
-            self.groups.change(&grouped, [&old, rows], &mut changes)?;
+        let mut grouped = Vec::new();
+        for row in rows.diff(&old) {
+            let values = [row.old, row.new].map(|entry| entry.map(Entry::value));
+            self.keys.change(row.key, values, &mut changes)?;
+            grouped.extend(self.groups.depend_on(row.key).then(|| row.key.clone()));
         }
+        self.groups.change(&grouped, [&old, rows], &mut changes)?;
         self.observe(&changes, rows);
         self.share(Some(rows));
-        if reloads || rows.missing() != old.missing() {
+        if rows.missing() != old.missing() {
             drop((old, changes));
             // Only a read tells which tables are missing, and a lag that heals causes none.
             return self.apply(Update::Lost(rows.revision()));

@@ -45,7 +45,7 @@ impl Keys {
         Some((positions.iter().map(|nth| &self.tables[*nth]), primary_key))
     }
 
-    pub(super) fn have_rules(&self) -> bool {
+    fn have_rules(&self) -> bool {
         self.tables.iter().any(|table| !table.rules.is_empty())
     }
 
@@ -101,20 +101,10 @@ impl Keys {
         Ok(())
     }
 
-    /// Appends the changes that add or remove all rows of the observed tables.
-    pub(super) fn observed(
-        &self,
-        rows: &View,
-        is_added: bool,
-        changes: &mut Vec<Change>,
-    ) -> Result<(), RekeyError> {
-        let mut push = |row| {
-            if is_added {
-                replace(None, row, changes);
-            } else {
-                replace(row, None, changes);
-            }
-        };
+    /// The changes that add all rows of the observed tables.
+    pub(super) fn observed(&self, rows: &View) -> Result<Vec<Change>, RekeyError> {
+        let mut changes = Vec::new();
+        let mut push = |row| replace(None, row, &mut changes);
         let is_observed = |table: &DerivedTable| table.observed.is_some();
         for table in self
             .tables
@@ -133,7 +123,8 @@ impl Keys {
                     member.value.clone(),
                 )));
             }
-        })
+        })?;
+        Ok(changes)
     }
 
     /// The derived keys that a selector matches.
