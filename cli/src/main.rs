@@ -10,8 +10,7 @@
 //!     sharing     waits for files that other programs have open on Windows
 //!   serve       serves them over HTTP, with a page
 //!     source      one source for SQLite, PostgreSQL, etcd or a kvwatch server
-//!       plan        its keys, columns and rules, resolved against the schema
-//!       grants      who may read which of its rows
+//!       rules       who gets which of its rows, under which keys and with which columns
 //!     stop        SIGINT and SIGTERM
 //!     systemd     the notification that a command is ready
 //!   postgres    install, status and remove for PostgreSQL
@@ -31,13 +30,12 @@ mod args;
 mod database;
 mod error;
 mod follow;
-mod grants;
 mod lookup;
 mod migrate;
 mod migrating;
-mod plan;
 mod postgres;
 mod procfs;
+mod rules;
 mod run;
 mod serve;
 mod sharing;

@@ -30,6 +30,6 @@ pub use admission::raise_open_file_limit;
 pub use client::{Client, ClientError, HttpSource, StateReader};
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use server::{Database, Lease, Quota, Terms, intersect};
+pub use server::{Database, Quota, terms};
 #[cfg(feature = "server")]
 pub use server::{Feed, Grant, Listener};

@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, StatusCode};
 use kvwatch::Selector;
 use kvwatch_http::Grant;
 use kvwatch_http::page::Refusal;
+use kvwatch_http::terms::Terms;
 use percent_encoding::percent_decode_str;
 
 use super::claim::Tables;
@@ -79,9 +80,10 @@ impl Access {
     pub(super) fn grant(&self, request: &Parts, origin: &Origin) -> Result<Grant, Denial> {
         let unauthorized = |reason: &str| (StatusCode::UNAUTHORIZED, reason.to_owned());
         let is_operator = self.is_operator(&request.headers);
-        let grant = match &self.verifier {
-            _ if is_operator && request.uri.path() == "/metrics" => Grant::new(origin.mirrored()),
-            _ if is_operator => Grant::new(origin.selector.clone()),
+        let plain = |keys| (Grant::new(keys), Terms::default());
+        let (grant, terms) = match &self.verifier {
+            _ if is_operator && request.uri.path() == "/metrics" => plain(origin.mirrored()),
+            _ if is_operator => plain(origin.selector.clone()),
             Some(_) if request.uri.path() == "/metrics" => {
                 return Err(unauthorized(NEEDS_TOKEN_FILE));
             }
@@ -104,7 +106,7 @@ impl Access {
             let reason = format!("the parameter `rows` is invalid: {reason}");
             (StatusCode::BAD_REQUEST, reason)
         })?;
-        Ok(grant.asks_for_rows(rows))
+        Ok(grant.with_terms(Terms { rows, ..terms }))
     }
 }
 

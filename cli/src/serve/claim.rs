@@ -9,8 +9,7 @@ use kvwatch_rows::{KeyColumn, RowKey, table};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::grants::value;
-use crate::plan::Keyed;
+use crate::rules::{Keyed, value};
 use crate::source::Origin;
 
 const EXAMPLE: &str = r#"{"rows":[{"table":"todos","where":{"user_id":7}}]}"#;

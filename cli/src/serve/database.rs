@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
 use kvwatch::Selector;
-use kvwatch_http::{Database, intersect};
+use kvwatch_http::Database;
 use kvwatch_rows::schema::Schema;
 use kvwatch_rows::table;
 
 use super::users::nothing;
-use crate::plan::table_name;
+use crate::rules::{intersect, table_name};
 use crate::source::Handle;
 
 impl Database for Handle {
@@ -32,7 +32,7 @@ impl Database for Handle {
             if intersect(keys, &table(&name)).is_none() {
                 continue;
             }
-            let derived = origin.derived.iter().find(|table| table.name == name);
+            let derived = origin.policy.tables.iter().find(|table| table.name == name);
             let shown = derived.and_then(|table| table.shown.as_ref());
             let columns = schema
                 .get(derived.map_or(&name, |table| &table.original))

@@ -4,9 +4,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use kvwatch::{Selector, SelectorPart};
-use kvwatch_http::{Grant, Quota, Terms, intersect};
-use kvwatch_rows::derived::{CHANGES, MEMBERS};
+use futures_util::FutureExt as _;
+use kvwatch::Selector;
+use kvwatch_http::terms::Terms;
+use kvwatch_http::{Grant, Quota};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -14,7 +15,7 @@ use super::claim::Tables;
 use super::jwt::{Denial, Verified};
 use super::seen::Seen;
 use crate::args::{Condition, Serve};
-use crate::grants::{Grants, LeaseError, claims};
+use crate::rules::{self, Grants, LeaseError, claims, intersect};
 use crate::source::Origin;
 
 const MAX_STREAMS: usize = 1_000;
@@ -39,7 +40,7 @@ impl Users {
         }
     }
 
-    pub(super) fn grant(&self, token: Verified, origin: &Origin) -> Result<Grant, Denial> {
+    pub(super) fn grant(&self, token: Verified, origin: &Origin) -> Result<(Grant, Terms), Denial> {
         if let Some(unmet) = self
             .requirements
             .iter()
@@ -55,11 +56,11 @@ impl Users {
             return Err((StatusCode::FORBIDDEN, reason));
         }
         let lifetime = token.lifetime;
-        let grant = match &origin.grants {
+        let (keys, terms) = match &origin.grants {
             Some(rules) => self.by_rules(token, rules, origin)?,
             None => self.by_claim(token, origin)?,
         };
-        Ok(grant.expires_in(lifetime))
+        Ok((Grant::new(keys).expires_in(lifetime), terms))
     }
 
     fn by_rules(
@@ -67,7 +68,7 @@ impl Users {
         token: Verified,
         rules: &Arc<Grants>,
         origin: &Origin,
-    ) -> Result<Grant, Denial> {
+    ) -> Result<(Selector, Terms), Denial> {
         let rows = origin.mirror().and_then(|mirror| mirror.view());
         let claimed = rules.claimed(&token.claims, &rows.unwrap_or_default());
         let values = self.hasher.hash_one(&claimed);
@@ -85,20 +86,16 @@ impl Users {
             }
         };
         let terms = Terms {
-            announced: rules.tables(),
-            group_changes: CHANGES,
-            group_members: MEMBERS,
-            nothing: nothing(origin).ok_or_else(|| explain(LeaseError::InDoubt))?,
-            epoch: self.hasher.hash_one((since.epoch, &granted.keys)),
-            lease: Arc::new(granted.lease),
+            revoked: Some(ended.boxed().shared()),
+            rows: None,
+            quota: Some(quota),
+            since: Some(since),
+            lease: Some(Arc::new(granted.lease)),
         };
-        Ok(Grant::new(granted.keys)
-            .leased(since, terms)
-            .until(ended)
-            .charged_to(quota))
+        Ok((granted.keys, terms))
     }
 
-    fn by_claim(&self, token: Verified, origin: &Origin) -> Result<Grant, Denial> {
+    fn by_claim(&self, token: Verified, origin: &Origin) -> Result<(Selector, Terms), Denial> {
         let keys = claimed_keys(&token.claims["kvwatch"], origin).map_err(|reason| {
             let reason = format!("the token's claim `kvwatch` grants nothing: {reason}");
             (StatusCode::FORBIDDEN, reason)
@@ -106,14 +103,20 @@ impl Users {
         let values = self.hasher.hash_one(&keys);
         let quota = self.quota(&token.claims, values);
         let mut key = token.key;
-        let mut grant = Grant::new(keys).until(async move { _ = key.changed().await });
+        let ended = async move { _ = key.changed().await };
         // Without `--key`, clients resume across restarts, which this memory does not survive.
-        if !origin.keyed.is_empty() {
+        let since = (!origin.keyed.is_empty()).then(|| {
             // An application may sign several tokens for one user, such as one per table.
             let user = self.hasher.hash_one((&quota.user, values));
-            grant = grant.since(self.seen.lock().note(user, values, origin.hub.bookmark()));
-        }
-        Ok(grant.charged_to(quota))
+            self.seen.lock().note(user, values, origin.hub.bookmark())
+        });
+        let terms = Terms {
+            revoked: Some(ended.boxed().shared()),
+            quota: Some(quota),
+            since,
+            ..Terms::default()
+        };
+        Ok((keys, terms))
     }
 
     /// Tokens without `sub` count as one user if they have the same values. Many people may share such a token.
@@ -141,14 +144,9 @@ fn claimed_keys(claim: &Value, origin: &Origin) -> Result<Selector, String> {
     keys.ok_or_else(|| "list served keys in its `rows`, `keys` or `prefixes`".to_owned())
 }
 
-/// A served key that never exists, because `%` starts two hexadecimal digits in the key of a row.
+/// A served key that never exists.
 pub(super) fn nothing(origin: &Origin) -> Option<Selector> {
-    origin.selector.parts().find_map(|part| match part {
-        SelectorPart::Prefix(prefix) if origin.has_rows => {
-            Some(Selector::exact([prefix, b"%%"].concat()))
-        }
-        _ => None,
-    })
+    rules::nothing(&origin.selector).filter(|_| origin.has_rows)
 }
 
 fn explain(error: LeaseError) -> Denial {

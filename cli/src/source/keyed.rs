@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvwatch::Change;
-use kvwatch::mirror::View;
-use kvwatch_rows::derived::{self, Observer};
+use bytes::Bytes;
+use kvwatch::mirror::{Snapshot, View};
+use kvwatch::{Change, Selector};
+use kvwatch_rows::RekeyError;
+use kvwatch_rows::derived::{self, Derivation};
 use kvwatch_rows::schema::Schema;
 
 use super::origin::{Kind, Origin};
 use super::store::Follower;
 use crate::args::Keys;
 use crate::error::Error;
-use crate::grants::Grants;
-use crate::plan::{self, Catalog, Plan};
+use crate::rules::{self, Catalog, Grants, Plan, Rows};
 use crate::terminal::say;
 
 const KEYED: Kind = Kind {
@@ -45,10 +46,9 @@ pub(super) fn derive(
     let schema = base.schema.clone().unwrap_or_default();
     let version = schema.version();
     let catalog = Catalog::read(&base.selector, base.schema.as_ref(), earlier);
-    let (plan, warnings) = plan::resolve(keys, &catalog).map_err(|error| error.to_string())?;
+    let (plan, warnings) = rules::resolve(keys, &catalog).map_err(|error| error.to_string())?;
     warnings.iter().for_each(warn);
-    let grants =
-        (!plan.policy.rules.is_empty()).then(|| Arc::new(Grants::new(plan.policy.clone())));
+    let grants = Grants::new(&plan.policy, &plan.selector);
     let guard = Guard {
         keys: keys.clone(),
         schema: schema.clone(),
@@ -56,15 +56,15 @@ pub(super) fn derive(
         catalog: catalog.clone(),
         plan: plan.clone(),
         warnings,
-        grants: grants.clone(),
+        rows: Rows::new(Arc::clone(&plan.policy), grants.clone()),
     };
-    let source = derived::spawn(plan.tables.clone(), base.start_mirror()?, guard);
+    let source = derived::spawn(guard, base.start_mirror()?);
     let mut derived = Origin::new(
         source.map_err(|error| error.to_string())?,
         &KEYED,
         Follower::Detached,
     );
-    // The first rows may be newer than the plan, or from a second hub, which the guard does not observe.
+    // The first rows may be newer than the plan, or from a second hub, which the grants do not follow.
     if base.hub.end_reason().is_some() || schema.version() != version {
         return Err(Error::Locked(
             "the source has changed while it was read".to_owned(),
@@ -72,7 +72,7 @@ pub(super) fn derive(
     }
     derived.selector = plan.selector;
     derived.has_rows = base.has_rows;
-    derived.derived = plan.tables;
+    derived.policy = plan.policy;
     derived.schema.clone_from(&base.schema);
     derived.keyed = plan.keyed;
     derived.catalog = Some(catalog);
@@ -85,7 +85,7 @@ fn warn(text: &String) {
     say(format_args!("warning: {text}"));
 }
 
-/// Ends the derived source when a migration changes its plan, and shows its transactions to the grants.
+/// Ends the derived source when a migration changes its plan.
 struct Guard {
     keys: Keys,
     schema: Schema,
@@ -94,10 +94,14 @@ struct Guard {
     catalog: Catalog,
     plan: Plan,
     warnings: BTreeSet<String>,
-    grants: Option<Arc<Grants>>,
+    rows: Rows,
 }
 
-impl Observer for Guard {
+impl Derivation for Guard {
+    fn start(&mut self, mirrored: &Selector, rows: &View) -> Result<Selector, RekeyError> {
+        self.rows.start(mirrored, rows)
+    }
+
     fn check(&mut self) -> Result<(), &'static str> {
         // The version is read before the columns, so a change in between causes another check.
         let version = self.schema.version();
@@ -109,7 +113,7 @@ impl Observer for Guard {
             Some(&self.schema),
             Some(&self.catalog),
         );
-        let resolved = plan::resolve(&self.keys, &catalog).ok();
+        let resolved = rules::resolve(&self.keys, &catalog).ok();
         let same = resolved.filter(|(plan, _)| *plan == self.plan);
         let (_, warnings) =
             same.ok_or("a migration has changed a key, or the type of a compared column")?;
@@ -119,9 +123,17 @@ impl Observer for Guard {
         Ok(())
     }
 
-    fn observe(&mut self, changes: &[Change], rows: &View) {
-        if let Some(grants) = &self.grants {
-            grants.observe(changes, rows);
-        }
+    fn change(
+        &mut self,
+        keys: impl Iterator<Item = Bytes>,
+        rows: [&View; 2],
+    ) -> Result<Vec<Change>, RekeyError> {
+        self.rows.change(keys, rows)
+    }
+
+    fn reader(
+        &self,
+    ) -> impl Fn(&View, &Selector) -> Result<Snapshot, RekeyError> + Clone + 'static {
+        self.rows.reader()
     }
 }

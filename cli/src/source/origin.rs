@@ -7,7 +7,6 @@ use std::time::Duration;
 use kvwatch::mirror::View;
 use kvwatch::source::{Source, SourceError, SourceMirror, Status};
 use kvwatch::{Bookmark, Hub, Selector};
-use kvwatch_rows::derived::{DerivedTable, MEMBERS};
 use kvwatch_rows::schema::Schema;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -18,8 +17,7 @@ use super::columns::Stamp;
 use super::start::Position;
 use super::store::{Follower, Store};
 use crate::error::Error;
-use crate::grants::Grants;
-use crate::plan::{Catalog, Keyed};
+use crate::rules::{Catalog, Grants, Keyed, Policy};
 
 /// How long a failed read may take to heal. A restore fails a read before its follower notices it and ends the hub.
 const GRACE: Duration = Duration::from_millis(250);
@@ -49,8 +47,8 @@ pub(crate) struct Origin {
     pub(crate) schema: Option<Schema>,
     /// The tables whose keys start with an owner.
     pub(crate) keyed: Vec<Keyed>,
-    pub(crate) derived: Vec<DerivedTable>,
-    /// The columns on which `keyed`, `derived` and `grants` rest.
+    pub(crate) policy: Arc<Policy>,
+    /// The columns on which `keyed`, `policy` and `grants` rest.
     pub(super) catalog: Option<Catalog>,
     /// Set with `--grant`.
     pub(crate) grants: Option<Arc<Grants>>,
@@ -77,7 +75,7 @@ impl Origin {
             has_rows: follower.schema().is_some(),
             schema: follower.schema(),
             keyed: Vec::new(),
-            derived: Vec::new(),
+            policy: Arc::default(),
             catalog: None,
             grants: None,
             base: None,
@@ -127,8 +125,7 @@ impl Origin {
 
     /// The selected keys, and the lists of the rows in each group.
     pub(crate) fn mirrored(&self) -> Selector {
-        let has_groups = self.derived.iter().any(DerivedTable::is_grouped);
-        let groups = has_groups.then(|| Selector::prefix(MEMBERS));
+        let groups = self.policy.members();
         Selector::any(groups.into_iter().chain([self.selector.clone()]))
     }
 

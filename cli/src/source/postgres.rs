@@ -11,8 +11,8 @@ use super::start::Start;
 use super::store::Follower;
 use crate::args::Keys;
 use crate::error::Error;
-use crate::plan::needed_columns;
 use crate::postgres::{choose, explain, sql_name};
+use crate::rules::needed_columns;
 
 const POLL: Duration = Duration::from_secs(1);
 

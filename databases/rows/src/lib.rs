@@ -31,13 +31,12 @@ pub use key::{KeyColumn, RowKey, table};
 pub use rekey::Rekey;
 pub use row::Row;
 
-/// Tables with conditions, chosen columns and groups, for the `kvwatch` command. It is not part of the API.
+/// The hook through which the `kvwatch` command derives its own tables. It is not part of the API.
 #[doc(hidden)]
 pub mod derived {
-    pub use crate::rekey::groups::{CHANGES, EVERY_ROW, MEMBERS, group, group_value};
-    pub use crate::rekey::list::List;
-    pub use crate::rekey::table::{Compared, Condition, DerivedTable, Parent, RowRule};
-    pub use crate::rekey::{Observer, spawn};
+    pub use crate::rekey::derivation::{Derivation, check_mirrored, replace, split_key};
+    pub use crate::rekey::raw_row::RawRow;
+    pub use crate::rekey::spawn;
 }
 
 /// The writing side, for the source crates of kvwatch. It is not part of the API, and may change in any release.

@@ -1,11 +1,10 @@
 //! A source whose keys begin with the columns that name a row's owner.
 
 mod copy;
+pub(crate) mod derivation;
 mod follower;
-pub(crate) mod groups;
 mod keys;
-pub(crate) mod list;
-pub(crate) mod table;
+pub(crate) mod raw_row;
 
 use std::pin::pin;
 use std::thread;
@@ -13,10 +12,9 @@ use std::thread;
 use kvwatch::receives::block_until;
 use kvwatch::source::{Source, SourceMirror};
 
-pub use self::follower::Observer;
+use self::derivation::Derivation;
 use self::follower::{Attached, Follower};
 use self::keys::Keys;
-use self::table::DerivedTable;
 use crate::error::{Cause, RekeyError};
 
 /// Derives a source in which some columns come before the primary key: `todos/42` becomes `todos/7,42`.
@@ -64,12 +62,8 @@ impl Rekey {
 
     /// Puts these columns before the primary key of a table. Spell the table as its keys do.
     pub fn table(mut self, name: &str, columns: impl IntoIterator<Item: Into<String>>) -> Self {
-        self.keys.insert(DerivedTable {
-            name: name.to_owned(),
-            original: name.to_owned(),
-            leading: columns.into_iter().map(Into::into).collect(),
-            ..DerivedTable::default()
-        });
+        self.keys
+            .insert(name, columns.into_iter().map(Into::into).collect());
         self
     }
 
@@ -82,35 +76,18 @@ impl Rekey {
     /// # Errors
     /// If the mirror has only a part of a table, a row lacks a column, the source has ended, or no thread starts.
     pub fn spawn(self, mirror: SourceMirror) -> Result<Source, RekeyError> {
-        start(self.keys, mirror, None)
+        spawn(self.keys, mirror)
     }
 }
 
-/// Like [`Rekey::spawn`]. The derived source has an original table only if no table derives from it.
-///
-/// # Errors
-/// As [`Rekey::spawn`].
-pub fn spawn(
-    tables: Vec<DerivedTable>,
-    mirror: SourceMirror,
-    observer: impl Observer,
-) -> Result<Source, RekeyError> {
-    let mut keys = Keys::default();
-    tables.into_iter().for_each(|table| keys.insert(table));
-    start(keys, mirror, Some(Box::new(observer)))
-}
-
-fn start(
-    keys: Keys,
-    mirror: SourceMirror,
-    observer: Option<Box<dyn Observer>>,
-) -> Result<Source, RekeyError> {
+/// Like [`Rekey::spawn`], for any derivation.
+pub fn spawn(derivation: impl Derivation, mirror: SourceMirror) -> Result<Source, RekeyError> {
     let attached = {
         let mut attached = pin!(Attached::after(&mirror, None));
         block_until(None, |cx| attached.as_mut().poll(cx))
     };
     let attached = attached.transpose()?.flatten().ok_or(Cause::Ended)?;
-    let (follower, source) = Follower::new(keys, mirror, &attached, observer)?;
+    let (follower, source) = Follower::new(derivation, mirror, &attached)?;
     let thread = thread::Builder::new().name("kvwatch-rekey".to_owned());
     let spawned = thread.spawn(|| follower.run(attached));
     spawned.map_err(Cause::engine)?;

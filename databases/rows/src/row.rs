@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 
-use crate::cell::{Cell, cell, write_cell, write_json};
+use crate::cell::{Cell, cell, write_json};
 use crate::decode::decode_cell;
 use crate::error::{ReadError, Reason};
 
@@ -54,26 +54,9 @@ impl Row {
     }
 
     /// The column with exactly this name, or else with this name in any case.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn find(&self, column: &str) -> Option<&Cell> {
+    fn find(&self, column: &str) -> Option<&Cell> {
         let exact = self.columns.iter().find(|(name, _)| name == column);
         exact.map(|(_, cell)| cell).or_else(|| self.cell(column))
-    }
-
-    /// Encodes the columns that have exactly one of these names.
-    pub(crate) fn encode_only(&self, names: &[String]) -> Box<[u8]> {
-        let mut out = vec![b'{'];
-        for (name, cell) in self.columns.iter().filter(|(name, _)| names.contains(name)) {
-            if out.len() > 1 {
-                out.push(b',');
-            }
-            write_json(name, &mut out);
-            out.push(b':');
-            write_cell(cell.as_value(), &mut out);
-        }
-        out.push(b'}');
-        out.into()
     }
 
     /// The names of the columns, in the order of the table.
@@ -175,6 +158,7 @@ mod tests {
 
     use super::*;
     use crate::cell::tests::cell;
+    use crate::cell::write_cell;
 
     proptest! {
         #[test]

@@ -13,7 +13,8 @@ use kvwatch::mirror::{Snapshot, SnapshotRequest, View};
 use kvwatch::source::{Freshness, Sink, Source, SourceMirror, Status, Update};
 use kvwatch::{Builder, Change, EndReason, Event, PrevValue, Revision, Selector, WatchOptions};
 use kvwatch::{RecvTimeoutError, Watcher};
-use kvwatch_rows::derived::{self, DerivedTable, Observer};
+use kvwatch_rows::RekeyError;
+use kvwatch_rows::derived::{self, Derivation};
 use kvwatch_rows::{Rekey, RekeyError, Row, RowKey, table};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -286,15 +287,32 @@ fn is_live_only_with_the_outages_changes() {
     assert_eq!(source.hub().revision(), revision);
 }
 
+/// Changes nothing, and keeps the rows that it has seen last.
 struct LastRows(Arc<Mutex<View>>);
 
-impl Observer for LastRows {
-    fn check(&mut self) -> Result<(), &'static str> {
-        Ok(())
+impl Derivation for LastRows {
+    fn start(&mut self, mirrored: &Selector, _: &View) -> Result<Selector, RekeyError> {
+        Ok(mirrored.clone())
     }
 
-    fn observe(&mut self, _: &[Change], rows: &View) {
-        *self.0.lock().unwrap() = rows.clone();
+    fn change(
+        &mut self,
+        keys: impl Iterator<Item = bytes::Bytes>,
+        rows: [&View; 2],
+    ) -> Result<Vec<Change>, RekeyError> {
+        *self.0.lock().unwrap() = rows[1].clone();
+        let mut changes = Vec::new();
+        for key in keys {
+            let [old, new] = rows.map(|rows| Some((key.clone(), rows.get(&key)?.clone())));
+            derived::replace(old, new, &mut changes);
+        }
+        Ok(changes)
+    }
+
+    fn reader(
+        &self,
+    ) -> impl Fn(&View, &Selector) -> Result<Snapshot, RekeyError> + Clone + 'static {
+        |_, _| unreachable!("the test reads no state")
     }
 }
 
@@ -303,13 +321,7 @@ fn shares_the_original_rows_with_their_mirror() {
     let mut store = Store::new();
     let original = mirror(&store.sink.source(), Selector::all());
     let copy = Arc::new(Mutex::new(View::default()));
-    let todos = DerivedTable {
-        name: "todos".into(),
-        original: "todos".into(),
-        ..DerivedTable::default()
-    };
-    let derived =
-        derived::spawn(vec![todos], original.clone(), LastRows(Arc::clone(&copy))).unwrap();
+    let derived = derived::spawn(LastRows(Arc::clone(&copy)), original.clone()).unwrap();
     let mut watcher = watch(&derived, Selector::all());
     store.commit(Vec::from_iter(
         (0..2000).map(|nth| put(1, "1", &nth.to_string())),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvwatch::{Bookmark, Change, Revision, Selector, Transaction, Watcher};
 
 use super::frames::{CHUNK_BYTES, Chunk, Frames, Place, size};
-use super::groups::{Fold, Grouping};
+use super::terms::{Cursor, Translator};
 use crate::protocol::encode::Encoder;
 
 pub(super) struct Changes {
@@ -17,33 +17,39 @@ pub(super) struct Changes {
     remaining: usize,
     /// Whether no other stream has this one's ids, so that it can share only frames without an id.
     has_own_ids: bool,
-    /// Set if the watcher has the keys of groups. The stream then has its own ids.
-    fold: Option<Fold>,
-    /// Whether the client has a part of the transaction that goes out in parts. Folding may leave nothing of it.
+    /// Set if the watcher has other keys than the client. The stream then has its own ids.
+    translator: Option<Box<dyn Translator>>,
+    /// Whether the client has a part of the transaction that goes out in parts. A translator may drop all of it.
     has_sent_part: bool,
 }
 
 impl Changes {
-    pub(super) fn new(watcher: Watcher, has_own_ids: bool, fold: Option<Fold>) -> Self {
+    pub(super) fn new(
+        watcher: Watcher,
+        has_own_ids: bool,
+        translator: Option<Box<dyn Translator>>,
+    ) -> Self {
         Self {
             sent: watcher.start_revision() - 1,
             watcher,
             remaining: 0,
             has_own_ids,
-            fold,
+            translator,
             has_sent_part: false,
         }
     }
 
-    pub(super) fn grouping(&self) -> Option<&Arc<Grouping>> {
-        self.fold.as_ref().map(|fold| &fold.grouping)
+    pub(super) fn cursor(&self) -> Option<Cursor> {
+        Some(self.translator.as_ref()?.cursor(self.watcher.selector()))
     }
 
     /// The keys that the client may get.
     pub(super) fn client_keys(&self) -> Selector {
         let watched = self.watcher.selector();
-        self.grouping()
-            .map_or_else(|| watched.clone(), |grouping| grouping.client_keys(watched))
+        self.translator.as_ref().map_or_else(
+            || watched.clone(),
+            |translator| translator.client_keys(watched),
+        )
     }
 
     pub(super) fn is_within_transaction(&self) -> bool {
@@ -86,10 +92,13 @@ impl Changes {
                 break;
             }
             let (at, has_more) = (Bookmark { epoch, revision }, false);
-            if let Some(fold) = &mut self.fold {
-                let mut changes =
-                    Vec::from_iter(transaction.iter().filter_map(|event| fold.push(event)));
-                changes.extend(fold.finish());
+            if let Some(translator) = &mut self.translator {
+                let mut changes = Vec::from_iter(
+                    transaction
+                        .iter()
+                        .filter_map(|event| translator.push(event)),
+                );
+                changes.extend(translator.finish());
                 if changes.is_empty() {
                     continue;
                 }
@@ -115,15 +124,15 @@ impl Changes {
             let event = event.expect("a watcher holds the rest of a transaction that was put back");
             bytes += size(event.as_ref());
             revision = event.revision();
-            changes.extend(match &mut self.fold {
-                Some(fold) => fold.push(event.as_ref()),
+            changes.extend(match &mut self.translator {
+                Some(translator) => translator.push(event.as_ref()),
                 None => Some(event.to_change()),
             });
             self.remaining -= 1;
         }
         let has_more = self.remaining > 0;
-        if let Some(fold) = self.fold.as_mut().filter(|_| !has_more) {
-            changes.extend(fold.finish());
+        if let Some(translator) = self.translator.as_mut().filter(|_| !has_more) {
+            changes.extend(translator.finish());
         }
         if changes.is_empty() && !self.has_sent_part {
             return Bytes::new();

@@ -11,7 +11,7 @@ use kvwatch::{Hub, Mirror, Selector};
 use tokio::time::timeout;
 
 use super::database::KnownTypes;
-use super::groups::Fold;
+use super::terms::Translator;
 use crate::protocol::Liveness;
 use crate::protocol::digests::Have;
 
@@ -25,8 +25,7 @@ pub(super) struct Current {
     pub(super) status: Option<StatusWatch>,
     /// The epoch that the client sees in place of the hub's.
     pub(super) own_epoch: Option<u64>,
-    /// Set if the stream watches groups.
-    pub(super) fold: Option<Fold>,
+    pub(super) translator: Option<Box<dyn Translator>>,
     /// The outcome of the request's barrier.
     pub(super) synced: Option<Result<(), &'static str>>,
     pub(super) have: Have,
@@ -42,7 +41,7 @@ impl Current {
             mirror,
             status: None,
             own_epoch: None,
-            fold: None,
+            translator: None,
             synced: None,
             have: Have::Nothing,
             types: None,

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame};
 use kvwatch::Bookmark;
 
-use super::grant::Lease;
 use super::stream::Stream;
+use super::terms::Lease;
 use crate::protocol::encode::Encoder;
 
 pub(super) struct Leased {

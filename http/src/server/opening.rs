@@ -15,13 +15,13 @@ use super::database::KnownTypes;
 use super::delayed::Delayed;
 use super::followed::Current;
 use super::grant::Grant;
-use super::groups::{Fold, Selection};
 use super::leased::Leased;
 use super::proofs::Proofs;
 use super::quota::{Charge, Cost};
 use super::refusal::Refusal;
 use super::shared::Shared;
 use super::stream::{Slot, Stream, name_of};
+use super::terms::Selection;
 use super::timers::Timers;
 use crate::protocol::Liveness;
 use crate::protocol::digests::Have;
@@ -166,10 +166,14 @@ impl Opening {
     fn admit(&self, current: &Current) -> Result<Admitted, Failure> {
         let hub = &current.hub;
         let grant = &self.granted.grant;
-        if grant.since.is_some_and(|since| since.epoch != hub.epoch()) {
+        if grant
+            .terms
+            .since
+            .is_some_and(|since| since.epoch != hub.epoch())
+        {
             return Err(Failure::Ended("source_reset"));
         }
-        let selection = grant.select(self.query.keys.as_ref(), hub)?;
+        let selection = grant.select(&self.query, hub)?;
         let announced = grant.announced(&selection.watched);
         let mirrored = current.mirrored.as_ref();
         let has_state = mirrored.is_some_and(|mirrored| mirrored.covers(announced));
@@ -178,7 +182,10 @@ impl Opening {
             return Err(Refusal::new(StatusCode::BAD_REQUEST, "no_state", message).into());
         }
         let cost = cost(&selection, &self.query, grant, &self.proofs);
-        let charge = self.shared.accounts.charge(grant.quota.as_ref(), cost)?;
+        let charge = self
+            .shared
+            .accounts
+            .charge(grant.terms.quota.as_ref(), cost)?;
         Ok(Admitted {
             selection,
             has_state,
@@ -227,13 +234,11 @@ impl Opening {
         let lifetime = grant
             .lifetime
             .map(|lifetime| lifetime.saturating_sub(granted.at.elapsed()));
-        let revoked = grant.revoked.as_ref().map(|revoked| revoked.0.clone());
+        let revoked = grant.terms.revoked.clone();
         let timers = Timers::new(proofs.interval, query.progress, lifetime, revoked, shutdown);
         current.mirror.take_if(|_| !query.state);
         current.own_epoch = grant.own_epoch();
-        current.fold = selection
-            .grouping
-            .map(|grouping| Fold::new(grouping, query.prev));
+        current.translator = selection.translator;
         current.have = query.have;
         let types = shared.database.clone().zip(query.types);
         current.types = types.map(|(database, tag)| KnownTypes::new(database, tag));
@@ -253,18 +258,20 @@ impl Opening {
 fn cost(selection: &Selection, query: &Query, grant: &Grant, proofs: &Proofs) -> Cost {
     let interval = query.progress.unwrap_or(Duration::MAX).min(proofs.interval);
     let watched = Some(&selection.watched).filter(|keys| **keys != grant.keys);
-    let requested = selection
-        .grouping
+    let requested = query
+        .keys
         .as_ref()
-        .map(|grouping| &grouping.requested);
+        .unwrap_or(grant.announced(&selection.watched));
+    // A translator keeps a copy of them.
+    let requested = selection.translator.is_some().then_some(requested);
     Cost::for_parameters(watched.into_iter().chain(requested), interval)
 }
 
 fn leased(stream: Stream, grant: &Grant, position: Option<Bookmark>) -> Body {
-    match &grant.terms {
-        Some(terms) => Body::new(Leased {
+    match &grant.terms.lease {
+        Some(lease) => Body::new(Leased {
             stream: Some(stream),
-            lease: Arc::clone(&terms.lease),
+            lease: Arc::clone(lease),
             position,
         }),
         None => Body::new(stream),

@@ -1,5 +1,6 @@
 //! A state, page by page. The pages come straight from the mirror's view, which all clients share.
 
+use std::iter;
 use std::sync::Arc;
 
 use kvwatch::mirror::{Entry, View};
@@ -7,7 +8,7 @@ use kvwatch::{Revision, Selector, SelectorPart};
 
 use super::comparison::{Comparison, Span};
 use super::frames::CHUNK_BYTES;
-use super::merge::Merge;
+use super::terms::Cursor;
 use crate::protocol::digests::Digests;
 use crate::protocol::encode::Encoder;
 
@@ -18,13 +19,17 @@ pub(super) struct Pages {
     /// The span that `next` is in, if that is known.
     span: Option<Span>,
     comparison: Option<Comparison>,
-    /// For a stream that watches groups: the position of the pages, and that of the comparison.
-    merges: [Option<Merge>; 2],
+    /// For a stream with a translator: the position of the pages, and that of the comparison.
+    cursors: [Option<Cursor>; 2],
     pub(super) has_started: bool,
 }
 
 impl Pages {
-    pub(super) fn new(view: View, digests: Option<Arc<Digests>>, merge: Option<Merge>) -> Self {
+    pub(super) fn new(
+        view: View,
+        digests: Option<Arc<Digests>>,
+        cursors: [Option<Cursor>; 2],
+    ) -> Self {
         Self {
             view,
             next: Vec::new(),
@@ -33,7 +38,7 @@ impl Pages {
                 kept: None,
             }),
             comparison: digests.map(Comparison::new),
-            merges: [merge.clone(), merge],
+            cursors,
             has_started: false,
         }
     }
@@ -48,7 +53,7 @@ impl Pages {
             if let Some([first, last]) = span.kept {
                 out.keep(first, last);
             } else {
-                let entries = entries(&self.view, keys, &self.next, &mut self.merges[0]);
+                let entries = entries(&self.view, keys, &self.next, &mut self.cursors[0]);
                 let entries =
                     entries.take_while(|(key, _)| span.end.as_deref().is_none_or(|end| *key < end));
                 if let Some(next) = out.state(entries, CHUNK_BYTES) {
@@ -69,7 +74,7 @@ impl Pages {
         if let Some(comparison) = &mut self.comparison
             && let Some(next) = comparison.next.take()
         {
-            comparison.step(entries(&self.view, keys, &next, &mut self.merges[1]));
+            comparison.step(entries(&self.view, keys, &next, &mut self.cursors[1]));
             return None;
         }
         // An empty state has no span.
@@ -82,10 +87,10 @@ fn entries<'a>(
     view: &'a View,
     keys: &'a Selector,
     from: &'a [u8],
-    merge: &'a mut Option<Merge>,
+    cursor: &'a mut Option<Cursor>,
 ) -> Box<dyn Iterator<Item = (&'a [u8], &'a Entry)> + 'a> {
-    if let Some(merge) = merge {
-        return Box::new(merge.entries(view, from));
+    if let Some(cursor) = cursor {
+        return Box::new(translated(view, from, cursor));
     }
     // The parts are sorted and disjoint, so each starts at or after the end of the last.
     let parts = keys.parts().filter(move |part| !ends_before(*part, from));
@@ -94,6 +99,25 @@ fn entries<'a>(
         let entries = entries.map(|(key, entry)| (&key[..], entry));
         entries.take_while(move |(key, _)| !ends_before(part, key))
     }))
+}
+
+fn translated<'a>(
+    view: &'a View,
+    from: &[u8],
+    cursor: &'a mut Cursor,
+) -> impl Iterator<Item = (&'a [u8], &'a Entry)> {
+    let mut from = from.to_vec();
+    let keys = iter::from_fn(move || {
+        let key = cursor(view, &from)?;
+        from.clear();
+        from.extend(key.iter().chain(&[0]));
+        Some(key)
+    });
+    keys.filter_map(|key| {
+        let found = view.range(&key[..]..=&key[..]).next();
+        debug_assert!(found.is_some(), "a cursor finds only keys of the state");
+        found.map(|(key, entry)| (&key[..], entry))
+    })
 }
 
 fn start(part: SelectorPart<'_>) -> &[u8] {

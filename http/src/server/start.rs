@@ -9,9 +9,9 @@ use tokio::task;
 use tokio::time::timeout;
 
 use super::grant::Grant;
-use super::groups::Selection;
 use super::shared::Shared;
 use super::stream::Start;
+use super::terms::Selection;
 use crate::protocol::query::Query;
 
 /// How long a request waits for the hub to reach its bookmark. Clients wait 10 seconds for `hello`.
@@ -41,7 +41,7 @@ impl Shared {
             return None;
         }
         let longest_wait = self.heartbeat.min(CATCH_UP_TIMEOUT);
-        if let Some(since) = grant.since {
+        if let Some(since) = grant.terms.since {
             // A grant may derive from a transaction that is about to be published.
             timeout(longest_wait, hub.wait_for_async(since.revision))
                 .await
@@ -54,8 +54,8 @@ impl Shared {
         let query = Query {
             after,
             state: query.state,
-            // Folding compares each value with the previous one.
-            prev: query.prev || selection.grouping.is_some(),
+            // A translator compares each value with the previous one.
+            prev: query.prev || selection.translator.is_some(),
             ..Query::default()
         };
         let started = start_without_blocking(&self.log_checks, hub, &selection.watched, &query);

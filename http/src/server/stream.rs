@@ -26,7 +26,6 @@ use super::changes::Changes;
 use super::database::KnownTypes;
 use super::followed::{Current, StatusWatch, liveness_of};
 use super::frames::Frames;
-use super::merge::Merge;
 use super::pages::Pages;
 use super::proofs::Proofs;
 use super::quota::Charge;
@@ -111,7 +110,7 @@ impl Stream {
             catching_up: None,
             caught_up: 0,
             opened: Instant::now(),
-            changes: Changes::new(watcher, current.own_epoch.is_some(), current.fold),
+            changes: Changes::new(watcher, current.own_epoch.is_some(), current.translator),
             frames: Arc::clone(frames),
             hello,
             timers,
@@ -191,12 +190,8 @@ impl Stream {
             self.have = Have::Ask;
         }
         self.announce_types();
-        let keys = self.changes.watcher.selector();
-        let merge = self
-            .changes
-            .grouping()
-            .map(|grouping| Merge::new(grouping, keys));
-        self.phase = Phase::Paging(Box::new(Pages::new(view, digests, merge)));
+        let cursors = [self.changes.cursor(), self.changes.cursor()];
+        self.phase = Phase::Paging(Box::new(Pages::new(view, digests, cursors)));
     }
 
     fn new_types(&mut self) -> Option<String> {

@@ -27,7 +27,7 @@ pub(super) async fn watch(
     let proofs = Proofs::new(shared.source().cloned(), &request.headers, shared.heartbeat);
     let granted = Granted::decide(&shared, &request).await?;
     let slot = shared.slot(&granted.grant, request_bytes(&request, &body))?;
-    let query = read_query(&request, body, granted.grant.rows.as_ref()).await?;
+    let query = read_query(&request, body, granted.grant.terms.rows.as_ref()).await?;
     let opening = Opening {
         shared,
         request,

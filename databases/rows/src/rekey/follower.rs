@@ -11,34 +11,21 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use kvwatch::mirror::{Entry, Health, SnapshotRequest, View};
+use kvwatch::mirror::{Health, SnapshotRequest, View};
 use kvwatch::receives::block_until;
 use kvwatch::source::{Behind, Sink, Source, SourceMirror, Status, Update};
 use kvwatch::{
-    Batch, Builder, Change, EndReason, Hub, Lagged, Mirror, Publisher, RecvError, Revision,
-    WatchError, Watcher,
+    Batch, Builder, EndReason, Hub, Lagged, Mirror, Publisher, RecvError, Revision, WatchError,
+    Watcher,
 };
 use parking_lot::Mutex;
 
 use super::copy::RowCopy;
-use super::groups::Groups;
-use super::keys::Keys;
+use super::derivation::Derivation;
 use crate::error::{Cause, RekeyError};
 
 /// The time between two checks of a mirror's health, whose changes wake nobody.
 const HEALTH_CHECK: Duration = Duration::from_millis(20);
-
-/// Sees the first hub of a derived source before any watcher or reader does.
-pub trait Observer: Send + 'static {
-    /// Runs between receiving rows and deriving from them, and after each proof of the original.
-    ///
-    /// # Errors
-    /// If the tables no longer fit the rows. The derived source then ends for this reason.
-    fn check(&mut self) -> Result<(), &'static str>;
-
-    /// Takes the initial rows, or a transaction's derived changes. `rows` are the original rows after them.
-    fn observe(&mut self, changes: &[Change], rows: &View);
-}
 
 /// One history of the original source: a copy of its rows, and a watcher of all later changes.
 pub(super) struct Attached {
@@ -70,11 +57,11 @@ impl Attached {
         Ok(None)
     }
 
-    fn publisher(&self, keys: &Keys) -> Result<Publisher, RekeyError> {
-        keys.check(self.mirror.selector(), &self.rows.view)?;
+    fn publisher(&self, derivation: &mut impl Derivation) -> Result<Publisher, RekeyError> {
+        let followed = derivation.start(self.mirror.selector(), &self.rows.view)?;
         let builder = Builder::new()
             .start_revision(self.rows.view.revision())
-            .followed_keys(keys.followed(self.mirror.selector()));
+            .followed_keys(followed);
         Ok(builder.spawn().map_err(Cause::engine)?.0)
     }
 }
@@ -93,45 +80,39 @@ impl<E: Into<RekeyError>> From<E> for Stop {
     }
 }
 
-pub(super) struct Follower {
-    keys: Keys,
-    /// The groups of the copy's rows.
-    groups: Groups,
+pub(super) struct Follower<D> {
+    derivation: D,
     mirrors: SourceMirror,
     sink: Sink,
     /// Whether the derived hub lacks changes from the original's last outage.
     is_catching_up: bool,
-    observer: Option<Box<dyn Observer>>,
     /// The copy for readers, which is never behind the derived hub. `None` between two hubs.
     readable: Arc<Mutex<Option<View>>>,
 }
 
-impl Follower {
+impl<D: Derivation> Follower<D> {
     pub(super) fn new(
-        keys: Keys,
+        mut derivation: D,
         mirrors: SourceMirror,
         attached: &Attached,
-        observer: Option<Box<dyn Observer>>,
     ) -> Result<(Self, Source), RekeyError> {
         let readable = Arc::new(Mutex::new(Some(attached.rows.view.clone())));
-        let (own_keys, own_rows) = (keys.clone(), Arc::clone(&readable));
+        let publisher = attached.publisher(&mut derivation)?;
+        let own_rows = Arc::clone(&readable);
+        let derive = derivation.reader();
         let read = move |request: SnapshotRequest| {
             let rows = own_rows.lock().clone().ok_or(Cause::Restored)?;
-            own_keys.state(&rows, request.selector())
+            derive(&rows, request.selector())
         };
-        let sink = Sink::new(attached.publisher(&keys)?).reader(read);
+        let sink = Sink::new(publisher).reader(read);
         let source = sink.source();
         let mut follower = Self {
-            groups: Groups::load(&keys.tables, &attached.rows.view)?,
-            keys,
+            derivation,
             mirrors,
             sink,
             is_catching_up: false,
-            observer,
             readable,
         };
-        let initial = follower.keys.observed(&attached.rows.view)?;
-        follower.observe(&initial, &attached.rows.view);
         follower.pass_age_on(&attached.mirror.hub(), attached.rows.view.revision());
         follower.pass_on(&follower.mirrors.source().status(), true);
         Ok((follower, source))
@@ -148,14 +129,12 @@ impl Follower {
 
     fn follow_all(&mut self, mut attached: Attached) -> Result<(), Stop> {
         while self.follow(&mut attached)? == Some(EndReason::SourceReset) {
-            self.observer = None;
             self.share(None);
             self.apply(Update::Reset)?;
             let mirrors = self.mirrors.clone();
             let next = self.wait(false, Attached::after(&mirrors, Some(attached.mirror)))?;
             attached = next?.ok_or(Stop::Ended)?;
-            let publisher = attached.publisher(&self.keys)?;
-            self.groups = Groups::load(&self.keys.tables, &attached.rows.view)?;
+            let publisher = attached.publisher(&mut self.derivation)?;
             self.share(Some(&attached.rows.view));
             self.apply(Update::Start(Box::new(publisher)))?;
         }
@@ -240,20 +219,11 @@ impl Follower {
             let mut keys = HashSet::<&[u8]>::with_capacity(transaction.iter().count());
             keys.extend(transaction.iter().map(|event| &**event.key()));
             rows.apply(&transaction, &keys);
-            let mut changes = Vec::with_capacity(keys.len());
-            let mut grouped = Vec::new();
-            for event in transaction
+            let distinct = transaction
                 .iter()
-                .filter(|event| keys.remove(&**event.key()))
-            {
-                let key = event.key_bytes();
-                self.keys
-                    .change(&key, [old.get(&key), rows.view.get(&key)], &mut changes)?;
-                grouped.extend(self.groups.depend_on(&key).then_some(key));
-            }
-            self.groups
-                .change(&grouped, [&old, &rows.view], &mut changes)?;
-            self.observe(&changes, &rows.view);
+                .filter(|event| keys.remove(&**event.key()));
+            let changed = distinct.map(|event| event.key_bytes());
+            let changes = self.derivation.change(changed, [&old, &rows.view])?;
             transactions.push((revision, changes));
         }
         if transactions.is_empty() {
@@ -280,15 +250,8 @@ impl Follower {
         self.check()?;
         let old = mem::replace(copy, RowCopy::new(newer)).view;
         let rows = &copy.view;
-        let mut changes = Vec::new();
-        let mut grouped = Vec::new();
-        for row in rows.diff(&old) {
-            let values = [row.old, row.new].map(|entry| entry.map(Entry::value));
-            self.keys.change(row.key, values, &mut changes)?;
-            grouped.extend(self.groups.depend_on(row.key).then(|| row.key.clone()));
-        }
-        self.groups.change(&grouped, [&old, rows], &mut changes)?;
-        self.observe(&changes, rows);
+        let changed = rows.diff(&old).map(|row| row.key.clone());
+        let changes = self.derivation.change(changed, [&old, rows])?;
         self.share(Some(rows));
         if rows.missing() != old.missing() {
             drop((old, changes));
@@ -301,17 +264,7 @@ impl Follower {
     }
 
     fn check(&mut self) -> Result<(), Stop> {
-        match &mut self.observer {
-            Some(observer) => observer.check().map_err(Stop::Outdated),
-            None => Ok(()),
-        }
-    }
-
-    /// Must come before the rows are shared or published: the observer revokes the grants that they end.
-    fn observe(&mut self, changes: &[Change], rows: &View) {
-        if let Some(observer) = &mut self.observer {
-            observer.observe(changes, rows);
-        }
+        self.derivation.check().map_err(Stop::Outdated)
     }
 
     fn share(&self, rows: Option<&View>) {

@@ -1,8 +1,7 @@
 //! The members of a list in a column.
 
+use kvwatch_rows::encoding::Cell;
 use serde_json::Value as Json;
-
-use crate::cell::Cell;
 
 /// A change of a list is published once per member, for the row and for each row that inherits from it.
 const MAX_MEMBERS: usize = 256;
@@ -11,7 +10,7 @@ pub(super) const MAX_GROUPS: usize = 1024;
 
 /// The syntax of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum List {
+pub(super) enum List {
     /// An array of PostgreSQL, such as `{1,2}`.
     Array,
     /// A JSON array, such as `[1,2]`.

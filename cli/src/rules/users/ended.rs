@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use kvwatch::Revision;
 
 use super::links::{Link, starting_at};
-use super::rule::{Group, Owner};
+use crate::rules::group::{Group, Tuple};
 
 /// The number of ends to remember. A client that has missed more only gets a reset.
 const CAPACITY: usize = 10_000;
@@ -31,12 +31,12 @@ impl EndedLinks {
         }
     }
 
-    /// A revision since which `from` has linked to no owner that fails `is_kept`.
+    /// A revision since which `from` has linked to no value that fails `is_kept`.
     pub(super) fn last_loss(
         &self,
         edge: usize,
         from: &Group,
-        is_kept: impl Fn(&Owner) -> bool,
+        is_kept: impl Fn(&Tuple) -> bool,
     ) -> Revision {
         let lost = starting_at(&self.last_ends, edge, from).filter(|(to, _)| !is_kept(to));
         lost.map(|(_, end)| *end)
@@ -50,11 +50,11 @@ mod tests {
 
     #[test]
     fn a_forgotten_end_counts_for_everybody() {
-        let owner = |id: u64| Owner::from(&id.to_be_bytes()[..]);
+        let owner = |id: u64| Group::new(0, &Tuple::from_key(id.to_string().as_bytes()));
         let link = |user| Link {
             edge: 0,
             from: owner(user),
-            to: owner(0),
+            to: Tuple::default(),
         };
         let mut ended = EndedLinks::default();
         ended.insert(&link(50), 1);

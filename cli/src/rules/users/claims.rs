@@ -1,10 +1,41 @@
 //! The claims of a token that rules may rely on.
 
+use std::collections::BTreeSet;
 use std::slice;
 
 use serde_json::Value;
 
 use crate::args::Condition;
+use crate::rules::group::Tuple;
+use crate::rules::policy::{Claim, Policy, Rule};
+use crate::rules::value;
+
+/// For each rule, the values of each claim that it compares. `None` if the token fails one of its conditions.
+pub(super) type Claimed = Vec<Option<Vec<BTreeSet<Tuple>>>>;
+
+/// All that the rules read of a token.
+pub(super) fn claimed(policy: &Policy, token: &Value) -> Claimed {
+    let read = |rule: &Rule| {
+        let is_admitted = rule
+            .token_conditions
+            .iter()
+            .all(|condition| meets(token, condition));
+        is_admitted.then(|| {
+            rule.claims
+                .iter()
+                .map(|claim| values(token, claim))
+                .collect()
+        })
+    };
+    policy.rules.iter().map(read).collect()
+}
+
+/// The values of a claim that can equal its column.
+pub(super) fn values(token: &Value, claim: &Claim) -> BTreeSet<Tuple> {
+    let convert = |json| Tuple::from_cell(&value::from_json(json, claim.column.kind)?);
+    let members = trusted(token, &claim.path).unwrap_or_default();
+    members.iter().filter_map(convert).collect()
+}
 
 /// Why a claim has no values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -50,8 +50,7 @@ pub(crate) enum Shape {
 
 impl Shape {
     /// Classifies a value as keys spell it.
-    pub(super) fn from_key(value: &[u8]) -> Self {
-        let text = String::from_utf8_lossy(value.strip_suffix(b",").unwrap_or(value));
+    pub(super) fn from_key(text: &str) -> Self {
         let digits = text.replace('-', "");
         let is_hex = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
         match text.len() {

@@ -1,4 +1,4 @@
-//! The rules of `--grant`, applied to the rows of one hub.
+//! The groups of each user on one hub.
 //!
 //! ```text
 //!   leases     the grant of each open stream, and its revocation
@@ -7,13 +7,10 @@
 //!     holding    the groups of one user
 //!       ended      the links that have ended recently
 //!       links      which values the memberships and roles connect, and since when
-//!         rule       the rules, and the keys of their groups
-//!           claims     the claims that rules may rely on
-//!           value      the conversion of a value to the type of a column
+//!       claims     what rules read of a token
 //! ```
 //!
-//! Rows and users both belong to groups, and a user gets the rows of their groups. Only tokens, memberships and roles
-//! change the groups of a user.
+//! Only tokens, memberships and roles change the groups of a user.
 //!
 //! A stream has one fixed set of prefixes, one per group. It is safe for three reasons:
 //!
@@ -30,9 +27,7 @@ mod leases;
 mod links;
 mod reasons;
 mod report;
-mod rule;
-pub(crate) mod value;
 
 pub(crate) use self::holding::LeaseError;
 pub(crate) use self::leases::Grants;
-pub(crate) use self::rule::{Basis, Claim, Edge, Layout, Policy, Rule, Table};
+pub(super) use self::links::{Gains, Link};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use kvwatch_rows::derived::Condition;
 use kvwatch_rows::encoding::Cell;
 use kvwatch_rows::schema::Kind;
 
@@ -10,6 +9,7 @@ use super::catalog::table_name;
 use super::error::Cause;
 use super::tables::Planner;
 use crate::args::{self, Label, RuleFlag};
+use crate::rules::policy::Condition;
 
 impl Planner<'_> {
     /// Adds a `--where` beside rules.
@@ -42,8 +42,8 @@ impl Planner<'_> {
         if let (Some(having), Some(lacking)) = (having.first(), lacking.first()) {
             return Err(Cause::NotInEveryTable {
                 column: flag.name.clone(),
-                having: self.tables[*having].name.clone(),
-                lacking: self.tables[*lacking].name.clone(),
+                having: self.policy.tables[*having].name.clone(),
+                lacking: self.policy.tables[*lacking].name.clone(),
             });
         }
         tables
@@ -57,7 +57,7 @@ impl Planner<'_> {
         if let Err(cause) = self.check_constant(flag) {
             self.warnings.insert(format!("{}: {cause}", flag.label));
         }
-        let conditions = &mut self.tables[nth].conditions;
+        let conditions = &mut self.policy.tables[nth].conditions;
         match conditions
             .iter_mut()
             .find(|known| known.column == new.column && known.is_negated == new.is_negated)

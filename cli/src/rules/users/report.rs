@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvwatch::mirror::View;
-use kvwatch_rows::derived::group;
 use serde_json::Value;
 
 use super::holding::Holding;
-use super::rule::{Basis, Layout, Policy, value_of};
 use super::{claims, reasons};
 use crate::args::Condition;
+use crate::rules::group::Group;
+use crate::rules::policy::{Policy, Source};
 
 /// The most values that a line lists.
 const LISTED: usize = 20;
@@ -31,29 +31,22 @@ pub(super) fn lines(
     }
     for (id, rule) in policy.rules.iter().enumerate() {
         let table = &policy.tables[rule.table];
-        let own = group(id, b"");
         let groups = Vec::from_iter(
             holding.groups[rule.table]
                 .keys()
-                .filter(|group| group.starts_with(&own)),
+                .filter(|group| group.belongs_to(id)),
         );
         let mut keys = BTreeSet::new();
         for group in &groups {
             let prefix = table.mirrored_prefix(group);
-            let skipped = if table.layout == Layout::Grouped {
-                prefix.len()
-            } else {
-                0
-            };
+            let skipped = if table.is_grouped() { prefix.len() } else { 0 };
             keys.extend(rows.prefix(&prefix).map(|(key, _)| key.slice(skipped..)));
         }
-        let values = match rule.basis {
+        let values = match rule.parent() {
             _ if groups.is_empty() => "none".to_owned(),
-            Basis::Everybody => "all".to_owned(),
-            Basis::Parent(parent) => format!("the user's rows of {}", policy.tables[parent].name),
-            Basis::Claim(_) | Basis::Membership(_) => {
-                list(groups.iter().map(|group| value_of(group)))
-            }
+            Some(parent) => format!("the user's rows of {}", policy.tables[parent.table].name),
+            None if rule.compared().next().is_none() => "all".to_owned(),
+            None => list(&groups),
         };
         lines.extend([
             rule.label.line.clone(),
@@ -72,11 +65,12 @@ pub(super) fn lines(
     lines
 }
 
-fn list<'a>(values: impl ExactSizeIterator<Item = &'a [u8]>) -> String {
-    let more = values.len().saturating_sub(LISTED);
-    let listed = values
+fn list(groups: &[&Group]) -> String {
+    let more = groups.len().saturating_sub(LISTED);
+    let listed = groups
+        .iter()
         .take(LISTED)
-        .map(|value| String::from_utf8_lossy(&value[..value.len() - 1]));
+        .map(|group| group.values().to_string());
     let listed = Vec::from_iter(listed).join(", ");
     if more == 0 {
         listed
@@ -94,19 +88,19 @@ fn reason(
 ) -> Option<String> {
     let rule = &policy.rules[id];
     if let Some(failure) = rule
-        .claims
+        .token_conditions
         .iter()
         .find_map(|condition| failure(condition, token))
     {
         return Some(failure);
     }
     let lacks = |edge: &usize| holding.targets.get(edge).is_some_and(BTreeMap::is_empty);
-    let lacked = match rule.basis {
+    let lacked = match &rule.source {
         _ if let Some(role) = rule.roles.iter().find(|role| lacks(role)) => {
             policy.edges[*role].table
         }
-        Basis::Membership(edge) if lacks(&edge) => policy.edges[edge].table,
-        Basis::Parent(table) if holding.groups[table].is_empty() => table,
+        Some(Source::Membership(edge)) if lacks(edge) => policy.edges[*edge].table,
+        Some(Source::Parent(parent)) if holding.groups[parent.table].is_empty() => parent.table,
         _ => return reasons::find(policy, id, token, rows).map(|reason| reason.to_string()),
     };
     Some(format!(

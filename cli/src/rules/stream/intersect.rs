@@ -3,8 +3,7 @@
 use kvwatch::{Selector, SelectorPart};
 
 /// The keys that both selectors match, or `None` if there are none. It takes linear time.
-#[must_use]
-pub fn intersect(one: &Selector, other: &Selector) -> Option<Selector> {
+pub(crate) fn intersect(one: &Selector, other: &Selector) -> Option<Selector> {
     // The parts of a selector are sorted and disjoint.
     let mut left = one.parts().filter_map(Span::new).peekable();
     let mut right = other.parts().filter_map(Span::new).peekable();
@@ -82,7 +81,7 @@ impl<'a> Span<'a> {
     }
 }
 
-pub(super) fn end_of(prefix: &[u8]) -> End {
+fn end_of(prefix: &[u8]) -> End {
     match prefix.iter().rposition(|byte| *byte < u8::MAX) {
         Some(last) => End::Before([&prefix[..last], &[prefix[last] + 1]].concat()),
         None => End::Open,

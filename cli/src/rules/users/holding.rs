@@ -1,13 +1,14 @@
 //! The groups of one user, from their token and the links.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kvwatch::{Revision, Selector};
-use kvwatch_rows::derived::{EVERY_ROW, group};
 
+use super::claims::Claimed;
 use super::ended::EndedLinks;
 use super::links::Links;
-use super::rule::{Basis, Claimed, Group, Owner, Policy};
+use crate::rules::group::{Group, Tuple};
+use crate::rules::policy::{Policy, Source};
 
 /// The most values that all rules together may give to one user. Inherited groups do not count.
 const MAX_VALUES: usize = 10_000;
@@ -28,7 +29,7 @@ pub(super) struct Holding {
     /// By table.
     pub(super) groups: Vec<BTreeMap<Group, Revision>>,
     /// The values of each edge that the user's rules depend on.
-    pub(super) targets: BTreeMap<usize, BTreeMap<Owner, Revision>>,
+    pub(super) targets: BTreeMap<usize, BTreeMap<Tuple, Revision>>,
     /// The user has lost no value since this revision.
     last_loss: Revision,
 }
@@ -60,30 +61,47 @@ impl Holding {
                 continue;
             };
             let admitted = rule.roles.iter().try_fold(known_since, |start, role| {
-                Some(start.max(*holding.follow(policy, *role, known).get(EVERY_ROW)?))
+                Some(
+                    start.max(
+                        *holding
+                            .follow(policy, *role, known)
+                            .get(&Tuple::default())?,
+                    ),
+                )
             });
             let Some(start) = admitted else {
                 continue;
             };
-            let own = |(value, since): (&Owner, &Revision)| {
-                (Group::from(group(id, value)), start.max(*since))
-            };
-            let groups = match rule.basis {
-                Basis::Parent(table) => Vec::from_iter(holding.groups[table].iter().map(own)),
-                Basis::Membership(edge) => holding
-                    .follow(policy, edge, known)
-                    .iter()
-                    .map(own)
-                    .collect(),
-                Basis::Everybody | Basis::Claim(_) => {
-                    claimed.iter().map(|value| own((value, &start))).collect()
+            let joined = match &rule.source {
+                None => vec![(Tuple::default(), start)],
+                Some(Source::Parent(parent)) => {
+                    let groups = holding.groups[parent.table].iter();
+                    groups
+                        .map(|(group, since)| (group.inherited(), *since))
+                        .collect()
+                }
+                Some(Source::Membership(edge)) => {
+                    Vec::from_iter(holding.follow(policy, *edge, known).clone())
                 }
             };
-            if !matches!(rule.basis, Basis::Parent(_)) {
-                let too_many = || LeaseError::TooManyValues(rule.label.line.clone());
-                capacity = capacity.checked_sub(groups.len()).ok_or_else(too_many)?;
+            let count = claimed
+                .iter()
+                .map(BTreeSet::len)
+                .fold(joined.len(), usize::saturating_mul);
+            if count == 0 {
+                continue;
             }
-            holding.groups[rule.table].extend(groups);
+            let inherited = rule.parent().map_or(0, |_| joined.len());
+            let too_many = || LeaseError::TooManyValues(rule.label.line.clone());
+            capacity = capacity
+                .checked_sub(count - inherited)
+                .ok_or_else(too_many)?;
+            for first in combinations(claimed) {
+                for (rest, since) in &joined {
+                    let group = Group::new(id, &first.and(rest.clone()));
+                    holding.groups[rule.table].insert(group, start.max(*since));
+                }
+            }
         }
         Ok(holding)
     }
@@ -94,7 +112,7 @@ impl Holding {
         policy: &Policy,
         edge: usize,
         known: &Known,
-    ) -> &BTreeMap<Owner, Revision> {
+    ) -> &BTreeMap<Tuple, Revision> {
         let sources = &self.groups[policy.edges[edge].table];
         self.targets.entry(edge).or_insert_with(|| {
             let mut targets = BTreeMap::new();
@@ -133,4 +151,16 @@ impl Holding {
             .flat_map(|(table, groups)| groups.keys().map(|group| table.watched_prefix(group)));
         Selector::any(prefixes.map(Selector::prefix))
     }
+}
+
+/// Each way to take one value of each claim.
+fn combinations(claims: &[BTreeSet<Tuple>]) -> Vec<Tuple> {
+    let mut tuples = vec![Tuple::default()];
+    for values in claims {
+        let longer = tuples
+            .iter()
+            .flat_map(|first| values.iter().map(|next| first.and(next.clone())));
+        tuples = longer.collect();
+    }
+    tuples
 }

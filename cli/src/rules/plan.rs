@@ -5,29 +5,28 @@
 mod catalog;
 mod conditions;
 mod error;
-mod rules;
+mod grants;
 mod select;
 mod tables;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use kvwatch::Selector;
-use kvwatch_rows::derived::DerivedTable;
 
 pub(crate) use self::catalog::{Catalog, table_name};
 use self::error::PlanError;
 use self::tables::Planner;
 pub(crate) use self::tables::{Keyed, needed_columns};
+use super::policy::Policy;
 use crate::args::Keys;
-use crate::grants::Policy;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
     /// The keys that the user has asked for.
     pub(crate) selector: Selector,
-    pub(crate) tables: Vec<DerivedTable>,
     pub(crate) keyed: Vec<Keyed>,
-    pub(crate) policy: Policy,
+    pub(crate) policy: Arc<Policy>,
 }
 
 /// Returns the plan, and warnings about flags that probably do not work as meant.
@@ -36,24 +35,19 @@ pub(crate) fn resolve(
     catalog: &Catalog,
 ) -> Result<(Plan, BTreeSet<String>), PlanError> {
     let mut planner = Planner::new(keys, catalog)?;
-    let policy = planner.rules()?;
+    planner.add_rules()?;
     planner.choose_columns()?;
     let keyed = planner.keyed();
-    let selector = if policy.rules.is_empty() {
-        planner.narrow(&keyed)?
+    let selector = if planner.policy.has_rules() {
+        let served = planner.policy.tables.iter();
+        Selector::any(served.map(|table| Selector::prefix(&table.prefix)))
     } else {
-        Selector::any(
-            planner
-                .tables
-                .iter()
-                .map(|table| kvwatch_rows::table(&table.name)),
-        )
+        planner.narrow(&keyed)?
     };
     let plan = Plan {
         selector,
-        tables: planner.tables,
         keyed,
-        policy,
+        policy: Arc::new(planner.policy),
     };
     Ok((plan, planner.warnings))
 }

@@ -2,15 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::iter;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use kvwatch::Selector;
-use kvwatch::mirror::{Entry, View};
+use kvwatch::mirror::View;
 
-use super::groups::Grouping;
 use super::intersect::{End, bounds};
+use crate::rules::group::{Group, served_key};
 
 /// A watched part, in the client's keys.
 struct Range {
@@ -26,13 +24,12 @@ struct Ranges {
 }
 
 /// A position in the state. It keeps one key per range, so that a page costs no search in every group.
-#[derive(Clone)]
 pub(super) struct Merge {
-    ranges: Arc<Ranges>,
+    ranges: Ranges,
     heads: BinaryHeap<Reverse<Head>>,
 }
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Head {
     /// The range has no unread row below this key.
     key: Bytes,
@@ -42,18 +39,16 @@ struct Head {
 }
 
 impl Merge {
-    pub(super) fn new(grouping: &Grouping, watched: &Selector) -> Self {
+    pub(super) fn new(requested: &Selector, watched: &Selector) -> Self {
         let mut heads = BinaryHeap::new();
         let mut ranges = Vec::new();
         for (start, end) in watched.parts().filter_map(bounds) {
-            let group = grouping
-                .split(start)
-                .map(|(group, _)| [grouping.members, group].concat());
+            let group = Group::from_watched(start).map(|group| group.member_key(b""));
             let end = match end {
-                End::Before(end) => End::Before(grouping.client_key(&end).to_vec()),
+                End::Before(end) => End::Before(served_key(&end).to_vec()),
                 End::Open => End::Open,
             };
-            let key = Bytes::copy_from_slice(grouping.client_key(start));
+            let key = Bytes::copy_from_slice(served_key(start));
             heads.push(Reverse(Head {
                 key,
                 is_bound: true,
@@ -64,42 +59,21 @@ impl Merge {
                 end,
             });
         }
-        let requested = grouping.requested.parts().filter_map(bounds);
+        let requested = requested.parts().filter_map(bounds);
         let requested = requested
             .map(|(start, end)| (start.to_vec(), end))
             .collect();
         Self {
-            ranges: Arc::new(Ranges {
+            ranges: Ranges {
                 watched: ranges,
                 requested,
-            }),
+            },
             heads,
         }
     }
 
-    /// The rows from a key on. That key must not be below the last row that an earlier call has yielded.
-    pub(super) fn entries<'a>(
-        &'a mut self,
-        view: &'a View,
-        from: &[u8],
-    ) -> impl Iterator<Item = (&'a [u8], &'a Entry)> + use<'a> {
-        let mut from = from.to_vec();
-        iter::from_fn(move || {
-            loop {
-                let key = self.seek(view, &from)?;
-                from.clear();
-                from.extend(key.iter().chain(&[0]));
-                let found = view.range(&key[..]..=&key[..]).next();
-                debug_assert!(found.is_some(), "each member of a group has a row");
-                if let Some((key, entry)) = found {
-                    return Some((&key[..], entry));
-                }
-            }
-        })
-    }
-
     /// The first row from a key on. It stays in the heap.
-    fn seek(&mut self, view: &View, from: &[u8]) -> Option<Bytes> {
+    pub(super) fn seek(&mut self, view: &View, from: &[u8]) -> Option<Bytes> {
         loop {
             let Reverse(head) = self.heads.peek()?;
             if !head.is_bound && head.key >= from {

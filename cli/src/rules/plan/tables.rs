@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use kvwatch::Selector;
-use kvwatch_rows::derived::DerivedTable;
-use kvwatch_rows::encoding::Cell;
+use kvwatch_rows::encoding::{Cell, table_prefix};
 use kvwatch_rows::schema::{Column, Kind};
 
 use super::catalog::{Catalog, spell};
 use super::error::{Cause, PlanError};
 use crate::args::{KeyColumns, Keys, Label};
-use crate::grants::value;
+use crate::rules::policy::{Policy, Table};
+use crate::rules::value;
 
 /// A table with columns before its primary key.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,7 +23,7 @@ pub(crate) struct Keyed {
 pub(super) struct Planner<'a> {
     pub(super) keys: &'a Keys,
     pub(super) catalog: &'a Catalog,
-    pub(super) tables: Vec<DerivedTable>,
+    pub(super) policy: Policy,
     pub(super) warnings: BTreeSet<String>,
 }
 
@@ -33,7 +33,7 @@ impl<'a> Planner<'a> {
         let mut planner = Self {
             keys,
             catalog,
-            tables: Vec::new(),
+            policy: Policy::default(),
             warnings: BTreeSet::new(),
         };
         for flag in &keys.key_columns {
@@ -49,7 +49,7 @@ impl<'a> Planner<'a> {
                     return Err(cause.at(&flag.label));
                 }
             }
-            planner.tables[nth].leading.clone_from(&flag.columns);
+            planner.policy.tables[nth].leading.clone_from(&flag.columns);
         }
         Ok(planner)
     }
@@ -61,27 +61,34 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The position of a table or an alias in `tables`.
+    /// The position of a table or an alias in the policy.
     pub(super) fn find(&self, name: &str) -> Option<usize> {
         let name = self.spell(name);
-        self.tables.iter().position(|table| table.name == name)
+        self.policy
+            .tables
+            .iter()
+            .position(|table| table.name == name)
     }
 
     /// Like [`find`](Self::find), but adds a table that is missing.
     pub(super) fn add(&mut self, name: &str) -> usize {
         self.find(name).unwrap_or_else(|| {
-            self.tables.push(DerivedTable {
-                name: self.spell(name),
-                original: spell(self.keys.rules.original(name), &self.catalog.followed),
-                ..DerivedTable::default()
+            let original = spell(self.keys.rules.original(name), &self.catalog.followed);
+            let name = self.spell(name);
+            self.policy.tables.push(Table {
+                prefix: table_prefix(&name),
+                original_prefix: table_prefix(&original),
+                name,
+                original,
+                ..Table::default()
             });
-            self.tables.len() - 1
+            self.policy.tables.len() - 1
         })
     }
 
     /// Finds a column as rows do: by its exact name, or else in any case. Without a schema, every name passes.
     pub(super) fn column(&mut self, nth: usize, name: &str) -> Result<Column, Cause> {
-        let table = self.tables[nth].original.clone();
+        let table = self.policy.tables[nth].original.clone();
         let Some(columns) = self.catalog.get(&table) else {
             return Ok(Column {
                 name: name.to_owned(),
@@ -140,7 +147,7 @@ impl<'a> Planner<'a> {
         for alias in &self.keys.rules.aliases {
             let hides = |name: &str| {
                 self.find(name)
-                    .is_some_and(|nth| self.tables[nth].shown.is_some())
+                    .is_some_and(|nth| self.policy.tables[nth].shown.is_some())
             };
             if hides(&alias.table) && !hides(&alias.name) {
                 return Err(
@@ -159,7 +166,7 @@ impl<'a> Planner<'a> {
         let nth = self
             .find(&flag.table)
             .ok_or_else(|| Cause::NotChosen(flag.table.clone()))?;
-        let table = self.tables[nth].clone();
+        let table = self.policy.tables[nth].clone();
         if table.shown.is_some() {
             return Err(Cause::NamedTwice);
         }
@@ -179,25 +186,31 @@ impl<'a> Planner<'a> {
                 self.warnings.insert(format!("{}: {cause}", flag.label));
             }
         }
-        for name in table.leading.iter().chain(table.observed.iter().flatten()) {
+        let edges = self.policy.edges.iter().filter(|edge| edge.table == nth);
+        let granting = Vec::from_iter(edges.flat_map(|edge| edge.columns.clone()));
+        for name in table
+            .leading
+            .iter()
+            .chain(granting.iter().map(|(name, _)| name))
+        {
             if !shown.contains(&self.column(nth, name)?.name) {
                 return Err(Cause::HidesKey(name.clone()));
             }
         }
-        self.tables[nth].shown = Some(shown.into_iter().collect());
+        self.policy.tables[nth].shown = Some(shown.into_iter().collect());
         Ok(())
     }
 
     /// The columns of the database's key.
     pub(super) fn key(&self, nth: usize) -> impl Iterator<Item = &'a Column> + use<'a> {
-        let columns = self.catalog.get(&self.tables[nth].original);
+        let columns = self.catalog.get(&self.policy.tables[nth].original);
         columns.into_iter().flatten().filter(|column| column.is_key)
     }
 
     /// The tables with columns before their primary key.
     pub(super) fn keyed(&mut self) -> Vec<Keyed> {
         let mut keyed = Vec::new();
-        for (nth, table) in self.tables.clone().into_iter().enumerate() {
+        for (nth, table) in self.policy.tables.clone().into_iter().enumerate() {
             // A column of `--key` may be missing for as long as its table is empty.
             let columns = Vec::from_iter(table.leading.into_iter().map(|name| {
                 let kind = self

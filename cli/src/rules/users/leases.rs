@@ -1,25 +1,36 @@
 //! The grant of each open stream, and its revocation.
 
 use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvwatch::mirror::View;
-use kvwatch::{Change, Revision, Selector};
+use kvwatch::{Revision, Selector};
+use kvwatch_http::terms::{self, Selection};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
 
+use super::claims::{self, Claimed};
 use super::holding::{Holding, Known, LeaseError};
-use super::links::{self, Link};
+use super::links::{Gains, Link};
 use super::reasons::{self, ReasonLog};
 use super::report;
-use super::rule::{Claimed, Group, Owner, Policy};
 use crate::args::Condition;
+use crate::rules::group::{Group, Tuple};
+use crate::rules::policy::Policy;
+use crate::rules::stream::{self, intersect, nothing};
 
 #[derive(Debug)]
 pub(crate) struct Grants {
-    policy: Policy,
+    policy: Arc<Policy>,
+    /// The served tables that have a rule.
+    announced: Selector,
+    /// The key of a stream without any granted one.
+    nothing: Selector,
+    /// Gives each set of keys an epoch. Each hub has another seed.
+    epochs: RandomState,
     state: Mutex<State>,
     /// Only the observer's thread uses it.
     was_in_doubt: AtomicBool,
@@ -48,7 +59,7 @@ struct Path {
     /// The user's groups of the edge's table.
     from: Vec<Group>,
     /// The values that they link to, in order.
-    to: Vec<Owner>,
+    to: Vec<Tuple>,
 }
 
 impl Holder {
@@ -69,28 +80,24 @@ pub(crate) struct Granted {
 }
 
 impl Grants {
-    pub(crate) fn new(policy: Policy) -> Self {
-        Self {
-            policy,
+    /// `None` without rules.
+    pub(crate) fn new(policy: &Arc<Policy>, served: &Selector) -> Option<Arc<Self>> {
+        let granted = policy.tables.iter().filter(|table| !table.rules.is_empty());
+        let granted = Selector::any(granted.map(|table| Selector::prefix(&table.prefix)));
+        Some(Arc::new(Self {
+            policy: Arc::clone(policy),
+            announced: intersect(&granted, served)?,
+            nothing: nothing(served)?,
+            epochs: RandomState::new(),
             state: Mutex::default(),
             was_in_doubt: AtomicBool::new(true),
             log: ReasonLog::default(),
-        }
-    }
-
-    /// The tables that have a rule.
-    pub(crate) fn tables(&self) -> Selector {
-        Selector::any(
-            self.policy
-                .tables
-                .iter()
-                .map(|table| Selector::prefix(&table.prefix)),
-        )
+        }))
     }
 
     /// All that the rules read of a token. Logs each rule that cannot work for it.
     pub(crate) fn claimed(&self, token: &Value, rows: &View) -> Claimed {
-        let claimed = self.policy.claimed(token);
+        let claimed = claims::claimed(&self.policy, token);
         for id in (0..claimed.len()).filter(|id| claimed[*id].is_some()) {
             if let Some(reason) = reasons::find(&self.policy, id, token, rows) {
                 self.log.write(&self.policy, id, &reason);
@@ -108,7 +115,7 @@ impl Grants {
     ) -> Result<Vec<String>, LeaseError> {
         let holding = Holding::derive(
             &self.policy,
-            &self.policy.claimed(token),
+            &claims::claimed(&self.policy, token),
             &self.state.lock().known,
         )?;
         Ok(report::lines(
@@ -144,25 +151,26 @@ impl Grants {
         state.holders.insert(id, holder);
         drop(state);
         let grants = Arc::clone(self);
+        let keys = holding.keys(&self.policy);
+        let epoch = self.epochs.hash_one(&keys);
         Ok(Granted {
-            keys: holding.keys(&self.policy),
+            keys,
             since: holding.since(),
             lease: Lease {
                 grants,
                 id,
+                epoch,
                 revoked,
             },
         })
     }
 
     /// Applies a transaction, and revokes the leases whose keys it changes. `rows` are the database's rows after it.
-    pub(crate) fn observe(&self, changes: &[Change], rows: &View) {
-        let mut gains = links::difference(&self.policy, changes);
-        let is_in_doubt = rows.missing().is_some_and(|missing| {
-            self.policy
-                .sources()
-                .any(|table| missing.matches(&table.original))
-        });
+    pub(in crate::rules) fn observe(&self, mut gains: Gains, rows: &View) {
+        let is_in_doubt = self
+            .policy
+            .granting()
+            .any(|table| self.policy.tables[table].is_missing(rows));
         let was_in_doubt = self.was_in_doubt.swap(is_in_doubt, Ordering::Relaxed);
         if gains.is_empty() && is_in_doubt == was_in_doubt {
             // Most transactions change no link, and need not wait for requests that derive their grants.
@@ -233,6 +241,7 @@ impl State {
 pub(crate) struct Lease {
     grants: Arc<Grants>,
     id: u64,
+    epoch: u64,
     revoked: watch::Receiver<bool>,
 }
 
@@ -244,9 +253,30 @@ impl Lease {
     }
 }
 
-impl kvwatch_http::Lease for Lease {
+impl terms::Lease for Lease {
     fn is_revoked(&self) -> bool {
         *self.revoked.borrow()
+    }
+
+    fn announced(&self) -> &Selector {
+        &self.grants.announced
+    }
+
+    fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    fn select(
+        &self,
+        granted: &Selector,
+        requested: &Selector,
+        wants_prev: bool,
+    ) -> Result<Selection, &'static str> {
+        if intersect(requested, self.announced()).is_none() {
+            return Err("no rule grants any of these keys: check the name of the table");
+        }
+        let selection = stream::select(granted, requested, wants_prev);
+        Ok(selection.unwrap_or_else(|| self.grants.nothing.clone().into()))
     }
 }
 

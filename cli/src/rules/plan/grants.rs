@@ -1,18 +1,17 @@
 //! The check of `--grant` and `--alias` against the schema.
 
-use kvwatch_rows::derived::{Compared, List, Parent, RowRule};
-use kvwatch_rows::encoding::table_prefix;
 use kvwatch_rows::schema::{Column, Kind};
 
 use super::error::{Cause, PlanError};
 use super::tables::Planner;
 use crate::args::{Comparison, Operand, RuleFlag};
-use crate::grants::value::Shape;
-use crate::grants::{Basis, Claim, Edge, Layout, Policy, Rule, Table};
+use crate::rules::list::List;
+use crate::rules::policy::{Claim, Compared, Edge, Layout, Rule, Source};
+use crate::rules::value::Shape;
 
 impl Planner<'_> {
     /// Adds all served tables, and resolves their rules.
-    pub(super) fn rules(&mut self) -> Result<Policy, PlanError> {
+    pub(super) fn add_rules(&mut self) -> Result<(), PlanError> {
         let mut pending: Vec<(usize, &RuleFlag)> = Vec::new();
         for flag in &self.keys.rules.grants {
             pending.push((self.add(&flag.table), flag));
@@ -21,7 +20,6 @@ impl Planner<'_> {
         if !pending.is_empty() {
             self.add_served()?;
         }
-        let mut policy = Policy::default();
         loop {
             let is_pending = |name: &String| {
                 pending
@@ -39,11 +37,11 @@ impl Planner<'_> {
             let Some(&(nth, _)) = ready else {
                 return waiting
                     .first()
-                    .map_or(Ok(policy), |(_, flag)| Err(Cause::Cycle.at(&flag.label)));
+                    .map_or(Ok(()), |(_, flag)| Err(Cause::Cycle.at(&flag.label)));
             };
             let own = pending.extract_if(.., |(table, _)| *table == nth);
             let flags = Vec::from_iter(own.map(|(_, flag)| flag));
-            self.add_table(nth, &flags, &mut policy)?;
+            self.add_table(nth, &flags)?;
         }
     }
 
@@ -73,7 +71,7 @@ impl Planner<'_> {
         for name in &self.keys.tables {
             self.add(name);
         }
-        for (nth, table) in self.tables.iter().enumerate() {
+        for (nth, table) in self.policy.tables.iter().enumerate() {
             if !self.catalog.follows(&table.original) {
                 return Err(Cause::NoTable(table.original.clone()).at("--grant"));
             }
@@ -98,12 +96,7 @@ impl Planner<'_> {
     }
 
     /// Resolves all rules of one table.
-    fn add_table(
-        &mut self,
-        nth: usize,
-        flags: &[&RuleFlag],
-        policy: &mut Policy,
-    ) -> Result<(), PlanError> {
+    fn add_table(&mut self, nth: usize, flags: &[&RuleFlag]) -> Result<(), PlanError> {
         let key = self
             .keys
             .key_columns
@@ -114,26 +107,18 @@ impl Planner<'_> {
                 .imply_key(nth, only, key.is_some())
                 .map_err(|cause| cause.at(&only.label))?,
             ([_, second, ..], None) => {
-                return Err(Cause::NoKey(self.tables[nth].name.clone()).at(&second.label));
+                return Err(Cause::NoKey(self.policy.tables[nth].name.clone()).at(&second.label));
             }
             _ => {}
         }
-        let first = policy.rules.len();
+        let first = self.policy.rules.len();
         for flag in flags {
-            self.add_rule(nth, flag, policy)
+            self.add_rule(nth, flag)
                 .map_err(|cause| cause.at(&flag.label))?;
         }
-        let table = &self.tables[nth];
-        policy.tables.push(Table {
-            name: table.name.clone(),
-            prefix: table_prefix(&table.name),
-            original: table_prefix(&table.original),
-            layout: match policy.rules[first].basis {
-                _ if table.is_grouped() => Layout::Grouped,
-                Basis::Everybody => Layout::Whole(first),
-                _ => Layout::Keyed(first),
-            },
-        });
+        let table = &mut self.policy.tables[nth];
+        table.rules = first..self.policy.rules.len();
+        table.layout = Layout::choose(&self.policy.rules[first..]);
         Ok(())
     }
 
@@ -147,63 +132,56 @@ impl Planner<'_> {
             return Ok(());
         };
         let column = self.column(nth, &comparison.column)?;
-        match self.tables[nth].leading.first().cloned() {
-            None if !has_key => self.tables[nth].leading.push(column.name),
+        match self.policy.tables[nth].leading.first().cloned() {
+            None if !has_key => self.policy.tables[nth].leading.push(column.name),
             Some(first) if self.column(nth, &first)? == column => {}
             _ => return Err(Cause::OtherKey(column.name)),
         }
         Ok(())
     }
 
-    fn add_rule(&mut self, nth: usize, flag: &RuleFlag, policy: &mut Policy) -> Result<(), Cause> {
-        let mut row_rule = RowRule {
-            id: policy.rules.len(),
-            label: flag.label.to_string(),
-            conditions: self.rule_conditions(nth, flag)?,
-            column: None,
-            parent: None,
-        };
+    fn add_rule(&mut self, nth: usize, flag: &RuleFlag) -> Result<(), Cause> {
         let mut rule = Rule {
             label: flag.label.clone(),
-            table: policy.tables.len(),
-            basis: Basis::Everybody,
-            claims: flag.claims.clone(),
+            table: nth,
+            claims: Vec::new(),
+            joined: Vec::new(),
+            source: None,
+            row_conditions: self.rule_conditions(nth, flag)?,
+            token_conditions: flag.claims.clone(),
             roles: Vec::new(),
         };
+        let mut source = None;
         if let Some(comparison) = &flag.comparison {
-            let column = self.column(nth, &comparison.column)?;
-            let compared = self.compared(&column, comparison, flag)?;
-            self.warn_of_partial_key(&column, flag);
-            rule.basis = match &comparison.operand {
-                Operand::Claim(path) => Basis::Claim(Claim {
+            let own = self.column(nth, &comparison.column)?;
+            let compared = self.compared(&own, comparison, flag)?;
+            self.warn_of_partial_key(&own, flag);
+            match &comparison.operand {
+                Operand::Claim(path) => rule.claims.push(Claim {
+                    column: compared,
                     path: path.clone(),
-                    kind: compared.kind,
-                    shape: shape(&column),
+                    shape: shape(&own),
                 }),
                 Operand::Column { table, column } => {
-                    let (basis, parent) = self.link((table, column), &compared, flag, policy)?;
-                    row_rule.parent = parent;
-                    basis
+                    let edge = source.get_or_insert(self.edge_from(table)?);
+                    let other = self.column(edge.table, column)?;
+                    if !is_comparable(&compared, other.kind) {
+                        return Err(Cause::OtherTypes);
+                    }
+                    edge.columns.push((other.name, compared.kind));
+                    rule.joined.push(compared);
                 }
-            };
-            row_rule.column = Some(compared);
-        }
-        for name in &flag.roles {
-            let (nth, table) = self.granted(name, policy)?;
-            rule.roles.push(self.add_edge(
-                nth,
-                Edge {
-                    table,
-                    column: None,
-                },
-                policy,
-            )?);
-            if !depends_on_user(policy, table) {
-                return Err(Cause::RoleOfEverybody(name.clone()));
             }
         }
-        self.tables[nth].rules.push(row_rule);
-        policy.rules.push(rule);
+        rule.source = source.map(|edge| self.source(edge, flag)).transpose()?;
+        for name in &flag.roles {
+            let role = self.add_edge(self.edge_from(name)?)?;
+            if !self.policy.depends_on_user(self.policy.edges[role].table) {
+                return Err(Cause::RoleOfEverybody(name.clone()));
+            }
+            rule.roles.push(role);
+        }
+        self.policy.rules.push(rule);
         Ok(())
     }
 
@@ -232,97 +210,71 @@ impl Planner<'_> {
         Ok(Compared { name, kind, list })
     }
 
-    /// The position of a name with rules among the derived tables, and in the policy.
-    fn granted(&self, name: &str, policy: &Policy) -> Result<(usize, usize), Cause> {
-        let found = self.find(name).and_then(|nth| {
-            let table = policy
-                .tables
-                .iter()
-                .position(|table| table.name == self.tables[nth].name)?;
-            Some((nth, table))
-        });
-        found.ok_or_else(|| Cause::NoRule(name.to_owned()))
+    /// Starts an edge at a name that has rules.
+    fn edge_from(&self, name: &str) -> Result<Edge, Cause> {
+        let found = self
+            .find(name)
+            .filter(|nth| !self.policy.rules_for(*nth).is_empty());
+        Ok(Edge {
+            table: found.ok_or_else(|| Cause::NoRule(name.to_owned()))?,
+            columns: Vec::new(),
+        })
     }
 
-    /// Resolves the granting column of a rule. If that identifies its row, the rule inherits.
-    fn link(
-        &mut self,
-        (name, column): (&str, &str),
-        compared: &Compared,
-        flag: &RuleFlag,
-        policy: &mut Policy,
-    ) -> Result<(Basis, Option<Parent>), Cause> {
-        let (nth, table) = self.granted(name, policy)?;
-        let column = self.column(nth, column)?;
-        let is_comparable = match column.kind {
-            _ if compared.list == Some(List::Json) => column.kind != Kind::Boolean,
-            Kind::Integer | Kind::Bit => {
-                !matches!(compared.kind, Kind::Boolean | Kind::Uuid | Kind::Text)
+    /// A rule inherits if the granting columns identify their row.
+    fn source(&mut self, edge: Edge, flag: &RuleFlag) -> Result<Source, Cause> {
+        let is_compared =
+            |column: &Column| edge.columns.iter().any(|(name, _)| *name == column.name);
+        if self.key(edge.table).next().is_some() && self.key(edge.table).all(is_compared) {
+            return Ok(Source::Parent(edge));
+        }
+        let name = self.policy.tables[edge.table].name.clone();
+        for (column, _) in &edge.columns {
+            let column = self.column(edge.table, column)?;
+            self.warn_of_partial_key(&column, flag);
+            if is_list(&column) {
+                self.warnings.insert(format!(
+                    "{}: the list in `{name}.{}` counts as one value: move its members to a table of memberships",
+                    flag.label, column.name
+                ));
             }
-            Kind::Boolean => compared.kind == Kind::Boolean,
-            Kind::Uuid => matches!(compared.kind, Kind::Uuid | Kind::Text),
-            Kind::Text | Kind::Numeric | Kind::Other => true,
-        };
-        if !is_comparable {
-            return Err(Cause::OtherTypes);
         }
-        if self.key(nth).eq([&column]) {
-            return Ok((
-                Basis::Parent(table),
-                Some(Parent {
-                    table: nth,
-                    column: column.name,
-                }),
-            ));
-        }
-        self.warn_of_partial_key(&column, flag);
-        if is_list(&column) {
-            self.warnings.insert(format!(
-                "{}: the list in `{name}.{}` counts as one value: move its members to a table of memberships",
-                flag.label, column.name
-            ));
-        }
-        if !depends_on_user(policy, table) {
+        if !self.policy.depends_on_user(edge.table) {
             self.warnings.insert(format!(
                 "{}: every user has all rows of `{name}`, and so gets all that they grant",
                 flag.label
             ));
         }
-        let column = Some((column.name, compared.kind));
-        let edge = self.add_edge(nth, Edge { table, column }, policy)?;
-        Ok((Basis::Membership(edge), None))
+        self.add_edge(edge).map(Source::Membership)
     }
 
     /// Uses a table as a membership or a role. A second rule, added to show its rows, would confer their power.
-    fn add_edge(&mut self, nth: usize, edge: Edge, policy: &mut Policy) -> Result<usize, Cause> {
+    fn add_edge(&mut self, edge: Edge) -> Result<usize, Cause> {
         // A table that inherits would get the power from a second rule of its parent just the same.
-        let mut ancestor = Some(&self.tables[nth]);
+        let mut ancestor = Some(edge.table);
         while let Some(table) = ancestor {
-            let [only] = &table.rules[..] else {
-                let name = &self.tables[nth].name;
-                let usage = match &edge.column {
-                    Some((column, _)) => format!(
-                        "`{name}` is a membership, because `{column}` is not its whole primary key"
+            let [only] = self.policy.rules_for(table) else {
+                let name = &self.policy.tables[edge.table].name;
+                let columns = Vec::from_iter(edge.columns.iter().map(|(name, _)| &**name));
+                let usage = match &*columns.join(", ") {
+                    "" => format!("`{name}` is a role"),
+                    columns => format!(
+                        "`{name}` is a membership, because `{columns}` is not its whole primary key"
                     ),
-                    None => format!("`{name}` is a role"),
                 };
-                return Err(Cause::SecondRule(usage, table.name.clone()));
+                return Err(Cause::SecondRule(
+                    usage,
+                    self.policy.tables[table].name.clone(),
+                ));
             };
-            ancestor = only
-                .parent
-                .as_ref()
-                .map(|parent| &self.tables[parent.table]);
+            ancestor = only.parent().map(|parent| parent.table);
         }
-        let observed = self.tables[nth].observed.get_or_insert_default();
-        observed.extend(edge.column.iter().map(|(name, _)| name.clone()));
-        Ok(policy
-            .edges
-            .iter()
-            .position(|known| *known == edge)
-            .unwrap_or_else(|| {
-                policy.edges.push(edge);
-                policy.edges.len() - 1
-            }))
+        let edges = &mut self.policy.edges;
+        let known = edges.iter().position(|known| *known == edge);
+        Ok(known.unwrap_or_else(|| {
+            edges.push(edge);
+            edges.len() - 1
+        }))
     }
 
     /// Warns of a column that identifies a row only together with others, as a project's number does within its tenant.
@@ -368,19 +320,12 @@ fn shape(column: &Column) -> Option<Shape> {
     }
 }
 
-/// Whether each rule of a table may give different rows to different users.
-fn depends_on_user(policy: &Policy, table: usize) -> bool {
-    policy
-        .rules
-        .iter()
-        .filter(|rule| rule.table == table)
-        .all(|rule| {
-            let has_conditions = !rule.claims.is_empty() || !rule.roles.is_empty();
-            let has_source = || {
-                policy
-                    .source(rule)
-                    .is_some_and(|source| depends_on_user(policy, source))
-            };
-            has_conditions || matches!(rule.basis, Basis::Claim(_)) || has_source()
-        })
+fn is_comparable(own: &Compared, other: Kind) -> bool {
+    match other {
+        _ if own.list == Some(List::Json) => other != Kind::Boolean,
+        Kind::Integer | Kind::Bit => !matches!(own.kind, Kind::Boolean | Kind::Uuid | Kind::Text),
+        Kind::Boolean => own.kind == Kind::Boolean,
+        Kind::Uuid => matches!(own.kind, Kind::Uuid | Kind::Text),
+        Kind::Text | Kind::Numeric | Kind::Other => true,
+    }
 }

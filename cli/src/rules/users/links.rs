@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use kvwatch::{Change, PrevValue, Revision};
+use kvwatch::Revision;
 
-use super::rule::{Group, Owner, Policy};
+use crate::rules::group::{Group, Tuple};
+
+/// The net number of rows that each link gains in a transaction.
+pub(in crate::rules) type Gains = BTreeMap<Link, isize>;
 
 /// Whoever has the group `from` in the edge's table gets the value `to`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Link {
-    pub(super) edge: usize,
-    pub(super) from: Group,
-    pub(super) to: Owner,
+pub(in crate::rules) struct Link {
+    pub(in crate::rules) edge: usize,
+    pub(in crate::rules) from: Group,
+    pub(in crate::rules) to: Tuple,
 }
 
 #[derive(Debug)]
@@ -50,12 +53,12 @@ impl Links {
         self.supports.contains_key(link)
     }
 
-    /// The owners that `from` links to, each with the start of its link.
+    /// The values that `from` links to, each with the start of its link.
     pub(super) fn targets(
         &self,
         edge: usize,
         from: &Group,
-    ) -> impl Iterator<Item = (&Owner, Revision)> {
+    ) -> impl Iterator<Item = (&Tuple, Revision)> {
         starting_at(&self.supports, edge, from).map(|(to, support)| (to, support.since))
     }
 }
@@ -65,42 +68,13 @@ pub(super) fn starting_at<'a, T>(
     links: &'a BTreeMap<Link, T>,
     edge: usize,
     from: &Group,
-) -> impl Iterator<Item = (&'a Owner, &'a T)> {
+) -> impl Iterator<Item = (&'a Tuple, &'a T)> {
     let first = Link {
         edge,
         from: from.clone(),
-        to: Owner::default(),
+        to: Tuple::default(),
     };
     let later = links.range(first..);
     let own = later.take_while(move |(link, _)| link.edge == edge && link.from == *from);
     own.map(|(link, entry)| (&link.to, entry))
-}
-
-/// The net number of rows that each link gains in a transaction. Changes of other columns cancel out.
-pub(super) fn difference(policy: &Policy, changes: &[Change]) -> BTreeMap<Link, isize> {
-    let mut gains = BTreeMap::new();
-    for (nth, edge) in policy.edges.iter().enumerate() {
-        for change in changes {
-            let Some(from) = policy.tables[edge.table].group_of(change.key()) else {
-                continue;
-            };
-            // A derived source always knows the previous value.
-            let old = match change.prev_value() {
-                PrevValue::Value(old) => Some(old),
-                _ => None,
-            };
-            for (row, gain) in [(old, -1), (change.value(), 1)] {
-                if let Some(to) = row.and_then(|row| edge.granted_by(row)) {
-                    let link = Link {
-                        edge: nth,
-                        from: from.clone(),
-                        to,
-                    };
-                    *gains.entry(link).or_default() += gain;
-                }
-            }
-        }
-    }
-    gains.retain(|_, gain| *gain != 0);
-    gains
 }

@@ -5,13 +5,13 @@ use std::mem::{Discriminant, discriminant};
 use std::time::{Duration, Instant};
 
 use kvwatch::mirror::View;
-use kvwatch_rows::derived::group;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::claims::{self, Absence};
-use super::rule::{Basis, Policy, split_at_comma};
-use super::value::Shape;
+use crate::rules::group::{Group, Tuple};
+use crate::rules::policy::Policy;
+use crate::rules::value::Shape;
 use crate::terminal::say;
 
 /// The least time between two log lines with one kind of reason for one rule.
@@ -65,15 +65,23 @@ pub(super) fn from_absence(absence: Absence, path: &str, token: &Value) -> Reaso
 
 /// Why a rule cannot work for a token. `None` if it can, even if the user has no rows yet.
 pub(super) fn find(policy: &Policy, id: usize, token: &Value, rows: &View) -> Option<Reason> {
+    (0..policy.rules[id].claims.len()).find_map(|nth| check_claim(policy, id, nth, token, rows))
+}
+
+fn check_claim(
+    policy: &Policy,
+    id: usize,
+    nth: usize,
+    token: &Value,
+    rows: &View,
+) -> Option<Reason> {
     let rule = &policy.rules[id];
-    let Basis::Claim(claim) = &rule.basis else {
-        return None;
-    };
+    let claim = &rule.claims[nth];
     let first = match claims::trusted(token, &claim.path) {
         Ok(members) => members.first()?,
         Err(absence) => return Some(from_absence(absence, &claim.path, token)),
     };
-    let Some(value) = claim.values(token).pop_first() else {
+    let Some(value) = claims::values(token, claim).pop_first() else {
         return Some(Reason::Unfit(match first {
             Value::String(text) if text.is_empty() => "empty text",
             Value::String(_) => "text",
@@ -84,20 +92,29 @@ pub(super) fn find(policy: &Policy, id: usize, token: &Value, rows: &View) -> Op
     };
     let table = &policy.tables[rule.table];
     if rows
-        .prefix(&table.mirrored_prefix(&group(id, &value)))
+        .prefix(&table.mirrored_prefix(&Group::new(id, &value)))
         .next()
         .is_some()
     {
         return None;
     }
     // The lowest and the highest value stand for the column. No UTF-8 has the byte 0xff.
-    let start = table.mirrored_prefix(&group(id, b""));
+    let start = if table.is_grouped() {
+        Group::all_members(id)
+    } else {
+        table.prefix.clone()
+    };
     let mut keys = rows.range(start.clone()..[&start[..], &[0xff]].concat());
     let samples = [keys.next(), keys.next_back()].into_iter().flatten();
-    let samples = samples.filter_map(|(key, _)| Some(split_at_comma(&key[start.len()..])?.0));
-    let samples = samples.filter(|value| !matches!(*value, b"NULL," | b"'',"));
-    let shapes = Vec::from_iter(samples.map(Shape::from_key).chain(claim.shape));
-    let claimed = Shape::from_key(&value);
+    let samples = samples.map(|(key, _)| Tuple::from_key(&key[start.len()..]).values());
+    let samples = samples.filter_map(|values| values.into_iter().nth(nth));
+    let samples = samples.filter(|value| !matches!(&**value, "NULL" | "''"));
+    let shapes = Vec::from_iter(
+        samples
+            .map(|value| Shape::from_key(&value))
+            .chain(claim.shape),
+    );
+    let claimed = Shape::from_key(&value.to_string());
     let stored = *shapes.first()?;
     let may_match = shapes.contains(&claimed) || shapes.contains(&Shape::OtherText);
     (!may_match).then_some(Reason::OtherShape { claimed, stored })

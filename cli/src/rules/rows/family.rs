@@ -1,0 +1,83 @@
+//! The two sides of a rule that inherits. A *name* is the tuple by which children refer to their parent.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
+
+use crate::rules::group::{Group, Tuple};
+
+/// The side of the current transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Moment {
+    Before,
+    After,
+}
+
+#[derive(Default)]
+pub(super) struct Family {
+    /// A name before one of its groups. Several parents may convert to one name, so this counts them.
+    parents: BTreeMap<Box<[u8]>, u32>,
+    /// A name before a child's primary key. The parent need not exist.
+    pub(super) children: BTreeSet<Box<[u8]>>,
+    /// The earlier groups of the parents that the current transaction has changed.
+    before: BTreeMap<Tuple, Vec<Tuple>>,
+}
+
+impl Family {
+    /// The groups of a parent, as its children inherit them.
+    pub(super) fn inherited(&self, name: &Tuple, moment: Moment) -> Vec<Tuple> {
+        if let Some(groups) = self.before.get(name).filter(|_| moment == Moment::Before) {
+            return groups.clone();
+        }
+        let start = &*name.before(b"");
+        let later = self.parents.range::<[u8], _>((Included(start), Unbounded));
+        later
+            .map_while(|(entry, _)| entry.strip_prefix(start))
+            .map(Tuple::from_key)
+            .collect()
+    }
+
+    /// The primary keys of the children whose parents have other groups than before the transaction.
+    pub(super) fn moved(&self) -> impl Iterator<Item = &[u8]> {
+        let changed = self
+            .before
+            .iter()
+            .filter(|(name, groups)| **groups != self.inherited(name, Moment::After));
+        changed.flat_map(|(name, _)| {
+            let start = name.before(b"");
+            let later = self.children.range(start.clone()..);
+            later.map_while(move |entry| entry.strip_prefix(&*start))
+        })
+    }
+
+    pub(super) fn add_parent(&mut self, name: &Tuple, groups: &[Group]) {
+        for group in groups {
+            *self.parents.entry(entry(name, group)).or_default() += 1;
+        }
+    }
+
+    pub(super) fn remove_parent(&mut self, name: &Tuple, groups: &[Group]) {
+        for group in groups {
+            if let Entry::Occupied(mut count) = self.parents.entry(entry(name, group)) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
+        }
+    }
+
+    /// Must come before the first change of a parent in a transaction.
+    pub(super) fn remember(&mut self, name: &Tuple) {
+        let groups = self.inherited(name, Moment::Before);
+        self.before.insert(name.clone(), groups);
+    }
+
+    pub(super) fn end_transaction(&mut self) {
+        self.before.clear();
+    }
+}
+
+fn entry(name: &Tuple, group: &Group) -> Box<[u8]> {
+    name.before(&group.inherited().before(b""))
+}

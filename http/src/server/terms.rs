@@ -1,0 +1,82 @@
+//! The hook through which the `kvwatch` command refines a grant. It is not part of the API.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvwatch::mirror::View;
+use kvwatch::{Bookmark, Change, EventRef, Selector};
+
+use super::quota::Quota;
+use super::timers::Shutdown;
+
+/// What a grant has beside its keys and its lifetime.
+#[derive(Debug, Default)]
+pub struct Terms {
+    /// The grant expires when this completes.
+    pub revoked: Option<Shutdown>,
+    /// The keys that the parameters `rows` of the URL ask for. This permits nothing.
+    pub rows: Option<Selector>,
+    /// The user who is charged for the stream.
+    pub quota: Option<Quota>,
+    /// Permits only the hub with this epoch, and only its states from this revision on.
+    pub since: Option<Bookmark>,
+    /// Set if the grant derives from the served rows.
+    pub lease: Option<Arc<dyn Lease>>,
+}
+
+/// A grant whose keys change without the client's knowledge.
+pub trait Lease: Debug + Send + Sync {
+    /// Must be true before the hub or its mirror has the transaction that ends the grant. Checked for each chunk.
+    fn is_revoked(&self) -> bool;
+
+    /// The keys that `hello` names. Every later grant lies within them.
+    fn announced(&self) -> &Selector;
+
+    /// Replaces the hub's epoch. It differs for each hub and each set of keys, so a bookmark resumes no other.
+    fn epoch(&self) -> u64;
+
+    /// Narrows a request to the granted keys. The error is the reason for refusing it.
+    fn select(
+        &self,
+        granted: &Selector,
+        requested: &Selector,
+        wants_prev: bool,
+    ) -> Result<Selection, &'static str>;
+}
+
+/// The keys of a stream.
+#[derive(Debug)]
+pub struct Selection {
+    /// The keys of the hub.
+    pub watched: Selector,
+    /// Set if the client knows them by other names.
+    pub translator: Option<Box<dyn Translator>>,
+}
+
+impl From<Selector> for Selection {
+    fn from(watched: Selector) -> Self {
+        Self {
+            watched,
+            translator: None,
+        }
+    }
+}
+
+/// Finds the client's first key in a state, from a key on. That key never decreases.
+pub type Cursor = Box<dyn FnMut(&View, &[u8]) -> Option<Bytes> + Send>;
+
+/// Turns the hub's keys and events into those of one client.
+pub trait Translator: Debug + Send + Sync {
+    /// The keys that the client may get.
+    fn client_keys(&self, watched: &Selector) -> Selector;
+
+    /// Starts a pass over one state.
+    fn cursor(&self, watched: &Selector) -> Cursor;
+
+    /// Takes the next event, with its previous value. Returns an earlier change, if that is complete now.
+    fn push(&mut self, event: EventRef<'_>) -> Option<Change>;
+
+    /// Ends a transaction, and returns its last change.
+    fn finish(&mut self) -> Option<Change>;
+}
