@@ -11,6 +11,7 @@ mod rules;
 mod rules_file;
 mod serve;
 mod size;
+mod swallowed;
 mod triggers;
 
 use std::ffi::OsString;
@@ -24,7 +25,7 @@ pub(crate) use self::follow::{Follow, Run, Tail};
 pub(crate) use self::jwt::Jwt;
 pub(crate) use self::keys::Keys;
 pub(crate) use self::label::Label;
-pub(crate) use self::rules::{Comparison, Operand, RuleFlag};
+pub(crate) use self::rules::{Alias, Comparison, Operand, RuleFlag};
 pub(crate) use self::serve::Serve;
 pub(crate) use self::triggers::{Install, Remove};
 

@@ -20,6 +20,8 @@ mod plan;
 mod policy;
 mod rows;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod users;
 pub(crate) mod value;
 

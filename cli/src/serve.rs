@@ -45,10 +45,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 pub(crate) async fn run(mut args: Serve, stop: Stop) -> Result<(), Error> {
     args.read_rules()?;
     if let Some(claims) = &args.explain {
-        return stop
-            .or(explain::run(&args.keys, claims))
-            .await
-            .unwrap_or(Ok(()));
+        return stop.or(explain::run(&args, claims)).await.unwrap_or(Ok(()));
     }
     flags::check(&args)?;
     let Some(access) = stop.or(Access::read(&args)).await.transpose()? else {

@@ -229,7 +229,7 @@ impl Line {
                 "the other --jwt flags need keys that check the tokens: add this flag"
             }
             flag if flag.contains("--grant") => {
-                "--explain and --alias need rules: add --grant or --rules"
+                "--set, --explain and --alias need rules: add --grant or --rules"
             }
             _ => return None,
         };
@@ -272,7 +272,7 @@ fn context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
 /// Replaces a misplaced URL or connection string, because any part of it may be a secret.
 fn hide_addresses(error: &mut clap::Error) {
     // A rule has `=` too, and its claim may be a URL. Its error is of no use without it.
-    let rules = "--grant --require --where --key --columns --alias --explain";
+    let rules = "--grant --require --where --key --columns --set --alias --explain";
     let flag = context(error, ContextKind::InvalidArg).and_then(|text| text.split_once(' '));
     let is_rule = flag.is_some_and(|(flag, _)| lists(rules, flag));
     for kind in [

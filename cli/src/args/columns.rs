@@ -23,7 +23,8 @@ pub(crate) struct Condition {
     pub(crate) is_null: bool,
     /// Set for `!=NULL`.
     pub(crate) is_negated: bool,
-    pub(crate) is_quoted: bool,
+    /// The mark around the value, if it has one.
+    pub(crate) quote: Option<char>,
 }
 
 pub(super) fn key(text: &str) -> Result<KeyColumns, String> {
@@ -84,6 +85,7 @@ pub(super) fn condition(text: &str) -> Result<Condition, String> {
     }
     let quoted = |mark| value.strip_prefix(mark)?.strip_suffix(mark);
     let quoted = quoted('\'').or_else(|| quoted('"'));
+    let quote = quoted.and(value.chars().next());
     let value = match quoted {
         Some(text) => text,
         None if value.is_empty() || value.contains(['=', ',']) => {
@@ -98,7 +100,7 @@ pub(super) fn condition(text: &str) -> Result<Condition, String> {
         value: value.to_owned(),
         is_null,
         is_negated,
-        is_quoted: quoted.is_some(),
+        quote,
     })
 }
 

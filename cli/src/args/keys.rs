@@ -116,7 +116,7 @@ impl Keys {
                 .iter()
                 .filter_map(|flag| flag.name.rsplit('.').next());
             named.extend(tested.map(|column| (&*rule.table, column)));
-            if let Some(comparison) = &rule.comparison {
+            for comparison in &rule.comparisons {
                 named.push((&rule.table, &comparison.column));
                 if let Operand::Column { table, column } = &comparison.operand {
                     named.push((table, column));

@@ -1,4 +1,4 @@
-//! The flags `--grant`, `--require` and `--alias`, and their syntax.
+//! The flags `--grant`, `--require`, `--set` and `--alias`, and their syntax.
 
 use std::path::PathBuf;
 
@@ -14,20 +14,22 @@ const USER_CONTROLLED: [&str; 3] = ["usermetadata", "unsafemetadata", "rawuserme
 const FORMS: &str =
     "write TABLE.COLUMN=token.CLAIM, TABLE.COLUMN=TABLE.COLUMN, or TABLE for all rows";
 
+const NO_OR: &str = "there is no `or`: write one rule for each alternative";
+
 /// Who may read which rows.
 #[derive(Clone, Debug, Default, Args)]
 #[command(group(ArgGroup::new("granting").multiple(true)))]
 pub(crate) struct Rules {
     /// Read rules from this file
     ///
-    /// Each line starts with grant, require, where, columns, key or alias. May be repeated.
+    /// Each line starts with grant, require, where, columns, key, set or alias. May be repeated.
     #[arg(long = "rules", value_name = "FILE", group = "granting")]
     #[arg(help_heading = help::RULES)]
     pub(crate) files: Vec<PathBuf>,
     /// Give each user some rows of a table: todos.user_id=token.sub
     ///
     /// This also serves the table. Write tasks.team_id=members.team_id to grant through another table, or TABLE for all
-    /// rows. Conditions follow `if`. May be repeated.
+    /// rows. `and` joins comparisons, and conditions follow `if`. May be repeated.
     #[arg(long = "grant", value_name = "RULE", value_parser = rule, group = "granting", conflicts_with = "prefixes")]
     #[arg(help_heading = help::RULES)]
     pub(crate) grants: Vec<RuleFlag>,
@@ -37,6 +39,12 @@ pub(crate) struct Rules {
     #[arg(long = "require", value_name = "CONDITION", value_parser = requirement)]
     #[arg(help_heading = help::RULES)]
     pub(crate) requirements: Vec<Condition>,
+    /// Name rows that grant others, and are never served: me=users
+    ///
+    /// The name has its own --grant. The --where of its table holds for it too. May be repeated.
+    #[arg(long = "set", value_name = "NAME=TABLE", value_parser = set, requires = "granting")]
+    #[arg(help_heading = help::RULES)]
+    pub(crate) sets: Vec<Alias>,
     /// Serve a table under a second name
     ///
     /// The name has its own --grant, --where and --columns. May be repeated.
@@ -46,13 +54,18 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
+    /// The aliases and the sets.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Alias> {
+        self.aliases.iter().chain(&self.sets)
+    }
+
+    /// Finds an alias or a set.
     pub(crate) fn alias(&self, name: &str) -> Option<&Alias> {
-        self.aliases
-            .iter()
+        self.names()
             .find(|alias| alias.name.eq_ignore_ascii_case(name))
     }
 
-    /// The table behind a name, which may be an alias.
+    /// The table behind a name, which may be an alias or a set.
     pub(crate) fn original<'a>(&'a self, name: &'a str) -> &'a str {
         self.alias(name).map_or(name, |alias| &alias.table)
     }
@@ -69,8 +82,8 @@ impl Rules {
 pub(crate) struct RuleFlag {
     pub(crate) label: Label,
     pub(crate) table: String,
-    /// `None` grants all rows.
-    pub(crate) comparison: Option<Comparison>,
+    /// Without any, the rule grants all rows.
+    pub(crate) comparisons: Vec<Comparison>,
     /// The conditions on columns.
     pub(crate) columns: Vec<Condition>,
     /// The conditions on claims, whose names omit `token.`.
@@ -83,18 +96,19 @@ impl RuleFlag {
     /// The names whose rows the rule reads.
     pub(crate) fn sources(&self) -> impl Iterator<Item = &String> {
         let compared = self
-            .comparison
-            .as_ref()
-            .and_then(|comparison| match &comparison.operand {
+            .comparisons
+            .iter()
+            .filter_map(|comparison| match &comparison.operand {
                 Operand::Column { table, .. } => Some(table),
                 Operand::Claim(_) => None,
             });
-        compared.into_iter().chain(&self.roles)
+        compared.chain(&self.roles)
     }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Comparison {
+    pub(crate) table: String,
     pub(crate) column: String,
     /// Whether a member of the column's list must equal the operand, instead of the column itself.
     pub(crate) is_list: bool,
@@ -107,6 +121,7 @@ pub(crate) enum Operand {
     Column { table: String, column: String },
 }
 
+/// A second name for a table: an alias or a set.
 #[derive(Clone, Debug)]
 pub(crate) struct Alias {
     pub(crate) label: Label,
@@ -117,24 +132,20 @@ pub(crate) struct Alias {
 pub(super) fn rule(text: &str) -> Result<RuleFlag, String> {
     let (head, conditions) =
         split_at_word(text, "if").map_or((text, None), |(head, rest)| (head, Some(rest)));
-    let (table, comparison) = target(head)?;
+    let (table, comparisons) = target(head)?;
     let mut rule = RuleFlag {
         label: Label::new("grant", text),
         table,
-        comparison,
+        comparisons,
         columns: Vec::new(),
         claims: Vec::new(),
         roles: Vec::new(),
     };
-    let mut rest = conditions;
-    while let Some(text) = rest {
-        let split = split_at_word(text, "and");
-        let text = split.map_or(text, |(first, _)| first).trim();
-        rest = split.map(|(_, rest)| rest);
+    for text in conditions.into_iter().flat_map(split_at_and) {
         if split_at_word(text, "or").is_some() {
-            return Err("there is no `or`: write one rule for each alternative".into());
+            return Err(NO_OR.into());
         } else if text.starts_with("token.") {
-            rule.claims.push(requirement(text)?);
+            rule.claims.push(on_claim(test(text)?)?);
         } else if text.contains(['=', '<', '>']) || word_starts(text).next().is_some() {
             rule.columns.push(test(text)?);
         } else {
@@ -146,19 +157,37 @@ pub(super) fn rule(text: &str) -> Result<RuleFlag, String> {
 }
 
 /// Parses the part of a rule before its conditions.
-fn target(text: &str) -> Result<(String, Option<Comparison>), String> {
-    let (sides, is_list) = match text.split_once('=') {
-        Some(sides) => (Some(sides), false),
-        None => (split_at_word(text, "has"), true),
-    };
-    let Some((left, right)) = sides else {
+fn target(text: &str) -> Result<(String, Vec<Comparison>), String> {
+    if sides(text).is_none() {
         if text.contains(" token.") {
             return Err(
                 "compare with `=`, or with `has` for a list: TABLE.COLUMN has token.CLAIM".into(),
             );
         }
-        return Ok((filled(text).ok_or(FORMS)?, None));
-    };
+        return Ok((filled(text).ok_or(FORMS)?, Vec::new()));
+    }
+    let mut parts = split_at_and(text);
+    // Unless it stands between comparisons, the word belongs to the name of a table or a claim.
+    if sides(parts[0]).is_none() || !parts[1..].iter().any(|part| part.contains('=')) {
+        parts = vec![text];
+    }
+    let comparisons: Vec<_> = parts
+        .into_iter()
+        .map(comparison)
+        .collect::<Result<_, _>>()?;
+    if comparisons.len() > 1 && comparisons.iter().any(|comparison| comparison.is_list) {
+        return Err("`has` stands alone: put it into the rule of a --set, and compare with that set's primary key".into());
+    }
+    Ok((comparisons[0].table.clone(), comparisons))
+}
+
+fn sides(text: &str) -> Option<(&str, &str)> {
+    text.split_once('=').or_else(|| split_at_word(text, "has"))
+}
+
+fn comparison(text: &str) -> Result<Comparison, String> {
+    let (left, right) = sides(text).ok_or("a role follows `if`")?;
+    let is_list = !text.contains('=');
     if split_at_word(left, "where").is_some() {
         return Err("the conditions of a rule follow `if`".into());
     }
@@ -168,7 +197,9 @@ fn target(text: &str) -> Result<(String, Option<Comparison>), String> {
         );
     }
     if right.contains(['=', ',']) {
-        return Err("a rule has one comparison: put conditions after `if`, and write one rule for each alternative".into());
+        return Err(format!(
+            "join comparisons with `and`, and put conditions after `if`; {NO_OR}"
+        ));
     }
     if left.trim().starts_with("token.") && is_list {
         return Err(
@@ -176,7 +207,8 @@ fn target(text: &str) -> Result<(String, Option<Comparison>), String> {
                 .into(),
         );
     }
-    let (table, column) = qualified(left).ok_or(FORMS)?;
+    let (table, column) =
+        qualified(left).ok_or_else(|| format!("{FORMS}. Put conditions after `if`"))?;
     let operand = match right.trim().strip_prefix("token.") {
         Some(path) => Operand::Claim(claim(path)?),
         None => {
@@ -185,28 +217,34 @@ fn target(text: &str) -> Result<(String, Option<Comparison>), String> {
             Operand::Column { table, column }
         }
     };
-    Ok((
+    Ok(Comparison {
         table,
-        Some(Comparison {
-            column,
-            is_list,
-            operand,
-        }),
-    ))
+        column,
+        is_list,
+        operand,
+    })
 }
 
-/// Parses a condition on a claim.
 pub(super) fn requirement(text: &str) -> Result<Condition, String> {
-    let condition = test(text)?;
+    // The advice for other conditions, to repeat the line, would refuse everybody.
+    let wrong = "write token.CLAIM=VALUE, token.CLAIM=NULL or token.CLAIM!=NULL, and quote a value with spaces. A token \
+                 must meet all requirements: to admit several values, write one rule for each, with `if token.CLAIM=VALUE`";
+    Ok(Condition {
+        label: Label::new("require", text),
+        ..on_claim(test(text).map_err(|_| wrong)?)?
+    })
+}
+
+/// Checks a condition on a claim, and drops its `token.`.
+fn on_claim(condition: Condition) -> Result<Condition, String> {
     let path = condition
         .name
         .strip_prefix("token.")
         .ok_or("write token.CLAIM=VALUE, such as token.aal=aal2")?;
-    if !condition.is_quoted && condition.value.starts_with("token.") {
+    if condition.quote.is_none() && condition.value.starts_with("token.") {
         return Err("a condition compares with a constant, and not with another claim".into());
     }
     Ok(Condition {
-        label: Label::new("require", text),
         name: claim(path)?,
         ..condition
     })
@@ -217,7 +255,7 @@ pub(super) fn test(text: &str) -> Result<Condition, String> {
     let is_plain =
         |character: char| character.is_alphanumeric() || "_-.:/@+#%'".contains(character);
     match columns::condition(text) {
-        Ok(condition) if condition.is_quoted || condition.value.chars().all(is_plain) => {
+        Ok(condition) if condition.quote.is_some() || condition.value.chars().all(is_plain) => {
             Ok(condition)
         }
         Ok(condition) => Err(format!(
@@ -246,14 +284,20 @@ fn claim(path: &str) -> Result<String, &'static str> {
     filled(path).ok_or("name a claim after `token.`, such as token.sub")
 }
 
-pub(super) fn alias(text: &str) -> Result<Alias, &'static str> {
-    let wrong = "write NAME=TABLE, such as teammates=members";
-    let (name, table) = text.split_once('=').ok_or(wrong)?;
-    let (name, table) = filled(name).zip(filled(table)).ok_or(wrong)?;
-    Ok(Alias {
-        label: Label::new("alias", text),
-        name,
-        table,
+pub(super) fn alias(text: &str) -> Result<Alias, String> {
+    second_name("alias", text).ok_or("write NAME=TABLE, such as teammates=members".into())
+}
+
+pub(super) fn set(text: &str) -> Result<Alias, String> {
+    second_name("set", text).ok_or("write NAME=TABLE, such as me=users".into())
+}
+
+fn second_name(flag: &str, text: &str) -> Option<Alias> {
+    let (name, table) = text.split_once('=')?;
+    Some(Alias {
+        label: Label::new(flag, text),
+        name: filled(name)?,
+        table: filled(table)?,
     })
 }
 
@@ -265,6 +309,16 @@ fn qualified(text: &str) -> Option<(String, String)> {
 
 fn filled(text: &str) -> Option<String> {
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+fn split_at_and(mut text: &str) -> Vec<&str> {
+    let mut parts = Vec::new();
+    while let Some((first, rest)) = split_at_word(text, "and") {
+        parts.push(first.trim());
+        text = rest;
+    }
+    parts.push(text.trim());
+    parts
 }
 
 /// Splits around the first keyword that follows a space, in any case.
@@ -301,7 +355,7 @@ mod tests {
         let text = r#""a if b".c HAS token.sub If d='x and y' and token.role!=null AND admins and e=O'Neil"#;
         let parsed = rule(text).unwrap();
         assert_eq!(parsed.table, r#""a if b""#);
-        assert!(parsed.comparison.unwrap().is_list);
+        assert!(parsed.comparisons[0].is_list);
         let values = Vec::from_iter(parsed.columns.iter().map(|condition| &*condition.value));
         assert_eq!(values, ["x and y", "O'Neil"]);
         assert!(parsed.claims[0].is_negated && parsed.claims[0].name == "role");
@@ -320,7 +374,9 @@ mod tests {
             ("t if token.org=token.sub", "constant"),
             ("t if token.role", "NAME=VALUE"),
             ("t if token.user_metadata.role=admin", "users can change"),
-            ("t.a=token.sub and t.b=1", "after `if`"),
+            ("t.a=token.sub and t.b=1", "follows `if`"),
+            ("t.a has token.sub and t.b=token.org", "stands alone"),
+            ("t.a=token.sub or t.b=token.sub", "one rule for each"),
             ("t.a==token.sub", "only with `=`"),
             ("t.a in token.ids", "`has`"),
             ("t.a=public", "follows `if`"),

@@ -30,7 +30,7 @@ pub(super) fn load(keys: &mut Keys) -> Result<(), Error> {
             add(line, &place, keys).map_err(|reason| match reason {
                 // The file may be another one, with secrets.
                 None => format!(
-                    "{place}: start each line with grant, require, where, columns, key, alias or #"
+                    "{place}: start each line with grant, require, where, columns, key, set, alias or #"
                 ),
                 Some(reason) => format!("{place}: {line}: {reason}"),
             })?;
@@ -97,13 +97,8 @@ fn add(line: &str, place: &str, keys: &mut Keys) -> Result<(), Option<String>> {
                 .push_mut(rules::requirement(value)?)
                 .label
         }
-        "alias" => {
-            &mut keys
-                .rules
-                .aliases
-                .push_mut(rules::alias(value).map_err(str::to_owned)?)
-                .label
-        }
+        "alias" => &mut keys.rules.aliases.push_mut(rules::alias(value)?).label,
+        "set" => &mut keys.rules.sets.push_mut(rules::set(value)?).label,
         "where" => &mut keys.conditions.push_mut(rules::test(value)?).label,
         "key" => &mut keys.key_columns.push_mut(columns::key(value)?).label,
         "columns" => {

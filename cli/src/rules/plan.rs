@@ -7,6 +7,7 @@ mod conditions;
 mod error;
 mod grants;
 mod select;
+mod surprises;
 mod tables;
 
 use std::collections::BTreeSet;
@@ -37,9 +38,10 @@ pub(crate) fn resolve(
     let mut planner = Planner::new(keys, catalog)?;
     planner.add_rules()?;
     planner.choose_columns()?;
+    planner.warn_of_surprises();
     let keyed = planner.keyed();
     let selector = if planner.policy.has_rules() {
-        let served = planner.policy.tables.iter();
+        let served = planner.policy.tables.iter().filter(|table| !table.is_set);
         Selector::any(served.map(|table| Selector::prefix(&table.prefix)))
     } else {
         planner.narrow(&keyed)?

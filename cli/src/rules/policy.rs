@@ -39,6 +39,8 @@ pub(crate) struct Table {
     /// A row belongs to the groups of all these rules.
     pub(super) rules: Range<usize>,
     pub(super) layout: Layout,
+    /// A set is never served. The hub only lists its rows in their groups, to explain rules.
+    pub(super) is_set: bool,
 }
 
 /// Where the hub has the rows of a group.

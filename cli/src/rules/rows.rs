@@ -120,10 +120,15 @@ impl Tables {
         }
     }
 
-    /// The tables that derive from an original key.
+    /// The served tables that derive from an original key.
     fn find(&self, key: &[u8]) -> Option<impl Iterator<Item = &Table>> {
         let positions = self.by_original.get(split_key(key)?.0)?;
-        Some(positions.iter().map(|nth| &self.policy.tables[*nth]))
+        Some(
+            positions
+                .iter()
+                .map(|nth| &self.policy.tables[*nth])
+                .filter(|table| !table.is_set),
+        )
     }
 
     /// Appends the changes that turn the old value of an original key into the new one.
@@ -153,8 +158,7 @@ impl Tables {
     /// The derived keys that a selector matches.
     fn state(&self, rows: &View, wanted: &Selector) -> Result<Snapshot, RekeyError> {
         let mut state = Snapshot::at(rows.revision());
-        // A mirror keeps its own rows of a missing table. They may be older than the groups of this state, which would
-        // then show a value to users who never had it.
+        // A mirror would keep its own rows of a missing table.
         state.set_missing(rows.missing().filter(|_| !self.policy.has_rules()).cloned());
         let mut insert = |key: Bytes, value, revision| {
             if wanted.matches(&key) {
@@ -166,7 +170,7 @@ impl Tables {
                 insert(key.clone(), entry.value().clone(), entry.revision());
                 continue;
             };
-            for table in tables.filter(|table| !table.is_grouped()) {
+            for table in tables.filter(|table| !table.is_grouped() && !table.is_withheld(rows)) {
                 if let Some((key, value)) = table.derive(key, entry.value())? {
                     insert(key, value, entry.revision());
                 }
@@ -180,7 +184,9 @@ impl Tables {
                 key = listed.slice(listed.len() - key.len()..);
                 insert(listed, Bytes::new(), revision);
             }
-            insert(key, member.value, revision);
+            if let Some(value) = member.value {
+                insert(key, value, revision);
+            }
         })?;
         Ok(state)
     }

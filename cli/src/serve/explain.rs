@@ -2,13 +2,14 @@
 
 use serde_json::Value;
 
-use crate::args::Keys;
+use super::users::max_groups;
+use crate::args::Serve;
 use crate::error::Error;
 use crate::source::{self, Start};
 use crate::terminal::print;
 
-pub(super) async fn run(keys: &Keys, claims: &Value) -> Result<(), Error> {
-    let (handle, _driver) = source::open(keys, Start::MIRROR).await?;
+pub(super) async fn run(args: &Serve, claims: &Value) -> Result<(), Error> {
+    let (handle, _driver) = source::open(&args.keys, Start::MIRROR).await?;
     let origin = handle.origin();
     let grants = origin
         .grants
@@ -19,7 +20,12 @@ pub(super) async fn run(keys: &Keys, claims: &Value) -> Result<(), Error> {
         .await?
         .ok_or("the source has changed while it was read: try again")?;
     let lines = grants
-        .explain(&keys.rules.requirements, claims, &rows)
+        .explain(
+            &args.keys.rules.requirements,
+            claims,
+            &rows,
+            max_groups(args.max_user_memory),
+        )
         .map_err(|error| error.to_string())?;
     lines.iter().try_for_each(|line| print(line))
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use futures_util::FutureExt as _;
 use kvwatch::Selector;
+use kvwatch_http::admission::LogPause;
 use kvwatch_http::terms::Terms;
 use kvwatch_http::{Grant, Quota};
 use parking_lot::Mutex;
@@ -20,6 +21,13 @@ use crate::source::Origin;
 
 const MAX_STREAMS: usize = 1_000;
 const MAX_BYTES: usize = 64 << 20;
+/// No limit on memory lowers the limit on groups below this.
+const MIN_GROUPS: usize = 10_000;
+
+/// The most groups of one user. More would exceed their memory, so they are not worth deriving.
+pub(super) fn max_groups(max_bytes: Option<usize>) -> usize {
+    MIN_GROUPS.max(max_bytes.unwrap_or(MAX_BYTES) / Quota::SELECTOR_BYTES)
+}
 
 pub(super) struct Users {
     requirements: Vec<Condition>,
@@ -27,6 +35,7 @@ pub(super) struct Users {
     max_bytes: Option<usize>,
     hasher: RandomState,
     seen: Mutex<Seen>,
+    log: Mutex<LogPause>,
 }
 
 impl Users {
@@ -37,6 +46,7 @@ impl Users {
             max_bytes: args.max_user_memory,
             hasher: RandomState::new(),
             seen: Mutex::default(),
+            log: Mutex::default(),
         }
     }
 
@@ -75,7 +85,8 @@ impl Users {
         let quota = self.quota(&token.claims, values);
         let user = self.hasher.hash_one(&quota.user);
         let mut since = self.seen.lock().note(user, values, origin.hub.bookmark());
-        let granted = rules.lease(&claimed).map_err(explain)?;
+        let granted = rules.lease(&claimed, max_groups(self.max_bytes));
+        let granted = granted.map_err(|error| self.deny(&error, &quota))?;
         since.revision = since.revision.max(granted.since);
         let revoked = granted.lease.revoked();
         let mut key = token.key;
@@ -93,6 +104,16 @@ impl Users {
             lease: Some(Arc::new(granted.lease)),
         };
         Ok((granted.keys, terms))
+    }
+
+    fn deny(&self, error: &LeaseError, quota: &Quota) -> Denial {
+        if matches!(error, LeaseError::InDoubt) {
+            return (StatusCode::SERVICE_UNAVAILABLE, error.to_string());
+        }
+        if self.log.lock().is_over() {
+            tracing::warn!(user = %quota.user, "{error}");
+        }
+        (StatusCode::FORBIDDEN, error.to_string())
     }
 
     fn by_claim(&self, token: Verified, origin: &Origin) -> Result<(Selector, Terms), Denial> {
@@ -147,12 +168,4 @@ fn claimed_keys(claim: &Value, origin: &Origin) -> Result<Selector, String> {
 /// A served key that never exists.
 pub(super) fn nothing(origin: &Origin) -> Option<Selector> {
     rules::nothing(&origin.selector).filter(|_| origin.has_rows)
-}
-
-fn explain(error: LeaseError) -> Denial {
-    let status = match error {
-        LeaseError::InDoubt => StatusCode::SERVICE_UNAVAILABLE,
-        LeaseError::TooManyValues(_) => StatusCode::FORBIDDEN,
-    };
-    (status, error.to_string())
 }

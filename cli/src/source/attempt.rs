@@ -2,6 +2,7 @@
 
 use kvwatch_postgres::Safeguards;
 
+use super::keyed::changed;
 use super::origin::Origin;
 use super::start::{Consumer, Start};
 use super::{etcd, http, keyed, postgres, sqlite};
@@ -29,8 +30,6 @@ pub(super) async fn attempt(opener: &Opener, previous: Option<&Origin>) -> Resul
         (Some(_), Consumer::Once) => Error::is_lock,
         (Some(_), _) => Error::is_outage,
     };
-    // Like a lock, this is waited for even at the start.
-    let changed = || Error::Locked("the source has changed while it was read".to_owned());
     let origin = if !keys.are_derived() {
         connect(keys, start, safeguards, previous).await?
     } else {
@@ -41,7 +40,7 @@ pub(super) async fn attempt(opener: &Opener, previous: Option<&Origin>) -> Resul
         let base = connect(&keyed::whole_tables(keys), &mirror, safeguards, previous).await?;
         base.state(transient).await?.ok_or_else(changed)?;
         let earlier = previous.and_then(|origin| origin.catalog.as_ref());
-        keyed::derive(keys, base, earlier)?
+        keyed::derive(keys, base, earlier).await?
     };
     if start.wants_state {
         origin.state(transient).await?.ok_or_else(changed)?;

@@ -38,7 +38,7 @@ pub(super) fn whole_tables(keys: &Keys) -> Keys {
 }
 
 /// Derives the keys from a `base` that has read the [whole tables](whole_tables).
-pub(super) fn derive(
+pub(super) async fn derive(
     keys: &Keys,
     base: Origin,
     earlier: Option<&Catalog>,
@@ -46,7 +46,18 @@ pub(super) fn derive(
     let schema = base.schema.clone().unwrap_or_default();
     let version = schema.version();
     let catalog = Catalog::read(&base.selector, base.schema.as_ref(), earlier);
-    let (plan, warnings) = rules::resolve(keys, &catalog).map_err(|error| error.to_string())?;
+    let (plan, warnings) = match rules::resolve(keys, &catalog) {
+        Ok(resolved) => resolved,
+        // The rules have fit before, so a migration may be halfway. Only its next step is worth another read.
+        Err(error) if earlier.is_some() && !keys.rules.grants.is_empty() => {
+            say(format_args!(
+                "serving no rows until the tables fit the rules again: {error}"
+            ));
+            next_schema(&base, &schema, version).await;
+            return Err(changed());
+        }
+        Err(error) => return Err(error.to_string().into()),
+    };
     warnings.iter().for_each(warn);
     let grants = Grants::new(&plan.policy, &plan.selector);
     let guard = Guard {
@@ -66,9 +77,7 @@ pub(super) fn derive(
     );
     // The first rows may be newer than the plan, or from a second hub, which the grants do not follow.
     if base.hub.end_reason().is_some() || schema.version() != version {
-        return Err(Error::Locked(
-            "the source has changed while it was read".to_owned(),
-        ));
+        return Err(changed());
     }
     derived.selector = plan.selector;
     derived.has_rows = base.has_rows;
@@ -79,6 +88,25 @@ pub(super) fn derive(
     derived.grants = grants;
     derived.base = Some(Box::new(base));
     Ok(derived)
+}
+
+/// Like a lock, this is waited for even at the start.
+pub(super) fn changed() -> Error {
+    Error::Locked("the source has changed while it was read".to_owned())
+}
+
+/// Waits until the schema has another version, or its store is of no more use.
+async fn next_schema(base: &Origin, schema: &Schema, version: u64) {
+    loop {
+        let event = base.next_event();
+        if schema.version() != version || base.refusal().is_some() {
+            return;
+        }
+        tokio::select! {
+            () = event => {}
+            _ = base.hub.ended() => return,
+        }
+    }
 }
 
 fn warn(text: &String) {

@@ -30,6 +30,9 @@ const LONGEST_REST: Duration = Duration::from_secs(10);
 
 /// Opens the source. Waits while it is locked, and with `--wait-for-source` while it is unavailable or refuses.
 pub(crate) async fn open(keys: &Keys, start: Start) -> Result<(Handle, Driver), Error> {
+    for warning in keys.syntax_warnings() {
+        say(format_args!("warning: {warning}"));
+    }
     let opener = Opener {
         keys: keys.clone(),
         start,

@@ -11,9 +11,8 @@ use parking_lot::Mutex;
 use super::refusal::Refusal;
 use crate::admission::LogPause;
 
-/// The estimated memory of a stream with its connection, and of each selector in the hub's index.
+/// The estimated memory of a stream with its connection.
 const STREAM_BYTES: usize = 32 * 1024;
-const SELECTOR_BYTES: usize = 768;
 /// The request, the grant, the watcher and the index may each hold a selector's keys.
 const KEY_COPIES: usize = 4;
 /// A connection keeps its read buffer, which starts at this size and doubles until the request fits.
@@ -28,6 +27,11 @@ pub struct Quota {
     pub streams: usize,
     /// The estimated memory of the streams and their selectors.
     pub bytes: usize,
+}
+
+impl Quota {
+    /// The estimated memory of a selector in the hub's index, without its keys.
+    pub const SELECTOR_BYTES: usize = 768;
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,7 +72,7 @@ fn size(keys: &Selector) -> usize {
         _ => 0,
     };
     keys.parts()
-        .map(|part| SELECTOR_BYTES + KEY_COPIES * length(part))
+        .map(|part| Quota::SELECTOR_BYTES + KEY_COPIES * length(part))
         .sum()
 }
 

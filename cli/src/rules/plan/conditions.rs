@@ -6,17 +6,35 @@ use kvwatch_rows::encoding::Cell;
 use kvwatch_rows::schema::Kind;
 
 use super::catalog::table_name;
-use super::error::Cause;
+use super::error::{Cause, PlanError};
 use super::tables::Planner;
 use crate::args::{self, Label, RuleFlag};
 use crate::rules::policy::Condition;
 
 impl Planner<'_> {
-    /// Adds a `--where` beside rules.
-    pub(super) fn add_where(&mut self, flag: &args::Condition) -> Result<(), Cause> {
+    /// Adds each `--where` beside rules. A set must meet its own and those of its table.
+    pub(super) fn add_wheres(&mut self) -> Result<(), PlanError> {
+        for flag in &self.keys.conditions {
+            self.add_where(flag)
+                .map_err(|cause| cause.at(&flag.label))?;
+        }
+        for table in &mut self.policy.tables {
+            let inherited = self.wheres.get(&table.original).filter(|_| table.is_set);
+            let all = self.wheres.get(&table.name).into_iter().chain(inherited);
+            table.conditions = all.flatten().cloned().collect();
+        }
+        Ok(())
+    }
+
+    fn add_where(&mut self, flag: &args::Condition) -> Result<(), Cause> {
         let (table, column) = flag.name.rsplit_once('.').ok_or(Cause::NotServed)?;
-        let nth = self.find(table).ok_or(Cause::NotServed)?;
-        self.restrict(nth, column, flag)
+        let name = self.spell(table);
+        let mut tables = self.policy.tables.iter();
+        let nth =
+            tables.position(|table| table.name == name || table.is_set && table.original == name);
+        let condition = self.filter(nth.ok_or(Cause::NotServed)?, column, flag)?;
+        add_alternative(self.wheres.entry(name).or_default(), condition);
+        Ok(())
     }
 
     /// Adds a `--where` without rules to its table, or to every table if it names none.
@@ -51,21 +69,23 @@ impl Planner<'_> {
             .try_for_each(|nth| self.restrict(nth, &flag.name, flag))
     }
 
-    /// Leaves out the rows that fail a `--where`. Several values for one column are alternatives.
+    /// Leaves out the rows that fail a `--where`.
     fn restrict(&mut self, nth: usize, column: &str, flag: &args::Condition) -> Result<(), Cause> {
-        let new = self.condition(nth, column, flag, &flag.label)?;
+        let condition = self.filter(nth, column, flag)?;
+        add_alternative(&mut self.policy.tables[nth].conditions, condition);
+        Ok(())
+    }
+
+    fn filter(
+        &mut self,
+        nth: usize,
+        column: &str,
+        flag: &args::Condition,
+    ) -> Result<Condition, Cause> {
         if let Err(cause) = self.check_constant(flag) {
             self.warnings.insert(format!("{}: {cause}", flag.label));
         }
-        let conditions = &mut self.policy.tables[nth].conditions;
-        match conditions
-            .iter_mut()
-            .find(|known| known.column == new.column && known.is_negated == new.is_negated)
-        {
-            Some(known) => known.values.extend(new.values),
-            None => conditions.push(new),
-        }
-        Ok(())
+        self.condition(nth, column, flag, &flag.label)
     }
 
     /// Checks all conditions of a rule, and returns those on columns.
@@ -106,7 +126,7 @@ impl Planner<'_> {
             .value
             .rsplit_once('.')
             .and_then(|(table, _)| self.find(table));
-        if !flag.is_quoted && (flag.value.starts_with("token.") || table.is_some()) {
+        if flag.quote.is_none() && (flag.value.starts_with("token.") || table.is_some()) {
             return Err(Cause::NoConstant(flag.value.clone()));
         }
         Ok(())
@@ -140,5 +160,15 @@ impl Planner<'_> {
             values,
             is_negated: flag.is_negated,
         })
+    }
+}
+
+/// Several values for one column are alternatives.
+fn add_alternative(conditions: &mut Vec<Condition>, new: Condition) {
+    let is_same =
+        |known: &&mut Condition| known.column == new.column && known.is_negated == new.is_negated;
+    match conditions.iter_mut().find(is_same) {
+        Some(known) => known.values.extend(new.values),
+        None => conditions.push(new),
     }
 }

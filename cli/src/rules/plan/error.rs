@@ -37,7 +37,7 @@ pub(super) enum Cause {
     )]
     NoRule(String),
     #[error(
-        "{0}. A second rule of `{1}` would confer that power, so it may have only one rule: show more of its rows under another name, with --alias"
+        "{0}. A second rule of `{1}` would confer that power, so it may have only one rule: grant through a --set with that rule, or show more of its rows with --alias"
     )]
     SecondRule(String, String),
     #[error(
@@ -45,15 +45,23 @@ pub(super) enum Cause {
     )]
     RoleOfEverybody(String),
     #[error(
-        "several rules need a key: add --key {0}=COLUMNS, or --key {0}= for the primary key alone"
+        "`and` and several rules need a key: add --key {0}=COLUMNS, or --key {0}= for the primary key alone"
     )]
     NoKey(String),
+    #[error("a rule grants one table: start each comparison with a column of `{0}`")]
+    TwoTargets(String),
+    #[error(
+        "a rule compares with one other table: put the second comparison into the rule of a --set, and grant through that"
+    )]
+    TwoSources,
+    #[error("a set is never served: add a --grant for a table")]
+    OnlySets,
     #[error("only a table with rules can have no column in its key: write TABLE=COLUMNS")]
     EmptyKey,
     #[error("`{0}` is no list: compare it with `=`")]
     NoList(String),
     #[error(
-        "a condition tests the rule's own table: to test `{0}`, give it a second name with --alias, put the condition into that name's rule, and grant through that name"
+        "a condition tests the rule's own table: to test `{0}`, give it a second name with --set, put the condition into that name's rule, and grant through that name"
     )]
     OtherTable(String),
     #[error("no row meets all conditions on `{0}`: write one rule for each value")]
@@ -66,13 +74,17 @@ pub(super) enum Cause {
         "the table has no primary key, so its keys show the unique column `{0}`: add a primary key, or list the column"
     )]
     ShowsKey(String),
-    #[error("the rules form a cycle: let one of them compare with token.CLAIM, or use --alias")]
+    #[error(
+        "the rules form a cycle: let one of them compare with token.CLAIM, or use --set or --alias"
+    )]
     Cycle,
     #[error("the table's --key must start with `{0}`")]
     OtherKey(String),
     #[error("no row could match: compare two columns of the same type")]
     OtherTypes,
-    #[error("it names no served table or alias: check the spelling, and write TABLE.COLUMN=VALUE")]
+    #[error(
+        "it names no served table or alias, and no set: check the spelling, and write TABLE.COLUMN=VALUE"
+    )]
     NotServed,
     #[error("it compares a boolean with {0:?}: write true or false")]
     NoBoolean(String),

@@ -1,4 +1,4 @@
-//! The check of `--grant` and `--alias` against the schema.
+//! The check of `--grant`, `--set` and `--alias` against the schema.
 
 use kvwatch_rows::schema::{Column, Kind};
 
@@ -18,7 +18,14 @@ impl Planner<'_> {
         }
         self.check_aliases()?;
         if !pending.is_empty() {
+            if pending
+                .iter()
+                .all(|(nth, _)| self.policy.tables[*nth].is_set)
+            {
+                return Err(Cause::OnlySets.at("--set"));
+            }
             self.add_served()?;
+            self.add_wheres()?;
         }
         loop {
             let is_pending = |name: &String| {
@@ -47,12 +54,10 @@ impl Planner<'_> {
 
     fn check_aliases(&self) -> Result<(), PlanError> {
         let rules = &self.keys.rules;
-        for (nth, alias) in rules.aliases.iter().enumerate() {
+        for (nth, alias) in rules.names().enumerate() {
             let is_same = |other: &str| other.eq_ignore_ascii_case(&alias.name);
             if self.catalog.follows(&alias.name)
-                || rules.aliases[..nth]
-                    .iter()
-                    .any(|other| is_same(&other.name))
+                || rules.names().take(nth).any(|other| is_same(&other.name))
             {
                 return Err(Cause::NameTaken(alias.name.clone()).at(&alias.label));
             }
@@ -88,10 +93,6 @@ impl Planner<'_> {
                 ));
             }
         }
-        for flag in &self.keys.conditions {
-            self.add_where(flag)
-                .map_err(|cause| cause.at(&flag.label))?;
-        }
         Ok(())
     }
 
@@ -103,11 +104,12 @@ impl Planner<'_> {
             .iter()
             .find(|flag| self.find(&flag.table) == Some(nth));
         match (flags, key) {
-            ([only], _) => self
+            _ if self.policy.tables[nth].is_set => self.policy.tables[nth].leading.clear(),
+            ([only], _) if only.comparisons.len() <= 1 => self
                 .imply_key(nth, only, key.is_some())
                 .map_err(|cause| cause.at(&only.label))?,
-            ([_, second, ..], None) => {
-                return Err(Cause::NoKey(self.policy.tables[nth].name.clone()).at(&second.label));
+            ([flag] | [_, flag, ..], None) => {
+                return Err(Cause::NoKey(self.policy.tables[nth].name.clone()).at(&flag.label));
             }
             _ => {}
         }
@@ -118,15 +120,19 @@ impl Planner<'_> {
         }
         let table = &mut self.policy.tables[nth];
         table.rules = first..self.policy.rules.len();
-        table.layout = Layout::choose(&self.policy.rules[first..]);
+        table.layout = if table.is_set {
+            Layout::Grouped
+        } else {
+            Layout::choose(&self.policy.rules[first..])
+        };
         Ok(())
     }
 
     /// The keys of a table with one `=` rule start with the compared column.
     fn imply_key(&mut self, nth: usize, flag: &RuleFlag, has_key: bool) -> Result<(), Cause> {
         let Some(comparison) = flag
-            .comparison
-            .as_ref()
+            .comparisons
+            .first()
             .filter(|comparison| !comparison.is_list)
         else {
             return Ok(());
@@ -152,10 +158,12 @@ impl Planner<'_> {
             roles: Vec::new(),
         };
         let mut source = None;
-        if let Some(comparison) = &flag.comparison {
+        for comparison in &flag.comparisons {
+            if self.find(&comparison.table) != Some(nth) {
+                return Err(Cause::TwoTargets(flag.table.clone()));
+            }
             let own = self.column(nth, &comparison.column)?;
             let compared = self.compared(&own, comparison, flag)?;
-            self.warn_of_partial_key(&own, flag);
             match &comparison.operand {
                 Operand::Claim(path) => rule.claims.push(Claim {
                     column: compared,
@@ -164,6 +172,9 @@ impl Planner<'_> {
                 }),
                 Operand::Column { table, column } => {
                     let edge = source.get_or_insert(self.edge_from(table)?);
+                    if self.find(table) != Some(edge.table) {
+                        return Err(Cause::TwoSources);
+                    }
                     let other = self.column(edge.table, column)?;
                     if !is_comparable(&compared, other.kind) {
                         return Err(Cause::OtherTypes);
@@ -231,7 +242,6 @@ impl Planner<'_> {
         let name = self.policy.tables[edge.table].name.clone();
         for (column, _) in &edge.columns {
             let column = self.column(edge.table, column)?;
-            self.warn_of_partial_key(&column, flag);
             if is_list(&column) {
                 self.warnings.insert(format!(
                     "{}: the list in `{name}.{}` counts as one value: move its members to a table of memberships",
@@ -275,35 +285,6 @@ impl Planner<'_> {
             edges.push(edge);
             edges.len() - 1
         }))
-    }
-
-    /// Warns of a column that identifies a row only together with others, as a project's number does within its tenant.
-    fn warn_of_partial_key(&mut self, column: &Column, flag: &RuleFlag) {
-        if column
-            .foreign_keys
-            .iter()
-            .any(|key| key.columns.len() == 1 || key.is_unique_alone)
-        {
-            return;
-        }
-        for key in &column.foreign_keys {
-            // A tenant's column usually has one name in all tables, or comes first.
-            let tenant = key
-                .columns
-                .iter()
-                .find(|(own, referenced)| own == referenced);
-            if tenant
-                .or(key.columns.first())
-                .is_some_and(|(own, _)| *own != column.name)
-            {
-                let all = Vec::from_iter(key.columns.iter().map(|(own, _)| &**own)).join(", ");
-                self.warnings.insert(format!(
-                    "{}: `{}` is only a part of the foreign key ({all}), so users also get the rows of each other \
-                     `{}` with the same value: compare a column that is unique by itself",
-                    flag.label, column.name, key.table
-                ));
-            }
-        }
     }
 }
 

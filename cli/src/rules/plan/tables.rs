@@ -1,6 +1,6 @@
 //! The tables that the flags derive, with their keys and columns.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kvwatch::Selector;
 use kvwatch_rows::encoding::{Cell, table_prefix};
@@ -9,7 +9,7 @@ use kvwatch_rows::schema::{Column, Kind};
 use super::catalog::{Catalog, spell};
 use super::error::{Cause, PlanError};
 use crate::args::{KeyColumns, Keys, Label};
-use crate::rules::policy::{Policy, Table};
+use crate::rules::policy::{Condition, Policy, Table};
 use crate::rules::value;
 
 /// A table with columns before its primary key.
@@ -24,6 +24,8 @@ pub(super) struct Planner<'a> {
     pub(super) keys: &'a Keys,
     pub(super) catalog: &'a Catalog,
     pub(super) policy: Policy,
+    /// The conditions of `--where` beside rules, by the name that they test. It may be a table that only sets use.
+    pub(super) wheres: BTreeMap<String, Vec<Condition>>,
     pub(super) warnings: BTreeSet<String>,
 }
 
@@ -34,6 +36,7 @@ impl<'a> Planner<'a> {
             keys,
             catalog,
             policy: Policy::default(),
+            wheres: BTreeMap::new(),
             warnings: BTreeSet::new(),
         };
         for flag in &keys.key_columns {
@@ -54,7 +57,7 @@ impl<'a> Planner<'a> {
         Ok(planner)
     }
 
-    fn spell(&self, name: &str) -> String {
+    pub(super) fn spell(&self, name: &str) -> String {
         match self.keys.rules.alias(name) {
             Some(alias) => alias.name.clone(),
             None => spell(name, &self.catalog.followed),
@@ -76,6 +79,7 @@ impl<'a> Planner<'a> {
             let original = spell(self.keys.rules.original(name), &self.catalog.followed);
             let name = self.spell(name);
             self.policy.tables.push(Table {
+                is_set: self.keys.rules.sets.iter().any(|set| set.name == name),
                 prefix: table_prefix(&name),
                 original_prefix: table_prefix(&original),
                 name,
@@ -173,6 +177,9 @@ impl<'a> Planner<'a> {
         let mut shown = BTreeSet::new();
         for name in &flag.columns {
             shown.insert(self.column(nth, name)?.name);
+        }
+        if table.is_set {
+            return Ok(());
         }
         let has_readers =
             self.keys.has_users && (self.keys.rules.grants.is_empty() || !table.rules.is_empty());

@@ -80,7 +80,7 @@ impl Groups {
         mut visit: impl FnMut(Member<'_>, Revision),
     ) -> Result<(), RekeyError> {
         Self::new(policy, false).walk(rows, |row, place, revision| {
-            if row.table.is_grouped() {
+            if row.table.is_grouped() && !row.table.is_withheld(rows) {
                 visit(Member::new(row, &place.groups), revision);
             }
         })
@@ -148,7 +148,7 @@ impl Groups {
                     old.count_links(-1, &mut gains);
                     new.count_links(1, &mut gains);
                 }
-                if table.is_grouped() {
+                if table.is_grouped() && !table.is_withheld(after) {
                     let old = old_row.map(|row| Member::new(&row, &old.groups));
                     let new = new_row.map(|row| Member::new(&row, &new.groups));
                     publish(old.as_ref(), new.as_ref(), changes);

@@ -15,7 +15,8 @@ use crate::rules::group::Group;
 #[derive(PartialEq)]
 pub(super) struct Member<'a> {
     pub(super) key: Bytes,
-    pub(super) value: Bytes,
+    /// `None` in a set.
+    pub(super) value: Option<Bytes>,
     /// In order.
     pub(super) groups: &'a [Group],
 }
@@ -23,6 +24,7 @@ pub(super) struct Member<'a> {
 impl<'a> Member<'a> {
     pub(super) fn new(row: &Row<'_>, groups: &'a [Group]) -> Self {
         let (key, value) = row.served();
+        let value = (!row.table.is_set).then_some(value);
         Self { key, value, groups }
     }
 
@@ -61,11 +63,10 @@ pub(super) fn publish(
             (_, None) => changes.push(Change::delete(listed())),
             _ => {}
         }
-        changes.push(change(
-            pack(&group.change_key(&row.key), &[]).0,
-            before,
-            after,
-        ));
+        if row.value.is_some() {
+            let key = pack(&group.change_key(&row.key), &[]).0;
+            changes.push(change(key, before.flatten(), after.flatten()));
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! One original row, as a derived table has it.
 
 use bytes::Bytes;
-use kvwatch::mirror::pack;
+use kvwatch::mirror::{View, pack};
 use kvwatch_rows::RekeyError;
 use kvwatch_rows::derived::RawRow;
 
@@ -18,6 +18,13 @@ pub(super) struct Row<'a> {
 }
 
 impl Table {
+    /// Whether nobody has its rows. The last rows of a missing table would reach users who gain their groups later.
+    ///
+    /// This changes only together with a lag, after which the state is read again.
+    pub(super) fn is_withheld(&self, rows: &View) -> bool {
+        !self.rules.is_empty() && self.is_missing(rows)
+    }
+
     /// Reads an original row, unless it fails a condition.
     pub(super) fn read<'a>(
         &'a self,

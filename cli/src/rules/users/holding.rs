@@ -10,18 +10,15 @@ use super::links::Links;
 use crate::rules::group::{Group, Tuple};
 use crate::rules::policy::{Policy, Source};
 
-/// The most values that all rules together may give to one user. Inherited groups do not count.
-const MAX_VALUES: usize = 10_000;
-
 /// Its text is for the client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LeaseError {
     #[error("a table that grants rows is missing: retry later")]
     InDoubt,
     #[error(
-        "{0} gives this user more than {MAX_VALUES} values: grant these rows by a column with fewer values, such as their team"
+        "{0} gives this user more than {1} groups in all: raise --max-user-memory, or grant these rows by a column with fewer values, such as their team"
     )]
-    TooManyValues(String),
+    TooManyGroups(String, usize),
 }
 
 /// Each group and value comes with the revision since which the user has had it.
@@ -32,6 +29,8 @@ pub(super) struct Holding {
     pub(super) targets: BTreeMap<usize, BTreeMap<Tuple, Revision>>,
     /// The user has lost no value since this revision.
     last_loss: Revision,
+    /// Groups that are merely inherited do not count.
+    max_groups: usize,
 }
 
 /// What the granting rows say.
@@ -48,14 +47,16 @@ impl Holding {
         policy: &Policy,
         claimed: &Claimed,
         known: &Known,
+        max_groups: usize,
     ) -> Result<Self, LeaseError> {
         let known_since = known.since.ok_or(LeaseError::InDoubt)?;
         let mut holding = Self {
             groups: vec![BTreeMap::new(); policy.tables.len()],
             targets: BTreeMap::new(),
             last_loss: known_since,
+            max_groups,
         };
-        let mut capacity = MAX_VALUES;
+        let mut capacity = max_groups;
         for (id, (rule, claimed)) in policy.rules.iter().zip(claimed).enumerate() {
             let Some(claimed) = claimed else {
                 continue;
@@ -92,7 +93,7 @@ impl Holding {
                 continue;
             }
             let inherited = rule.parent().map_or(0, |_| joined.len());
-            let too_many = || LeaseError::TooManyValues(rule.label.line.clone());
+            let too_many = || LeaseError::TooManyGroups(rule.label.line.clone(), max_groups);
             capacity = capacity
                 .checked_sub(count - inherited)
                 .ok_or_else(too_many)?;
@@ -122,7 +123,7 @@ impl Holding {
                     let since = since.max(*start);
                     let oldest = targets.entry(to.clone()).or_insert(since);
                     *oldest = since.min(*oldest);
-                    if targets.len() > MAX_VALUES {
+                    if targets.len() > self.max_groups {
                         return targets;
                     }
                 }
@@ -144,9 +145,13 @@ impl Holding {
         gains.fold(self.last_loss, Revision::max)
     }
 
-    /// One prefix of the hub for each group.
+    /// One prefix of the hub for each group of a served table.
     pub(super) fn keys(&self, policy: &Policy) -> Selector {
-        let tables = policy.tables.iter().zip(&self.groups);
+        let tables = policy
+            .tables
+            .iter()
+            .zip(&self.groups)
+            .filter(|(table, _)| !table.is_set);
         let prefixes = tables
             .flat_map(|(table, groups)| groups.keys().map(|group| table.watched_prefix(group)));
         Selector::any(prefixes.map(Selector::prefix))

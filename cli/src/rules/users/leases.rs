@@ -112,11 +112,13 @@ impl Grants {
         requirements: &[Condition],
         token: &Value,
         rows: &View,
+        max_groups: usize,
     ) -> Result<Vec<String>, LeaseError> {
         let holding = Holding::derive(
             &self.policy,
             &claims::claimed(&self.policy, token),
             &self.state.lock().known,
+            max_groups,
         )?;
         Ok(report::lines(
             &self.policy,
@@ -128,11 +130,15 @@ impl Grants {
     }
 
     /// Derives a user's keys from the newest rows, which may be ahead of the hub.
-    pub(crate) fn lease(self: &Arc<Self>, claimed: &Claimed) -> Result<Granted, LeaseError> {
+    pub(crate) fn lease(
+        self: &Arc<Self>,
+        claimed: &Claimed,
+        max_groups: usize,
+    ) -> Result<Granted, LeaseError> {
         let (sender, revoked) = watch::channel(false);
         // One lock covers deriving and registering, so no transaction falls between them.
         let mut state = self.state.lock();
-        let holding = Holding::derive(&self.policy, claimed, &state.known)?;
+        let holding = Holding::derive(&self.policy, claimed, &state.known, max_groups)?;
         let paths = holding.targets.iter().map(|(edge, targets)| Path {
             edge: *edge,
             from: holding.groups[self.policy.edges[*edge].table]

@@ -9,7 +9,7 @@ use super::holding::Holding;
 use super::{claims, reasons};
 use crate::args::Condition;
 use crate::rules::group::Group;
-use crate::rules::policy::{Policy, Source};
+use crate::rules::policy::{Policy, Rule, Source};
 
 /// The most values that a line lists.
 const LISTED: usize = 20;
@@ -53,6 +53,8 @@ pub(super) fn lines(
             format!("  values: {values}"),
             format!("  rows: {}", keys.len()),
         ]);
+        let through = through(policy, rule, holding).filter(|_| !groups.is_empty());
+        lines.extend(through.map(|rule| format!("  through: {}", rule.label.line)));
         lines.extend(
             reason(policy, id, token, holding, rows).map(|reason| format!("  reason: {reason}")),
         );
@@ -63,6 +65,25 @@ pub(super) fn lines(
         );
     }
     lines
+}
+
+/// The rules by which the user has groups of the tables that a rule reads.
+fn through<'a>(
+    policy: &'a Policy,
+    rule: &Rule,
+    holding: &Holding,
+) -> impl Iterator<Item = &'a Rule> {
+    let roles = rule.roles.iter().map(|role| &policy.edges[*role]);
+    let tables = BTreeSet::from_iter(roles.chain(policy.source(rule)).map(|edge| edge.table));
+    let is_held = |id: &usize| {
+        holding.groups[policy.rules[*id].table]
+            .keys()
+            .any(|group| group.belongs_to(*id))
+    };
+    let ids = tables
+        .into_iter()
+        .flat_map(|table| policy.tables[table].rules.clone());
+    ids.filter(is_held).map(|id| &policy.rules[id])
 }
 
 fn list(groups: &[&Group]) -> String {

@@ -1,0 +1,161 @@
+//! Warnings about rules that work, but probably show more or less than their author meant.
+
+use kvwatch_rows::schema::{Column, ForeignKey};
+
+use super::tables::Planner;
+use crate::args::Alias;
+use crate::rules::policy::{Condition, Rule};
+
+impl Planner<'_> {
+    pub(super) fn warn_of_surprises(&mut self) {
+        let mut warnings = Vec::new();
+        for rule in &self.policy.rules {
+            let found = self
+                .open_parent(rule)
+                .into_iter()
+                .chain(self.partial_key(rule));
+            warnings.extend(found.map(|text| format!("{}: {text}", rule.label)));
+        }
+        for alias in &self.keys.rules.aliases {
+            warnings.extend(
+                self.ignored_where(alias)
+                    .map(|text| format!("{}: {text}", alias.label)),
+            );
+        }
+        for set in &self.keys.rules.sets {
+            if !self
+                .policy
+                .granting()
+                .any(|table| self.find(&set.name) == Some(table))
+            {
+                let label = &set.label;
+                warnings.push(format!("{label}: no rule uses it, and a set is never served: to serve it, make it an --alias"));
+            }
+        }
+        self.warnings.extend(warnings);
+    }
+
+    /// A rule that was added to show all rows of a parent also hands out all their children.
+    fn open_parent(&self, rule: &Rule) -> Option<String> {
+        let nth = rule.parent()?.table;
+        let rules = Some(self.policy.rules_for(nth)).filter(|rules| rules.len() > 1)?;
+        let is_open = |rule: &&Rule| {
+            !rule.tests_user() && rule.source.is_none() && rule.row_conditions.is_empty()
+        };
+        let open = &rules.iter().find(is_open)?.label.line;
+        let parent = &self.policy.tables[nth];
+        Some(format!(
+            "`{open}` gives every user all rows of `{}`, and with them all that this rule grants: move the narrower \
+             rule to a set, as in --set mine={}, and compare with that set",
+            parent.name, parent.original
+        ))
+    }
+
+    fn ignored_where(&self, alias: &Alias) -> Option<String> {
+        let nth = self.find(&alias.name)?;
+        let is_repeated = |column: &String| {
+            let tests =
+                |conditions: &[Condition]| conditions.iter().any(|own| own.column == *column);
+            let mut rules = self.policy.rules_for(nth).iter();
+            tests(&self.policy.tables[nth].conditions)
+                || rules.all(|rule| tests(&rule.row_conditions))
+        };
+        let conditions = self.wheres.get(&self.policy.tables[nth].original)?;
+        let ignored = conditions
+            .iter()
+            .filter(|condition| !is_repeated(&condition.column));
+        let ignored = Vec::from_iter(ignored.map(|condition| &*condition.column));
+        let first = ignored.first()?;
+        Some(format!(
+            "an alias ignores the --where of `{}` on `{}`: repeat it as --where {}.{first}=VALUE, or use --set if its rows only grant",
+            alias.table,
+            ignored.join("`, `"),
+            alias.name
+        ))
+    }
+
+    /// Finds a column that identifies a row only together with others, as a project's number does within its tenant.
+    fn partial_key(&self, rule: &Rule) -> Option<String> {
+        let own = Vec::from_iter(rule.compared().map(|column| &column.name));
+        let in_source = || {
+            let source = self
+                .policy
+                .source(rule)
+                .filter(|_| rule.parent().is_none())?;
+            self.partial_id(
+                source.table,
+                &Vec::from_iter(source.columns.iter().map(|(name, _)| name)),
+            )
+        };
+        let (column, key) = self
+            .partial_join(rule)
+            .or_else(|| self.partial_id(rule.table, &own))
+            .or_else(in_source)?;
+        let all = Vec::from_iter(key.columns.iter().map(|(own, _)| &**own)).join(", ");
+        Some(format!(
+            "`{}` is only a part of the foreign key ({all}), so users also get the rows of each other `{}` with the \
+             same value: compare all its columns, joined by `and`",
+            column.name, key.table
+        ))
+    }
+
+    /// A foreign key to the rule's membership, of which the rule compares some pairs, and no unique one.
+    fn partial_join(&self, rule: &Rule) -> Option<(&Column, &ForeignKey)> {
+        let source = self
+            .policy
+            .source(rule)
+            .filter(|_| rule.parent().is_none())?;
+        let is_joined = |(own, other): &(String, String)| {
+            let mut pairs = rule.joined.iter().zip(&source.columns);
+            pairs.any(|(left, (right, _))| {
+                left.name.eq_ignore_ascii_case(own) && right.eq_ignore_ascii_case(other)
+            })
+        };
+        let followed = self.foreign_keys(rule.table).filter(|(column, key)| {
+            key.table
+                .eq_ignore_ascii_case(&self.policy.tables[source.table].original)
+                && pair(column, key).is_some_and(is_joined)
+        });
+        let followed = Vec::from_iter(followed);
+        let is_whole = followed
+            .iter()
+            .any(|(_, key)| key.is_unique_alone || key.columns.iter().all(is_joined));
+        followed.first().copied().filter(|_| !is_whole)
+    }
+
+    /// A compared column that references an `id`, without the rest of its foreign key.
+    ///
+    /// Comparing only the tenant with a claim or a third table is right, and only its name tells it from the id.
+    fn partial_id(&self, table: usize, compared: &[&String]) -> Option<(&Column, &ForeignKey)> {
+        let is_compared = |name: &str| {
+            compared
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(name))
+        };
+        let is_whole = |key: &ForeignKey| {
+            key.is_unique_alone || key.columns.iter().all(|(own, _)| is_compared(own))
+        };
+        self.foreign_keys(table).find(|(column, key)| {
+            let is_id =
+                pair(column, key).is_some_and(|(_, other)| other.eq_ignore_ascii_case("id"));
+            is_id && is_compared(&column.name) && !column.foreign_keys.iter().any(is_whole)
+        })
+    }
+
+    fn foreign_keys(&self, table: usize) -> impl Iterator<Item = (&Column, &ForeignKey)> {
+        let columns = self
+            .catalog
+            .get(&self.policy.tables[table].original)
+            .unwrap_or_default();
+        columns
+            .iter()
+            .flat_map(|column| column.foreign_keys.iter().map(move |key| (column, key)))
+    }
+}
+
+/// A column of a foreign key, with the column that it references.
+fn pair<'a>(column: &Column, key: &'a ForeignKey) -> Option<&'a (String, String)> {
+    key.columns
+        .iter()
+        .find(|(own, _)| own.eq_ignore_ascii_case(&column.name))
+}

@@ -1,0 +1,128 @@
+//! Rules, rows and claims together, without a database or a connection.
+
+use std::iter;
+use std::sync::Arc;
+
+use clap::Parser as _;
+use kvwatch::Selector;
+use kvwatch::mirror::{Snapshot, View};
+use kvwatch_http::terms::Lease as _;
+use kvwatch_rows::derived::Derivation as _;
+use kvwatch_rows::schema::{Column, Schema};
+use kvwatch_rows::table;
+use serde_json::{Value, json};
+
+use super::{Catalog, Grants, LeaseError, Rows, resolve};
+use crate::args::Command;
+
+/// Serves the tables `t` and `u`, which have the columns `id`, `a` and `b`.
+struct Server {
+    grants: Arc<Grants>,
+    state: View,
+}
+
+impl Server {
+    fn new(lines: &[&str], rows: &[(&str, Value, Value)]) -> Self {
+        let flags = lines
+            .iter()
+            .map(|line| format!("--{}", line.replacen(' ', "=", 1)));
+        let words = ["kvwatch", "serve", "app.db"].map(str::to_owned);
+        let Command::Serve(mut args) = Command::parse_from(words.into_iter().chain(flags)) else {
+            unreachable!("the command is `serve`");
+        };
+        args.read_rules().unwrap();
+        let columns = ["id", "a", "b"].map(|name| Column {
+            name: name.into(),
+            is_key: name == "id",
+            ..Column::default()
+        });
+        let schema = Schema::default();
+        schema.set("t", columns.clone());
+        schema.set("u", columns);
+        let followed = Selector::any(["t", "u"].map(table));
+        let (plan, _) =
+            resolve(&args.keys, &Catalog::read(&followed, Some(&schema), None)).unwrap();
+        let mut original = Snapshot::at(1);
+        for (id, (table, a, b)) in rows.iter().enumerate() {
+            original.insert(
+                format!("{table}/{id}"),
+                json!({"id": id, "a": a, "b": b}).to_string(),
+            );
+        }
+        let original = original.into_view();
+        let grants = Grants::new(&plan.policy, &plan.selector).unwrap();
+        let mut rows = Rows::new(plan.policy, Some(Arc::clone(&grants)));
+        rows.start(&followed, &original).unwrap();
+        let state = rows.reader()(&original, &Selector::all())
+            .unwrap()
+            .into_view();
+        Self { grants, state }
+    }
+
+    fn keys(&self, token: &Value) -> Result<Vec<String>, LeaseError> {
+        let granted = self
+            .grants
+            .lease(&self.grants.claimed(token, &self.state), 100)?;
+        let selection = granted
+            .lease
+            .select(&granted.keys, &Selector::all(), false)
+            .unwrap();
+        let Some(translator) = selection.translator else {
+            return Ok(Vec::new());
+        };
+        let mut cursor = translator.cursor(&selection.watched);
+        let first = cursor(&self.state, b"");
+        let keys = iter::successors(first, |last| {
+            cursor(&self.state, &[&last[..], &[0]].concat())
+        });
+        Ok(keys.map(|key| key.escape_ascii().to_string()).collect())
+    }
+}
+
+const PAIR: [&str; 2] = ["key t=", "grant t.a=token.a and t.b=token.b"];
+
+#[test]
+fn no_text_confuses_two_tuples() {
+    let texts = ["x", "x%", "x%;x", ";x", "x,x", "x:x", "0:x"];
+    let rows = Vec::from_iter(
+        texts
+            .iter()
+            .flat_map(|a| texts.map(|b| ("t", json!(a), json!(b)))),
+    );
+    let server = Server::new(&PAIR, &rows);
+    for (id, (_, a, b)) in rows.iter().enumerate() {
+        assert_eq!(
+            server.keys(&json!({"a": a, "b": b})).unwrap(),
+            [format!("t/{id}")]
+        );
+    }
+}
+
+#[test]
+fn combinations_are_counted_before_they_are_built() {
+    let many = Vec::from_iter(0..100_000);
+    let keys = Server::new(&PAIR, &[]).keys(&json!({"a": many, "b": many}));
+    assert!(matches!(keys, Err(LeaseError::TooManyGroups(..))));
+}
+
+#[test]
+fn hub_has_no_value_of_a_set() {
+    let rules = ["set me=u", "grant me.a=token.sub", "grant t.a=me.id"];
+    let server = Server::new(
+        &rules,
+        &[
+            ("u", json!("ann"), json!("secret")),
+            ("t", json!(0), json!(0)),
+        ],
+    );
+    assert_eq!(server.keys(&json!({"sub": "ann"})).unwrap(), ["t/0,1"]);
+    assert!(server.keys(&json!({"sub": "bob"})).unwrap().is_empty());
+    assert_eq!(
+        server
+            .state
+            .iter()
+            .filter(|(_, value)| !value.is_empty())
+            .count(),
+        1
+    );
+}
