@@ -34,13 +34,13 @@ SCHEMA = [
     "CREATE TABLE IF NOT EXISTS members(project_id text, user_id text, PRIMARY KEY (project_id, user_id))",
     "CREATE TABLE IF NOT EXISTS tasks(id text PRIMARY KEY, project_id text NOT NULL, title text NOT NULL)",
 ]
-# Who may read what: a user's memberships, their projects and tasks, and the names of all members of those projects.
+# Who may read what: a user's projects, with their tasks, members and members' names. The set `mine` only grants.
 RULES = [
-    "--grant members.user_id=token.sub",
-    "--grant projects.id=members.project_id",
-    "--grant tasks.project_id=members.project_id",
-    "--alias teammates=members --grant teammates.project_id=members.project_id",
-    "--grant users.id=teammates.user_id --columns users=id,name",
+    "--set mine=members --grant mine.user_id=token.sub",
+    "--grant projects.id=mine.project_id",
+    "--grant tasks.project_id=mine.project_id",
+    "--grant members.project_id=mine.project_id",
+    "--grant users.id=members.user_id --columns users=id,name",
 ]
 SIGN_UP = "INSERT INTO users VALUES (:user, :name, :email) ON CONFLICT DO NOTHING"
 # kvwatch only reads, so the application still checks who may write.
