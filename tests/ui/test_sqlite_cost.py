@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import signal
 
 import teams
 from processes import CommandTest
@@ -55,3 +56,16 @@ class CostTest(CommandTest):
         self.fill("WAL")
         self.kvwatch("install", self.file, "--table", "settings")
         self.assertLess(bytes_read(self.kvwatch("migrate", self.file, "--", "sh", "-c", "cat /proc/$PPID/io")), TABLE_BYTES)
+
+    def test_copy_with_equal_time_and_header_shows(self):
+        self.sql("PRAGMA journal_mode = DELETE")
+        self.sql("INSERT INTO users(id, name) VALUES(1, 'first')")
+        os.utime(self.file, (0, 0))
+        server = self.serve(self.file, "--table", "users")
+        server.process.send_signal(signal.SIGSTOP)
+        file = pathlib.Path(self.file)
+        file.write_bytes(file.read_bytes().replace(b"first", b"other"))
+        os.utime(self.file, (0, 0))
+        server.process.send_signal(signal.SIGCONT)
+        self.scans_until_synced(server)
+        self.assertIn("other", self.kvwatch("tail", server.url, "--once"))

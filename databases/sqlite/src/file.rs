@@ -13,6 +13,7 @@ pub(crate) mod migration_lock;
 mod paths;
 mod read;
 pub(crate) mod version;
+mod wal;
 pub(crate) mod witness;
 mod write;
 

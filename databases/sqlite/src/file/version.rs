@@ -9,12 +9,14 @@
 //!
 //! The offsets are those of <https://sqlite.org/fileformat.html> and <https://sqlite.org/walformat.html>.
 
+use std::io;
 use std::path::Path;
+use std::time::SystemTime;
 
 use crate::error::Error;
-use crate::file::headers;
 use crate::file::identity::Stamp;
 use crate::file::paths::beside;
+use crate::file::{headers, wal};
 
 /// This byte of the database is 2 in WAL mode.
 const READ_VERSION: usize = 19;
@@ -36,6 +38,8 @@ pub(crate) enum Evidence {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) stamp: Stamp,
+    /// A copy over the database may have its size, its time and its header. Unlike the WAL's, no reader changes this time.
+    changed: Option<SystemTime>,
     header: Option<[u8; 100]>,
     /// Both copies of the index header. A writer may be killed between them.
     index: Option<[u8; 96]>,
@@ -49,6 +53,7 @@ impl Version {
         Ok(Self {
             index: index.filter(|index| index[IS_INITIALIZED] != 0),
             header: headers::read(&stamp.path).ok(),
+            changed: change_time(&stamp.path).ok(),
             stamp,
         })
     }
@@ -57,6 +62,11 @@ impl Version {
         if self.stamp.has_wal() {
             return match self.index_field(FRAMES) {
                 None => Evidence::Nothing,
+                Some(frames)
+                    if wal::may_commit_after(&beside(&self.stamp.path, "-wal"), frames) =>
+                {
+                    Evidence::Nothing
+                }
                 // Each first connection starts with this header, whatever was committed before.
                 Some(0) => Evidence::Time,
                 Some(_) => Evidence::Counter,
@@ -87,6 +97,23 @@ impl Version {
     }
 }
 
+/// The time of a file's last change. Unlike its modification time, no program can set it.
+#[cfg(unix)]
+pub(crate) fn change_time(path: &Path) -> io::Result<SystemTime> {
+    use std::os::unix::fs::MetadataExt as _;
+    use std::time::Duration;
+
+    let file = path.metadata()?;
+    let seconds = Duration::from_secs(file.ctime().unsigned_abs());
+    Ok(SystemTime::UNIX_EPOCH + seconds + Duration::from_nanos(file.ctime_nsec().unsigned_abs()))
+}
+
+/// Windows stamps open files late, so their times prove nothing.
+#[cfg(not(unix))]
+pub(crate) fn change_time(_: &Path) -> io::Result<SystemTime> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 #[cfg(test)]
 mod tests {
     use rusqlite::Connection;
@@ -106,8 +133,23 @@ mod tests {
             writer.execute_batch("UPDATE t SET v = 1").unwrap();
             let mut after = Version::read(&path).unwrap();
             after.stamp = before.stamp.clone();
+            after.changed = before.changed;
             assert_ne!(before, after, "{mode}");
         }
+    }
+
+    #[test]
+    fn commit_beyond_the_index_proves_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("app.db");
+        let writer = Connection::open(&path).unwrap();
+        let spill = "PRAGMA journal_mode = WAL; PRAGMA cache_size = 1; CREATE TABLE t(v);
+            BEGIN; INSERT INTO t VALUES(randomblob(1000000))";
+        writer.execute_batch(spill).unwrap();
+        let unindexed = Version::read(&path).unwrap();
+        assert_eq!(unindexed.evidence(), Evidence::Counter);
+        writer.execute_batch("COMMIT").unwrap();
+        assert_eq!(unindexed.evidence(), Evidence::Nothing);
     }
 
     #[test]

@@ -29,7 +29,7 @@ use rusqlite::Connection;
 use crate::error::Doing as _;
 use crate::file::connection::{checkpoint, data_version};
 use crate::file::paths::{beside, has_wal};
-use crate::file::version::Version;
+use crate::file::version::{Version, change_time};
 use crate::file::write::in_transaction;
 
 /// How long readers may hold up the checkpoint.
@@ -141,22 +141,6 @@ fn read_clock(empty: &File) -> io::Result<SystemTime> {
     empty.set_len(1)?;
     empty.set_len(0)?;
     empty.metadata()?.modified()
-}
-
-/// The time of a file's last change. Unlike its modification time, no program can set it.
-#[cfg(unix)]
-fn change_time(path: &Path) -> io::Result<SystemTime> {
-    use std::os::unix::fs::MetadataExt as _;
-
-    let file = path.metadata()?;
-    let seconds = Duration::from_secs(file.ctime().unsigned_abs());
-    Ok(SystemTime::UNIX_EPOCH + seconds + Duration::from_nanos(file.ctime_nsec().unsigned_abs()))
-}
-
-/// Windows stamps open files late, so their times prove nothing.
-#[cfg(not(unix))]
-fn change_time(_: &Path) -> io::Result<SystemTime> {
-    Err(ErrorKind::Unsupported.into())
 }
 
 #[cfg(all(test, unix))]
