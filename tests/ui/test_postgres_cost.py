@@ -148,6 +148,10 @@ class CostTest(teams.PostgresTeams):
         self.assertEqual(tail.json("type", "key"), ("put", "days/1"))
         self.commit("INSERT INTO days VALUES(2)")
         self.assertEqual(tail.json("type", "key"), ("put", "days/2"))
+        # Some of these land while the follower describes the ones before them.
+        job = "CREATE TABLE d{0} PARTITION OF days FOR VALUES IN ({0}); INSERT INTO tasks VALUES({0}); COMMIT; BEGIN; SELECT pg_sleep(0.04)"
+        self.commit(*map(job.format, range(3, 40)))
+        self.assertEqual({tail.json("type") for _ in range(3, 40)}, {("put",)})
         self.assertNotIn(b"FETCH", b"".join(link.requests))
 
     def test_migration_reads_only_its_table(self):

@@ -97,11 +97,16 @@ impl Round {
 
     /// Ends the round if the fingerprint has changed, or if the slot holds back too much log.
     pub(super) async fn check(&self, db: &mut Connection) -> Result<(), Error> {
-        let checked = Check::new(&self.holds, &self.slot).run(db).await?;
-        if checked.fingerprint != "t" {
+        if !self.passes_check(db).await? {
             return Err(Error::schema_changed());
         }
         Ok(())
+    }
+
+    /// Like [`check`](Self::check), but returns whether the fingerprint is the same.
+    pub(super) async fn passes_check(&self, db: &mut Connection) -> Result<bool, Error> {
+        let checked = Check::new(&self.holds, &self.slot).run(db).await?;
+        Ok(checked.fingerprint == "t")
     }
 
     /// A text that changes whenever a row with the same values may print differently. Partitions play no part in it.

@@ -16,12 +16,13 @@ use crate::catalog::PREAMBLE;
 use crate::catalog::table::{Table, number};
 use crate::error::Error;
 use crate::follow::apply::{Applied, size_of_row};
-use crate::follow::description::TableSet;
+use crate::follow::description::{Description, TableSet};
 use crate::follow::read::{Reader, Seen};
 use crate::follow::round::Round;
 use crate::follow::state::{Content, Proof, Read};
 use crate::follow::transaction::Transaction;
 use crate::follow::visibility::Visible;
+use crate::follow::waiting::pause;
 
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
@@ -31,35 +32,19 @@ impl Streaming<'_> {
         &mut self,
         mut transactions: Vec<Transaction>,
     ) -> Result<Vec<Transaction>, Error> {
-        let old = self.description();
-        let mut round = Round::begin(self.db, self.plan, self.state).await?;
-        round.slot.clone_from(&old.round.slot);
-        let has_obstacle = round.tables.iter().any(|table| table.obstacle.is_some());
-        if self.state.is_revoked || has_obstacle || round.parts.shared() != old.round.parts.shared()
-        {
-            return Err(Error::schema_changed());
-        }
-        let empty = self.find_empty(&old.new_partitions(&round)).await?;
-        // The description and the empty partitions must belong to the fingerprint.
-        round.check(self.db).await?;
-        let cause = if round.relevant == old.round.relevant {
-            Error::reloading("a table was truncated, or its schema has changed")
-        } else {
-            Error::schema_changed()
-        };
-        let (new, mut tables) = old.followed_by(round, empty);
         self.drop_loaded(&mut transactions, &self.covered);
-        tables.extend(new.doubts(&transactions, &self.covered));
-        if tables.len() == new.round.tables.len() {
-            // A new slot skips the backlog, which the read makes needless.
-            return Err(cause);
+        let (mut new, mut tables) = self.describe(&transactions).await?;
+        if !tables.is_empty() {
+            let cause = self.cause(&new);
+            sleep(self.state.sink.failed(cause)).await;
+            // A migration often has further steps.
+            (new, tables) = self.describe(&transactions).await?;
         }
         // The read comes later, so it has the transactions that were decoded by the old description.
         self.description.send_replace(Arc::new(new));
         if tables.is_empty() {
             return Ok(transactions);
         }
-        sleep(self.state.sink.failed(cause)).await;
         self.reload(&tables, transactions)
             .await
             .map_err(|error| match error {
@@ -67,6 +52,46 @@ impl Streaming<'_> {
                 Error::TooLarge { .. } => Error::schema_changed(),
                 other => other,
             })
+    }
+
+    /// Returns the next description, and the tables in doubt.
+    async fn describe(
+        &mut self,
+        transactions: &[Transaction],
+    ) -> Result<(Description, TableSet), Error> {
+        let old = self.description();
+        let start = Instant::now();
+        let (new, mut tables) = loop {
+            let mut round = Round::begin(self.db, self.plan, self.state).await?;
+            round.slot.clone_from(&old.round.slot);
+            let has_obstacle = round.tables.iter().any(|table| table.obstacle.is_some());
+            if self.state.is_revoked
+                || has_obstacle
+                || round.parts.shared() != old.round.parts.shared()
+            {
+                return Err(Error::schema_changed());
+            }
+            let empty = self.find_empty(&old.new_partitions(&round)).await?;
+            // The description and the empty partitions must belong to the fingerprint.
+            if round.passes_check(self.db).await? {
+                break old.followed_by(round, empty);
+            }
+            sleep(pause(start)).await;
+        };
+        tables.extend(new.doubts(transactions, &self.covered));
+        if tables.len() == new.round.tables.len() {
+            // A new slot skips the backlog, which the read makes needless.
+            return Err(self.cause(&new));
+        }
+        Ok((new, tables))
+    }
+
+    fn cause(&self, new: &Description) -> Error {
+        if new.round.relevant == self.description().round.relevant {
+            Error::reloading("a table was truncated, or its schema has changed")
+        } else {
+            Error::schema_changed()
+        }
     }
 
     /// Returns the partitions without rows, each with a later snapshot. Their size needs no right to read them.
