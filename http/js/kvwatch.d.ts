@@ -419,7 +419,8 @@ declare class Tokens {
      */
     next(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Token>;
     /**
-     * Like `next`, for a request that replaces a working connection. If the function fails, that connection's token serves.
+     * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
+     * that was not refused serves.
      * @param {AbortSignal} signal
      */
     renew(signal: AbortSignal): Promise<Token>;
@@ -555,6 +556,8 @@ declare class Syncs extends EventTarget {
     }): void;
     /** @param {string} bookmark The map's position, once it has the state or the backlog of this connection. */
     reach(bookmark: string): void;
+    /** Notes that a transaction arrives in parts. A new request would start it over. */
+    awaitRest(): void;
     disconnect(): void;
     /** @param {unknown} reason */
     close(reason: unknown): void;

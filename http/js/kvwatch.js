@@ -1179,6 +1179,9 @@ class Resume {
   addPart(hasMore = false) {
     this.#isWithinTransaction = hasMore;
     this.#cuts = hasMore ? this.#cuts : 0;
+    if (hasMore) {
+      this.syncs.awaitRest();
+    }
   }
 
   /** Keeps the progress of a connection that has ended. */
@@ -1196,6 +1199,10 @@ class Resume {
     if (arrived.length > 0) {
       const last = toBinary(arrived[arrived.length - 1].key);
       this.#salvaged = arrived.concat([...this.#offered()].filter(({ key }) => toBinary(key) > last));
+      // A state that was to come whole may never fit into one connection.
+      if (!this.#digests) {
+        this.#forgetFailures();
+      }
     }
   }
 
@@ -1421,6 +1428,11 @@ class Syncs extends EventTarget {
       this.#hasCaughtUp = true;
       this.dispatchEvent(new Event("settle"));
     }
+  }
+
+  /** Notes that a transaction arrives in parts. A new request would start it over. */
+  awaitRest() {
+    this.#hasCaughtUp = false;
   }
 
   disconnect() {
@@ -2133,11 +2145,12 @@ class Tokens {
   }
 
   /**
-   * Like `next`, for a request that replaces a working connection. If the function fails, that connection's token serves.
+   * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
+   * that was not refused serves.
    * @param {AbortSignal} signal
    */
   async renew(signal) {
-    this.#last = await this.next(signal).catch(() => this.#accepted ?? this.#last);
+    this.#last = await this.next(signal).catch(() => (this.isRefused && this.#accepted) || this.#last);
     signal.throwIfAborted();
     return this.#last;
   }
@@ -2207,8 +2220,6 @@ function startSession(url, options, resume) {
 const ROUND_TRIPS = 4;
 /** In milliseconds. */
 const RESPONSE_MARGIN = 250;
-/** After this many successors in a row without a spare connection or stream, the next ones do not try. */
-const MOST_CROWDED = 2;
 
 /**
  * Sends a request once a call needs one, and closes the running connection when that request has its first message or needs
@@ -2227,7 +2238,7 @@ async function prepareSuccessor(running, session, syncs) {
     }
     // This rejects only after an abort.
     const token = await session.tokens.renew(signal).catch(() => undefined);
-    if (signal.aborted || !syncs.needsRequest) {
+    if (signal.aborted || !syncs.isPending) {
       continue;
     }
     const successor = new Connection(session);
@@ -2236,7 +2247,8 @@ async function prepareSuccessor(running, session, syncs) {
       session.crowded++;
       running.close("sync");
     };
-    if (session.crowded >= MOST_CROWDED) {
+    // While successors find no spare connection or stream, ever fewer of them try: the first, second, fourth and so on.
+    if (!Number.isInteger(Math.log2(session.crowded + 1))) {
       makeRoom();
     }
     successor.open(token);
@@ -2280,9 +2292,11 @@ async function outcomeOf({ greeting }) {
  * @param {Connection} successor
  * @param {Session} session
  */
-async function canTakeOver(successor, { after, resume }) {
+async function canTakeOver(successor, session) {
+  const { after, resume } = session;
   // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
-  const greeting = await successor.greeting.catch(() => successor.signal.throwIfAborted());
+  const greeting = await Promise.race([successor.greeting, abandoned(successor, session)]).catch(() => undefined);
+  successor.signal.throwIfAborted();
   if (greeting?.name !== "hello") {
     return greeting?.name === "end";
   }
@@ -2291,6 +2305,16 @@ async function canTakeOver(successor, { after, resume }) {
   }
   resume?.syncs.greet(JSON.parse(greeting.data));
   return false;
+}
+
+/**
+ * Waits until no call needs a successor's barrier. The map then gets a stream without one.
+ * @type {(successor: Connection, session: Session) => Promise<undefined>}
+ */
+async function abandoned({ signal }, { resume }) {
+  while (resume?.syncs.isPending && !signal.aborted) {
+    await waitFor(signal, { settle: resume.syncs });
+  }
 }
 
 // The loop that connects, pauses and retries.

@@ -258,3 +258,40 @@ test("a suspend replaces a silent connection", async (t) => {
   passTime(t, 5000);
   await until(map, () => map.bookmark === "e-9");
 });
+
+test("a failing provider brings no older token back", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), ASK, stay(synced(2) + state(2)));
+  token.mockImplementation(() => Promise.reject(new Error("too many requests")));
+  token.mockImplementationOnce(() => "newer");
+  await map.sync(FOR_EVER);
+  assert.equal(requests[2].headers.authorization, "Bearer newer");
+});
+
+test("an unfinished state tries digests again", async (t) => {
+  const lost = (response) => response.destroy();
+  const half = cut(hello() + event("state", { entries: ROWS }) + EXPIRED);
+  const { map, asked } = await start(t, half, ASK, lost, ASK, lost, half, stay(EMPTY));
+  await map.ready;
+  assert.deepEqual(asked().slice(-2), ["", "ask"]);
+});
+
+test("sync lets an arriving transaction finish", async (t) => {
+  const parse = t.mock.method(JSON, "parse").mock;
+  const running = held(EMPTY + event("changes", { revision: "2", changes: [], more: true }));
+  const { map, asked } = await open(t, running, stay(synced(2, "e-2")));
+  await eventually(() => parse.calls.some(({ result }) => result?.more));
+  const call = map.sync(FOR_EVER);
+  running.write(changes(2));
+  await call;
+  assert.deepEqual(asked(), ["", "true ask e-2"]);
+});
+
+test("an abandoned barrier blocks no map", { timeout: 30_000 }, async (t) => {
+  stopTimers(t);
+  const running = held(EMPTY);
+  const successor = held(":\n");
+  const { map } = await open(t, running, successor, LAST);
+  await Promise.all([assert.rejects(map.sync({ timeout: 100 })), successor.opened]);
+  running.write(EXPIRED);
+  await until(map, () => map.bookmark === "e-9");
+});

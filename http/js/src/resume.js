@@ -171,6 +171,9 @@ export class Resume {
   addPart(hasMore = false) {
     this.#isWithinTransaction = hasMore;
     this.#cuts = hasMore ? this.#cuts : 0;
+    if (hasMore) {
+      this.syncs.awaitRest();
+    }
   }
 
   /** Keeps the progress of a connection that has ended. */
@@ -188,6 +191,10 @@ export class Resume {
     if (arrived.length > 0) {
       const last = toBinary(arrived[arrived.length - 1].key);
       this.#salvaged = arrived.concat([...this.#offered()].filter(({ key }) => toBinary(key) > last));
+      // A state that was to come whole may never fit into one connection.
+      if (!this.#digests) {
+        this.#forgetFailures();
+      }
     }
   }
 

@@ -11,8 +11,6 @@ import { backOff, waitFor } from "./wait.js";
 const ROUND_TRIPS = 4;
 /** In milliseconds. */
 const RESPONSE_MARGIN = 250;
-/** After this many successors in a row without a spare connection or stream, the next ones do not try. */
-const MOST_CROWDED = 2;
 
 /**
  * Sends a request once a call needs one, and closes the running connection when that request has its first message or needs
@@ -31,7 +29,7 @@ export async function prepareSuccessor(running, session, syncs) {
     }
     // This rejects only after an abort.
     const token = await session.tokens.renew(signal).catch(() => undefined);
-    if (signal.aborted || !syncs.needsRequest) {
+    if (signal.aborted || !syncs.isPending) {
       continue;
     }
     const successor = new Connection(session);
@@ -40,7 +38,8 @@ export async function prepareSuccessor(running, session, syncs) {
       session.crowded++;
       running.close("sync");
     };
-    if (session.crowded >= MOST_CROWDED) {
+    // While successors find no spare connection or stream, ever fewer of them try: the first, second, fourth and so on.
+    if (!Number.isInteger(Math.log2(session.crowded + 1))) {
       makeRoom();
     }
     successor.open(token);
@@ -84,9 +83,11 @@ async function outcomeOf({ greeting }) {
  * @param {Connection} successor
  * @param {Session} session
  */
-export async function canTakeOver(successor, { after, resume }) {
+export async function canTakeOver(successor, session) {
+  const { after, resume } = session;
   // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
-  const greeting = await successor.greeting.catch(() => successor.signal.throwIfAborted());
+  const greeting = await Promise.race([successor.greeting, abandoned(successor, session)]).catch(() => undefined);
+  successor.signal.throwIfAborted();
   if (greeting?.name !== "hello") {
     return greeting?.name === "end";
   }
@@ -95,4 +96,14 @@ export async function canTakeOver(successor, { after, resume }) {
   }
   resume?.syncs.greet(JSON.parse(greeting.data));
   return false;
+}
+
+/**
+ * Waits until no call needs a successor's barrier. The map then gets a stream without one.
+ * @type {(successor: Connection, session: Session) => Promise<undefined>}
+ */
+async function abandoned({ signal }, { resume }) {
+  while (resume?.syncs.isPending && !signal.aborted) {
+    await waitFor(signal, { settle: resume.syncs });
+  }
 }

@@ -112,6 +112,11 @@ export class Syncs extends EventTarget {
     }
   }
 
+  /** Notes that a transaction arrives in parts. A new request would start it over. */
+  awaitRest() {
+    this.#hasCaughtUp = false;
+  }
+
   disconnect() {
     this.#target = undefined;
     this.#hasCaughtUp = false;

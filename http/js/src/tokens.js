@@ -73,11 +73,12 @@ export class Tokens {
   }
 
   /**
-   * Like `next`, for a request that replaces a working connection. If the function fails, that connection's token serves.
+   * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
+   * that was not refused serves.
    * @param {AbortSignal} signal
    */
   async renew(signal) {
-    this.#last = await this.next(signal).catch(() => this.#accepted ?? this.#last);
+    this.#last = await this.next(signal).catch(() => (this.isRefused && this.#accepted) || this.#last);
     signal.throwIfAborted();
     return this.#last;
   }
