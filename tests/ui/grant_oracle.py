@@ -12,6 +12,7 @@ from grant_rules import (
     LIST_LIMIT,
     LISTS,
     PRIMARY_KEYS,
+    Comparison,
     Condition,
     Name,
     Row,
@@ -76,36 +77,45 @@ class Oracle:
             return f"""{self.claim(field)} NOT IN ('null', '""', '[]')"""
         return f"'{test[1:]}' IN (SELECT member FROM ({self.claim_members(field)}) claim)"
 
-    def comparison(self, name: Name, rule: Rule) -> str:
-        if rule.source == "token":
-            offered = self.claim_members(rule.field)
+    def comparison(self, name: Name, part: Comparison) -> str:
+        if part.source == "token":
+            offered = self.claim_members(part.field)
         else:
-            is_text = self.rules.names[rule.source].type_of(rule.field) == "text"
-            offered = f"SELECT {is_text} AS is_text, CAST({rule.field} AS text) AS member FROM judged_{rule.source}"
-        kind = self.tables.types[name.table][rule.column]
-        is_json = rule.column in LISTS and not kind.endswith("[]")
+            is_text = self.rules.names[part.source].type_of(part.field) == "text"
+            offered = f"SELECT {is_text} AS is_text, CAST({part.field} AS text) AS member FROM judged_{part.source}"
+        kind = self.tables.types[name.table][part.column]
+        is_json = part.column in LISTS and not kind.endswith("[]")
         needs_text = kind.startswith("text") and not is_json
         values = f"SELECT member FROM ({offered}) offered WHERE member <> '' AND (is_text OR NOT {needs_text})"
         if is_json:
-            members = self.members(f"CAST({rule.column} AS text)")
+            members = self.members(f"CAST({part.column} AS text)")
             return f"(SELECT count(*) <= {LIST_LIMIT} AND count(*) FILTER (WHERE member IN ({values})) > 0 FROM ({members}) list)"
-        if rule.column in LISTS:
-            return f"cardinality({rule.column}) <= {LIST_LIMIT} AND CAST({rule.column} AS text[]) && ARRAY({values})"
-        return f"CAST({rule.column} AS text) IN ({values})"
+        if part.column in LISTS:
+            return f"cardinality({part.column}) <= {LIST_LIMIT} AND CAST({part.column} AS text[]) && ARRAY({values})"
+        return f"CAST({part.column} AS text) IN ({values})"
+
+    def comparisons(self, name: Name, rule: Rule) -> list[str]:
+        expressions = [self.comparison(name, part) for part in rule.comparisons]
+        if len(rule.joins) > 1:
+            # One row must match all the parts.
+            columns = ", ".join(f"CAST({join.column} AS text)" for join in rule.joins)
+            fields = ", ".join(f"CAST({field} AS text)" for field in rule.fields)
+            expressions.append(f"({columns}) IN (SELECT {fields} FROM judged_{rule.source})")
+        return expressions
 
     def permissions(self, name: Name) -> list[str]:
         """Returns expressions of which a row must meet one."""
         expressions = [f"{self.CLAIMS} = 'null'"]
         for rule in name.rules:
-            parts = [self.comparison(name, rule) if rule.column else "true", *map(self.condition, rule.conditions)]
+            parts = ["true", *self.comparisons(name, rule), *map(self.condition, rule.conditions)]
             expressions.append(" AND ".join(parts + [f"EXISTS(SELECT 1 FROM judged_{role})" for role in rule.roles]))
         return expressions
 
     def restrictions(self, name: Name) -> list[str]:
         """Returns expressions of which a row must meet all."""
         columns = collections.defaultdict(list)
-        for condition in name.where:
-            columns[condition.field].append(self.condition(condition))
+        for condition in self.rules.where(name):
+            columns[condition.owner, condition.field].append(self.condition(condition))
         return [" OR ".join(values) for values in columns.values()]
 
     def read(self, table: str, called: str) -> dict[str, Row]:
@@ -119,15 +129,16 @@ class Oracle:
         """Returns each token's grant as of now. `called` has the present name of each table."""
         tables = {table: self.read(table, called[table]) for table in self.tables.types}
         stored = {(name.name, id): (name, row) for name in self.rules.names.values() for id, row in tables[name.table].items()}
-        served = {identity: (name.key_of(row), name.shown(row)) for identity, (name, row) in stored.items()}
+        served = {identity: (name.key_of(row), name.shown(row)) for identity, (name, row) in stored.items() if not name.is_set}
         grants = []
         for identities in self.select(tokens, called):
             rows = collections.defaultdict(list)
             for identity in identities:
                 rows[identity[0]].append(stored[identity][1])
-            values = [{row[rule.field] for row in rows[rule.source]} - {None, ""} for rule in self.memberships]
+            offered = [[tuple(row[field] for field in rule.fields) for row in rows[rule.source]] for rule in self.memberships]
+            values = [{parts for parts in tuples if None not in parts and "" not in parts} for tuples in offered]
             roles = [bool(rows[role]) for role in self.rules.roles()]
-            grants.append(Grant(dict(served[identity] for identity in identities), (values, roles)))
+            grants.append(Grant(dict(served[identity] for identity in identities if identity in served), (values, roles)))
         return grants
 
 

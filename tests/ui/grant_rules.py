@@ -38,6 +38,9 @@ CLAIMS: dict[str, list[Any]] = {
     "level": [MISSING, None, 1, "1", 10, [2, 1], [1, True], True, "true", False],
 }
 COMPARED_CLAIMS = {"integer": ["sub", "sub", "projects"], "text": ["app.orgs", "app.orgs", "app.orgs", "email", "email", "sub"]}
+# A column with the claim or the other table's column that it equals after `and`. Most rows have the same `state`, so enough of them match.
+JOINED_CLAIMS = [("state", "app.orgs"), ("state", "role"), ("state", "email"), ("org", "app.orgs"), ("parent_id", "projects"), ("user_id", "sub")]
+JOINED_COLUMNS = [*[("state", "state")] * 3, ("org", "org"), ("state", "org"), ("user_id", "user_id"), ("parent_id", "user_id")]
 CLAIM_TESTS = {
     "role": ["=a", "=a", "=b", "=NULL", "!=NULL"],
     "level": ["=1", "=true", "=NULL", "!=NULL"],
@@ -71,30 +74,53 @@ class Condition:
         return f"{self.owner}.{self.field}{self.test}"
 
 
-@dataclasses.dataclass
-class Rule:
-    """Compares `column` with `field` of `source`, which is `token` or a name. Without a column, it compares nothing."""
+@dataclasses.dataclass(frozen=True)
+class Comparison:
+    """Compares `column` with `field` of `source`, which is `token` or a name."""
 
-    name: str
-    column: str = ""
-    source: str = ""
-    field: str = ""
-    conditions: list[Condition] = dataclasses.field(default_factory=list)
-    roles: list[str] = dataclasses.field(default_factory=list)
+    column: str
+    source: str
+    field: str
 
     def __str__(self) -> str:
         operator = " has " if self.column in LISTS else "="
-        head = f"{self.name}.{self.column}{operator}{self.source}.{self.field}" if self.column else self.name
+        return f"{self.column}{operator}{self.source}.{self.field}"
+
+
+@dataclasses.dataclass
+class Rule:
+    name: str
+    comparisons: list[Comparison]
+    conditions: list[Condition] = dataclasses.field(default_factory=list)
+    roles: list[str] = dataclasses.field(default_factory=list)
+
+    @property
+    def joins(self) -> list[Comparison]:
+        """The comparisons with one row of `source`."""
+        return [comparison for comparison in self.comparisons if comparison.source != "token"]
+
+    @property
+    def source(self) -> str:
+        """The name of the parent or membership, if there is one."""
+        return self.joins[0].source if self.joins else ""
+
+    @property
+    def fields(self) -> list[str]:
+        return [join.field for join in self.joins]
+
+    def __str__(self) -> str:
+        head = " and ".join(f"{self.name}.{comparison}" for comparison in self.comparisons) or self.name
         tail = " and ".join([*map(str, self.conditions), *self.roles])
         return f"{head} if {tail}" if tail else head
 
 
 @dataclasses.dataclass
 class Name:
-    """A served table or alias. `key` and `columns` are None unless a line states them."""
+    """A table, an alias or a set. `key` and `columns` are None unless a line states them."""
 
     name: str
     table: str
+    is_set: bool = False
     rules: list[Rule] = dataclasses.field(default_factory=list)
     where: list[Condition] = dataclasses.field(default_factory=list)
     key: list[str] | None = None
@@ -103,10 +129,14 @@ class Name:
     def type_of(self, column: str) -> str:
         return (PRIMARY_KEYS[self.table] | SCALARS | LISTS)[column]
 
+    def compared(self) -> list[str]:
+        return [comparison.column for rule in self.rules for comparison in rule.comparisons]
+
+    def needs_key(self) -> bool:
+        return len(self.rules) > 1 or len(self.compared()) > 1
+
     def implied_key(self) -> list[str]:
-        if len(self.rules) == 1 and self.rules[0].column not in ["", *LISTS]:
-            return [self.rules[0].column]
-        return []
+        return [] if self.needs_key() else [column for column in self.compared() if column not in LISTS]
 
     def key_columns(self) -> list[str]:
         return self.implied_key() if self.key is None else self.key
@@ -119,7 +149,7 @@ class Name:
 
     def lines(self) -> Iterator[tuple[str, str]]:
         if self.name != self.table:
-            yield "alias", f"{self.name}={self.table}"
+            yield "set" if self.is_set else "alias", f"{self.name}={self.table}"
         yield from (("grant", str(rule)) for rule in self.rules)
         yield from (("where", str(condition)) for condition in self.where)
         for flag, columns in [("key", self.key), ("columns", self.columns)]:
@@ -136,7 +166,7 @@ def key_part(value: Any) -> str:
 
 
 class RuleSet:
-    """Valid rules. With `is_simple`, each name has one rule, without `if` or `has`, and nothing is required of tokens."""
+    """Valid rules. With `is_simple`, each name has one rule, without `and`, `if` or `has`, no name is a set, and nothing is required of tokens."""
 
     def __init__(self, numbers: Random, is_simple: bool) -> None:
         self.is_simple = is_simple
@@ -147,16 +177,34 @@ class RuleSet:
         for nth in range(numbers.choice([0, 1, 1, 2])):
             table = numbers.choice(tables)
             names.insert(numbers.randint(0, len(names)), Name(f"{table}{nth}", table))
+        for nth in range(0 if is_simple else numbers.choice([0, 1, 2, 3])):
+            table = numbers.choice(list(PRIMARY_KEYS))
+            names.insert(numbers.randrange(len(names) - 1), Name(f"{table}_set{nth}", table, is_set=True))
         for name in names:
             self._draw_rules(numbers, name)
-            self._draw_where_and_key(numbers, name)
+            self._draw_where(numbers, name)
             self.names[name.name] = name
+        for name in reversed(names):
+            if name.is_set and name.name not in self._granting_names():
+                del self.names[name.name]
+        # A table that only sets use has no rule, but may have a `where`.
+        self.unserved = {name.table: Name(name.table, name.table) for name in self.names.values() if name.table not in tables}
+        for name in self.unserved.values():
+            self._draw_where(numbers, name)
         # The aliases of a table with a list of columns need one too.
-        for name in sorted(names, key=lambda name: name.name != name.table):
+        for name in sorted(self.served(), key=lambda name: name.name != name.table):
+            self._draw_key(numbers, name)
             if numbers.random() < 0.4 or self.names[name.table].columns:
                 self._draw_columns(numbers, name)
         claims = [] if is_simple else numbers.sample(list(CLAIM_TESTS), numbers.choice([0, 0, 0, 1, 2]))
         self.required = [Condition("token", claim, numbers.choice(CLAIM_TESTS[claim])) for claim in claims]
+
+    def served(self) -> list[Name]:
+        return [name for name in self.names.values() if not name.is_set]
+
+    def where(self, name: Name) -> list[Condition]:
+        """Returns a name's own conditions, and for a set also those of its table."""
+        return name.where + ((self.names | self.unserved)[name.table].where if name.is_set else [])
 
     def rules(self) -> list[Rule]:
         return [rule for name in self.names.values() for rule in name.rules]
@@ -165,27 +213,32 @@ class RuleSet:
         return [rule for rule in self.rules() if rule.source in self.names]
 
     def memberships(self) -> list[Rule]:
-        return [rule for rule in self.links() if [rule.field] != list(PRIMARY_KEYS[self.names[rule.source].table])]
+        return [rule for rule in self.links() if set(PRIMARY_KEYS[self.names[rule.source].table]) - set(rule.fields)]
 
     def roles(self) -> list[str]:
         return [role for rule in self.rules() for role in rule.roles]
 
     def granting_tables(self) -> list[str]:
-        return sorted({self.names[name].table for name in [*self.roles(), *[rule.source for rule in self.links()]]})
+        return sorted({self.names[name].table for name in self._granting_names()})
 
     def lines(self) -> list[tuple[str, str]]:
         required = [("require", str(condition)) for condition in self.required]
-        return [("grant", "clock"), *required, *[line for name in self.names.values() for line in name.lines()]]
+        return [("grant", "clock"), *required, *[line for name in (self.names | self.unserved).values() for line in name.lines()]]
+
+    def _granting_names(self) -> list[str]:
+        return [*self.roles(), *[rule.source for rule in self.links()]]
 
     def _depends_on_user(self, rule: Rule) -> bool:
-        if rule.roles or "token" in [rule.source, *[condition.owner for condition in rule.conditions]]:
+        if rule.roles or rule.joins != rule.comparisons or any(condition.owner == "token" for condition in rule.conditions):
             return True
         return bool(rule.source) and all(map(self._depends_on_user, self.names[rule.source].rules))
 
     def _draw_rules(self, numbers: Random, name: Name) -> None:
         for _ in range(1 if self.is_simple else numbers.choice([1, 1, 1, 2, 2, 2, 3])):
-            rule = self._draw_comparison(numbers, name)
-            for _ in range(0 if self.is_simple else numbers.choices([0, 1, 2], [12 if rule.column else 2, 6, 1])[0]):
+            rule = Rule(name.name, self._draw_comparisons(numbers, name))
+            if not self.is_simple and rule.comparisons and rule.comparisons[0].column not in LISTS:
+                self._draw_and(numbers, rule)
+            for _ in range(0 if self.is_simple else numbers.choices([0, 1, 2], [12 if rule.comparisons else 2, 6, 1])[0]):
                 self._draw_condition(numbers, rule)
             if rule not in name.rules:
                 name.rules.append(rule)
@@ -195,28 +248,40 @@ class RuleSet:
         sources = [self.names[rule.source] for rule in name.rules if rule.source in self.names]
         return len(name.rules) == 1 and all(map(self._may_grant, sources))
 
-    def _draw_comparison(self, numbers: Random, name: Name) -> Rule:
-        parents = [other for other in self.names.values() if len(PRIMARY_KEYS[other.table]) == 1]
-        memberships = [other for other in self.names.values() if self._may_grant(other)]
+    def _draw_comparisons(self, numbers: Random, name: Name) -> list[Comparison]:
+        # A set counts twice, because it is dropped unless a rule uses it.
+        others = [other for other in self.names.values() for _ in range(1 + other.is_set)]
+        parents = [other for other in others if not self.is_simple or len(PRIMARY_KEYS[other.table]) == 1]
+        memberships = [other for other in others if self._may_grant(other)]
         form = numbers.choices(["all", "claim", "parent", "membership"], [2, 4, 8 * bool(parents), 4 * bool(memberships)])[0]
         if form == "all":
-            return Rule(name.name)
+            return []
         if form == "claim":
             kind = numbers.choice(["integer", "integer", "text"])
             source, field = "token", numbers.choice(COMPARED_CLAIMS[kind])
         elif form == "parent":
             # The last name makes the longest chain.
             parent = numbers.choice([parents[-1], numbers.choice(parents)])
+            if "seat" in PRIMARY_KEYS[parent.table]:
+                return [Comparison("parent_id", parent.name, "id"), Comparison("user_id", parent.name, "seat")]
             source, field, kind = parent.name, "id", parent.type_of("id")
         else:
             other = numbers.choice(memberships)
-            field = numbers.choice(["user_id", "parent_id", "org", *(["id"] if other not in parents else [])])
+            field = numbers.choice(["user_id", "parent_id", "org", *(["id"] if "seat" in PRIMARY_KEYS[other.table] else [])])
             source, kind = other.name, other.type_of(field)
         # An integer matches its text. The start refuses the reverse between two columns.
         if numbers.random() < 0.05:
             kind = "text" if (kind, source) == ("integer", "token") else "integer"
         columns = list(LISTS) if not self.is_simple and numbers.random() < 0.3 else ["id", *["user_id", "parent_id", "org"] * 2]
-        return Rule(name.name, numbers.choice([column for column in columns if name.type_of(column) == kind]), source, field)
+        return [Comparison(numbers.choice([column for column in columns if name.type_of(column) == kind]), source, field)]
+
+    def _draw_and(self, numbers: Random, rule: Rule) -> None:
+        for _ in range(numbers.choices([0, 1, 2], [8, 5, 1])[0]):
+            source = numbers.choice([rule.source or "token", "token"])
+            column, field = numbers.choice(JOINED_CLAIMS if source == "token" else JOINED_COLUMNS)
+            if (comparison := Comparison(column, source, field)) not in rule.comparisons:
+                rule.comparisons.append(comparison)
+        numbers.shuffle(rule.comparisons)
 
     def _draw_condition(self, numbers: Random, rule: Rule) -> None:
         roles = [name.name for name in self.names.values() if self._may_grant(name) and self._depends_on_user(name.rules[0])]
@@ -229,19 +294,21 @@ class RuleSet:
         field = numbers.choice([field for field in tests if field not in tested])
         rule.conditions.append(Condition(owner, field, numbers.choice(tests[field])))
 
-    def _draw_where_and_key(self, numbers: Random, name: Name) -> None:
+    def _draw_where(self, numbers: Random, name: Name) -> None:
         for column in numbers.sample(list(WHERE_TESTS), numbers.choices([0, 1, 2], [12, 5, 1])[0]):
             tests = ["!=NULL"] if not self.is_simple and numbers.random() < 0.4 else numbers.choice(WHERE_TESTS[column])
             name.where += [Condition(name.name, column, test) for test in tests]
-        if len(name.rules) > 1 or numbers.random() < 0.2:
+
+    def _draw_key(self, numbers: Random, name: Name) -> None:
+        if name.needs_key() or numbers.random() < 0.2:
             # A key that starts with a compared column needs no group in front.
-            compared = [rule.column for rule in name.rules if rule.column not in ["", *LISTS]]
+            compared = [column for column in name.compared() if column not in LISTS]
             more = numbers.sample([*compared, "user_id", "parent_id", "org", "state"], numbers.choice([0, 0, 1, 1, 2]))
             key = list(dict.fromkeys(name.implied_key() + more))
-            name.key = key if key or len(name.rules) > 1 else None
+            name.key = key if key or name.needs_key() else None
 
     def _draw_columns(self, numbers: Random, name: Name) -> None:
-        granting = [rule.field for rule in self.memberships() if rule.source == name.name]
+        granting = [field for rule in self.memberships() if rule.source == name.name for field in rule.fields]
         others = numbers.sample([*SCALARS, *LISTS, "tag", "tag"], numbers.randint(1, 4))
         name.columns = list(dict.fromkeys(name.key_columns() + granting + others))
 
@@ -287,11 +354,11 @@ class Tables:
         """Returns the columns that decide who gets a row of the table, and under which key."""
         columns = ["parent_id", "tag"]
         for name in [name for name in self.rules.names.values() if name.table == table]:
-            conditions = name.where + [condition for rule in name.rules for condition in rule.conditions]
+            conditions = self.rules.where(name) + [condition for rule in name.rules for condition in rule.conditions]
             columns += [condition.field for condition in conditions if condition.owner != "token"]
-            columns += [rule.field for rule in self.rules.links() if rule.source == name.name]
-            columns += [rule.column for rule in name.rules] * 2 + name.key_columns()
-        return [column for column in columns if column not in ["", *PRIMARY_KEYS[table]]]
+            columns += [field for rule in self.rules.links() if rule.source == name.name for field in rule.fields]
+            columns += name.compared() * 2 + name.key_columns()
+        return [column for column in columns if column not in PRIMARY_KEYS[table]]
 
     @staticmethod
     def _filter(row: dict[str, str], separator: str = " AND ") -> str:

@@ -236,7 +236,7 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
         self.transact(*[statement for table in tables for statement in self.tables.write(numbers, table, called.get(table, table))], **called)
 
     def migrate(self, numbers, nth):
-        # While another table is missing, the server keeps its last rows and carries on.
+        # While another table is missing, the server carries on.
         if tables := self.rules.granting_tables():
             table = numbers.choice(tables)
             self.run_migration(numbers, table, *migrations(table, self.tables.create(table, "copy"))[nth])
@@ -245,14 +245,14 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
         self.server = self.serve(*self.flags("--jwt-audience kvwatch"), *self.rule_flags)
 
     def names(self):
-        return list(self.rules.names)
+        return [name.name for name in self.rules.served()]
 
     def draw_token(self, numbers, user):
         return numbers.choice([claims for claims in self.tokens if claims and claims["sub"] == user])
 
     def draw_request(self, numbers, user):
         request = super().draw_request(numbers, user)
-        name = numbers.choice(list(self.rules.names.values()))
+        name = numbers.choice(self.rules.served())
         rows = [row for key, row in sorted(self.granted(None, self.last_step()).items()) if key.startswith(f"{name.name}/")]
         if rows and name.key_columns() and numbers.random() < 0.4:
             row, count = numbers.choice(rows), numbers.randint(1, len(name.key_columns()))

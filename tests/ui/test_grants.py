@@ -223,7 +223,7 @@ class RuleTest(teams.SqliteTeams):
         self.assertEqual([len(state) for state in states], [1, 0, 0, 0])
 
     def test_too_many_prefixes_name_their_rule(self):
-        self.serve_with(" ".join(f"--grant {table}.id=token.ids" for table in teams.TABLES))
+        self.serve_with("--max-user-memory 1MiB " + " ".join(f"--grant {table}.id=token.ids" for table in teams.TABLES))
         refusal = self.stream(token(ids=list(range(1700))))
         self.assertIn("tasks.id=token.ids gives this user more than 10000", refusal.text)
 

@@ -112,8 +112,8 @@ class EverySource:
         # As a membership, `issues` may not have two rules.
         self.commit(*self.widen_issues(), issue(1, 4, sharing="public"), comment(1))
         self.server.says("one rule")
-        self.assertEqual(self.server.wait(), 1)
         self.assertEqual([reader.stream.until("end") for reader in readers], [[], []])
+        self.server.says("until the tables fit")
 
 
 class BothDatabases:

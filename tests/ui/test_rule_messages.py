@@ -94,7 +94,8 @@ class BothDatabases(Explaining):
         self.assertEqual(list(sections), rules)
         self.assertEqual(sections[MEMBERS], ["values: 9", "rows: 2"])
         self.assertRegex(sections[BY_TEAM][0], r"^values: 3\W+4$")
-        self.assertEqual([sections[rule][-1] for rule in rules], ["rows: 2", "rows: 2", "rows: 1", "rows: 4"])
+        counts = [line for rule in rules for line in sections[rule] if line.startswith("rows:")]
+        self.assertEqual(counts, ["rows: 2", "rows: 2", "rows: 1", "rows: 4"])
         self.assertNotIn("reason:", str(sections))
 
 
