@@ -91,14 +91,15 @@ class BothDatabases:
         self.commit("DROP TABLE notes", "CREATE TABLE notes(id integer PRIMARY KEY, org integer)", "INSERT INTO notes VALUES(1, 7)")
         eventually(lambda: self.state(token(sub="7")) == ["notes/7,1"], lambda: self.server.messages)
 
-    def test_a_lost_granting_column_ends_the_server(self):
+    def test_a_lost_granting_column_is_awaited(self):
         self.commit(ANN)
         self.serve_with(TASKS)
         stream = self.stream(token(sub="7"))
         self.commit("ALTER TABLE members RENAME project_id TO other", task(1))
         self.assertNotIn("tasks/3,1", stream.until("end"))
         self.server.says("no column `project_id`")
-        self.assertEqual(self.server.wait(), 1)
+        self.commit("ALTER TABLE members RENAME other TO project_id")
+        eventually(lambda: "tasks/3,1" in (self.state(token(sub="7")) or []), lambda: self.server.messages)
 
 
 class SqliteTest(BothDatabases, teams.SqliteTeams):

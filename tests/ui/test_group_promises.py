@@ -89,7 +89,6 @@ class EverySource:
         eve = self.reader(EVE)
         self.commit("ALTER TABLE issues RENAME deleted_at TO removed_at", update("issues", 1, removed_at="today"), comment(1, tag="secret"))
         self.server.says("no column `deleted_at`")
-        self.assertEqual(self.server.wait(), 1)
         eve.stream.until("end")
         self.assertNotIn("secret", eve.stream.text)
 

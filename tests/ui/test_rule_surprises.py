@@ -107,6 +107,13 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
         self.logged("warning:", "people", "--set")
         self.assertEqual(self.warnings(*TRACKER), "")
         self.assertEqual(self.warnings("set me=people", "grant me.tag=token.sub", "grant issues.owner=me.id", EVERYBODY), "")
+        self.assertIn("--set mine=people", self.warnings("set me=people", "grant me.tag=token.sub", OWNED, EVERYBODY))
+
+    def test_a_number_without_its_tenant_warns(self):
+        self.commit("CREATE TABLE boards(number integer, tenant_id integer, PRIMARY KEY(number, tenant_id))")
+        self.commit("CREATE TABLE cards(id integer PRIMARY KEY, number integer, tenant_id integer, FOREIGN KEY(number, tenant_id) REFERENCES boards)")
+        self.assertIn("foreign key", self.warnings("grant cards.number=token.boards"))
+        self.assertNotIn("foreign key", self.warnings("grant cards.tenant_id=token.org"))
 
     def test_explain_names_the_rules_in_between(self):
         self.commit(insert("people", id=1, tag=ANN), issue(1, owner=1))
@@ -171,3 +178,11 @@ class ManyGroupsTest(tracker.Sqlite):
         self.assertEqual(self.stream(token(sub=ANN)).status, 403)
         self.logged("--max-user-memory")
         self.assertEqual(self.stream(token(sub=BOB)).status, 429)
+
+    def test_inherited_groups_count(self):
+        self.serve_projects("max-user-memory 1MiB", "grant comments.issue_id=t0.id")
+        self.assertEqual(self.stream(token(sub=BOB)).status, 403)
+
+    def test_groups_of_sets_are_charged(self):
+        self.serve_rules("max-user-memory 256KiB", "set mine=members", "grant mine.user_id=token.ids", "grant issues if mine")
+        self.assertEqual([self.stream(token(sub=ANN, ids=list(range(count)))).status for count in [1, 500]], [200, 429])

@@ -50,6 +50,10 @@ class CostTest(CommandTest):
         os.utime(self.file, (0, 0))
         server = self.serve(self.file, "--table", "users")
         scans = [self.scans_until_synced(server) for _ in range(3)]
+        with self.connect() as reader:
+            reader.execute("PRAGMA schema_version")
+            scans.append(self.scans_until_synced(server))
+        scans.append(self.scans_until_synced(server))
         self.assertLess(scans[-1] - scans[0], 0.5)
 
     def test_migrate_reads_no_table(self):

@@ -168,7 +168,9 @@ fn target(text: &str) -> Result<(String, Vec<Comparison>), String> {
     }
     let mut parts = split_at_and(text);
     // Unless it stands between comparisons, the word belongs to the name of a table or a claim.
-    if sides(parts[0]).is_none() || !parts[1..].iter().any(|part| part.contains('=')) {
+    let ends_claim = parts[0].contains("token.");
+    let compares = |part: &&str| part.contains('=') || !ends_claim && sides(part).is_some();
+    if sides(parts[0]).is_none() || !parts[1..].iter().any(compares) {
         parts = vec![text];
     }
     let comparisons: Vec<_> = parts
@@ -376,6 +378,7 @@ mod tests {
             ("t if token.user_metadata.role=admin", "users can change"),
             ("t.a=token.sub and t.b=1", "follows `if`"),
             ("t.a has token.sub and t.b=token.org", "stands alone"),
+            ("t.b=u.b and t.a has token.sub", "stands alone"),
             ("t.a=token.sub or t.b=token.sub", "one rule for each"),
             ("t.a==token.sub", "only with `=`"),
             ("t.a in token.ids", "`has`"),

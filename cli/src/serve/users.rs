@@ -99,6 +99,7 @@ impl Users {
         let terms = Terms {
             revoked: Some(ended.boxed().shared()),
             rows: None,
+            extra_bytes: granted.groups_of_sets * Quota::SELECTOR_BYTES,
             quota: Some(quota),
             since: Some(since),
             lease: Some(Arc::new(granted.lease)),

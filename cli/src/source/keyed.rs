@@ -46,10 +46,12 @@ pub(super) async fn derive(
     let schema = base.schema.clone().unwrap_or_default();
     let version = schema.version();
     let catalog = Catalog::read(&base.selector, base.schema.as_ref(), earlier);
+    // Rules that have fit before may be halfway through a migration.
+    let may_heal = earlier.is_some() && !keys.rules.grants.is_empty();
     let (plan, warnings) = match rules::resolve(keys, &catalog) {
         Ok(resolved) => resolved,
-        // The rules have fit before, so a migration may be halfway. Only its next step is worth another read.
-        Err(error) if earlier.is_some() && !keys.rules.grants.is_empty() => {
+        // Only the next step of that migration is worth another read.
+        Err(error) if may_heal => {
             say(format_args!(
                 "serving no rows until the tables fit the rules again: {error}"
             ));
@@ -70,8 +72,13 @@ pub(super) async fn derive(
         rows: Rows::new(Arc::clone(&plan.policy), grants.clone()),
     };
     let source = derived::spawn(guard, base.start_mirror()?);
+    let failure = if may_heal {
+        Error::Refused
+    } else {
+        Error::Failed
+    };
     let mut derived = Origin::new(
-        source.map_err(|error| error.to_string())?,
+        source.map_err(|error| failure(error.to_string()))?,
         &KEYED,
         Follower::Detached,
     );

@@ -208,8 +208,8 @@ impl Driver {
             Status::Ended {
                 error: Some(error), ..
             } => match error.downcast::<RekeyError>() {
-                Some(error) => Err(error.to_string().into()),
-                None => Ok(self.sink.refused(reopens(error))),
+                Some(error) if origin.grants.is_none() => Err(error.to_string().into()),
+                _ => Ok(self.sink.refused(reopens(error))),
             },
             // The follower asks for more of its backlog, which is no failure.
             _ if origin.hub.end_reason().is_none() => Ok(Duration::ZERO),

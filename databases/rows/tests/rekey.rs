@@ -13,7 +13,6 @@ use kvwatch::mirror::{Snapshot, SnapshotRequest, View};
 use kvwatch::source::{Freshness, Sink, Source, SourceMirror, Status, Update};
 use kvwatch::{Builder, Change, EndReason, Event, PrevValue, Revision, Selector, WatchOptions};
 use kvwatch::{RecvTimeoutError, Watcher};
-use kvwatch_rows::RekeyError;
 use kvwatch_rows::derived::{self, Derivation};
 use kvwatch_rows::{Rekey, RekeyError, Row, RowKey, table};
 

@@ -42,11 +42,15 @@ pub(super) struct Cost {
 
 impl Cost {
     /// The cost of a request whose parameters are not known yet.
-    pub(super) fn for_request(granted: &Selector, request_bytes: usize) -> Self {
+    pub(super) fn for_request(
+        granted: &Selector,
+        extra_bytes: usize,
+        request_bytes: usize,
+    ) -> Self {
         let buffer_growth = (2 * request_bytes).saturating_sub(READ_BUFFER_BYTES);
         Self {
             streams: 1,
-            bytes: STREAM_BYTES + buffer_growth + size(granted),
+            bytes: STREAM_BYTES + buffer_growth + size(granted) + extra_bytes,
         }
     }
 

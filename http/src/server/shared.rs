@@ -56,7 +56,7 @@ impl Shared {
     }
 
     pub(super) fn slot(&self, grant: &Grant, request_bytes: usize) -> Result<Slot, Refusal> {
-        let cost = Cost::for_request(&grant.keys, request_bytes);
+        let cost = Cost::for_request(&grant.keys, grant.terms.extra_bytes, request_bytes);
         let charge = self.accounts.charge(grant.terms.quota.as_ref(), cost)?;
         let permit = Arc::clone(&self.slots).try_acquire_owned();
         let busy = |_| Refusal::busy("the server has too many streams: retry later");

@@ -19,6 +19,8 @@ pub struct Terms {
     pub rows: Option<Selector>,
     /// The user who is charged for the stream.
     pub quota: Option<Quota>,
+    /// The grant's memory beside that of its keys, which is charged too.
+    pub extra_bytes: usize,
     /// Permits only the hub with this epoch, and only its states from this revision on.
     pub since: Option<Bookmark>,
     /// Set if the grant derives from the served rows.

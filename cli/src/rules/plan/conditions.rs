@@ -29,10 +29,8 @@ impl Planner<'_> {
     fn add_where(&mut self, flag: &args::Condition) -> Result<(), Cause> {
         let (table, column) = flag.name.rsplit_once('.').ok_or(Cause::NotServed)?;
         let name = self.spell(table);
-        let mut tables = self.policy.tables.iter();
-        let nth =
-            tables.position(|table| table.name == name || table.is_set && table.original == name);
-        let condition = self.filter(nth.ok_or(Cause::NotServed)?, column, flag)?;
+        let nth = self.find_or_set(table).ok_or(Cause::NotServed)?;
+        let condition = self.filter(nth, column, flag)?;
         add_alternative(self.wheres.entry(name).or_default(), condition);
         Ok(())
     }

@@ -33,11 +33,11 @@ pub(super) enum Cause {
     #[error("it needs the database itself: name a SQLite file or postgres://")]
     NoDatabase,
     #[error(
-        "`{0}` has no rule: add a --grant for it, or write token.CLAIM for a claim, or COLUMN=true for a column"
+        "`{0}` has no rule: compare with a --set of it, add a --grant for it, or write token.CLAIM for a claim, or COLUMN=true for a column"
     )]
     NoRule(String),
     #[error(
-        "{0}. A second rule of `{1}` would confer that power, so it may have only one rule: grant through a --set with that rule, or show more of its rows with --alias"
+        "{0}. A second rule of `{1}` would confer that power, so it may have only one rule: give each rule a name of its own, with --set to grant rows or --alias to show them"
     )]
     SecondRule(String, String),
     #[error(
@@ -61,7 +61,7 @@ pub(super) enum Cause {
     #[error("`{0}` is no list: compare it with `=`")]
     NoList(String),
     #[error(
-        "a condition tests the rule's own table: to test `{0}`, give it a second name with --set, put the condition into that name's rule, and grant through that name"
+        "a condition tests the rule's own table: to test `{0}`, put the condition into the rule of a --set, and grant through that set"
     )]
     OtherTable(String),
     #[error("no row meets all conditions on `{0}`: write one rule for each value")]
@@ -80,8 +80,10 @@ pub(super) enum Cause {
     Cycle,
     #[error("the table's --key must start with `{0}`")]
     OtherKey(String),
-    #[error("no row could match: compare two columns of the same type")]
-    OtherTypes,
+    #[error(
+        "no row could match, because `{0}` and `{1}` differ in type: compare two columns of the same type"
+    )]
+    OtherTypes(String, String),
     #[error(
         "it names no served table or alias, and no set: check the spelling, and write TABLE.COLUMN=VALUE"
     )]

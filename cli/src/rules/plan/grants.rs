@@ -14,7 +14,15 @@ impl Planner<'_> {
     pub(super) fn add_rules(&mut self) -> Result<(), PlanError> {
         let mut pending: Vec<(usize, &RuleFlag)> = Vec::new();
         for flag in &self.keys.rules.grants {
-            pending.push((self.add(&flag.table), flag));
+            let nth = self.add(&flag.table);
+            if flag
+                .comparisons
+                .iter()
+                .any(|comparison| self.find(&comparison.table) != Some(nth))
+            {
+                return Err(Cause::TwoTargets(flag.table.clone()).at(&flag.label));
+            }
+            pending.push((nth, flag));
         }
         self.check_aliases()?;
         if !pending.is_empty() {
@@ -159,9 +167,6 @@ impl Planner<'_> {
         };
         let mut source = None;
         for comparison in &flag.comparisons {
-            if self.find(&comparison.table) != Some(nth) {
-                return Err(Cause::TwoTargets(flag.table.clone()));
-            }
             let own = self.column(nth, &comparison.column)?;
             let compared = self.compared(&own, comparison, flag)?;
             match &comparison.operand {
@@ -177,7 +182,7 @@ impl Planner<'_> {
                     }
                     let other = self.column(edge.table, column)?;
                     if !is_comparable(&compared, other.kind) {
-                        return Err(Cause::OtherTypes);
+                        return Err(Cause::OtherTypes(own.name, format!("{table}.{column}")));
                     }
                     edge.columns.push((other.name, compared.kind));
                     rule.joined.push(compared);

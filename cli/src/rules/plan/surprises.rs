@@ -4,7 +4,16 @@ use kvwatch_rows::schema::{Column, ForeignKey};
 
 use super::tables::Planner;
 use crate::args::Alias;
-use crate::rules::policy::{Condition, Rule};
+use crate::rules::policy::{Condition, Edge, Rule, Table};
+
+const TENANT_NAMES: [&str; 6] = [
+    "tenant",
+    "org",
+    "workspace",
+    "company",
+    "account",
+    "customer",
+];
 
 impl Planner<'_> {
     pub(super) fn warn_of_surprises(&mut self) {
@@ -29,7 +38,7 @@ impl Planner<'_> {
                 .any(|table| self.find(&set.name) == Some(table))
             {
                 let label = &set.label;
-                warnings.push(format!("{label}: no rule uses it, and a set is never served: to serve it, make it an --alias"));
+                warnings.push(format!("{label}: no rule uses it, and a set is never served: compare with it, or make it an --alias"));
             }
         }
         self.warnings.extend(warnings);
@@ -38,17 +47,35 @@ impl Planner<'_> {
     /// A rule that was added to show all rows of a parent also hands out all their children.
     fn open_parent(&self, rule: &Rule) -> Option<String> {
         let nth = rule.parent()?.table;
-        let rules = Some(self.policy.rules_for(nth)).filter(|rules| rules.len() > 1)?;
-        let is_open = |rule: &&Rule| {
-            !rule.tests_user() && rule.source.is_none() && rule.row_conditions.is_empty()
-        };
-        let open = &rules.iter().find(is_open)?.label.line;
         let parent = &self.policy.tables[nth];
+        let rules = self.policy.rules_for(nth);
+        let is_its_set = |table: &Table| table.is_set && table.original == parent.name;
+        // Without any narrower rule, the children are meant to be public too.
+        if rules.len() == 1 && !self.policy.tables.iter().any(is_its_set) {
+            return None;
+        }
+        let open = &rules
+            .iter()
+            .find(|rule| self.is_unconditional(rule))?
+            .label
+            .line;
         Some(format!(
-            "`{open}` gives every user all rows of `{}`, and with them all that this rule grants: move the narrower \
-             rule to a set, as in --set mine={}, and compare with that set",
+            "`{open}` gives every user all rows of `{}`, and with them all that this rule grants: compare with a set \
+             that has the narrower rule, as in --set mine={}. If the rows are public, grant them without a comparison",
             parent.name, parent.original
         ))
+    }
+
+    fn is_unconditional(&self, rule: &Rule) -> bool {
+        let is_open = |source: &Edge| {
+            self.policy
+                .rules_for(source.table)
+                .iter()
+                .any(|rule| self.is_unconditional(rule))
+        };
+        !rule.tests_user()
+            && rule.row_conditions.is_empty()
+            && self.policy.source(rule).is_none_or(is_open)
     }
 
     fn ignored_where(&self, alias: &Alias) -> Option<String> {
@@ -93,8 +120,8 @@ impl Planner<'_> {
             .or_else(in_source)?;
         let all = Vec::from_iter(key.columns.iter().map(|(own, _)| &**own)).join(", ");
         Some(format!(
-            "`{}` is only a part of the foreign key ({all}), so users also get the rows of each other `{}` with the \
-             same value: compare all its columns, joined by `and`",
+            "`{}` is only a part of the foreign key ({all}), so users may also get the rows of each other `{}` with the \
+             same value: compare all its columns with the same table, joined by `and`",
             column.name, key.table
         ))
     }
@@ -123,9 +150,9 @@ impl Planner<'_> {
         followed.first().copied().filter(|_| !is_whole)
     }
 
-    /// A compared column that references an `id`, without the rest of its foreign key.
+    /// A compared column of a foreign key, without the column that looks more like its tenant.
     ///
-    /// Comparing only the tenant with a claim or a third table is right, and only its name tells it from the id.
+    /// Comparing only the tenant with a claim or a third table is right, and only names tell it from the id.
     fn partial_id(&self, table: usize, compared: &[&String]) -> Option<(&Column, &ForeignKey)> {
         let is_compared = |name: &str| {
             compared
@@ -136,8 +163,9 @@ impl Planner<'_> {
             key.is_unique_alone || key.columns.iter().all(|(own, _)| is_compared(own))
         };
         self.foreign_keys(table).find(|(column, key)| {
-            let is_id =
-                pair(column, key).is_some_and(|(_, other)| other.eq_ignore_ascii_case("id"));
+            let own = pair(column, key).map(likeness_to_tenant);
+            let mut ignored = key.columns.iter().filter(|(name, _)| !is_compared(name));
+            let is_id = ignored.any(|pair| Some(likeness_to_tenant(pair)) > own);
             is_id && is_compared(&column.name) && !column.foreign_keys.iter().any(is_whole)
         })
     }
@@ -158,4 +186,14 @@ fn pair<'a>(column: &Column, key: &'a ForeignKey) -> Option<&'a (String, String)
     key.columns
         .iter()
         .find(|(own, _)| own.eq_ignore_ascii_case(&column.name))
+}
+
+/// The signs that a pair of a foreign key is its tenant, from the strongest to the weakest.
+fn likeness_to_tenant((own, referenced): &(String, String)) -> [bool; 3] {
+    let name = own.to_ascii_lowercase();
+    [
+        !referenced.eq_ignore_ascii_case("id"),
+        TENANT_NAMES.iter().any(|tenant| name.starts_with(tenant)),
+        referenced.eq_ignore_ascii_case(own),
+    ]
 }

@@ -73,6 +73,13 @@ impl<'a> Planner<'a> {
             .position(|table| table.name == name)
     }
 
+    /// Like [`find`](Self::find), but a set stands in for a table that is not served.
+    pub(super) fn find_or_set(&self, name: &str) -> Option<usize> {
+        let is_its_set = |table: &Table| table.is_set && table.original == self.spell(name);
+        self.find(name)
+            .or_else(|| self.policy.tables.iter().position(is_its_set))
+    }
+
     /// Like [`find`](Self::find), but adds a table that is missing.
     pub(super) fn add(&mut self, name: &str) -> usize {
         self.find(name).unwrap_or_else(|| {
@@ -150,8 +157,10 @@ impl<'a> Planner<'a> {
         }
         for alias in &self.keys.rules.aliases {
             let hides = |name: &str| {
-                self.find(name)
-                    .is_some_and(|nth| self.policy.tables[nth].shown.is_some())
+                self.keys
+                    .columns
+                    .iter()
+                    .any(|flag| self.spell(&flag.table) == self.spell(name))
             };
             if hides(&alias.table) && !hides(&alias.name) {
                 return Err(
@@ -168,7 +177,7 @@ impl<'a> Planner<'a> {
             self.add(&flag.table);
         }
         let nth = self
-            .find(&flag.table)
+            .find_or_set(&flag.table)
             .ok_or_else(|| Cause::NotChosen(flag.table.clone()))?;
         let table = self.policy.tables[nth].clone();
         if table.shown.is_some() {
@@ -179,6 +188,12 @@ impl<'a> Planner<'a> {
             shown.insert(self.column(nth, name)?.name);
         }
         if table.is_set {
+            if self.find(&flag.table).is_some() {
+                self.warnings.insert(format!(
+                    "{}: a set is never served, so this hides nothing: list the columns of `{}`",
+                    flag.label, table.original
+                ));
+            }
             return Ok(());
         }
         let has_readers =

@@ -29,7 +29,6 @@ pub(super) struct Holding {
     pub(super) targets: BTreeMap<usize, BTreeMap<Tuple, Revision>>,
     /// The user has lost no value since this revision.
     last_loss: Revision,
-    /// Groups that are merely inherited do not count.
     max_groups: usize,
 }
 
@@ -58,7 +57,8 @@ impl Holding {
         };
         let mut capacity = max_groups;
         for (id, (rule, claimed)) in policy.rules.iter().zip(claimed).enumerate() {
-            let Some(claimed) = claimed else {
+            let can_match = |claims: &&Vec<BTreeSet<_>>| !claims.iter().any(BTreeSet::is_empty);
+            let Some(claimed) = claimed.as_ref().filter(can_match) else {
                 continue;
             };
             let admitted = rule.roles.iter().try_fold(known_since, |start, role| {
@@ -89,14 +89,11 @@ impl Holding {
                 .iter()
                 .map(BTreeSet::len)
                 .fold(joined.len(), usize::saturating_mul);
+            let too_many = || LeaseError::TooManyGroups(rule.label.line.clone(), max_groups);
+            capacity = capacity.checked_sub(count).ok_or_else(too_many)?;
             if count == 0 {
                 continue;
             }
-            let inherited = rule.parent().map_or(0, |_| joined.len());
-            let too_many = || LeaseError::TooManyGroups(rule.label.line.clone(), max_groups);
-            capacity = capacity
-                .checked_sub(count - inherited)
-                .ok_or_else(too_many)?;
             for first in combinations(claimed) {
                 for (rest, since) in &joined {
                     let group = Group::new(id, &first.and(rest.clone()));
@@ -143,6 +140,15 @@ impl Holding {
     pub(super) fn since(&self) -> Revision {
         let gains = self.groups.iter().flat_map(BTreeMap::values).copied();
         gains.fold(self.last_loss, Revision::max)
+    }
+
+    pub(super) fn groups_of_sets(&self, policy: &Policy) -> usize {
+        let sets = policy
+            .tables
+            .iter()
+            .zip(&self.groups)
+            .filter(|(table, _)| table.is_set);
+        sets.map(|(_, groups)| groups.len()).sum()
     }
 
     /// One prefix of the hub for each group of a served table.

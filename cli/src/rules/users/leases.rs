@@ -75,6 +75,8 @@ impl Holder {
 /// The keys of a user, from a revision until the revocation of their lease.
 pub(crate) struct Granted {
     pub(crate) keys: Selector,
+    /// They have no keys, but the lease keeps them in memory.
+    pub(crate) groups_of_sets: usize,
     pub(crate) since: Revision,
     pub(crate) lease: Lease,
 }
@@ -161,6 +163,7 @@ impl Grants {
         let epoch = self.epochs.hash_one(&keys);
         Ok(Granted {
             keys,
+            groups_of_sets: holding.groups_of_sets(&self.policy),
             since: holding.since(),
             lease: Lease {
                 grants,

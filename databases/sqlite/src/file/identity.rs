@@ -114,6 +114,10 @@ impl Stamp {
         self.wal.is_some()
     }
 
+    pub(crate) fn is_wal_empty(&self) -> bool {
+        self.wal.is_none_or(|(length, _)| length == 0)
+    }
+
     /// Whether the two differ at most in their WAL.
     pub(crate) fn has_database_of(&self, other: &Self) -> bool {
         self.path == other.path

@@ -47,7 +47,7 @@ pub(crate) struct Version {
 
 impl Version {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        let stamp = Stamp::of(path).inspect_err(|_| headers::close_deleted())?;
+        let stamp = Stamp::of(path)?;
         let shm = stamp.has_wal().then(|| beside(&stamp.path, "-shm"));
         let index = shm.and_then(|shm| headers::read(&shm).ok());
         Ok(Self {
@@ -77,6 +77,15 @@ impl Version {
             Some(2) => Evidence::Time,
             _ => Evidence::Nothing,
         }
+    }
+
+    /// Whether the two are equal, apart from the empty WAL that any reader creates and removes.
+    pub(crate) fn has_commits_of(&self, other: &Self) -> bool {
+        let is_unused = |version: &Self| version.stamp.is_wal_empty() && version.wal_commits() == 0;
+        // Without this time, a checkpoint into an open database may not show yet.
+        let is_unchanged = self.changed.is_some() && self.changed == other.changed;
+        self == other
+            || is_unchanged && self.has_database_of(other) && is_unused(self) && is_unused(other)
     }
 
     /// Whether the two are known to differ at most in their WAL.

@@ -68,7 +68,13 @@ impl Poller {
         let has_wal = version
             .as_ref()
             .is_some_and(|version| version.stamp.has_wal());
-        let has_changed = version != self.version;
+        let has_changed = match (&version, &self.version) {
+            (Some(new), Some(old)) => !new.has_commits_of(old),
+            (new, old) => new != old,
+        };
+        if version != self.version {
+            headers::close_deleted();
+        }
         self.version = version;
         let now = Instant::now();
         if self.wants_proof.swap(false, Ordering::Relaxed) {
