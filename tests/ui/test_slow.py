@@ -49,6 +49,7 @@ class SlotTest(Slow):
     def test_a_barrier_starts_while_another_waits(self):
         url = self.slow_instance()
         self.link.stream_delay = 3600
+        self.link.requests.clear()
         for count in [1, 2]:
             self.retag(count)
             self.request(url, _sync="true")
