@@ -48,6 +48,7 @@ def measure(program: str, rows: int, width: int) -> dict[str, float]:
                 assert tail.stdout and b"changed" in tail.stdout.readline()
                 return {
                     "idle % of a core": round(100 * idle / IDLE_SECONDS, 1),
+                    "CPU seconds after one changed row": round(cpu_seconds(tail.pid) - before - idle, 2),
                     "longest wait of a commit, ms": round(1000 * wait),
                     "peak MiB": proc_field(tail.pid, "status", "VmHWM") // 1024,
                 }

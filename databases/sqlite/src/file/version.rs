@@ -159,6 +159,12 @@ mod tests {
         assert_eq!(unindexed.evidence(), Evidence::Counter);
         writer.execute_batch("COMMIT").unwrap();
         assert_eq!(unindexed.evidence(), Evidence::Nothing);
+        let wal = std::fs::File::options()
+            .write(true)
+            .open(beside(&path, "-wal"))
+            .unwrap();
+        wal.set_len(wal.metadata().unwrap().len() - 1).unwrap();
+        assert_eq!(unindexed.evidence(), Evidence::Counter);
     }
 
     #[test]

@@ -23,14 +23,17 @@ fn find_commit(wal: &Path, frames: u32) -> io::Result<bool> {
     let [_, _, page_bytes, _, salt @ ..] = read_words::<6>(&wal, 0)?;
     let frame_bytes = FRAME_HEADER_BYTES + u64::from(page_bytes);
     let mut offset = HEADER_BYTES.saturating_add(frame_bytes.saturating_mul(frames.into()));
-    loop {
+    // A full disk may have torn the last frame, which no recovery takes.
+    let length = wal.metadata()?.len();
+    while offset.saturating_add(frame_bytes) <= length {
         let [_, pages_after_commit, own_salt @ ..] = read_words::<4>(&wal, offset)?;
-        // Another salt marks a leftover from before the last restart of the WAL.
+        // Another salt marks a leftover from before a restart of the WAL, or a frame that its writer has yet to complete.
         if own_salt != salt || pages_after_commit != 0 {
             return Ok(own_salt == salt);
         }
         offset += frame_bytes;
     }
+    Ok(false)
 }
 
 fn read_words<const N: usize>(mut file: &File, offset: u64) -> io::Result<[u32; N]> {
