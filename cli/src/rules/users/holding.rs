@@ -62,13 +62,8 @@ impl Holding {
                 continue;
             };
             let admitted = rule.roles.iter().try_fold(known_since, |start, role| {
-                Some(
-                    start.max(
-                        *holding
-                            .follow(policy, *role, known)
-                            .get(&Tuple::default())?,
-                    ),
-                )
+                let targets = holding.follow(policy, *role, known);
+                Some(start.max(*targets.get(&Tuple::default())?))
             });
             let Some(start) = admitted else {
                 continue;
