@@ -25,6 +25,20 @@ PRICES = [
         figures=(DELAY, CPU, MEMORY),
         reason="children move with their parent's group, so that a new parent resets nobody",
     ),
+    Price(
+        release="118482cb",
+        parts="serve",
+        step="migration",
+        figures=(MEMORY,),
+        reason="a large difference is published as changes, so that clients without a state get it too",
+    ),
+    Price(
+        release="118482cb",
+        parts="serve",
+        step="outage",
+        figures=(MEMORY,),
+        reason="the step begins with the memory of the migration before it",
+    ),
 ]
 
 
