@@ -12,7 +12,7 @@ class Price:
     release: str
     # A word in the names of the parts.
     parts: str
-    step: str
+    steps: tuple[str, ...]
     figures: tuple[Figure, ...]
     reason: str
 
@@ -21,21 +21,35 @@ PRICES = [
     Price(
         release="6f0d603b",
         parts="serve",
-        step="moved parent",
+        steps=("moved parent",),
         figures=(DELAY, CPU, MEMORY),
         reason="children move with their parent's group, so that a new parent resets nobody",
     ),
     Price(
+        release="6f0d603b",
+        parts="serve",
+        steps=("start", "restart", "outage"),
+        figures=(DELAY, CPU),
+        reason="a load indexes each child and lists it in its groups, so that a new parent resets nobody",
+    ),
+    Price(
+        release="6f0d603b",
+        parts="serve",
+        steps=("migration", "outage", "bulk update", "late link"),
+        figures=(MEMORY,),
+        reason="a child's change is published in its groups too, and the next step begins with that memory",
+    ),
+    Price(
         release="118482cb",
         parts="serve",
-        step="migration",
+        steps=("migration",),
         figures=(MEMORY,),
         reason="a large difference is published as changes, so that clients without a state get it too",
     ),
     Price(
         release="118482cb",
         parts="serve",
-        step="outage",
+        steps=("outage",),
         figures=(MEMORY,),
         reason="the step begins with the memory of the migration before it",
     ),
@@ -45,6 +59,6 @@ PRICES = [
 def accepted_reason(commit: str, part: str, step: str, figure: Figure) -> str:
     """Returns an empty text if no price covers the figure."""
     for price in PRICES:
-        if commit.startswith(price.release) and price.parts in part and price.step == step and figure in price.figures:
+        if commit.startswith(price.release) and price.parts in part and step in price.steps and figure in price.figures:
             return price.reason
     return ""
