@@ -8,7 +8,7 @@ import httpx
 import teams
 from browser import browser, run
 from manual.pages import ROOT, example
-from processes import LIMIT, CommandTest, eventually, free_port, is_listening
+from processes import LIMIT, CommandTest, eventually, free_port
 from selenium.common import WebDriverException
 from users import SECRET, bearer
 
@@ -77,7 +77,9 @@ class ViteTest(CommandTest):
         for name, text in self.files.items():
             (self.app / name).write_text(text)
         self.vite = self.start("node", PACKAGES / "vite/bin/vite.js", self.app, "--configLoader", "native")
-        eventually(lambda: is_listening(port), self.explain)
+        # Vite probes its port with a listener that it closes again, so only this line says that it serves.
+        while "Local" not in self.vite.line():
+            pass
         self.addCleanup(browser().get_log, "browser")
         self.addCleanup(browser().get, "about:blank")
         self.url = f"http://127.0.0.1:{port}"
