@@ -70,6 +70,8 @@ pub enum Overflow {
     CatchUp,
     /// The watcher ends with [`EndReason::Overflow`](crate::EndReason::Overflow) after the queued
     /// events. A watch that starts in the past catches up first, and can overflow only after that.
+    ///
+    /// On tokio, turn on the feature `tokio`. Without it, another thread wakes the task, and may come too late for a burst.
     Cancel,
 }
 

@@ -37,9 +37,9 @@ impl Engine {
 
     /// Takes one step for a draining watcher whose thread has registered as its waiter. Returns whether it did.
     ///
-    /// Only a dispatcher with a thread of its own is sure to run while that thread blocks.
+    /// Only a dispatcher with a thread of its own is sure to run while another thread blocks.
     pub(crate) fn advance_drain(&self, queue: &Queue) -> bool {
-        if self.parker.mode() == Mode::Thread {
+        if self.parker.mode() == Mode::Thread && !self.parker.is_this_thread() {
             return false;
         }
         queue

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
-use std::sync::{Mutex, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Poll, Waker};
 use std::thread;
 
@@ -205,6 +205,28 @@ fn visible_drain_needs_no_poll_of_the_task() {
         check(true, Kind::StalledTask);
         check(false, Kind::StalledTask);
         check(false, Kind::Absent);
+    });
+}
+
+#[test]
+fn visible_drain_ends_on_the_dispatchers_thread() {
+    in_time(|| {
+        let (publisher, hub) = Builder::new().inline_dispatch(false).spawn().unwrap();
+        let mut trigger = hub.watch("trigger").unwrap();
+        let watcher = Mutex::new(hub.watch("k").unwrap());
+        let publisher = Arc::new(Mutex::new(publisher));
+        let shared = Arc::clone(&publisher);
+        let (report, count) = mpsc::channel();
+        let (_, waker) = LookingWaker::pair(move || {
+            shared.lock().unwrap().publish(put("k")).unwrap();
+            let mut watcher = watcher.lock().unwrap();
+            watcher.drain();
+            report.send(watcher.iter().count()).unwrap();
+        });
+        let polled = trigger.poll_recv(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        publisher.lock().unwrap().publish(put("trigger")).unwrap();
+        assert_eq!(count.recv().unwrap(), 1);
     });
 }
 

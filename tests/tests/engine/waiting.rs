@@ -15,7 +15,7 @@ use kvwatch::{
     Builder, EndReason, Hub, Mirror, Overflow, Publisher, Replay, ReplayError, ReplayRequest,
     Replayed, Revision, Selector, Subscription, TryRecvError, WatchOptions, Watcher, WatcherExt,
 };
-use kvwatch_tests::{LookingWaker, inline_engine, lost, put, ready_revisions};
+use kvwatch_tests::{LookingWaker, eventually, inline_engine, lost, put, ready_revisions};
 
 /// A log with a put of "k" at each revision. It is unavailable from this revision on.
 struct Log(Revision);
@@ -156,20 +156,47 @@ fn try_recv_before_a_poll_comes_to_rest() {
     });
 }
 
+/// A [`Log`] whose outage moves.
+struct Recovering(Arc<AtomicUsize>);
+
+impl Replay for Recovering {
+    fn oldest(&self) -> Revision {
+        1
+    }
+
+    fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
+        Log(self.0.load(SeqCst) as Revision).read(request)
+    }
+}
+
 #[test]
-fn visible_to_an_adapter_right_after_an_outage() {
-    struct Recovering(Arc<AtomicUsize>);
-
-    impl Replay for Recovering {
-        fn oldest(&self) -> Revision {
-            1
-        }
-
-        fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
-            Log(self.0.load(SeqCst) as Revision).read(request)
+fn try_recv_after_an_outage_wakes_the_task() {
+    let unavailable_from = Arc::new(AtomicUsize::new(1));
+    let log = Recovering(Arc::clone(&unavailable_from));
+    let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().replay(log));
+    // The background job serves this watcher first, and so holds no reference to the other's request.
+    let mut first = hub.watch("k").unwrap();
+    let mut watcher = hub.watch("k").unwrap().with_progress(u64::MAX);
+    publisher.lost(20).unwrap();
+    assert!(!comes_to_rest(first.recv_async()));
+    let wakes = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&wakes);
+    let (_, waker) = LookingWaker::pair(move || counted.fetch_add(1, SeqCst));
+    loop {
+        let polled = watcher.poll_recv(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        if wakes.swap(0, SeqCst) == 0 {
+            break;
         }
     }
 
+    unavailable_from.store(usize::MAX, SeqCst);
+    watcher.try_recv().unwrap();
+    eventually("the wake for the next event", || wakes.load(SeqCst) > 0);
+}
+
+#[test]
+fn visible_to_an_adapter_right_after_an_outage() {
     let unavailable_from = Arc::new(AtomicUsize::new(1));
     let log = Recovering(Arc::clone(&unavailable_from));
     let (mut publisher, hub, _dispatcher) = inline_engine(Builder::new().replay(log));

@@ -81,17 +81,26 @@ impl LogReader {
         let answer = ready!(self.poll_read(engine, wanted, task));
         self.retries_in_background = false;
         if !matches!(answer, Answer::Unavailable) {
-            self.outage = None;
+            self.end_wait();
             return Poll::Ready(answer);
         }
         let now = sync::now();
         let outage = self.outage.get_or_insert_with(|| Outage::new(now));
         if outage.count(now, engine.ended().is_some()) {
-            self.outage = None;
+            self.end_wait();
             return Poll::Ready(Answer::failed(missing));
         }
+        // A pending ticket stays, because a new one after each failure would pile up in the queue.
         self.retries_in_background = true;
         Poll::Ready(answer)
+    }
+
+    /// Ends the wait for a step. If an inline read has overtaken a ticket, its task must ask for the next step.
+    fn end_wait(&mut self) {
+        self.outage = None;
+        if let Some(ticket) = self.ticket.take() {
+            ticket.wake();
+        }
     }
 
     fn poll_read(
@@ -111,11 +120,7 @@ impl LogReader {
         let in_outage = self.retries_in_background.then_some(spawn_thread as fn(_));
         let background = task.and_then(|task| Some((task.waker, task.spawn.or(in_outage)?)));
         let Some((waker, spawn)) = background else {
-            let answer = read(&self.reads, engine, &wanted);
-            // A new ticket after each failure would pile up in the queue.
-            self.ticket
-                .take_if(|_| !matches!(answer, Answer::Unavailable));
-            return Poll::Ready(answer);
+            return Poll::Ready(read(&self.reads, engine, &wanted));
         };
         let tickets = &self.reads.tickets;
         let ticket = self.ticket.get_or_insert_with(|| tickets.queue(wanted));

@@ -33,6 +33,11 @@ impl Ticket {
         self.answer.lock().take().map_or(Poll::Pending, Poll::Ready)
     }
 
+    /// Wakes the task without an answer.
+    pub(super) fn wake(&self) {
+        Wakes::default().push(self.task.take());
+    }
+
     /// Uses a step if it is the wanted one. Returns the next wanted revision, unless the ticket is answered.
     fn offer(&self, step: &Step, wakes: &mut Wakes) -> Option<Revision> {
         let mut gathering = self.gathering.lock();
