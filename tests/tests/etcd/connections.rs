@@ -34,6 +34,21 @@ fn etcdctl_reaches_the_server_by_url() {
     }
 }
 
+/// A reset would discard the last events, which may still be on their way to a slow client.
+#[test]
+fn closing_connection_is_not_reset() {
+    const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+    const GO_AWAY: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
+    let server = server(&[]);
+    let mut stream = TcpStream::connect(server.address()).unwrap();
+    stream.set_read_timeout(Some(HANG)).unwrap();
+    let frames = [PREFACE, SETTINGS, GO_AWAY].concat();
+    stream.write_all(&frames).unwrap();
+    stream.read_to_end(&mut Vec::new()).unwrap();
+    // This exceeds the buffers of both sockets.
+    stream.write_all(&vec![0; 32 << 20]).unwrap();
+}
+
 /// The `:authority` that a client sends, as a field that is not indexed.
 fn authority(value: &str) -> Vec<u8> {
     let length = u8::try_from(value.len()).unwrap();

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::{fmt, mem};
 
 use bytes::Bytes;
@@ -38,6 +38,7 @@ pub(crate) struct Begun {
     pub(crate) activity: Arc<Activity>,
     is_blocked: bool,
     is_flushing: bool,
+    is_shut_down: bool,
 }
 
 /// The bytes of all connections, without those of TLS.
@@ -69,6 +70,7 @@ impl Begun {
             activity: Arc::new(Activity::new()),
             is_blocked: false,
             is_flushing: false,
+            is_shut_down: false,
         }
     }
 
@@ -82,6 +84,18 @@ impl Begun {
         }
         self.is_blocked = written.is_pending();
         written
+    }
+
+    /// Discards bytes until the client closes. They are no progress, so the limit on a stalled client ends this too.
+    fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut bytes = [0; 4096];
+        loop {
+            let mut buf = ReadBuf::new(&mut bytes);
+            let read = ready!(Pin::new(&mut self.io).poll_read(cx, &mut buf));
+            if read.is_err() || buf.filled().is_empty() {
+                return Poll::Ready(());
+            }
+        }
     }
 }
 
@@ -148,7 +162,16 @@ impl AsyncWrite for Begun {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
+        if !self.is_shut_down {
+            ready!(Pin::new(&mut self.io).poll_shutdown(cx))?;
+            self.is_shut_down = true;
+        }
+        // A client of HTTP/2 sends frames while it reads. A closed socket would answer them with a reset, which
+        // discards the events that are still on their way.
+        if self.is_http2 {
+            ready!(self.poll_discard(cx));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
