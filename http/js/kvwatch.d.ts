@@ -415,15 +415,16 @@ declare class Tokens {
     /**
      * Waits for a token, and throws if the function does.
      * @param {AbortSignal} signal
-     * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
+     * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error, and at once if the last call was slow.
      */
     next(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Token>;
     /**
      * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
      * that was not refused serves.
      * @param {AbortSignal} signal
+     * @param {(error: Error) => void} [onOverdue]
      */
-    renew(signal: AbortSignal): Promise<Token>;
+    renew(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Token>;
     #private;
 }
 /** Adds the barrier, digests and column types to the requests of a map, and reads the server's responses to them. */

@@ -2093,7 +2093,9 @@ class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (token: Token) => void, isOverdue?: boolean }} Shared by all calls since the last token. */
+  /** Whether the last call was overdue. */
+  #isSlow = false;
+  /** @type {{ resolve?: (token: Token) => void }} Shared by all calls since the last token. */
   #round = {};
 
   /**
@@ -2114,7 +2116,7 @@ class Tokens {
   /**
    * Waits for a token, and throws if the function does.
    * @param {AbortSignal} signal
-   * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
+   * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error, and at once if the last call was slow.
    */
   async next(signal, onOverdue) {
     const round = this.#round;
@@ -2125,16 +2127,14 @@ class Tokens {
       round.resolve = resolve;
       const call = () => {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
-        this.#call().then((token) => {
-          round.isOverdue = false;
-          round.resolve?.(token);
-        }, reject);
+        this.#call().then((token) => round.resolve?.(token), reject);
       };
       const report = () => {
-        round.isOverdue = true;
+        this.#isSlow = true;
         (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       };
-      const overdue = setTimeout(report, round.isOverdue ? 0 : TOKEN_OVERDUE);
+      const overdue = setTimeout(report, this.#isSlow && !onOverdue ? 0 : TOKEN_OVERDUE);
+      this.#isSlow = false;
       timers.push(() => clearTimeout(overdue));
       call();
     });
@@ -2148,9 +2148,10 @@ class Tokens {
    * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
    * that was not refused serves.
    * @param {AbortSignal} signal
+   * @param {(error: Error) => void} [onOverdue]
    */
-  async renew(signal) {
-    this.#last = await this.next(signal).catch(() => (this.isRefused && this.#accepted) || this.#last);
+  async renew(signal, onOverdue) {
+    this.#last = await this.next(signal, onOverdue).catch(() => (this.isRefused && this.#accepted) || this.#last);
     signal.throwIfAborted();
     return this.#last;
   }
@@ -2236,8 +2237,9 @@ async function prepareSuccessor(running, session, syncs) {
       await waitFor(signal, { call: syncs, settle: syncs });
       continue;
     }
+    // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const token = await session.tokens.renew(signal).catch(() => undefined);
+    const token = await session.tokens.renew(signal, () => {}).catch(() => undefined);
     if (signal.aborted || !syncs.isPending) {
       continue;
     }
@@ -2271,7 +2273,7 @@ async function prepareSuccessor(running, session, syncs) {
     session.tokens.isRefused ||= outcome === "denied";
     session.successor = undefined;
     successor.close();
-    await backOff(failures++, signal);
+    await backOff(failures++, signal, { call: syncs });
   }
 }
 
@@ -2401,6 +2403,7 @@ async function* attempt(connection, session) {
   session.successor = undefined;
   /** @type {Session["end"]} */
   let end;
+  let isCrowded = false;
   try {
     if (!isSuccessor) {
       await resume?.prepare(session.end === "digests", connection.signal);
@@ -2417,12 +2420,14 @@ async function* attempt(connection, session) {
     }
   } catch (error) {
     end = connection.interruption ?? recover(error, connection, session);
+    isCrowded = error instanceof RefusedError && (error.status === 429 || error.code === "busy");
   } finally {
     connection.close();
     resume?.disconnect();
   }
   session.end = end;
-  if (end !== "digests") {
+  // The server may still count the stream that has made room. Such a request has not tried its barrier yet.
+  if (end !== "digests" && !isCrowded) {
     session.mayWait = end === "sync" || end === "pause";
     session.crowded = end === "sync" ? session.crowded : 0;
   }
@@ -2436,10 +2441,12 @@ async function* attempt(connection, session) {
 
 /** @type {(session: Session, signal: AbortSignal) => Promise<Token>} */
 function nextToken({ end, tokens, status }, signal) {
-  if (end && end !== "permission" && end !== "pause") {
-    return tokens.renew(signal);
+  const report = (/** @type {Error} */ error) => status.report("connecting", error);
+  if (!end || end === "pause") {
+    return tokens.next(signal, report);
   }
-  return tokens.next(signal, (error) => status.report("connecting", error));
+  // A changed grant leaves the token valid. An expired one may need a login, which is awaited.
+  return tokens.renew(signal, end === "permission" ? report : undefined);
 }
 
 /**

@@ -159,14 +159,32 @@ test("changes arrive while a sync awaits its token", async (t) => {
   await until(map, () => map.bookmark === "e-2");
 });
 
-test("sync waits only once for a hanging provider", async (t) => {
+test("sync waits once for a slow provider's token", async (t) => {
   let waits = 0;
   retime(t, (delay) => (delay === 5000 ? ++waits : delay));
-  const { map, token, asked } = await open(t, stay(EMPTY), ASK, stay(synced(2) + state(2)));
+  const { map, token, asked, requests } = await open(t, stay(EMPTY), ASK, stay(synced(2) + state(2)));
   waits = 0;
   token.mockImplementation(never);
+  token.mockImplementationOnce(() => new Promise((resolve) => setTimeout(resolve, 50, "newer")));
   await map.sync(FOR_EVER);
   assert.deepEqual([waits, asked()], [1, ["", "true ask e-1", "true e-1"]]);
+  assert.deepEqual(requests.slice(1).map(({ headers }) => headers.authorization), ["Bearer newer", "Bearer newer"]);
+});
+
+test("sync outlasts a stream that is freed late", async (t) => {
+  const full = refuse(429, DENIED);
+  const { map, asked } = await open(t, stay(EMPTY), full, full, stay(synced(1, "e-1")));
+  await map.sync(FOR_EVER);
+  assert.deepEqual(asked().slice(3).map((request) => request.split(" ")[0]), ["true"]);
+});
+
+test("a new sync ends a successor's backoff", { timeout: 30_000 }, async (t) => {
+  const { map } = await open(t, stay(EMPTY), BEHIND, stay(synced(1, "e-1")));
+  const pauses = t.mock.method(Math, "random", () => 1).mock;
+  stopTimers(t);
+  const first = map.sync(FOR_EVER);
+  await eventually(() => pauses.callCount() > 0);
+  await Promise.all([first, map.sync(FOR_EVER)]);
 });
 
 test("a successor's timeout is reported", async (t) => {
@@ -265,6 +283,15 @@ test("a failing provider brings no older token back", async (t) => {
   token.mockImplementationOnce(() => "newer");
   await map.sync(FOR_EVER);
   assert.equal(requests[2].headers.authorization, "Bearer newer");
+});
+
+test("a changed grant needs no provider", { timeout: 30_000 }, async (t) => {
+  const running = held(EMPTY);
+  const { map, token } = await open(t, running, LAST);
+  token.mockImplementation(() => Promise.reject(new Error("the provider is down")));
+  running.write(EXPIRED);
+  await until(map, () => map.bookmark === "e-9" || map.error);
+  assert.equal(map.error, undefined);
 });
 
 test("an unfinished state tries digests again", async (t) => {

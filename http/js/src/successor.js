@@ -27,8 +27,9 @@ export async function prepareSuccessor(running, session, syncs) {
       await waitFor(signal, { call: syncs, settle: syncs });
       continue;
     }
+    // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const token = await session.tokens.renew(signal).catch(() => undefined);
+    const token = await session.tokens.renew(signal, () => {}).catch(() => undefined);
     if (signal.aborted || !syncs.isPending) {
       continue;
     }
@@ -62,7 +63,7 @@ export async function prepareSuccessor(running, session, syncs) {
     session.tokens.isRefused ||= outcome === "denied";
     session.successor = undefined;
     successor.close();
-    await backOff(failures++, signal);
+    await backOff(failures++, signal, { call: syncs });
   }
 }
 

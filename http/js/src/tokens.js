@@ -21,7 +21,9 @@ export class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (token: Token) => void, isOverdue?: boolean }} Shared by all calls since the last token. */
+  /** Whether the last call was overdue. */
+  #isSlow = false;
+  /** @type {{ resolve?: (token: Token) => void }} Shared by all calls since the last token. */
   #round = {};
 
   /**
@@ -42,7 +44,7 @@ export class Tokens {
   /**
    * Waits for a token, and throws if the function does.
    * @param {AbortSignal} signal
-   * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
+   * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error, and at once if the last call was slow.
    */
   async next(signal, onOverdue) {
     const round = this.#round;
@@ -53,16 +55,14 @@ export class Tokens {
       round.resolve = resolve;
       const call = () => {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
-        this.#call().then((token) => {
-          round.isOverdue = false;
-          round.resolve?.(token);
-        }, reject);
+        this.#call().then((token) => round.resolve?.(token), reject);
       };
       const report = () => {
-        round.isOverdue = true;
+        this.#isSlow = true;
         (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       };
-      const overdue = setTimeout(report, round.isOverdue ? 0 : TOKEN_OVERDUE);
+      const overdue = setTimeout(report, this.#isSlow && !onOverdue ? 0 : TOKEN_OVERDUE);
+      this.#isSlow = false;
       timers.push(() => clearTimeout(overdue));
       call();
     });
@@ -76,9 +76,10 @@ export class Tokens {
    * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
    * that was not refused serves.
    * @param {AbortSignal} signal
+   * @param {(error: Error) => void} [onOverdue]
    */
-  async renew(signal) {
-    this.#last = await this.next(signal).catch(() => (this.isRefused && this.#accepted) || this.#last);
+  async renew(signal, onOverdue) {
+    this.#last = await this.next(signal, onOverdue).catch(() => (this.isRefused && this.#accepted) || this.#last);
     signal.throwIfAborted();
     return this.#last;
   }

@@ -91,6 +91,7 @@ async function* attempt(connection, session) {
   session.successor = undefined;
   /** @type {Session["end"]} */
   let end;
+  let isCrowded = false;
   try {
     if (!isSuccessor) {
       await resume?.prepare(session.end === "digests", connection.signal);
@@ -107,12 +108,14 @@ async function* attempt(connection, session) {
     }
   } catch (error) {
     end = connection.interruption ?? recover(error, connection, session);
+    isCrowded = error instanceof RefusedError && (error.status === 429 || error.code === "busy");
   } finally {
     connection.close();
     resume?.disconnect();
   }
   session.end = end;
-  if (end !== "digests") {
+  // The server may still count the stream that has made room. Such a request has not tried its barrier yet.
+  if (end !== "digests" && !isCrowded) {
     session.mayWait = end === "sync" || end === "pause";
     session.crowded = end === "sync" ? session.crowded : 0;
   }
@@ -126,10 +129,12 @@ async function* attempt(connection, session) {
 
 /** @type {(session: Session, signal: AbortSignal) => Promise<Token>} */
 function nextToken({ end, tokens, status }, signal) {
-  if (end && end !== "permission" && end !== "pause") {
-    return tokens.renew(signal);
+  const report = (/** @type {Error} */ error) => status.report("connecting", error);
+  if (!end || end === "pause") {
+    return tokens.next(signal, report);
   }
-  return tokens.next(signal, (error) => status.report("connecting", error));
+  // A changed grant leaves the token valid. An expired one may need a login, which is awaited.
+  return tokens.renew(signal, end === "permission" ? report : undefined);
 }
 
 /**
