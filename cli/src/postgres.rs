@@ -118,8 +118,8 @@ pub(crate) fn install(connection: &str, args: &Install) -> Result<(), Error> {
     watched.install().map_err(explain)?;
     describe(&watched.status().map_err(explain)?)?;
     print(
-        "While a table has a publication and no primary key, PostgreSQL refuses to update or delete its rows. Run \
-         `kvwatch remove` before a migration that does so.",
+        "While a table has a publication and no primary key, PostgreSQL refuses to update or delete its rows, unless \
+         it has another replica identity. Run `kvwatch remove` before a migration that drops a key.",
     )
 }
 

@@ -6,6 +6,7 @@ import sys
 import time
 import unittest
 
+import psycopg
 import teams
 from cluster import Cluster
 from link import Link
@@ -168,6 +169,23 @@ class CostTest(teams.PostgresTeams):
             wanted = [*[(event, "days/2") for event in events], ("put", f"tasks/{nth}")]
             self.assertEqual([tail.json("type", "key") for _ in wanted], wanted)
         self.assertNotRegex(b"".join(link.requests), b"START_REPLICATION|DECLARE[^;]*tasks")
+
+    def test_half_detached_partition_is_not_followed(self):
+        self.commit("CREATE TABLE days(id integer PRIMARY KEY) PARTITION BY HASH (id)",
+                    "CREATE TABLE d1 PARTITION OF days FOR VALUES WITH (MODULUS 1, REMAINDER 0)")
+        self.install("days")
+        tail = self.tail(self.source, "--table=days", "--table=tasks")
+        self.commit("INSERT INTO days VALUES(1)")
+        self.assertEqual(tail.json("type", "key"), ("put", "days/1"))
+        with psycopg.connect(self.source) as reader, psycopg.connect(self.source, autocommit=True) as migration:
+            reader.execute("TABLE days")
+            # The second step waits for the reader.
+            migration.execute("SET lock_timeout = '1s'")
+            with self.assertRaises(psycopg.errors.LockNotAvailable):
+                migration.execute("ALTER TABLE days DETACH PARTITION d1 CONCURRENTLY")
+        self.assertEqual([tail.json("type", "key") for _ in range(2)], [("reset", None), ("delete", "days/1")])
+        self.commit("INSERT INTO d1 VALUES(2)", "INSERT INTO tasks VALUES(1)")
+        self.assertEqual(tail.json("type", "key"), ("put", "tasks/1"))
 
     def test_second_unique_index_gets_a_warning(self):
         self.commit("CREATE TABLE pairs(a int NOT NULL, b int NOT NULL UNIQUE)")

@@ -68,6 +68,7 @@ impl Streaming<'_> {
             if self.state.is_revoked
                 || has_obstacle
                 || round.parts.shared() != old.round.parts.shared()
+                || self.is_detach_pending(&old.lost_partitions(&round)).await?
             {
                 return Err(Error::schema_changed());
             }
@@ -92,6 +93,19 @@ impl Streaming<'_> {
         } else {
             Error::schema_changed()
         }
+    }
+
+    /// Whether one of these is halfway through `DETACH PARTITION CONCURRENTLY`. Its first step may leave the cache of the
+    /// WAL sender as it is, so only a new slot stops sending the partition's rows as those of its parent.
+    async fn is_detach_pending(&mut self, partitions: &[u32]) -> Result<bool, Error> {
+        if partitions.is_empty() {
+            return Ok(false);
+        }
+        let oids = Vec::from_iter(partitions.iter().map(u32::to_string)).join(",");
+        let sql = format!(
+            "{PREAMBLE} SELECT 1 FROM pg_inherits WHERE inhdetachpending AND inhrelid = ANY('{{{oids}}}')"
+        );
+        Ok(!self.db.query::<1>(&sql).await?.is_empty())
     }
 
     /// Returns the partitions without rows, each with a later snapshot. Their size needs no right to read them.
