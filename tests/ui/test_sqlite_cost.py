@@ -4,6 +4,8 @@ import contextlib
 import os
 import pathlib
 import signal
+import subprocess
+import sys
 
 import teams
 from processes import CommandTest
@@ -55,6 +57,18 @@ class CostTest(CommandTest):
             scans.append(self.scans_until_synced(server))
         scans.append(self.scans_until_synced(server))
         self.assertLess(scans[-1] - scans[0], 0.5)
+
+    def test_a_rebuilt_index_causes_no_scan(self):
+        """Each reader rebuilds the index of a killed writer's WAL. Two followers would keep each other reading."""
+        self.fill("WAL")
+        write = "c = sqlite3.connect(sys.argv[1]); c.execute('INSERT INTO settings VALUES(1, 1)'); c.commit(); os._exit(0)"
+        subprocess.run([sys.executable, "-c", f"import os, sqlite3, sys; {write}", self.file], check=True)
+        server = self.serve(self.file, "--table", "users")
+        before = [self.scans_until_synced(server) for _ in range(4)][-1]
+        os.truncate(f"{self.file}-shm", 0)
+        after = [self.scans_until_synced(server) for _ in range(4)][-1]
+        # Only the missing index causes one.
+        self.assertEqual(round(after - before), 1)
 
     def test_migrate_reads_no_table(self):
         self.fill("WAL")

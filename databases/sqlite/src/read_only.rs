@@ -192,6 +192,7 @@ impl ReadOnly {
             interval: self.poll,
             stale_after: self.stale_after,
             schedule: Schedule::new(first_read, age.unwrap_or_default(), noted.stale_after()),
+            proven: None,
             version: Some(version),
         };
         let mut sink = Sink::new(publisher).reader(reader.clone());

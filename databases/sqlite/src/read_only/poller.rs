@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use kvwatch::Revision;
 use kvwatch::source::{Freshness, Sink, Update};
 
 use super::schedule::{Read, Schedule};
@@ -28,6 +29,8 @@ pub(super) struct Poller {
     pub(super) schedule: Schedule,
     /// That of the last poll. `None` if the file was missing.
     pub(super) version: Option<Version>,
+    /// The last version whose counter has proved a revision current.
+    pub(super) proven: Option<(Version, Revision)>,
     pub(super) wants_proof: Arc<AtomicBool>,
 }
 
@@ -76,6 +79,15 @@ impl Poller {
             headers::close_deleted();
         }
         self.version = version;
+        // Each reader rebuilds the index of a killed writer's WAL. Its return must not look like a commit, or two
+        // followers would keep each other reading.
+        if let Some((proven, revision)) = &self.proven
+            && self.version.as_ref() == Some(proven)
+            && self.latest.get().0 == *revision
+        {
+            self.schedule.cancel();
+            return false;
+        }
         let now = Instant::now();
         if self.wants_proof.swap(false, Ordering::Relaxed) {
             self.schedule.hasten(now);
@@ -103,6 +115,9 @@ impl Poller {
             .version
             .as_ref()
             .map_or(Evidence::Nothing, Version::evidence);
+        if result.is_ok() && evidence == Evidence::Counter {
+            self.proven = self.version.clone().zip(Some(self.latest.get().0));
+        }
         self.schedule.note_read(Read {
             start,
             duration: start.elapsed(),

@@ -70,6 +70,12 @@ impl Schedule {
         self.unread.is_none() && self.repeat.is_none()
     }
 
+    /// Notes that the last successful read has every commit after all.
+    pub(super) fn cancel(&mut self) {
+        self.unread = None;
+        self.repeat = None;
+    }
+
     /// Brings a repeated read forward.
     pub(super) fn hasten(&mut self, now: Instant) {
         self.repeat = self.repeat.and(Some(now));
