@@ -97,7 +97,7 @@ class BothDatabases:
         stream = self.stream(token(sub="7"))
         self.commit("ALTER TABLE members RENAME project_id TO other", task(1))
         self.assertNotIn("tasks/3,1", stream.until("end"))
-        self.server.says("no column `project_id`")
+        self.server.says("until the tables fit the rules again.*no column `project_id`")
         self.commit("ALTER TABLE members RENAME other TO project_id")
         eventually(lambda: "tasks/3,1" in (self.state(token(sub="7")) or []), lambda: self.server.messages)
 

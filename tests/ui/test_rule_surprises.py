@@ -1,7 +1,8 @@
 """Rules that show more or less than their author means, and migrations that they must survive."""
 
+import httpx
 import tracker
-from processes import eventually
+from processes import LIMIT, eventually
 from teams import TABLES, Stream, token
 from test_rule_messages import Explaining
 from tracker import (
@@ -17,6 +18,7 @@ from tracker import (
     series,
     update,
 )
+from users import bearer
 
 ME, EVERYBODY, OWNED = "grant people.tag=token.sub", "grant people", "grant issues.owner=people.id"
 
@@ -115,6 +117,19 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
         self.assertIn("foreign key", self.warnings("grant cards.number=token.boards"))
         self.assertNotIn("foreign key", self.warnings("grant cards.tenant_id=token.org"))
 
+    def test_a_keys_id_is_named_after_its_table(self):
+        for table, own, other in [("customers", "customer_id", "shop_id"), ("boards", "board_id", "team_id"), ("lots", "x", "y")]:
+            self.commit(f"CREATE TABLE {table}({own} integer, {other} integer, PRIMARY KEY({own}, {other}))")
+            self.commit(f"CREATE TABLE {table}_log(id integer PRIMARY KEY, {own} integer, {other} integer, FOREIGN KEY({own}, {other}) REFERENCES {table})")
+            self.assertIn("foreign key", self.warnings(f"grant {table}_log.{own}=token.sub"))
+            # In doubt, both columns get the warning.
+            self.assertEqual("foreign key" in self.warnings(f"grant {table}_log.{other}=token.org"), table == "lots")
+
+    def test_the_advice_keeps_a_parents_filter(self):
+        lines = ["set me=people", "grant me.tag=token.sub", OWNED, EVERYBODY]
+        self.assertIn("without a comparison", self.warnings(*lines))
+        self.assertNotIn("without a comparison", self.warnings(*lines, "where people.tag!=NULL"))
+
     def test_explain_names_the_rules_in_between(self):
         self.commit(insert("people", id=1, tag=ANN), issue(1, owner=1))
         role = "grant notes if members"
@@ -175,8 +190,10 @@ class ManyGroupsTest(tracker.Sqlite):
 
     def test_a_refusal_above_both_limits_is_logged(self):
         self.serve_projects("max-user-memory 1MiB")
-        self.assertEqual(self.stream(token(sub=ANN)).status, 403)
-        self.logged("--max-user-memory")
+        refusal = httpx.get(f"{self.server.url}/v1/watch", headers=bearer(token(sub=ANN)), timeout=LIMIT)
+        # A rule may name a set, of which users learn nothing.
+        self.assertEqual((refusal.status_code, "project_id" in refusal.text), (403, False))
+        self.logged("members.project_id", "--max-user-memory")
         self.assertEqual(self.stream(token(sub=BOB)).status, 429)
 
     def test_inherited_groups_count(self):

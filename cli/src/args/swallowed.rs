@@ -66,10 +66,11 @@ fn has_syntax(flag: &Condition) -> bool {
             || ["is", "in", "like", "not", "between"].into_iter().any(has)
             || value.contains(['<', '>']));
     joins_tests
+        || has("null")
         || ["or", "#", "|"].into_iter().any(has)
         || value.starts_with(['\'', '"', '‘', '“', '`', '<', '>', '('])
         || value.ends_with(';')
-        || [" --", "||", "&&"]
+        || [" --", "||", "&&", "('"]
             .iter()
             .any(|syntax| value.contains(syntax))
 }
@@ -101,6 +102,9 @@ mod tests {
             "v=a;",
             "v='a' -- b",
             "v=>3",
+            "v=NOT NULL",
+            "v=is null",
+            "v=lower('A')",
         ] {
             assert!(has_syntax(&condition(text).unwrap()), "{text}");
         }
@@ -109,6 +113,7 @@ mod tests {
             "v='a or b'",
             "v='O'Neil'",
             "v=OR",
+            "v=not started",
             "v=auth0|7",
             r#"v="'a' OR v='b'""#,
         ] {

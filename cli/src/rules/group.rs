@@ -93,6 +93,11 @@ impl Group {
         start
     }
 
+    /// In bytes.
+    pub(super) fn size(&self) -> usize {
+        self.0.len()
+    }
+
     pub(super) fn belongs_to(&self, rule: usize) -> bool {
         self.0.starts_with(&Self::start(rule))
     }

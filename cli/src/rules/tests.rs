@@ -106,6 +106,13 @@ fn combinations_are_counted_before_they_are_built() {
 }
 
 #[test]
+fn long_group_counts_as_several() {
+    let many = Vec::from_iter(0..50);
+    let keys = Server::new(&PAIR, &[]).keys(&json!({"a": many, "b": "x".repeat(2000)}));
+    assert!(matches!(keys, Err(LeaseError::TooManyGroups(..))));
+}
+
+#[test]
 fn hub_has_no_value_of_a_set() {
     let rules = ["set me=u", "grant me.a=token.sub", "grant t.a=me.id"];
     let server = Server::new(

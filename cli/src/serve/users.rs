@@ -114,7 +114,9 @@ impl Users {
         if self.log.lock().is_over() {
             tracing::warn!(user = %quota.user, "{error}");
         }
-        (StatusCode::FORBIDDEN, error.to_string())
+        // The error quotes a rule, which may name a set.
+        let reason = "the rules give this user too many groups: the server's log has the remedy";
+        (StatusCode::FORBIDDEN, reason.to_owned())
     }
 
     fn by_claim(&self, token: Verified, origin: &Origin) -> Result<(Selector, Terms), Denial> {

@@ -1,6 +1,7 @@
 //! A source that derives from the one that the user names, by a [`Plan`].
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -50,14 +51,7 @@ pub(super) async fn derive(
     let may_heal = earlier.is_some() && !keys.rules.grants.is_empty();
     let (plan, warnings) = match rules::resolve(keys, &catalog) {
         Ok(resolved) => resolved,
-        // Only the next step of that migration is worth another read.
-        Err(error) if may_heal => {
-            say(format_args!(
-                "serving no rows until the tables fit the rules again: {error}"
-            ));
-            next_schema(&base, &schema, version).await;
-            return Err(changed());
-        }
+        Err(error) if may_heal => return Err(wait_for_migration(&base, version, error).await),
         Err(error) => return Err(error.to_string().into()),
     };
     warnings.iter().for_each(warn);
@@ -71,17 +65,19 @@ pub(super) async fn derive(
         warnings,
         rows: Rows::new(Arc::clone(&plan.policy), grants.clone()),
     };
-    let source = derived::spawn(guard, base.start_mirror()?);
-    let failure = if may_heal {
-        Error::Refused
-    } else {
-        Error::Failed
+    let source = match derived::spawn(guard, base.start_mirror()?) {
+        Ok(source) => source,
+        Err(error) if may_heal => {
+            // The first catalog still has lost columns, because the rules can do without some.
+            let current = Catalog::read(&base.selector, base.schema.as_ref(), None);
+            if rules::resolve(keys, &current).is_err() {
+                return Err(wait_for_migration(&base, version, error).await);
+            }
+            return Err(Error::Refused(error.to_string()));
+        }
+        Err(error) => return Err(error.to_string().into()),
     };
-    let mut derived = Origin::new(
-        source.map_err(|error| failure(error.to_string()))?,
-        &KEYED,
-        Follower::Detached,
-    );
+    let mut derived = Origin::new(source, &KEYED, Follower::Detached);
     // The first rows may be newer than the plan, or from a second hub, which the grants do not follow.
     if base.hub.end_reason().is_some() || schema.version() != version {
         return Err(changed());
@@ -102,16 +98,20 @@ pub(super) fn changed() -> Error {
     Error::Locked("the source has changed while it was read".to_owned())
 }
 
-/// Waits until the schema has another version, or its store is of no more use.
-async fn next_schema(base: &Origin, schema: &Schema, version: u64) {
+/// Waits until the schema has another version, or its store is of no more use. No earlier read could fit the rules.
+async fn wait_for_migration(base: &Origin, version: u64, misfit: impl Display) -> Error {
+    say(format_args!(
+        "serving no rows until the tables fit the rules again: {misfit}"
+    ));
+    let schema = base.schema.clone().unwrap_or_default();
     loop {
         let event = base.next_event();
         if schema.version() != version || base.refusal().is_some() {
-            return;
+            return changed();
         }
         tokio::select! {
             () = event => {}
-            _ = base.hub.ended() => return,
+            _ = base.hub.ended() => return changed(),
         }
     }
 }

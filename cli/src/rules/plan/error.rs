@@ -37,7 +37,7 @@ pub(super) enum Cause {
     )]
     NoRule(String),
     #[error(
-        "{0}. A second rule of `{1}` would confer that power, so it may have only one rule: give each rule a name of its own, with --set to grant rows or --alias to show them"
+        "{0}. A second rule of `{1}` would confer that power, so it may have only one rule: give each rule a name of its own, with --set to grant rows or --alias to show them. If you mean a parent, compare its whole primary key, joined by `and`"
     )]
     SecondRule(String, String),
     #[error(

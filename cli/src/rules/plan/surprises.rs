@@ -59,9 +59,15 @@ impl Planner<'_> {
             .find(|rule| self.is_unconditional(rule))?
             .label
             .line;
+        // Without the comparison, the children of rows that the parent's --where hides would be public too.
+        let alternative = if parent.conditions.is_empty() {
+            ". If the rows are public, grant them without a comparison"
+        } else {
+            ""
+        };
         Some(format!(
             "`{open}` gives every user all rows of `{}`, and with them all that this rule grants: compare with a set \
-             that has the narrower rule, as in --set mine={}. If the rows are public, grant them without a comparison",
+             that has the narrower rule, as in --set mine={}{alternative}",
             parent.name, parent.original
         ))
     }
@@ -150,7 +156,7 @@ impl Planner<'_> {
         followed.first().copied().filter(|_| !is_whole)
     }
 
-    /// A compared column of a foreign key, without the column that looks more like its tenant.
+    /// A compared column of a foreign key, without a column that looks at least as much like its tenant.
     ///
     /// Comparing only the tenant with a claim or a third table is right, and only names tell it from the id.
     fn partial_id(&self, table: usize, compared: &[&String]) -> Option<(&Column, &ForeignKey)> {
@@ -163,9 +169,10 @@ impl Planner<'_> {
             key.is_unique_alone || key.columns.iter().all(|(own, _)| is_compared(own))
         };
         self.foreign_keys(table).find(|(column, key)| {
-            let own = pair(column, key).map(likeness_to_tenant);
+            let likeness = |pair| likeness_to_tenant(pair, &key.table);
+            let own = pair(column, key).map(likeness);
             let mut ignored = key.columns.iter().filter(|(name, _)| !is_compared(name));
-            let is_id = ignored.any(|pair| Some(likeness_to_tenant(pair)) > own);
+            let is_id = ignored.any(|pair| Some(likeness(pair)) >= own);
             is_id && is_compared(&column.name) && !column.foreign_keys.iter().any(is_whole)
         })
     }
@@ -188,11 +195,15 @@ fn pair<'a>(column: &Column, key: &'a ForeignKey) -> Option<&'a (String, String)
         .find(|(own, _)| own.eq_ignore_ascii_case(&column.name))
 }
 
-/// The signs that a pair of a foreign key is its tenant, from the strongest to the weakest.
-fn likeness_to_tenant((own, referenced): &(String, String)) -> [bool; 3] {
+/// The signs that a pair of a foreign key to `table` is its tenant, from the strongest to the weakest.
+fn likeness_to_tenant((own, referenced): &(String, String), table: &str) -> [bool; 4] {
     let name = own.to_ascii_lowercase();
+    // The id of `shop_customers` is often called `customer_id`.
+    let noun = table.rsplit(['.', '_']).next().unwrap_or(table);
+    let stem = name.trim_end_matches("id").trim_end_matches('_');
     [
         !referenced.eq_ignore_ascii_case("id"),
+        stem.is_empty() || !noun.to_ascii_lowercase().starts_with(stem),
         TENANT_NAMES.iter().any(|tenant| name.starts_with(tenant)),
         referenced.eq_ignore_ascii_case(own),
     ]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvwatch::{Revision, Selector};
+use kvwatch_http::Quota;
 
 use super::claims::Claimed;
 use super::ended::EndedLinks;
@@ -10,7 +11,6 @@ use super::links::Links;
 use crate::rules::group::{Group, Tuple};
 use crate::rules::policy::{Policy, Source};
 
-/// Its text is for the client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LeaseError {
     #[error("a table that grants rows is missing: retry later")]
@@ -92,6 +92,9 @@ impl Holding {
             for first in combinations(claimed) {
                 for (rest, since) in &joined {
                     let group = Group::new(id, &first.and(rest.clone()));
+                    // A long group counts as several, so the limit bounds their bytes too.
+                    let extra = group.size() / Quota::SELECTOR_BYTES;
+                    capacity = capacity.checked_sub(extra).ok_or_else(too_many)?;
                     holding.groups[rule.table].insert(group, start.max(*since));
                 }
             }
