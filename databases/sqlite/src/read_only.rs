@@ -25,7 +25,7 @@ use self::tables::Tables;
 use crate::capture::choices::Choices;
 use crate::capture::schema::Table;
 use crate::error::Error;
-use crate::file::version::Version;
+use crate::file::version::{Evidence, Version};
 use crate::follow::latest::{Latest, State};
 use crate::follow::reader::TableReader;
 use crate::follow::running::Running;
@@ -192,7 +192,7 @@ impl ReadOnly {
             interval: self.poll,
             stale_after: self.stale_after,
             schedule: Schedule::new(first_read, age.unwrap_or_default(), noted.stale_after()),
-            proven: None,
+            proven: (first_read.evidence == Some(Evidence::Counter)).then(|| (version.clone(), 0)),
             version: Some(version),
         };
         let mut sink = Sink::new(publisher).reader(reader.clone());

@@ -32,12 +32,10 @@ impl Description {
 
     /// The partitions that only the `next` round has.
     pub(super) fn new_partitions(&self, next: &Round) -> Vec<u32> {
-        partitions_outside(next, &self.round)
-    }
-
-    /// The partitions that the `next` round lacks.
-    pub(super) fn lost_partitions(&self, next: &Round) -> Vec<u32> {
-        partitions_outside(&self.round, next)
+        let all = next.tables.iter().flat_map(|table| &table.descendants);
+        all.copied()
+            .filter(|oid| self.round.parts.get(*oid).is_none())
+            .collect()
     }
 
     /// Returns the description for the `next` round, and the tables whose rows may have changed without a message.
@@ -97,11 +95,4 @@ impl Description {
         }
         doubts
     }
-}
-
-fn partitions_outside(round: &Round, other: &Round) -> Vec<u32> {
-    let all = round.tables.iter().flat_map(|table| &table.descendants);
-    all.copied()
-        .filter(|oid| other.parts.get(*oid).is_none())
-        .collect()
 }

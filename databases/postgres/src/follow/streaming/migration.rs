@@ -68,7 +68,7 @@ impl Streaming<'_> {
             if self.state.is_revoked
                 || has_obstacle
                 || round.parts.shared() != old.round.parts.shared()
-                || self.is_detach_pending(&old.lost_partitions(&round)).await?
+                || self.is_detach_pending(&round).await?
             {
                 return Err(Error::schema_changed());
             }
@@ -95,17 +95,16 @@ impl Streaming<'_> {
         }
     }
 
-    /// Whether one of these is halfway through `DETACH PARTITION CONCURRENTLY`. Its first step may leave the cache of the
+    /// Whether a partition is halfway through `DETACH PARTITION CONCURRENTLY`. Its first step may leave the cache of the
     /// WAL sender as it is, so only a new slot stops sending the partition's rows as those of its parent.
-    async fn is_detach_pending(&mut self, partitions: &[u32]) -> Result<bool, Error> {
-        if partitions.is_empty() {
-            return Ok(false);
+    async fn is_detach_pending(&mut self, round: &Round) -> Result<bool, Error> {
+        let sql = format!("{PREAMBLE} SELECT inhrelid FROM pg_inherits WHERE inhdetachpending");
+        for [oid] in self.db.query(&sql).await? {
+            if round.parts.get(number(&oid)?).is_some() {
+                return Ok(true);
+            }
         }
-        let oids = Vec::from_iter(partitions.iter().map(u32::to_string)).join(",");
-        let sql = format!(
-            "{PREAMBLE} SELECT 1 FROM pg_inherits WHERE inhdetachpending AND inhrelid = ANY('{{{oids}}}')"
-        );
-        Ok(!self.db.query::<1>(&sql).await?.is_empty())
+        Ok(false)
     }
 
     /// Returns the partitions without rows, each with a later snapshot. Their size needs no right to read them.
