@@ -415,7 +415,7 @@ declare class Tokens {
     /**
      * Waits for a token, and throws if the function does.
      * @param {AbortSignal} signal
-     * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error, and at once if the last call was slow.
+     * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
      */
     next(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Token>;
     /**

@@ -159,15 +159,13 @@ test("changes arrive while a sync awaits its token", async (t) => {
   await until(map, () => map.bookmark === "e-2");
 });
 
-test("sync waits once for a slow provider's token", async (t) => {
-  let waits = 0;
-  retime(t, (delay) => (delay === 5000 ? ++waits : delay));
+test("sync sends a slow provider's token", async (t) => {
+  retime(t, (delay) => (delay === 5000 ? 1 : delay));
   const { map, token, asked, requests } = await open(t, stay(EMPTY), ASK, stay(synced(2) + state(2)));
-  waits = 0;
   token.mockImplementation(never);
   token.mockImplementationOnce(() => new Promise((resolve) => setTimeout(resolve, 50, "newer")));
   await map.sync(FOR_EVER);
-  assert.deepEqual([waits, asked()], [1, ["", "true ask e-1", "true e-1"]]);
+  assert.deepEqual(asked(), ["", "true ask e-1", "true e-1"]);
   assert.deepEqual(requests.slice(1).map(({ headers }) => headers.authorization), ["Bearer newer", "Bearer newer"]);
 });
 

@@ -21,8 +21,6 @@ export class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** Whether the last call was overdue. */
-  #isSlow = false;
   /** @type {{ resolve?: (token: Token) => void }} Shared by all calls since the last token. */
   #round = {};
 
@@ -44,7 +42,7 @@ export class Tokens {
   /**
    * Waits for a token, and throws if the function does.
    * @param {AbortSignal} signal
-   * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error, and at once if the last call was slow.
+   * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
    */
   async next(signal, onOverdue) {
     const round = this.#round;
@@ -57,12 +55,8 @@ export class Tokens {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
         this.#call().then((token) => round.resolve?.(token), reject);
       };
-      const report = () => {
-        this.#isSlow = true;
-        (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
-      };
-      const overdue = setTimeout(report, this.#isSlow && !onOverdue ? 0 : TOKEN_OVERDUE);
-      this.#isSlow = false;
+      const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
+      const overdue = setTimeout(report, TOKEN_OVERDUE);
       timers.push(() => clearTimeout(overdue));
       call();
     });
