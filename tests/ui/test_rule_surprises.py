@@ -117,8 +117,9 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
         self.assertIn("foreign key", self.warnings("grant cards.number=token.boards"))
         self.assertNotIn("foreign key", self.warnings("grant cards.tenant_id=token.org"))
 
-    def test_a_keys_id_is_named_after_its_table(self):
-        for table, own, other in [("customers", "customer_id", "shop_id"), ("boards", "board_id", "team_id"), ("lots", "x", "y")]:
+    def test_only_a_clear_tenant_gets_no_warning(self):
+        keys = [("customers", "customer_id", "shop_id"), ("TenantUser", "userId", "tenantId"), ("lots", "team_id", "org_id")]
+        for table, own, other in keys:
             self.commit(f"CREATE TABLE {table}({own} integer, {other} integer, PRIMARY KEY({own}, {other}))")
             self.commit(f"CREATE TABLE {table}_log(id integer PRIMARY KEY, {own} integer, {other} integer, FOREIGN KEY({own}, {other}) REFERENCES {table})")
             self.assertIn("foreign key", self.warnings(f"grant {table}_log.{own}=token.sub"))

@@ -6,13 +6,15 @@ use super::tables::Planner;
 use crate::args::Alias;
 use crate::rules::policy::{Condition, Edge, Rule, Table};
 
-const TENANT_NAMES: [&str; 6] = [
+/// Words such as `account` and `customer` name a tenant in some schemas, and one of its rows in others.
+const TENANT_NAMES: [&str; 7] = [
     "tenant",
     "org",
+    "organization",
     "workspace",
     "company",
-    "account",
-    "customer",
+    "team",
+    "shop",
 ];
 
 impl Planner<'_> {
@@ -156,9 +158,9 @@ impl Planner<'_> {
         followed.first().copied().filter(|_| !is_whole)
     }
 
-    /// A compared column of a foreign key, without a column that looks at least as much like its tenant.
+    /// A column of a foreign key that is compared without the others.
     ///
-    /// Comparing only the tenant with a claim or a third table is right, and only names tell it from the id.
+    /// Comparing only the tenant with a claim or a third table is right. Only names tell it from the id, so doubt warns.
     fn partial_id(&self, table: usize, compared: &[&String]) -> Option<(&Column, &ForeignKey)> {
         let is_compared = |name: &str| {
             compared
@@ -169,11 +171,10 @@ impl Planner<'_> {
             key.is_unique_alone || key.columns.iter().all(|(own, _)| is_compared(own))
         };
         self.foreign_keys(table).find(|(column, key)| {
-            let likeness = |pair| likeness_to_tenant(pair, &key.table);
-            let own = pair(column, key).map(likeness);
-            let mut ignored = key.columns.iter().filter(|(name, _)| !is_compared(name));
-            let is_id = ignored.any(|pair| Some(likeness(pair)) >= own);
-            is_id && is_compared(&column.name) && !column.foreign_keys.iter().any(is_whole)
+            let ignored = || key.columns.iter().filter(|(own, _)| !is_compared(own));
+            let is_tenant = ignored().all(|(_, referenced)| referenced.eq_ignore_ascii_case("id"))
+                || has_tenant_name(&column.name) && !ignored().any(|(own, _)| has_tenant_name(own));
+            is_compared(&column.name) && !is_tenant && !column.foreign_keys.iter().any(is_whole)
         })
     }
 
@@ -195,16 +196,7 @@ fn pair<'a>(column: &Column, key: &'a ForeignKey) -> Option<&'a (String, String)
         .find(|(own, _)| own.eq_ignore_ascii_case(&column.name))
 }
 
-/// The signs that a pair of a foreign key to `table` is its tenant, from the strongest to the weakest.
-fn likeness_to_tenant((own, referenced): &(String, String), table: &str) -> [bool; 4] {
-    let name = own.to_ascii_lowercase();
-    // The id of `shop_customers` is often called `customer_id`.
-    let noun = table.rsplit(['.', '_']).next().unwrap_or(table);
-    let stem = name.trim_end_matches("id").trim_end_matches('_');
-    [
-        !referenced.eq_ignore_ascii_case("id"),
-        stem.is_empty() || !noun.to_ascii_lowercase().starts_with(stem),
-        TENANT_NAMES.iter().any(|tenant| name.starts_with(tenant)),
-        referenced.eq_ignore_ascii_case(own),
-    ]
+fn has_tenant_name(column: &str) -> bool {
+    let name = column.to_ascii_lowercase();
+    TENANT_NAMES.contains(&name.trim_end_matches("id").trim_end_matches('_'))
 }
