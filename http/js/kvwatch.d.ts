@@ -410,6 +410,7 @@ declare class Tokens {
     constructor(options: Options, syncs?: EventTarget);
     /** Whether the server has refused the last token. */
     isRefused: boolean;
+    get last(): Token;
     /** Notes that the server has accepted the last token. */
     accept(): void;
     /**

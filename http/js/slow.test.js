@@ -169,6 +169,12 @@ test("sync sends a slow provider's token", async (t) => {
   assert.deepEqual(requests.slice(1).map(({ headers }) => headers.authorization), ["Bearer newer", "Bearer newer"]);
 });
 
+test("sync needs one token without a spare stream", async (t) => {
+  const { map, token } = await open(t, stay(EMPTY), refuse(429, DENIED), stay(synced(1, "e-1")));
+  await map.sync(FOR_EVER);
+  assert.equal(token.callCount(), 2);
+});
+
 test("sync outlasts a stream that is freed late", async (t) => {
   const full = refuse(429, DENIED);
   const { map, asked } = await open(t, stay(EMPTY), full, full, stay(synced(1, "e-1")));

@@ -33,6 +33,10 @@ export class Tokens {
     this.#syncs = syncs;
   }
 
+  get last() {
+    return this.#last;
+  }
+
   /** Notes that the server has accepted the last token. */
   accept() {
     this.#accepted = this.#last;

@@ -128,7 +128,11 @@ async function* attempt(connection, session) {
 }
 
 /** @type {(session: Session, signal: AbortSignal) => Promise<Token>} */
-function nextToken({ end, tokens, status }, signal) {
+async function nextToken({ end, tokens, status, resume }, signal) {
+  if (end === "sync" && !resume?.syncs.hasUnsent) {
+    // The successor has just got it for the same calls.
+    return tokens.last;
+  }
   const report = (/** @type {Error} */ error) => status.report("connecting", error);
   if (!end || end === "pause") {
     return tokens.next(signal, report);
