@@ -118,13 +118,13 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
         self.assertNotIn("foreign key", self.warnings("grant cards.tenant_id=token.org"))
 
     def test_only_a_clear_tenant_gets_no_warning(self):
-        keys = [("customers", "customer_id", "shop_id"), ("TenantUser", "userId", "tenantId"), ("lots", "team_id", "org_id")]
+        keys = [("customers", "customer_id", "shop_id"), ("TenantUser", "userId", "tenantId"), ("lots", "team_id", "account_id")]
         for table, own, other in keys:
             self.commit(f"CREATE TABLE {table}({own} integer, {other} integer, PRIMARY KEY({own}, {other}))")
             self.commit(f"CREATE TABLE {table}_log(id integer PRIMARY KEY, {own} integer, {other} integer, FOREIGN KEY({own}, {other}) REFERENCES {table})")
             self.assertIn("foreign key", self.warnings(f"grant {table}_log.{own}=token.sub"))
             # In doubt, both columns get the warning.
-            self.assertEqual("foreign key" in self.warnings(f"grant {table}_log.{other}=token.org"), table == "lots")
+            self.assertEqual("foreign key" in self.warnings(f"grant {table}_log.{other}=token.org"), other != "tenantId")
 
     def test_the_advice_keeps_a_parents_filter(self):
         lines = ["set me=people", "grant me.tag=token.sub", OWNED, EVERYBODY]

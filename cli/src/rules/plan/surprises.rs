@@ -6,17 +6,6 @@ use super::tables::Planner;
 use crate::args::Alias;
 use crate::rules::policy::{Condition, Edge, Rule, Table};
 
-/// Words such as `account` and `customer` name a tenant in some schemas, and one of its rows in others.
-const TENANT_NAMES: [&str; 7] = [
-    "tenant",
-    "org",
-    "organization",
-    "workspace",
-    "company",
-    "team",
-    "shop",
-];
-
 impl Planner<'_> {
     pub(super) fn warn_of_surprises(&mut self) {
         let mut warnings = Vec::new();
@@ -171,9 +160,11 @@ impl Planner<'_> {
             key.is_unique_alone || key.columns.iter().all(|(own, _)| is_compared(own))
         };
         self.foreign_keys(table).find(|(column, key)| {
-            let ignored = || key.columns.iter().filter(|(own, _)| !is_compared(own));
-            let is_tenant = ignored().all(|(_, referenced)| referenced.eq_ignore_ascii_case("id"))
-                || has_tenant_name(&column.name) && !ignored().any(|(own, _)| has_tenant_name(own));
+            let mut ignored = key.columns.iter().filter(|(own, _)| !is_compared(own));
+            // Any other noun, such as a team or a shop, may itself belong to a tenant.
+            let name = column.name.to_ascii_lowercase();
+            let is_tenant = matches!(&*name, "tenant" | "tenant_id" | "tenantid")
+                || ignored.all(|(_, referenced)| referenced.eq_ignore_ascii_case("id"));
             is_compared(&column.name) && !is_tenant && !column.foreign_keys.iter().any(is_whole)
         })
     }
@@ -194,9 +185,4 @@ fn pair<'a>(column: &Column, key: &'a ForeignKey) -> Option<&'a (String, String)
     key.columns
         .iter()
         .find(|(own, _)| own.eq_ignore_ascii_case(&column.name))
-}
-
-fn has_tenant_name(column: &str) -> bool {
-    let name = column.to_ascii_lowercase();
-    TENANT_NAMES.contains(&name.trim_end_matches("id").trim_end_matches('_'))
 }
