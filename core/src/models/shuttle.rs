@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The number of schedules of each kind. Each run takes others, so that they add up. `KVWATCH_SCHEDULES` sets
-/// another number: `make soak` takes 20,000.
+/// another number: `make soak` takes 5,000.
 const SCHEDULES: usize = 500;
 /// The number of priority changes in a PCT schedule, which bounds the depth of the bugs it finds.
 const DEPTH: usize = 4;
