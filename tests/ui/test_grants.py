@@ -226,7 +226,8 @@ class RuleTest(teams.SqliteTeams):
     def test_too_many_prefixes_name_their_rule(self):
         self.serve_with("--max-user-memory 1MiB " + " ".join(f"--grant {table}.id=token.ids" for table in teams.TABLES))
         refusal = self.stream(token(ids=list(range(1700))))
-        self.assertIn("tasks.id=token.ids gives this user more than 10000", refusal.text)
+        self.assertIn("too many groups", refusal.text)
+        self.server.says("tasks.id=token.ids gives this user more than 10000")
 
     def test_mistakes_fail_the_start(self):
         for status, remedy, flags in [
