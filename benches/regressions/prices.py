@@ -60,13 +60,6 @@ PRICES = [
         figures=(CPU,),
         reason="a large difference is published as changes, so that clients without a state get it too",
     ),
-    Price(
-        release="118482cb",
-        parts="postgres-slot-serve",
-        steps=("many commits",),
-        figures=(MEMORY,),
-        reason="the history keeps the migration's difference until later commits replace it",
-    ),
 ]
 
 
