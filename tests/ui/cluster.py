@@ -3,11 +3,12 @@
 import json
 import os
 import shutil
-import socket
 import subprocess
 import tempfile
 from pathlib import Path
 from typing import Any, Self
+
+from processes import free_port
 
 # The developer's own settings must reach neither the server's tools nor the command.
 for _name in [name for name in os.environ if name.startswith("PG")]:
@@ -60,8 +61,7 @@ class Cluster:
             self._run("pg_basebackup", "--no-sync", "-R", "--checkpoint=fast", "-D", "data", "-d", self.primary.url())
         else:
             self._run("initdb", "--no-sync", "--auth=trust", "-U", "postgres", "-E", "UTF8", "--locale=C", "data")
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.port: int = probe.getsockname()[1]
+        self.port = free_port()
         own = [f"port = {self.port}", "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''", "fsync = off"]
         with (self.data / "postgresql.conf").open("a") as file:
             file.writelines(f"{line}\n" for line in [*own, *self.settings])

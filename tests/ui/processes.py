@@ -1,5 +1,6 @@
 """The programs under test and beside them. Each runs on loopback, in a temporary directory."""
 
+import atexit
 import contextlib
 import json
 import os
@@ -19,6 +20,8 @@ import unittest
 LIMIT = 60
 PROGRAMS = pathlib.Path(os.environ.get("PROGRAMS", "target/debug")).resolve()
 KVWATCH = str(PROGRAMS / "kvwatch")
+# The system gives none of these to a connection, or to a server that asks for port 0.
+PORTS = iter(range(20_000, 32_000))
 
 
 def eventually(condition, explain=lambda: ""):
@@ -29,9 +32,20 @@ def eventually(condition, explain=lambda: ""):
     return result
 
 
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
+def free_port() -> int:
+    """Returns a port that stays free until this process ends, also while its server restarts."""
+    for port in PORTS:
+        # The UDP port of the same number keeps other test processes away.
+        claim = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            claim.bind(("127.0.0.1", port))
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            claim.close()
+        else:
+            atexit.register(claim.close)
+            return port
+    raise AssertionError("no port is free")
 
 
 def is_listening(port):
