@@ -35,7 +35,7 @@ PRICES = [
     Price(
         release="6f0d603b",
         parts="serve",
-        steps=("migration", "outage", "bulk update", "late link"),
+        steps=("migration", "outage", "many commits", "bulk update", "late link"),
         figures=(MEMORY,),
         reason="a child's change is published in its groups too, and the next step begins with that memory",
     ),
@@ -59,6 +59,13 @@ PRICES = [
         steps=("migration",),
         figures=(CPU,),
         reason="a large difference is published as changes, so that clients without a state get it too",
+    ),
+    Price(
+        release="118482cb",
+        parts="postgres-slot-serve",
+        steps=("many commits",),
+        figures=(MEMORY,),
+        reason="a backlog no longer waits for the checks, so the rules can fall behind it and catch up by one difference",
     ),
 ]
 
