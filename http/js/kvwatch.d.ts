@@ -181,6 +181,10 @@ export type Session = {
      */
     successor?: Connection | undefined;
     /**
+     * The credential of a successor that has just got a response, but cannot take over.
+     */
+    handover?: Credential | undefined;
+    /**
      * Why the last connection has ended, if as planned.
      */
     end?: "pause" | "digests" | "clock" | "permission" | "sync" | "wake" | undefined;
@@ -194,6 +198,14 @@ export type Session = {
      */
     missed?: string | undefined;
     hasWorked?: boolean | undefined;
+};
+export type Call = {
+    /**
+     * Its place among all calls, from 1.
+     */
+    number: number;
+    stage: "unsent" | "sent" | "confirmed";
+    settle: (error?: unknown) => void;
 };
 /**
  * A table at one moment. It never changes.
@@ -228,6 +240,13 @@ export type Table<T> = {
      * An empty snapshot, for rendering on a server and for hydration.
      */
     getServerSnapshot: () => TableSnapshot<T>;
+};
+export type Credential = {
+    token: Token;
+    /**
+     * How many calls of `sync` came before the token was asked for. A later one may need newer claims.
+     */
+    calls: number;
 };
 /**
  * A map at one moment. It never changes.
@@ -405,27 +424,26 @@ declare class StatusReporter {
 declare class Tokens {
     /**
      * @param {Options} options
-     * @param {EventTarget} [syncs] Its event `call` repeats a call that hangs.
+     * @param {Syncs} [syncs] Its event `call` repeats a call that hangs.
      */
-    constructor(options: Options, syncs?: EventTarget);
+    constructor(options: Options, syncs?: Syncs);
     /** Whether the server has refused the last token. */
     isRefused: boolean;
-    get last(): Token;
-    /** Notes that the server has accepted the last token. */
-    accept(): void;
+    /** @param {Token} token The server has accepted it. */
+    accept(token: Token): void;
     /**
      * Waits for a token, and throws if the function does.
      * @param {AbortSignal} signal
      * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
      */
-    next(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Token>;
+    next(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Credential>;
     /**
      * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
      * that was not refused serves.
      * @param {AbortSignal} signal
      * @param {(error: Error) => void} [onOverdue]
      */
-    renew(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Token>;
+    renew(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Credential>;
     #private;
 }
 /** Adds the barrier, digests and column types to the requests of a map, and reads the server's responses to them. */
@@ -448,8 +466,9 @@ declare class Resume {
      * Returns the parameters of the request that is about to be sent.
      * @param {boolean} isSuccessor
      * @param {boolean} mayWait
+     * @param {number} calls The number of calls of `sync` that its token serves.
      */
-    begin(isSuccessor: boolean, mayWait: boolean): {
+    begin(isSuccessor: boolean, mayWait: boolean, calls: number): {
         parameters: string[];
         offer: "ask" | "digests" | undefined;
     };
@@ -495,15 +514,17 @@ declare class Connection {
     interruption: Session["end"];
     /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
     offer: "ask" | "digests" | undefined;
+    /** @type {Credential | undefined} Set once the request is sent. */
+    credential: Credential | undefined;
     hasStream: boolean;
     clock: StreamClock;
     /** @type {Promise<Message>} The first message, once the request is sent. */
     greeting: Promise<Message>;
     /**
      * Sends the request. Failures reject `greeting`.
-     * @param {Token} token
+     * @param {Credential} credential
      */
-    open(token: Token): void;
+    open(credential: Credential): void;
     next(): Promise<Message>;
     /** @param {Session["end"]} [interruption] */
     close(interruption?: Session["end"]): void;
@@ -527,13 +548,21 @@ declare class StreamClock {
     #private;
 }
 /**
- * The pending calls of `sync`. Only a request that is sent after a call can confirm it.
+ * @typedef {object} Call
+ * @property {number} number Its place among all calls, from 1.
+ * @property {"unsent" | "sent" | "confirmed"} stage
+ * @property {(error?: unknown) => void} settle
+ */
+/**
+ * The pending calls of `sync`. Only a request whose token was asked for after a call can confirm it.
  *
  * It fires `call` for each new call, and `settle` when a call ends or the connection has caught up.
  */
 declare class Syncs extends EventTarget {
     /** @param {() => void} beforeResolve */
     constructor(beforeResolve: () => void);
+    /** The number of calls so far. */
+    count: number;
     get hasUnsent(): boolean;
     get isPending(): boolean;
     /** A connection first delivers its state or backlog and serves its own calls, so that new calls starve nothing. */
@@ -547,8 +576,9 @@ declare class Syncs extends EventTarget {
      * Assigns calls to the request that is about to be sent, and returns whether it needs a barrier for them.
      * @param {string | undefined} hub The hub that the request names. Any other one waits for a barrier anyway.
      * @param {boolean} mayWait
+     * @param {number} calls The number of calls that its token serves.
      */
-    send(hub: string | undefined, mayWait: boolean): boolean;
+    send(hub: string | undefined, mayWait: boolean, calls: number): boolean;
     /** @param {{ synced?: boolean, cannot_sync?: string, hub?: string, revision?: string }} hello The first of a response. */
     greet({ synced, cannot_sync: reason, hub, revision }: {
         synced?: boolean;

@@ -1090,11 +1090,12 @@ class Resume {
    * Returns the parameters of the request that is about to be sent.
    * @param {boolean} isSuccessor
    * @param {boolean} mayWait
+   * @param {number} calls The number of calls of `sync` that its token serves.
    */
-  begin(isSuccessor, mayWait) {
+  begin(isSuccessor, mayWait, calls) {
     const { hasState, typesTag } = this.#content;
     const parameters = [`_hub=${percentEncode(this.#hub ?? "")}`];
-    if (this.syncs.send(this.#hub, isSuccessor || mayWait)) {
+    if (this.syncs.send(this.#hub, isSuccessor || mayWait, calls)) {
       parameters.push("_sync=true");
     } else if (hasState) {
       parameters.push("_sync=moved");
@@ -1324,13 +1325,22 @@ function decodeChange(change) {
 const LONGEST_TIMER = 2 ** 31 - 1;
 
 /**
- * The pending calls of `sync`. Only a request that is sent after a call can confirm it.
+ * @typedef {object} Call
+ * @property {number} number Its place among all calls, from 1.
+ * @property {"unsent" | "sent" | "confirmed"} stage
+ * @property {(error?: unknown) => void} settle
+ */
+
+/**
+ * The pending calls of `sync`. Only a request whose token was asked for after a call can confirm it.
  *
  * It fires `call` for each new call, and `settle` when a call ends or the connection has caught up.
  */
 class Syncs extends EventTarget {
-  /** @type {Map<(error?: unknown) => void, "unsent" | "sent" | "confirmed">} Each function ends its call. */
-  #calls = new Map();
+  /** The number of calls so far. */
+  count = 0;
+  /** @type {Set<Call>} */
+  #calls = new Set();
   /** @type {string | undefined} The hub that has the commits of the confirmed calls. */
   #hub;
   /** @type {bigint | undefined} A revision of this connection that includes them. */
@@ -1373,7 +1383,7 @@ class Syncs extends EventTarget {
       const timer = setTimeout(expire, Math.min(timeout, LONGEST_TIMER));
       const settle = (/** @type {unknown} */ error) => {
         clearTimeout(timer);
-        this.#calls.delete(settle);
+        this.#calls.delete(call);
         if (error === undefined) {
           resolve();
         } else {
@@ -1381,7 +1391,9 @@ class Syncs extends EventTarget {
         }
         this.dispatchEvent(new Event("settle"));
       };
-      this.#calls.set(settle, "unsent");
+      /** @type {Call} */
+      const call = { number: ++this.count, stage: "unsent", settle };
+      this.#calls.add(call);
       this.dispatchEvent(new Event("call"));
     });
   }
@@ -1390,13 +1402,14 @@ class Syncs extends EventTarget {
    * Assigns calls to the request that is about to be sent, and returns whether it needs a barrier for them.
    * @param {string | undefined} hub The hub that the request names. Any other one waits for a barrier anyway.
    * @param {boolean} mayWait
+   * @param {number} calls The number of calls that its token serves.
    */
-  send(hub, mayWait) {
+  send(hub, mayWait, calls) {
     if (!hub || hub !== this.#hub) {
       this.#move("confirmed", "unsent");
     }
-    this.#move("unsent", "sent");
-    this.#asksForBarrier = mayWait && this.isPending && this.#callsIn("confirmed").length === 0;
+    this.#move("unsent", "sent", calls);
+    this.#asksForBarrier = mayWait && this.#callsIn("sent").length > 0 && this.#callsIn("confirmed").length === 0;
     return this.#asksForBarrier;
   }
 
@@ -1410,7 +1423,7 @@ class Syncs extends EventTarget {
     this.#hub = hub;
     this.#target = BigInt(revision);
     if (this.#asksForBarrier) {
-      this.#callsIn("sent").forEach((settle) => settle(new Error(`cannot sync: ${reason}`)));
+      this.#callsIn("sent").forEach(({ settle }) => settle(new Error(`cannot sync: ${reason}`)));
     }
   }
 
@@ -1421,7 +1434,7 @@ class Syncs extends EventTarget {
       const confirmed = this.#callsIn("confirmed");
       if (confirmed.length > 0) {
         this.#beforeResolve();
-        confirmed.forEach((settle) => settle());
+        confirmed.forEach(({ settle }) => settle());
       }
     }
     if (!this.#hasCaughtUp) {
@@ -1443,17 +1456,19 @@ class Syncs extends EventTarget {
   /** @param {unknown} reason */
   close(reason) {
     this.#closeReason = reason;
-    this.#calls.forEach((_, settle) => settle(reason));
+    this.#calls.forEach(({ settle }) => settle(reason));
   }
 
-  /** @param {string} stage */
+  /** @param {Call["stage"]} stage */
   #callsIn(stage) {
-    return [...this.#calls.keys()].filter((settle) => this.#calls.get(settle) === stage);
+    return [...this.#calls].filter((call) => call.stage === stage);
   }
 
-  /** @type {(from: string, to: "unsent" | "sent" | "confirmed") => void} */
-  #move(from, to) {
-    this.#callsIn(from).forEach((settle) => this.#calls.set(settle, to));
+  /** @type {(from: Call["stage"], to: Call["stage"], last?: number) => void} */
+  #move(from, to, last = this.count) {
+    for (const call of this.#callsIn(from).filter(({ number }) => number <= last)) {
+      call.stage = to;
+    }
   }
 }
 
@@ -1842,6 +1857,8 @@ class Connection {
   interruption;
   /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
   offer;
+  /** @type {Credential | undefined} Set once the request is sent. */
+  credential;
   hasStream = false;
   clock = new StreamClock();
   /** @type {Promise<Message>} The first message, once the request is sent. */
@@ -1859,17 +1876,18 @@ class Connection {
 
   /**
    * Sends the request. Failures reject `greeting`.
-   * @param {Token} token
+   * @param {Credential} credential
    */
-  open(token) {
-    this.greeting = this.#request(token).then(() => this.next());
+  open(credential) {
+    this.credential = credential;
+    this.greeting = this.#request(credential).then(() => this.next());
   }
 
-  /** @param {Token} token */
-  async #request(token) {
+  /** @param {Credential} credential */
+  async #request({ token, calls }) {
     const session = this.#session;
     const { endpoint, options, query, rows, after, resume } = session;
-    const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait) ?? {};
+    const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait, calls) ?? {};
     this.offer = offer;
     if (after && offer !== "digests" && !resume?.wantsState) {
       parameters.push(`after=${percentEncode(after)}`);
@@ -1959,7 +1977,7 @@ async function* follow(connection, session, overlap) {
     if (message.name === "hello") {
       const { stale, revision = 0 } = JSON.parse(message.data);
       session.hasWorked = true;
-      session.tokens.accept();
+      session.tokens.accept(connection.credential?.token);
       if (!acceptKeys(message, session)) {
         return "permission";
       }
@@ -2075,6 +2093,12 @@ function plannedEnd(end, connection, session) {
 // The token of each request.
 
 
+/**
+ * @typedef {object} Credential
+ * @property {Token} token
+ * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
+ */
+
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
 const PROMPT_REFRESHES = 3;
 const REFRESH_PAUSE = 60_000;
@@ -2086,32 +2110,28 @@ class Tokens {
   isRefused = false;
   #options;
   #syncs;
-  /** @type {Token} */
-  #last;
+  /** @type {Credential} */
+  #last = { token: undefined, calls: 0 };
   /** @type {Token} */
   #accepted;
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (token: Token) => void }} Shared by all calls since the last token. */
+  /** @type {{ resolve?: (credential: Credential) => void }} Shared by all calls since the last token. */
   #round = {};
 
   /**
    * @param {Options} options
-   * @param {EventTarget} [syncs] Its event `call` repeats a call that hangs.
+   * @param {Syncs} [syncs] Its event `call` repeats a call that hangs.
    */
   constructor(options, syncs) {
     this.#options = options;
     this.#syncs = syncs;
   }
 
-  get last() {
-    return this.#last;
-  }
-
-  /** Notes that the server has accepted the last token. */
-  accept() {
-    this.#accepted = this.#last;
+  /** @param {Token} token The server has accepted it. */
+  accept(token) {
+    this.#accepted = token;
     this.#refreshes = 0;
   }
 
@@ -2124,12 +2144,12 @@ class Tokens {
     const round = this.#round;
     /** @type {(() => void)[]} */
     const timers = [];
-    /** @type {Promise<Token>} */
+    /** @type {Promise<Credential>} */
     const result = new Promise((resolve, reject) => {
       round.resolve = resolve;
       const call = () => {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
-        this.#call().then((token) => round.resolve?.(token), reject);
+        this.#call().then((credential) => round.resolve?.(credential), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       const overdue = setTimeout(report, TOKEN_OVERDUE);
@@ -2149,20 +2169,28 @@ class Tokens {
    * @param {(error: Error) => void} [onOverdue]
    */
   async renew(signal, onOverdue) {
-    this.#last = await this.next(signal, onOverdue).catch(() => (this.isRefused && this.#accepted) || this.#last);
-    signal.throwIfAborted();
-    return this.#last;
+    // Without `onOverdue`, the function may only be slow. The new calls then get its token with a later request.
+    const calls = onOverdue ? (this.#syncs?.count ?? 0) : this.#last.calls;
+    try {
+      return await this.next(signal, onOverdue);
+    } catch {
+      signal.throwIfAborted();
+      this.#last = { token: (this.isRefused && this.#accepted) || this.#last.token, calls };
+      return this.#last;
+    }
   }
 
   async #call() {
     const mayRefresh = this.#refreshes < PROMPT_REFRESHES || performance.now() - this.#refreshedAt >= REFRESH_PAUSE;
-    const refused = Boolean(this.isRefused && this.#last && mayRefresh);
+    const refused = Boolean(this.isRefused && this.#last.token && mayRefresh);
     if (refused) {
       this.#refreshes++;
       this.#refreshedAt = performance.now();
     }
     const options = this.#options;
-    return typeof options.token === "function" ? options.token({ refused }) : options.token;
+    const calls = this.#syncs?.count ?? 0;
+    const token = typeof options.token === "function" ? await options.token({ refused }) : options.token;
+    return { token, calls };
   }
 }
 
@@ -2184,6 +2212,7 @@ class Tokens {
  * @property {Tokens} tokens
  * @property {Resume} [resume] Only a map has it.
  * @property {Connection} [successor] A request that was sent beside the running connection.
+ * @property {Credential} [handover] The credential of a successor that has just got a response, but cannot take over.
  * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
  * @property {string} [after]
  * @property {string} [keys] The keys that the server has chosen.
@@ -2237,8 +2266,8 @@ async function prepareSuccessor(running, session, syncs) {
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const token = await session.tokens.renew(signal, () => {}).catch(() => undefined);
-    if (signal.aborted || !syncs.isPending) {
+    const credential = await session.tokens.renew(signal, () => {}).catch(() => undefined);
+    if (!credential || signal.aborted || !syncs.isPending) {
       continue;
     }
     const successor = new Connection(session);
@@ -2251,7 +2280,7 @@ async function prepareSuccessor(running, session, syncs) {
     if (!Number.isInteger(Math.log2(session.crowded + 1))) {
       makeRoom();
     }
-    successor.open(token);
+    successor.open(credential);
     // A browser without a spare connection holds the request back, and does not say so.
     const timer = setTimeout(() => successor.hasStream || makeRoom(), ROUND_TRIPS * session.roundTrip + RESPONSE_MARGIN);
     const outcome = await outcomeOf(successor);
@@ -2289,21 +2318,28 @@ async function outcomeOf({ greeting }) {
 
 /**
  * Returns whether a successor can continue from the map's position. A state of its own could be older than the map.
+ *
+ * If it cannot, it hands its token over to the next request, so that `sync` waits only once for a slow provider. That
+ * takes a response which shows that the token is still valid: a barrier can outlast it.
  * @param {Connection} successor
  * @param {Session} session
  */
 async function canTakeOver(successor, session) {
   const { after, resume } = session;
   // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
-  const greeting = await Promise.race([successor.greeting, abandoned(successor, session)]).catch(() => undefined);
+  const outcome = await Promise.race([outcomeOf(successor), abandoned(successor, session)]);
   successor.signal.throwIfAborted();
-  if (greeting?.name !== "hello") {
-    return greeting?.name === "end";
+  if (outcome === "greeted" || outcome === "behind") {
+    const { name, id, data } = await successor.greeting;
+    if (name !== "hello") {
+      return name === "end";
+    }
+    if (id && after && epochOf(id) === epochOf(after)) {
+      return true;
+    }
+    resume?.syncs.greet(JSON.parse(data));
   }
-  if (greeting.id && after && epochOf(greeting.id) === epochOf(after)) {
-    return true;
-  }
-  resume?.syncs.greet(JSON.parse(greeting.data));
+  session.handover = outcome === "greeted" || outcome === "refused" ? successor.credential : undefined;
   return false;
 }
 
@@ -2387,6 +2423,7 @@ async function* reconnect(url, options, resume) {
 function dropSuccessor(session) {
   session.successor?.close();
   session.successor = undefined;
+  session.handover = undefined;
 }
 
 /**
@@ -2396,16 +2433,17 @@ function dropSuccessor(session) {
  * @returns {AsyncGenerator<Update, boolean, void>}
  */
 async function* attempt(connection, session) {
-  const { resume, status } = session;
+  const { resume, status, handover } = session;
   const isSuccessor = connection === session.successor;
   session.successor = undefined;
+  session.handover = undefined;
   /** @type {Session["end"]} */
   let end;
   let isCrowded = false;
   try {
     if (!isSuccessor) {
       await resume?.prepare(session.end === "digests", connection.signal);
-      connection.open(await nextToken(session, connection.signal));
+      connection.open(handover ?? (await nextCredential(session, connection.signal)));
     } else if (!(await canTakeOver(connection, session))) {
       return false;
     }
@@ -2437,12 +2475,8 @@ async function* attempt(connection, session) {
   return !(isPrompt || session.successor || (end && resume?.syncs.hasUnsent));
 }
 
-/** @type {(session: Session, signal: AbortSignal) => Promise<Token>} */
-async function nextToken({ end, tokens, status, resume }, signal) {
-  if (end === "sync" && !resume?.syncs.hasUnsent) {
-    // The successor has just got it for the same calls.
-    return tokens.last;
-  }
+/** @type {(session: Session, signal: AbortSignal) => Promise<Credential>} */
+function nextCredential({ end, tokens, status }, signal) {
   const report = (/** @type {Error} */ error) => status.report("connecting", error);
   if (!end || end === "pause") {
     return tokens.next(signal, report);

@@ -175,6 +175,33 @@ test("sync needs one token without a spare stream", async (t) => {
   assert.equal(token.callCount(), 2);
 });
 
+test("a successor without a response passes no token on", async (t) => {
+  let waiting;
+  const { map, token, requests } = await open(t, stay(EMPTY), (response) => (waiting = response), stay(synced(1, "e-1")));
+  token.mockImplementation(() => "aging");
+  const call = map.sync(FOR_EVER);
+  await requests[0].closed;
+  await eventually(() => waiting);
+  token.mockImplementation(() => "fresh");
+  waiting.destroy();
+  await call;
+  assert.equal(requests[2].headers.authorization, "Bearer fresh");
+});
+
+test("a token serves only the calls before it", async (t) => {
+  stopTimers(t);
+  const { map, token, requests } = await open(t, stay(EMPTY), stay(synced(1, "e-1")), stay(synced(1, "e-1")));
+  let deliver;
+  token.mockImplementation(() => "second claims");
+  token.mockImplementationOnce(() => new Promise((resolve) => (deliver = resolve)));
+  const first = map.sync(FOR_EVER);
+  await eventually(() => deliver);
+  const second = map.sync(FOR_EVER);
+  deliver("first claims");
+  await Promise.all([first, second]);
+  assert.deepEqual(requests.slice(1).map(({ headers }) => headers.authorization), ["Bearer first claims", "Bearer second claims"]);
+});
+
 test("sync outlasts a stream that is freed late", async (t) => {
   const full = refuse(429, DENIED);
   const { map, asked } = await open(t, stay(EMPTY), full, full, stay(synced(1, "e-1")));
@@ -213,7 +240,7 @@ test("closing a map closes its successor", async (t) => {
 test("a hanging token is reported, repeated and awaited", async (t) => {
   fakePage(t);
   retime(t, (delay) => (delay === 5000 ? 1 : delay));
-  const { map, token, requests } = await start(t, stay(synced(1) + state(1)));
+  const { map, token, requests } = await start(t, stay(EMPTY), stay(synced(1, "e-1")));
   const calls = [];
   token.mockImplementation(() => new Promise((resolve) => calls.push(resolve)));
   await until(map, () => /token function/.test(map.error));
@@ -222,6 +249,7 @@ test("a hanging token is reported, repeated and awaited", async (t) => {
   passTime(t, 5000);
   const call = map.sync(FOR_EVER);
   assert.equal(calls.length, 3);
+  token.mockImplementation(() => "token");
   calls[0]("late");
   await call;
   assert.deepEqual([map.error, requests[0].headers.authorization], [undefined, "Bearer late"]);

@@ -6,7 +6,8 @@ import { messages } from "./sse.js";
 import { StreamClock } from "./status.js";
 import { startTimer, unlessAborted } from "./wait.js";
 /** @import { Session } from "./session.js" */
-/** @import { Message, Token } from "./types.js" */
+/** @import { Credential } from "./tokens.js" */
+/** @import { Message } from "./types.js" */
 
 /** The longest silence before `hello`, in milliseconds. It grows slowly, because dead sockets are commoner than slow links. */
 const HELLO_TIMEOUT = { first: 10_000, step: 2000, last: 30_000 };
@@ -18,6 +19,8 @@ export class Connection {
   interruption;
   /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
   offer;
+  /** @type {Credential | undefined} Set once the request is sent. */
+  credential;
   hasStream = false;
   clock = new StreamClock();
   /** @type {Promise<Message>} The first message, once the request is sent. */
@@ -35,17 +38,18 @@ export class Connection {
 
   /**
    * Sends the request. Failures reject `greeting`.
-   * @param {Token} token
+   * @param {Credential} credential
    */
-  open(token) {
-    this.greeting = this.#request(token).then(() => this.next());
+  open(credential) {
+    this.credential = credential;
+    this.greeting = this.#request(credential).then(() => this.next());
   }
 
-  /** @param {Token} token */
-  async #request(token) {
+  /** @param {Credential} credential */
+  async #request({ token, calls }) {
     const session = this.#session;
     const { endpoint, options, query, rows, after, resume } = session;
-    const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait) ?? {};
+    const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait, calls) ?? {};
     this.offer = offer;
     if (after && offer !== "digests" && !resume?.wantsState) {
       parameters.push(`after=${percentEncode(after)}`);

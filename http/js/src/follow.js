@@ -34,7 +34,7 @@ export async function* follow(connection, session, overlap) {
     if (message.name === "hello") {
       const { stale, revision = 0 } = JSON.parse(message.data);
       session.hasWorked = true;
-      session.tokens.accept();
+      session.tokens.accept(connection.credential?.token);
       if (!acceptKeys(message, session)) {
         return "permission";
       }

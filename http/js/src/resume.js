@@ -82,11 +82,12 @@ export class Resume {
    * Returns the parameters of the request that is about to be sent.
    * @param {boolean} isSuccessor
    * @param {boolean} mayWait
+   * @param {number} calls The number of calls of `sync` that its token serves.
    */
-  begin(isSuccessor, mayWait) {
+  begin(isSuccessor, mayWait, calls) {
     const { hasState, typesTag } = this.#content;
     const parameters = [`_hub=${percentEncode(this.#hub ?? "")}`];
-    if (this.syncs.send(this.#hub, isSuccessor || mayWait)) {
+    if (this.syncs.send(this.#hub, isSuccessor || mayWait, calls)) {
       parameters.push("_sync=true");
     } else if (hasState) {
       parameters.push("_sync=moved");

@@ -5,6 +5,7 @@ import { StatusReporter } from "./status.js";
 import { Tokens } from "./tokens.js";
 /** @import { Connection } from "./connection.js" */
 /** @import { Resume } from "./resume.js" */
+/** @import { Credential } from "./tokens.js" */
 /** @import { Options } from "./types.js" */
 
 /**
@@ -22,6 +23,7 @@ import { Tokens } from "./tokens.js";
  * @property {Tokens} tokens
  * @property {Resume} [resume] Only a map has it.
  * @property {Connection} [successor] A request that was sent beside the running connection.
+ * @property {Credential} [handover] The credential of a successor that has just got a response, but cannot take over.
  * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
  * @property {string} [after]
  * @property {string} [keys] The keys that the server has chosen.

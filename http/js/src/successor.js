@@ -29,8 +29,8 @@ export async function prepareSuccessor(running, session, syncs) {
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const token = await session.tokens.renew(signal, () => {}).catch(() => undefined);
-    if (signal.aborted || !syncs.isPending) {
+    const credential = await session.tokens.renew(signal, () => {}).catch(() => undefined);
+    if (!credential || signal.aborted || !syncs.isPending) {
       continue;
     }
     const successor = new Connection(session);
@@ -43,7 +43,7 @@ export async function prepareSuccessor(running, session, syncs) {
     if (!Number.isInteger(Math.log2(session.crowded + 1))) {
       makeRoom();
     }
-    successor.open(token);
+    successor.open(credential);
     // A browser without a spare connection holds the request back, and does not say so.
     const timer = setTimeout(() => successor.hasStream || makeRoom(), ROUND_TRIPS * session.roundTrip + RESPONSE_MARGIN);
     const outcome = await outcomeOf(successor);
@@ -81,21 +81,28 @@ async function outcomeOf({ greeting }) {
 
 /**
  * Returns whether a successor can continue from the map's position. A state of its own could be older than the map.
+ *
+ * If it cannot, it hands its token over to the next request, so that `sync` waits only once for a slow provider. That
+ * takes a response which shows that the token is still valid: a barrier can outlast it.
  * @param {Connection} successor
  * @param {Session} session
  */
 export async function canTakeOver(successor, session) {
   const { after, resume } = session;
   // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
-  const greeting = await Promise.race([successor.greeting, abandoned(successor, session)]).catch(() => undefined);
+  const outcome = await Promise.race([outcomeOf(successor), abandoned(successor, session)]);
   successor.signal.throwIfAborted();
-  if (greeting?.name !== "hello") {
-    return greeting?.name === "end";
+  if (outcome === "greeted" || outcome === "behind") {
+    const { name, id, data } = await successor.greeting;
+    if (name !== "hello") {
+      return name === "end";
+    }
+    if (id && after && epochOf(id) === epochOf(after)) {
+      return true;
+    }
+    resume?.syncs.greet(JSON.parse(data));
   }
-  if (greeting.id && after && epochOf(greeting.id) === epochOf(after)) {
-    return true;
-  }
-  resume?.syncs.greet(JSON.parse(greeting.data));
+  session.handover = outcome === "greeted" || outcome === "refused" ? successor.credential : undefined;
   return false;
 }
 

@@ -6,13 +6,22 @@ import { revisionOf } from "./updates.js";
 const LONGEST_TIMER = 2 ** 31 - 1;
 
 /**
- * The pending calls of `sync`. Only a request that is sent after a call can confirm it.
+ * @typedef {object} Call
+ * @property {number} number Its place among all calls, from 1.
+ * @property {"unsent" | "sent" | "confirmed"} stage
+ * @property {(error?: unknown) => void} settle
+ */
+
+/**
+ * The pending calls of `sync`. Only a request whose token was asked for after a call can confirm it.
  *
  * It fires `call` for each new call, and `settle` when a call ends or the connection has caught up.
  */
 export class Syncs extends EventTarget {
-  /** @type {Map<(error?: unknown) => void, "unsent" | "sent" | "confirmed">} Each function ends its call. */
-  #calls = new Map();
+  /** The number of calls so far. */
+  count = 0;
+  /** @type {Set<Call>} */
+  #calls = new Set();
   /** @type {string | undefined} The hub that has the commits of the confirmed calls. */
   #hub;
   /** @type {bigint | undefined} A revision of this connection that includes them. */
@@ -55,7 +64,7 @@ export class Syncs extends EventTarget {
       const timer = setTimeout(expire, Math.min(timeout, LONGEST_TIMER));
       const settle = (/** @type {unknown} */ error) => {
         clearTimeout(timer);
-        this.#calls.delete(settle);
+        this.#calls.delete(call);
         if (error === undefined) {
           resolve();
         } else {
@@ -63,7 +72,9 @@ export class Syncs extends EventTarget {
         }
         this.dispatchEvent(new Event("settle"));
       };
-      this.#calls.set(settle, "unsent");
+      /** @type {Call} */
+      const call = { number: ++this.count, stage: "unsent", settle };
+      this.#calls.add(call);
       this.dispatchEvent(new Event("call"));
     });
   }
@@ -72,13 +83,14 @@ export class Syncs extends EventTarget {
    * Assigns calls to the request that is about to be sent, and returns whether it needs a barrier for them.
    * @param {string | undefined} hub The hub that the request names. Any other one waits for a barrier anyway.
    * @param {boolean} mayWait
+   * @param {number} calls The number of calls that its token serves.
    */
-  send(hub, mayWait) {
+  send(hub, mayWait, calls) {
     if (!hub || hub !== this.#hub) {
       this.#move("confirmed", "unsent");
     }
-    this.#move("unsent", "sent");
-    this.#asksForBarrier = mayWait && this.isPending && this.#callsIn("confirmed").length === 0;
+    this.#move("unsent", "sent", calls);
+    this.#asksForBarrier = mayWait && this.#callsIn("sent").length > 0 && this.#callsIn("confirmed").length === 0;
     return this.#asksForBarrier;
   }
 
@@ -92,7 +104,7 @@ export class Syncs extends EventTarget {
     this.#hub = hub;
     this.#target = BigInt(revision);
     if (this.#asksForBarrier) {
-      this.#callsIn("sent").forEach((settle) => settle(new Error(`cannot sync: ${reason}`)));
+      this.#callsIn("sent").forEach(({ settle }) => settle(new Error(`cannot sync: ${reason}`)));
     }
   }
 
@@ -103,7 +115,7 @@ export class Syncs extends EventTarget {
       const confirmed = this.#callsIn("confirmed");
       if (confirmed.length > 0) {
         this.#beforeResolve();
-        confirmed.forEach((settle) => settle());
+        confirmed.forEach(({ settle }) => settle());
       }
     }
     if (!this.#hasCaughtUp) {
@@ -125,16 +137,18 @@ export class Syncs extends EventTarget {
   /** @param {unknown} reason */
   close(reason) {
     this.#closeReason = reason;
-    this.#calls.forEach((_, settle) => settle(reason));
+    this.#calls.forEach(({ settle }) => settle(reason));
   }
 
-  /** @param {string} stage */
+  /** @param {Call["stage"]} stage */
   #callsIn(stage) {
-    return [...this.#calls.keys()].filter((settle) => this.#calls.get(settle) === stage);
+    return [...this.#calls].filter((call) => call.stage === stage);
   }
 
-  /** @type {(from: string, to: "unsent" | "sent" | "confirmed") => void} */
-  #move(from, to) {
-    this.#callsIn(from).forEach((settle) => this.#calls.set(settle, to));
+  /** @type {(from: Call["stage"], to: Call["stage"], last?: number) => void} */
+  #move(from, to, last = this.count) {
+    for (const call of this.#callsIn(from).filter(({ number }) => number <= last)) {
+      call.stage = to;
+    }
   }
 }

@@ -1,7 +1,14 @@
 // The token of each request.
 
 import { startTimer, unlessAborted } from "./wait.js";
+/** @import { Syncs } from "./syncs.js" */
 /** @import { Options, Token } from "./types.js" */
+
+/**
+ * @typedef {object} Credential
+ * @property {Token} token
+ * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
+ */
 
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
 const PROMPT_REFRESHES = 3;
@@ -14,32 +21,28 @@ export class Tokens {
   isRefused = false;
   #options;
   #syncs;
-  /** @type {Token} */
-  #last;
+  /** @type {Credential} */
+  #last = { token: undefined, calls: 0 };
   /** @type {Token} */
   #accepted;
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (token: Token) => void }} Shared by all calls since the last token. */
+  /** @type {{ resolve?: (credential: Credential) => void }} Shared by all calls since the last token. */
   #round = {};
 
   /**
    * @param {Options} options
-   * @param {EventTarget} [syncs] Its event `call` repeats a call that hangs.
+   * @param {Syncs} [syncs] Its event `call` repeats a call that hangs.
    */
   constructor(options, syncs) {
     this.#options = options;
     this.#syncs = syncs;
   }
 
-  get last() {
-    return this.#last;
-  }
-
-  /** Notes that the server has accepted the last token. */
-  accept() {
-    this.#accepted = this.#last;
+  /** @param {Token} token The server has accepted it. */
+  accept(token) {
+    this.#accepted = token;
     this.#refreshes = 0;
   }
 
@@ -52,12 +55,12 @@ export class Tokens {
     const round = this.#round;
     /** @type {(() => void)[]} */
     const timers = [];
-    /** @type {Promise<Token>} */
+    /** @type {Promise<Credential>} */
     const result = new Promise((resolve, reject) => {
       round.resolve = resolve;
       const call = () => {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
-        this.#call().then((token) => round.resolve?.(token), reject);
+        this.#call().then((credential) => round.resolve?.(credential), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       const overdue = setTimeout(report, TOKEN_OVERDUE);
@@ -77,19 +80,27 @@ export class Tokens {
    * @param {(error: Error) => void} [onOverdue]
    */
   async renew(signal, onOverdue) {
-    this.#last = await this.next(signal, onOverdue).catch(() => (this.isRefused && this.#accepted) || this.#last);
-    signal.throwIfAborted();
-    return this.#last;
+    // Without `onOverdue`, the function may only be slow. The new calls then get its token with a later request.
+    const calls = onOverdue ? (this.#syncs?.count ?? 0) : this.#last.calls;
+    try {
+      return await this.next(signal, onOverdue);
+    } catch {
+      signal.throwIfAborted();
+      this.#last = { token: (this.isRefused && this.#accepted) || this.#last.token, calls };
+      return this.#last;
+    }
   }
 
   async #call() {
     const mayRefresh = this.#refreshes < PROMPT_REFRESHES || performance.now() - this.#refreshedAt >= REFRESH_PAUSE;
-    const refused = Boolean(this.isRefused && this.#last && mayRefresh);
+    const refused = Boolean(this.isRefused && this.#last.token && mayRefresh);
     if (refused) {
       this.#refreshes++;
       this.#refreshedAt = performance.now();
     }
     const options = this.#options;
-    return typeof options.token === "function" ? options.token({ refused }) : options.token;
+    const calls = this.#syncs?.count ?? 0;
+    const token = typeof options.token === "function" ? await options.token({ refused }) : options.token;
+    return { token, calls };
   }
 }

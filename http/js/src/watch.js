@@ -8,7 +8,8 @@ import { canTakeOver, prepareSuccessor } from "./successor.js";
 import { backOff, waitFor } from "./wait.js";
 /** @import { Resume } from "./resume.js" */
 /** @import { Session } from "./session.js" */
-/** @import { Options, Token, Update } from "./types.js" */
+/** @import { Credential } from "./tokens.js" */
+/** @import { Options, Update } from "./types.js" */
 
 /**
  * Watches keys, and yields every change in order. It reconnects and resumes by itself, and reads only as fast as you do.
@@ -77,6 +78,7 @@ export async function* reconnect(url, options, resume) {
 function dropSuccessor(session) {
   session.successor?.close();
   session.successor = undefined;
+  session.handover = undefined;
 }
 
 /**
@@ -86,16 +88,17 @@ function dropSuccessor(session) {
  * @returns {AsyncGenerator<Update, boolean, void>}
  */
 async function* attempt(connection, session) {
-  const { resume, status } = session;
+  const { resume, status, handover } = session;
   const isSuccessor = connection === session.successor;
   session.successor = undefined;
+  session.handover = undefined;
   /** @type {Session["end"]} */
   let end;
   let isCrowded = false;
   try {
     if (!isSuccessor) {
       await resume?.prepare(session.end === "digests", connection.signal);
-      connection.open(await nextToken(session, connection.signal));
+      connection.open(handover ?? (await nextCredential(session, connection.signal)));
     } else if (!(await canTakeOver(connection, session))) {
       return false;
     }
@@ -127,12 +130,8 @@ async function* attempt(connection, session) {
   return !(isPrompt || session.successor || (end && resume?.syncs.hasUnsent));
 }
 
-/** @type {(session: Session, signal: AbortSignal) => Promise<Token>} */
-async function nextToken({ end, tokens, status, resume }, signal) {
-  if (end === "sync" && !resume?.syncs.hasUnsent) {
-    // The successor has just got it for the same calls.
-    return tokens.last;
-  }
+/** @type {(session: Session, signal: AbortSignal) => Promise<Credential>} */
+function nextCredential({ end, tokens, status }, signal) {
   const report = (/** @type {Error} */ error) => status.report("connecting", error);
   if (!end || end === "pause") {
     return tokens.next(signal, report);
