@@ -126,6 +126,14 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
             # In doubt, both columns get the warning.
             self.assertEqual("foreign key" in self.warnings(f"grant {table}_log.{other}=token.org"), other != "tenantId")
 
+    def test_a_tenants_own_foreign_key_ends_the_warning(self):
+        self.commit("CREATE TABLE shops(id integer PRIMARY KEY)")
+        self.commit("CREATE TABLE skus(shop_id integer, sku text, PRIMARY KEY(shop_id, sku))")
+        for table, reference in [("offers", ""), ("stock", "REFERENCES shops")]:
+            self.commit(f"CREATE TABLE {table}(id integer PRIMARY KEY, shop_id integer {reference}, sku text, FOREIGN KEY(shop_id, sku) REFERENCES skus)")
+        self.assertIn("a foreign key on that column alone", self.warnings("grant offers.shop_id=token.shop"))
+        self.assertNotIn("foreign key", self.warnings("grant stock.shop_id=token.shop"))
+
     def test_the_advice_keeps_a_parents_filter(self):
         lines = ["set me=people", "grant me.tag=token.sub", OWNED, EVERYBODY]
         self.assertIn("without a comparison", self.warnings(*lines))

@@ -111,14 +111,19 @@ impl Planner<'_> {
                 &Vec::from_iter(source.columns.iter().map(|(name, _)| name)),
             )
         };
-        let (column, key) = self
-            .partial_join(rule)
+        let joined = self.partial_join(rule);
+        let (column, key) = joined
             .or_else(|| self.partial_id(rule.table, &own))
             .or_else(in_source)?;
+        let doubt = if joined.is_some() {
+            ""
+        } else {
+            ". If it is a tenant's id, the rule is right, and a foreign key on that column alone ends this warning"
+        };
         let all = Vec::from_iter(key.columns.iter().map(|(own, _)| &**own)).join(", ");
         Some(format!(
             "`{}` is only a part of the foreign key ({all}), so users may also get the rows of each other `{}` with the \
-             same value: compare all its columns with the same table, joined by `and`",
+             same value: compare all its columns with the same table, joined by `and`{doubt}",
             column.name, key.table
         ))
     }
