@@ -181,7 +181,7 @@ export type Session = {
      */
     successor?: Connection | undefined;
     /**
-     * The credential of a successor that has just got a response, but cannot take over.
+     * The credential of a successor, until a request has used it for a stream.
      */
     handover?: Credential | undefined;
     /**

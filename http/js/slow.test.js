@@ -175,17 +175,33 @@ test("sync needs one token without a spare stream", async (t) => {
   assert.equal(token.callCount(), 2);
 });
 
-test("a successor without a response passes no token on", async (t) => {
-  let waiting;
-  const { map, token, requests } = await open(t, stay(EMPTY), (response) => (waiting = response), stay(synced(1, "e-1")));
-  token.mockImplementation(() => "aging");
+test("a successor's expired token causes no error", async (t) => {
+  const { map, token, asked, requests } = await open(t, stay(EMPTY), refuse(504), refuse(401, DENIED), stay(synced(1, "e-1")));
+  const errors = [];
+  map.addEventListener("status", () => errors.push(map.error));
+  token.mockImplementation(({ refused }) => (refused ? "fresh" : "aging"));
+  await map.sync(FOR_EVER);
+  assert.deepEqual([errors.filter(Boolean), requests[3].headers.authorization, asked()[3]], [[], "Bearer fresh", "true e-1"]);
+});
+
+test("sync needs one token for a changed grant", async (t) => {
+  const { map, token } = await open(t, stay(FULL), refuse(429, DENIED), ASK, stay(synced(2) + state(2)));
+  await map.sync(FOR_EVER);
+  assert.equal(token.callCount(), 2);
+});
+
+test("a successor takes over after its call's timeout", async (t) => {
+  stopTimers(t);
+  const successor = held(":\n");
+  const { map, requests } = await open(t, stay(EMPTY), successor, LAST);
+  const expire = t.mock.method(globalThis, "setTimeout").mock;
   const call = map.sync(FOR_EVER);
-  await requests[0].closed;
-  await eventually(() => waiting);
-  token.mockImplementation(() => "fresh");
-  waiting.destroy();
-  await call;
-  assert.equal(requests[2].headers.authorization, "Bearer fresh");
+  await successor.opened;
+  expire.calls[0].arguments[0]();
+  await assert.rejects(call, { name: "TimeoutError" });
+  successor.write(synced(2, "e-1") + changes(2));
+  await until(map, () => map.bookmark !== "e-1");
+  assert.equal(requests.length, 2);
 });
 
 test("a token serves only the calls before it", async (t) => {
@@ -202,12 +218,13 @@ test("a token serves only the calls before it", async (t) => {
   assert.deepEqual(requests.slice(1).map(({ headers }) => headers.authorization), ["Bearer first claims", "Bearer second claims"]);
 });
 
-test("sync outlasts a stream that is freed late", async (t) => {
-  const full = refuse(429, DENIED);
-  const { map, asked } = await open(t, stay(EMPTY), full, full, stay(synced(1, "e-1")));
-  await map.sync(FOR_EVER);
-  assert.deepEqual(asked().slice(3).map((request) => request.split(" ")[0]), ["true"]);
-});
+for (const [name, full] of Object.entries({ 429: refuse(429, DENIED), 503: refuse(503), "a reset": (response) => response.destroy() })) {
+  test(`sync outlasts a late stream after ${name}`, async (t) => {
+    const { map, asked, token } = await open(t, stay(EMPTY), refuse(429, DENIED), full, stay(synced(1, "e-1")));
+    await map.sync(FOR_EVER);
+    assert.deepEqual([asked().slice(3), token.callCount()], [["true e-1"], 2]);
+  });
+}
 
 test("a new sync ends a successor's backoff", { timeout: 30_000 }, async (t) => {
   const { map } = await open(t, stay(EMPTY), BEHIND, stay(synced(1, "e-1")));

@@ -23,7 +23,7 @@ import { Tokens } from "./tokens.js";
  * @property {Tokens} tokens
  * @property {Resume} [resume] Only a map has it.
  * @property {Connection} [successor] A request that was sent beside the running connection.
- * @property {Credential} [handover] The credential of a successor that has just got a response, but cannot take over.
+ * @property {Credential} [handover] The credential of a successor, until a request has used it for a stream.
  * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
  * @property {string} [after]
  * @property {string} [keys] The keys that the server has chosen.

@@ -81,28 +81,21 @@ async function outcomeOf({ greeting }) {
 
 /**
  * Returns whether a successor can continue from the map's position. A state of its own could be older than the map.
- *
- * If it cannot, it hands its token over to the next request, so that `sync` waits only once for a slow provider. That
- * takes a response which shows that the token is still valid: a barrier can outlast it.
  * @param {Connection} successor
  * @param {Session} session
  */
 export async function canTakeOver(successor, session) {
   const { after, resume } = session;
   // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
-  const outcome = await Promise.race([outcomeOf(successor), abandoned(successor, session)]);
+  const greeting = await Promise.race([successor.greeting, abandoned(successor, session)]).catch(() => undefined);
   successor.signal.throwIfAborted();
-  if (outcome === "greeted" || outcome === "behind") {
-    const { name, id, data } = await successor.greeting;
-    if (name !== "hello") {
-      return name === "end";
-    }
-    if (id && after && epochOf(id) === epochOf(after)) {
-      return true;
-    }
-    resume?.syncs.greet(JSON.parse(data));
+  if (greeting?.name !== "hello") {
+    return greeting?.name === "end";
   }
-  session.handover = outcome === "greeted" || outcome === "refused" ? successor.credential : undefined;
+  if (greeting.id && after && epochOf(greeting.id) === epochOf(after)) {
+    return true;
+  }
+  resume?.syncs.greet(JSON.parse(greeting.data));
   return false;
 }
 

@@ -83,42 +83,52 @@ function dropSuccessor(session) {
 
 /**
  * Yields the updates of one connection. Returns whether the next one must wait for the backoff.
+ *
+ * A call of `sync` may need several requests. They share the successor's token, so that it waits only once for a slow
+ * provider. If that token has expired meanwhile, nothing has failed.
  * @param {Connection} connection
  * @param {Session} session
  * @returns {AsyncGenerator<Update, boolean, void>}
  */
 async function* attempt(connection, session) {
-  const { resume, status, handover } = session;
+  const { resume, status } = session;
+  const handover = resume?.syncs.isPending ? session.handover : undefined;
   const isSuccessor = connection === session.successor;
   session.successor = undefined;
   session.handover = undefined;
   /** @type {Session["end"]} */
   let end;
   let isCrowded = false;
+  let hasExpired = false;
   try {
     if (!isSuccessor) {
       await resume?.prepare(session.end === "digests", connection.signal);
       connection.open(handover ?? (await nextCredential(session, connection.signal)));
     } else if (!(await canTakeOver(connection, session))) {
+      session.handover = connection.credential;
       return false;
     }
     if (resume) {
       prepareSuccessor(connection, session, resume.syncs);
     }
     end = yield* follow(connection, session, isSuccessor ? session.after : undefined);
-    if (end === "permission") {
-      status.report("connecting");
-    }
   } catch (error) {
-    end = connection.interruption ?? recover(error, connection, session);
-    isCrowded = error instanceof RefusedError && (error.status === 429 || error.code === "busy");
+    isCrowded = findsNoRoom(error, connection);
+    hasExpired = Boolean(handover) && isUnauthorized(error) && typeof session.options.token === "function";
+    session.tokens.isRefused ||= hasExpired;
+    end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session));
   } finally {
     connection.close();
     resume?.disconnect();
   }
   session.end = end;
+  if (end === "permission") {
+    status.report("connecting");
+  }
   // The server may still count the stream that has made room. Such a request has not tried its barrier yet.
-  if (end !== "digests" && !isCrowded) {
+  if (end === "digests" || isCrowded) {
+    session.handover = isSuccessor ? connection.credential : handover;
+  } else if (!hasExpired) {
     session.mayWait = end === "sync" || end === "pause";
     session.crowded = end === "sync" ? session.crowded : 0;
   }
@@ -128,6 +138,22 @@ async function* attempt(connection, session) {
   // The round trip for digests has no delay, unless the server asks for them again and again.
   const isPrompt = connection.interruption || end === "sync" || (end === "digests" && connection.offer !== "digests");
   return !(isPrompt || session.successor || (end && resume?.syncs.hasUnsent));
+}
+
+/**
+ * Whether a request may have met a limit on streams. A proxy enforces one with status 503, or by dropping connections.
+ * @type {(error: unknown, connection: Connection) => boolean}
+ */
+function findsNoRoom(error, { hasStream, signal }) {
+  if (error instanceof RefusedError) {
+    return error.status === 429 || error.code === "busy" || (error.status === 503 && !error.code);
+  }
+  return !hasStream && !signal.aborted;
+}
+
+/** @param {unknown} error */
+function isUnauthorized(error) {
+  return error instanceof RefusedError && error.status === 401;
 }
 
 /** @type {(session: Session, signal: AbortSignal) => Promise<Credential>} */
@@ -152,7 +178,7 @@ function recover(error, connection, session) {
   if (error instanceof RefusedError && !canRetry(error, options, session)) {
     throw error;
   }
-  tokens.isRefused ||= error instanceof RefusedError && error.status === 401;
+  tokens.isRefused ||= isUnauthorized(error);
   // A login library may return the expired token once more. The renewal has not failed yet.
   session.status.report("connecting", session.end === "permission" && tokens.isRefused ? undefined : error);
   return undefined;
