@@ -126,6 +126,12 @@ class WarningTest(Warnings, Explaining, tracker.Sqlite):
             # In doubt, both columns get the warning.
             self.assertEqual("foreign key" in self.warnings(f"grant {table}_log.{other}=token.org"), other != "tenantId")
 
+    def test_an_id_that_is_named_tenant_warns(self):
+        self.commit("CREATE TABLE renters(landlord text, id integer, PRIMARY KEY(landlord, id))")
+        self.commit("CREATE TABLE rents(id integer PRIMARY KEY, landlord text, tenant_id integer, FOREIGN KEY(landlord, tenant_id) REFERENCES renters)")
+        self.assertIn("`rents.tenant_id` is only a part", self.warnings("grant rents.tenant_id=token.renter"))
+        self.assertIn("`rents.tenant_id` is only a part", self.warnings("grant rents.id=token.sub", "grant issues.owner=rents.tenant_id"))
+
     def test_a_tenants_own_foreign_key_ends_the_warning(self):
         self.commit("CREATE TABLE shops(id integer PRIMARY KEY)")
         self.commit("CREATE TABLE skus(shop_id integer, sku text, PRIMARY KEY(shop_id, sku))")

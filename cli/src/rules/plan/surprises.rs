@@ -115,6 +115,11 @@ impl Planner<'_> {
         let (column, key) = joined
             .or_else(|| self.partial_id(rule.table, &own))
             .or_else(in_source)?;
+        let is_own = |(_, own): (_, &ForeignKey)| std::ptr::eq(own, key);
+        let table = match self.policy.source(rule) {
+            Some(source) if !self.foreign_keys(rule.table).any(is_own) => source.table,
+            _ => rule.table,
+        };
         let doubt = if joined.is_some() {
             ""
         } else {
@@ -122,9 +127,9 @@ impl Planner<'_> {
         };
         let all = Vec::from_iter(key.columns.iter().map(|(own, _)| &**own)).join(", ");
         Some(format!(
-            "`{}` is only a part of the foreign key ({all}), so users may also get the rows of each other `{}` with the \
+            "`{}.{}` is only a part of the foreign key ({all}), so users may also get the rows of each other `{}` with the \
              same value: compare all its columns with the same table, joined by `and`{doubt}",
-            column.name, key.table
+            self.policy.tables[table].original, column.name, key.table
         ))
     }
 
@@ -168,8 +173,9 @@ impl Planner<'_> {
             let mut ignored = key.columns.iter().filter(|(own, _)| !is_compared(own));
             // Any other noun, such as a team or a shop, may itself belong to a tenant.
             let name = column.name.to_ascii_lowercase();
-            let is_tenant = matches!(&*name, "tenant" | "tenant_id" | "tenantid")
-                || ignored.all(|(_, referenced)| referenced.eq_ignore_ascii_case("id"));
+            let is_id = |(_, referenced): &(String, String)| referenced.eq_ignore_ascii_case("id");
+            let is_tenant = !pair(column, key).is_some_and(is_id)
+                && (matches!(&*name, "tenant" | "tenant_id" | "tenantid") || ignored.all(is_id));
             is_compared(&column.name) && !is_tenant && !column.foreign_keys.iter().any(is_whole)
         })
     }
