@@ -1,9 +1,13 @@
 //! The command line.
+//!
+//! [`usage`] has the tips for a line that does not parse, and [`typos`] the warnings for one that does.
 
 mod columns;
+mod connection;
 mod duration;
 mod follow;
 mod help;
+mod install;
 mod jwt;
 mod keys;
 mod label;
@@ -12,7 +16,8 @@ mod rules_file;
 mod serve;
 mod size;
 mod swallowed;
-mod triggers;
+pub(crate) mod typos;
+pub(crate) mod usage;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -21,13 +26,14 @@ use clap::Parser;
 use clap_complete::Shell;
 
 pub(crate) use self::columns::{Condition, KeyColumns};
+pub(crate) use self::connection::{FROM_VARIABLE, connection};
 pub(crate) use self::follow::{Follow, Run, Tail};
+pub(crate) use self::install::{Install, Remove};
 pub(crate) use self::jwt::Jwt;
 pub(crate) use self::keys::Keys;
 pub(crate) use self::label::Label;
 pub(crate) use self::rules::{Alias, Comparison, Operand, RuleFlag};
 pub(crate) use self::serve::Serve;
-pub(crate) use self::triggers::{Install, Remove};
 
 /// Follow a SQLite file, a PostgreSQL database, an etcd cluster or a kvwatch server.
 #[derive(Debug, Parser)]

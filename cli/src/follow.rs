@@ -17,12 +17,11 @@ use tokio::time::timeout;
 pub(crate) use self::lines::Lines;
 pub(crate) use self::position::{PositionFile, Progress, Unfinished};
 use crate::args;
+use crate::database::migrating;
 use crate::error::Error;
-use crate::migrating;
-use crate::postgres;
+use crate::os::stop::Stop;
+use crate::os::systemd;
 use crate::source::{self, Consumer, DuringMigration, Handle, Origin, Start};
-use crate::stop::Stop;
-use crate::systemd;
 use crate::terminal::say;
 
 /// While only other keys change, the position is stored this often. It would otherwise drop out of the log.
@@ -176,7 +175,7 @@ async fn find_present(
     mode: Mode,
 ) -> Result<Option<Revision>, Error> {
     let is_url = keys.source.to_string_lossy().contains("://");
-    let is_remote = is_url && postgres::connection(&keys.source).is_none();
+    let is_remote = is_url && args::connection(&keys.source).is_none();
     if !is_remote || start.consumer != Consumer::Once || start.after.is_none() {
         return Ok(None);
     }

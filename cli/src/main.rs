@@ -1,69 +1,53 @@
 //! The `kvwatch` command.
 //!
 //! ```text
-//!   args        the command line and its help
-//!   usage       the tips for its mistakes
-//!   tail        prints changes
-//!   run         runs a command on them
-//!     follow      the loop of both: positions, restores and resets
-//!     lookup      finds the command, also for migrate
-//!     sharing     waits for files that other programs have open on Windows
-//!   serve       serves them over HTTP, with a page
+//!   the commands
+//!     tail        prints changes
+//!     run         runs a command on them
+//!     serve       serves them over HTTP, with a page
+//!     install     install, status and remove
+//!     migrate     runs a migration without the triggers
+//!
+//!   what they share, from the top down
+//!     follow      the loop of tail and run: positions, restores and resets
 //!     source      one source for SQLite, PostgreSQL, etcd or a kvwatch server
-//!       rules       who gets which of its rows, under which keys and with which columns
-//!     stop        SIGINT and SIGTERM
-//!     systemd     the notification that a command is ready
-//!   postgres    install, status and remove for PostgreSQL
-//!   triggers    the same for SQLite
-//!   migrate     runs a migration without the triggers
-//!     migrating   tells its steps not to wait for it
-//!     procfs      other processes, as Linux shows them
-//!     database    the tables of a SQLite file, and its errors in the terms of this command
-//!     typed       the right spelling of what people type
-//!   allocator   returns free memory to the system
+//!     rules       who gets which rows, under which keys and with which columns
+//!     database    the tables and errors of SQLite and PostgreSQL
+//!     args        the command line, its help, and the tips for its mistakes
+//!     os          signals, processes, systemd and the allocator
+//!     text_file   files as people save them
+//!     terminal    text for people
 //! ```
 
 #![forbid(unsafe_code)]
 
-mod allocator;
 mod args;
 mod database;
 mod error;
 mod follow;
-mod lookup;
+mod install;
 mod migrate;
-mod migrating;
-mod postgres;
-mod procfs;
+mod os;
 mod rules;
 mod run;
 mod serve;
-mod sharing;
 mod source;
-mod stop;
-mod systemd;
 mod tail;
 mod terminal;
-mod triggers;
-mod typed;
-mod usage;
 
 use std::io::{self, Write as _};
-use std::path::Path;
-use std::process::{self, ExitCode};
-use std::time::Duration;
+use std::process::ExitCode;
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
-use tokio::runtime::Runtime;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
-use crate::args::Command;
+use crate::args::{Command, typos, usage};
 use crate::error::Error;
-use crate::postgres::connection;
-use crate::stop::Stop;
+use crate::os::allocator;
+use crate::os::stop::until_stopped;
 
 fn main() -> ExitCode {
     #[cfg(unix)]
@@ -90,28 +74,14 @@ fn main() -> ExitCode {
         .with(targets)
         .with(log)
         .init();
-    typed::warn(&command);
+    typos::warn(&command);
     let result = match command {
         Command::Tail(args) => until_stopped(0, |stop| tail::run(args, stop)),
         Command::Run(args) => until_stopped(0, |stop| run::run(args, stop)),
         Command::Serve(args) => until_stopped(0, |stop| serve::run(*args, stop)),
-        Command::Install(ref args) if let Some(it) = connection(&args.file) => {
-            postgres::install(it, args)
-        }
-        Command::Remove(ref args) if let Some(it) = connection(&args.file) => {
-            postgres::remove(it, args)
-        }
-        Command::Status {
-            ref file,
-            ref tables,
-        } if let Some(it) = connection(file) => postgres::status(it, tables),
-        Command::Install(args::Install { sql: true, .. })
-        | Command::Remove(args::Remove { sql: true, .. }) => {
-            Err("--sql is for PostgreSQL: for a SQLite file, leave it out".into())
-        }
-        Command::Install(args) => finish(&args.file, || triggers::install(&args)),
-        Command::Status { file, tables } => triggers::status(&file, &tables),
-        Command::Remove(args) => finish(&args.file, || triggers::remove(&args)),
+        Command::Install(args) => install::install(&args),
+        Command::Status { file, tables } => install::status(&file, &tables),
+        Command::Remove(args) => install::remove(&args),
         Command::Migrate { file, command } => match migrate::run(&file, &command) {
             Ok(status) => return status,
             Err(error) => Err(error),
@@ -127,7 +97,7 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
         Err(error) => {
-            terminal::say(typed::hide_secrets(error));
+            terminal::say(typos::hide_secrets(error));
             ExitCode::FAILURE
         }
     }
@@ -138,36 +108,4 @@ fn print_completions(shell: Shell) -> Result<(), Error> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Command::command(), "kvwatch", &mut script);
     io::stdout().write_all(&script).map_err(Error::output)
-}
-
-/// Runs a write to a database. A signal ends it, but not while that would leave its lock directory behind.
-fn finish(file: &Path, write: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
-    const INTERRUPTED: i32 = 130;
-    let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
-    let lock = file.with_added_extension("lock");
-    let is_held = move || {
-        lock.metadata()
-            .is_ok_and(|it| it.is_dir() && it.permissions().readonly())
-    };
-    until_stopped(INTERRUPTED, async |stop| {
-        tokio::spawn(async move {
-            stop.requested().await;
-            while is_held() {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            process::exit(INTERRUPTED);
-        });
-        write()
-    })
-}
-
-/// Runs a command on this thread. It may block, because signals and connections have the runtime's threads.
-fn until_stopped<F>(exit_code: i32, run: impl FnOnce(Stop) -> F) -> Result<(), Error>
-where
-    F: Future<Output = Result<(), Error>>,
-{
-    let runtime = Runtime::new().map_err(|error| format!("cannot start threads: {error}"))?;
-    let result = runtime.block_on(async { run(Stop::on_signal(exit_code)?).await });
-    runtime.shutdown_background();
-    result
 }

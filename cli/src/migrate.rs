@@ -2,7 +2,6 @@
 
 #[cfg(unix)]
 mod steps;
-pub(crate) mod tools;
 #[cfg(unix)]
 pub(crate) mod watchdog;
 
@@ -16,13 +15,13 @@ use kvwatch_sqlite::Migration;
 use tokio::runtime::Builder;
 use tokio::time;
 
-use crate::database::Database;
+use crate::args::connection;
+use crate::args::typos;
+use crate::database::migrating;
+use crate::database::sqlite::Database;
 use crate::error::Error;
-use crate::lookup;
-use crate::migrating;
-use crate::postgres::connection;
+use crate::os::lookup;
 use crate::terminal::say;
-use crate::typed;
 
 /// The time between two checks for the end of the program.
 const POLL: Duration = Duration::from_millis(10);
@@ -94,7 +93,7 @@ fn run_without_file(file: &Path, command: &[OsString]) -> Result<ExitCode, Error
     ));
     let status = execute(command, None)?;
     if is_missing(file) {
-        let advice = typed::file_advice(file).unwrap_or_else(|| "check the path".to_owned());
+        let advice = typos::file_advice(file).unwrap_or_else(|| "check the path".to_owned());
         say(format_args!(
             "warning: the command has not created {name}. If it uses another file, that file has kept its triggers: \
              {advice}"

@@ -47,7 +47,7 @@ use self::work::{Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Mode, PositionFile, follow};
-use crate::stop::Stop;
+use crate::os::stop::Stop;
 use crate::terminal::say;
 
 const REBUILD_PAUSE: Duration = Duration::from_secs(1);

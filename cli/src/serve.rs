@@ -35,8 +35,8 @@ use self::page::Served;
 use self::token::HOW_TO_MAKE;
 use crate::args::Serve;
 use crate::error::Error;
+use crate::os::stop::Stop;
 use crate::source::{self, Handle, Start};
-use crate::stop::Stop;
 use crate::terminal::say;
 
 /// Longer than load balancers keep idle connections. A request on one that the server is closing would fail.
@@ -77,7 +77,7 @@ pub(crate) async fn run(mut args: Serve, stop: Stop) -> Result<(), Error> {
     let serving = axum::serve(listener, app).with_graceful_shutdown(stop.clone().requested());
     let serving = tokio::spawn(serving.into_future());
     let _closed = writeln!(io::stdout(), "listening on http://{address}/");
-    crate::systemd::notify_ready();
+    crate::os::systemd::notify_ready();
     driver.run(stop.or(page)).await?;
     let _ended = serving.await;
     Ok(())

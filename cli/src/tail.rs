@@ -11,7 +11,7 @@ use kvwatch::{Batch, Selector};
 use crate::args::Tail;
 use crate::error::Error;
 use crate::follow::{Intake, Lines, Mode, Output, PositionFile, Progress, follow};
-use crate::stop::Stop;
+use crate::os::stop::Stop;
 
 /// The standard output. Lines have taken effect once they are written.
 struct Printer {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use crate::error::Error;
-use crate::sharing;
+use crate::os::sharing;
 use crate::source::Position;
 
 /// A longer file is no position.

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait, waitpid};
 use tokio::time::timeout;
 
 use super::watchdog::Watchdog;
-use crate::procfs::Process;
+use crate::os::procfs::Process;
 use crate::terminal::say;
 
 /// The steps may have received the signal too, and a second one could interrupt their rollback.

@@ -13,7 +13,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::procfs::Process;
+use crate::os::procfs::Process;
 
 const NAME: &str = "kvwatch-watchdog";
 

@@ -16,8 +16,8 @@ use super::marker::Marker;
 use super::record::{Fate, Record};
 use super::system::Job;
 use crate::error::Error;
-use crate::procfs;
-use crate::sharing;
+use crate::os::procfs;
+use crate::os::sharing;
 use crate::terminal::say;
 
 /// The pause between two checks of the lock.

@@ -5,7 +5,7 @@ use std::process::{self, Command};
 
 use serde::{Deserialize, Serialize};
 
-use crate::procfs::Process;
+use crate::os::procfs::Process;
 
 const VARIABLE: &str = "KVWATCH_RUN";
 

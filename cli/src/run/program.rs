@@ -9,7 +9,7 @@ use super::input::Input;
 use super::marker::Marker;
 use super::system::Job;
 use crate::error::Error;
-use crate::lookup;
+use crate::os::lookup;
 use crate::terminal::{quote, say};
 
 /// Words that only a shell understands.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::marker::Marker;
 use super::system::Job;
-use crate::procfs::{self, Process};
+use crate::os::procfs::{self, Process};
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Record {

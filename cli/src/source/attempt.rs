@@ -7,8 +7,8 @@ use super::origin::Origin;
 use super::start::{Consumer, Start};
 use super::{etcd, http, keyed, postgres, sqlite};
 use crate::args::Keys;
+use crate::args::typos;
 use crate::error::Error;
-use crate::typed;
 
 /// What lasts from one attempt to the next.
 pub(super) struct Opener {
@@ -59,7 +59,7 @@ async fn connect(
         Error::Failed(reason) if previous.is_some() => Error::Refused(reason),
         other => other,
     };
-    if let Some(connection) = crate::postgres::connection(&keys.source) {
+    if let Some(connection) = crate::args::connection(&keys.source) {
         return postgres::open(connection, keys, start, safeguards.clone())
             .await
             .map_err(not_final);
@@ -72,7 +72,7 @@ async fn connect(
         "etcd" => etcd::open("http", rest, keys, start).await.map_err(not_final),
         "etcds" => etcd::open("https", rest, keys, start).await.map_err(not_final),
         scheme @ ("http" | "https") => http::open(scheme, rest, keys, start).await,
-        _ if let Some(advice) = typed::path_advice(url) => Err(advice.into()),
+        _ if let Some(advice) = typos::path_advice(url) => Err(advice.into()),
         _ => Err(format!(
             "{scheme}:// is no kind of source: name the path of a SQLite file, postgres://HOST/DATABASE, etcd://HOST:PORT or http://HOST:PORT"
         )

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use kvwatch_sqlite::status::choices_file;
 
-use crate::database::Database;
+use crate::database::sqlite::Database;
 use crate::error::Error;
 use crate::terminal::quote;
 

@@ -10,8 +10,8 @@ use super::prefix::split_prefix;
 use super::start::Start;
 use super::store::Follower;
 use crate::args::Keys;
+use crate::database::postgres::{choose, explain, sql_name};
 use crate::error::Error;
-use crate::postgres::{choose, explain, sql_name};
 use crate::rules::needed_columns;
 
 const POLL: Duration = Duration::from_secs(1);

@@ -20,9 +20,9 @@ use super::attempt::{Opener, attempt};
 use super::origin::Origin;
 use super::start::{Consumer, Position, Start};
 use crate::args::Keys;
+use crate::args::typos::hide_secrets;
 use crate::error::Error;
 use crate::terminal::say;
-use crate::typed::hide_secrets;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(1));
 

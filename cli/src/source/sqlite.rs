@@ -10,7 +10,7 @@ use super::prefix::split_prefix;
 use super::start::{Consumer, DuringMigration, Start};
 use super::store::Follower;
 use crate::args::Keys;
-use crate::database::{Database, is_denied, is_locked};
+use crate::database::sqlite::{Database, is_denied, is_locked};
 use crate::error::Error;
 use crate::terminal::say;
 

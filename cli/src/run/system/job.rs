@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal as Raw, kill_process_group, test_kill_process_
 
 use super::leader::Leader;
 use super::signals::{Signal, reap};
-use crate::procfs::Process;
+use crate::os::procfs::Process;
 use crate::run::marker::Marker;
 
 /// The time between two searches for a suspended member. Only its own parent gets a signal.

@@ -1,18 +1,18 @@
-//! The commands `install`, `status` and `remove`.
+//! `install`, `status` and `remove` for SQLite.
 
 use std::path::Path;
 
 use kvwatch_sqlite::Watched;
 use kvwatch_sqlite::status::{Status, WatchedTable};
 
+use super::tools;
 use crate::args::{Install, Remove};
-use crate::database::Database;
+use crate::database::sqlite::Database;
 use crate::error::Error;
-use crate::migrate::tools;
 use crate::terminal::{print, quote};
 
 /// Installs the triggers of the named tables, and repairs those of the others.
-pub(crate) fn install(args: &Install) -> Result<(), Error> {
+pub(super) fn install(args: &Install) -> Result<(), Error> {
     let database = Database::inspect(&args.file)?;
     if args.tables.is_empty() && database.status.watched.is_empty() {
         return Err(database.no_table_named());
@@ -55,7 +55,7 @@ pub(crate) fn install(args: &Install) -> Result<(), Error> {
     warnings.iter().try_for_each(|line| print(line))
 }
 
-pub(crate) fn status(file: &Path, tables: &[String]) -> Result<(), Error> {
+pub(super) fn status(file: &Path, tables: &[String]) -> Result<(), Error> {
     let database = Database::inspect(file)?;
     let status = &database.status;
     let is_unknown = |name: &&String| !database.has_table(name) && database.watched(name).is_none();
@@ -147,7 +147,7 @@ fn describe(database: &Database<'_>, table: &WatchedTable) -> String {
 }
 
 /// Removes the triggers of the named tables. With the last table, or without a name, the log goes too.
-pub(crate) fn remove(args: &Remove) -> Result<(), Error> {
+pub(super) fn remove(args: &Remove) -> Result<(), Error> {
     let database = Database::inspect(&args.file)?;
     let (file, mut kept) = (args.file.display(), database.watched_names());
     for table in &args.tables {

@@ -1,6 +1,6 @@
 //! The migration tools that take the tables of the log for leftovers, and the settings that stop them.
 
-use crate::database::Database;
+use crate::database::sqlite::Database;
 
 struct Tool {
     /// Its name in the manual's table, which has the same setting.

@@ -9,8 +9,8 @@ use std::{env, process};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, CommandFactory as _, Parser as _};
 
-use crate::args::Command;
-use crate::typed::{has_login, hide_secrets, is_address};
+use super::Command;
+use super::typos::{has_login, hide_secrets, is_address};
 
 /// The names that other tools have for our subcommands.
 const OTHER_COMMANDS: [(&str, &str); 7] = [

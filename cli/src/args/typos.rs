@@ -9,8 +9,8 @@ use std::path::Path;
 
 use kvwatch::Bookmark;
 
-use crate::args::{Command, Install, Keys, Run};
-use crate::postgres::connection;
+use super::connection;
+use super::{Command, Install, Keys, Run};
 use crate::terminal::{quote, say};
 
 /// Quotes that reach the command when no shell removes them, as in a container's list of arguments.

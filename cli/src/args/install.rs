@@ -1,4 +1,4 @@
-//! The arguments of the commands that change triggers.
+//! The arguments of `install` and `remove`.
 
 use std::path::PathBuf;
 use std::time::Duration;

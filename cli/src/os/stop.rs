@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, process};
 
+use tokio::runtime::Runtime;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::error::Error;
@@ -58,6 +59,17 @@ impl Stop {
     }
 }
 
+/// Runs a command on this thread. It may block, because signals and connections have the runtime's threads.
+pub(crate) fn until_stopped<F>(exit_code: i32, run: impl FnOnce(Stop) -> F) -> Result<(), Error>
+where
+    F: Future<Output = Result<(), Error>>,
+{
+    let runtime = Runtime::new().map_err(|error| format!("cannot start threads: {error}"))?;
+    let result = runtime.block_on(async { run(Stop::on_signal(exit_code)?).await });
+    runtime.shutdown_background();
+    result
+}
+
 #[cfg(unix)]
 fn signal() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
@@ -84,7 +96,7 @@ mod tests {
 
     #[test]
     fn end_of_the_runtime_is_no_request() {
-        let runtime = || tokio::runtime::Runtime::new().unwrap();
+        let runtime = || Runtime::new().unwrap();
         let stop = runtime().block_on(async { Stop::on_signal(0) }).ok();
         assert_eq!(runtime().block_on(stop.unwrap().or(async { 7 })), Some(7));
     }
