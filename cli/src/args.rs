@@ -4,6 +4,7 @@
 
 mod columns;
 mod connection;
+mod count;
 mod duration;
 mod follow;
 mod help;

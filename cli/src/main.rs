@@ -34,6 +34,7 @@ mod serve;
 mod source;
 mod tail;
 mod terminal;
+mod text_file;
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;

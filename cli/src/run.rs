@@ -5,7 +5,6 @@
 //!
 //! ```text
 //!   work          the pending input: a backlog of lines, the whole_state, or an incremental difference
-//!     ledger        the rows that the command has, for that difference
 //!     schedule      when the next run is due
 //!   supervisor    one run: signals, the time limit, and the wait for its process group
 //!   input         the command's standard input
@@ -17,7 +16,6 @@
 mod backlog;
 mod incremental;
 mod input;
-mod ledger;
 mod marker;
 mod program;
 mod record;
@@ -29,7 +27,7 @@ mod work;
 
 use std::cell::RefCell;
 use std::future::ready;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process;
 use std::time::Duration;
@@ -43,10 +41,10 @@ use self::input::Input;
 use self::supervisor::{Failure, Outcome, Supervisor};
 use self::system::{Job, Signals};
 use self::whole_state::WholeState;
-use self::work::{Work, WorkError};
+use self::work::{Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{Mode, PositionFile, follow};
+use crate::follow::{Effect, Keeper, Plan, follow};
 use crate::os::stop::Stop;
 use crate::terminal::say;
 
@@ -55,6 +53,7 @@ const REBUILD_PAUSE: Duration = Duration::from_secs(1);
 struct Runner<'a> {
     args: &'a Run,
     work: &'a RefCell<dyn Work>,
+    keeper: &'a RefCell<Keeper>,
     /// The position file. The next start finds the input beside it.
     position: Option<PathBuf>,
     signals: Signals,
@@ -74,9 +73,8 @@ enum End {
     Failed(Failure),
 }
 
-pub(crate) async fn run(mut args: Run, stop: Stop) -> Result<(), Error> {
+pub(crate) async fn run(args: Run, stop: Stop) -> Result<(), Error> {
     program::check(&args.command)?;
-    args.follow.state |= args.whole_state || args.incremental;
     if !args.once {
         return start_or_rebuild(&args, stop).await.map(drop);
     }
@@ -128,18 +126,27 @@ async fn rebuild(args: &Run, stop: Stop) -> Result<End, WorkError> {
 }
 
 async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkError> {
-    let file = args.follow.position.clone().map(PositionFile::open);
-    let file = file.transpose()?;
-    let position = file.as_ref().map(|file| file.path().to_owned());
+    let effect = if args.incremental {
+        Effect::InLedger
+    } else if args.whole_state {
+        Effect::Never
+    } else {
+        Effect::Handled
+    };
+    let mut keeper = Keeper::open(args.follow.position.clone(), effect)?;
+    let position = keeper.path().map(Path::to_owned);
     if position.is_none() {
         // Without a place for the input, no run could ever start.
         Input::create(None, b"\n").map_err(Error::from)?;
     }
-    let work: &RefCell<dyn Work> = match file {
-        Some(file) if args.incremental => &RefCell::new(Incremental::open(args, file, ledger)?),
-        file if args.whole_state => &RefCell::new(WholeState::new(args, file)),
-        file => &RefCell::new(Backlog::new(args, file)),
+    let work: &RefCell<dyn Work> = match (effect, &position) {
+        (Effect::InLedger, Some(path)) => {
+            &RefCell::new(Incremental::open(args, path, &mut keeper, ledger)?)
+        }
+        (Effect::Never, _) => &RefCell::new(WholeState::new(args)),
+        _ => &RefCell::new(Backlog::new(args)),
     };
+    let keeper = &RefCell::new(keeper);
     let signals =
         Signals::new().map_err(|error| Error::from(format!("cannot handle signals: {error}")))?;
     let has_follower_failed = watch::Sender::new(false);
@@ -147,18 +154,19 @@ async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkErro
     let mut runner = Runner {
         args,
         work,
+        keeper,
         position,
         signals,
         has_follower_failed: has_follower_failed.subscribe(),
         has_warned_of_input: false,
         stop: stop.clone(),
     };
-    let mode = if args.once { Mode::RunOnce } else { Mode::Run };
+    let plan = Plan::for_run(args);
     let mut running = pin!(runner.run(&follower_ended));
     tokio::select! {
         biased;
         result = &mut running => result,
-        followed = follow(&args.follow, mode, work, stop) => {
+        followed = follow(&plan, work, keeper, stop) => {
             has_follower_failed.send_replace(followed.is_err());
             follower_ended.notify_one();
             let end = running.await?;
@@ -213,17 +221,15 @@ impl Runner<'_> {
         Ok(End::CaughtUp)
     }
 
-    /// Runs the command, and notes the result. A success that a full disk keeps off the record is a failure.
+    /// Runs the command once, with the work that is next. A full disk before or after it is a failure.
     async fn step(&mut self) -> Result<Outcome, WorkError> {
         let stop = self.stop.clone();
         let _held = stop.hold().await;
-        let outcome = self.attempt().await?;
-        let has_succeeded = matches!(outcome, Outcome::Succeeded);
-        match self.work.borrow_mut().finish(has_succeeded) {
+        match self.attempt().await {
             Err(WorkError::Other(Error::Unavailable(reason))) => {
                 Ok(Outcome::Failed(Failure::new(reason)))
             }
-            finished => finished.map(|()| outcome),
+            outcome => outcome,
         }
     }
 
@@ -256,24 +262,48 @@ impl Runner<'_> {
         Ok(self.supervise(job, input).await)
     }
 
-    /// Runs the command once, with the work that is next.
     async fn attempt(&mut self) -> Result<Outcome, WorkError> {
-        self.work.borrow_mut().schedule().note_start();
-        let created = match self.work.borrow_mut().begin() {
-            Ok(Some(lines)) => Input::create(self.position.as_deref(), &lines),
-            Ok(None) => return Ok(Outcome::Succeeded),
-            Err(WorkError::Other(Error::Unavailable(reason))) => Err(reason),
-            Err(error) => return Err(error),
+        let end = self.keeper.borrow().received();
+        let (started, is_last) = match self.start_command() {
+            Ok(started) => started,
+            Err(error) => {
+                self.work.borrow_mut().finish(Verdict::NotStarted)?;
+                return Err(error);
+            }
         };
-        let (input, stdin) = match created {
-            Ok(created) => created,
-            Err(reason) => return Ok(Outcome::Failed(Failure::new(reason))),
+        let outcome = match started {
+            Some((job, input)) => self.supervise(job, input).await,
+            None => Outcome::Succeeded,
         };
+        let mut work = self.work.borrow_mut();
+        let Outcome::Succeeded = outcome else {
+            return work.finish(Verdict::Failed).map(|()| outcome);
+        };
+        work.finish(Verdict::Handled)?;
+        match end.filter(|_| is_last) {
+            Some(end) => self.keeper.borrow_mut().confirm(end)?,
+            None => work.schedule().note_remainder(),
+        }
+        Ok(outcome)
+    }
+
+    /// Starts the command, unless the next work has no lines. Also returns whether that work is the last.
+    fn start_command(&self) -> Result<(Option<(Job, Input)>, bool), WorkError> {
+        let mut work = self.work.borrow_mut();
+        let mut keeper = self.keeper.borrow_mut();
+        work.schedule().note_start();
+        let portion = work.begin(keeper.stamp())?;
+        if portion.lines.is_empty() {
+            return Ok((None, portion.is_last));
+        }
+        keeper.begin_run(portion.repeat)?;
+        let (input, stdin) =
+            Input::create(self.position.as_deref(), &portion.lines).map_err(Error::Unavailable)?;
         match program::spawn(&self.args.command, &input, stdin) {
-            Ok(job) => Ok(self.supervise(job, input).await),
+            Ok(job) => Ok((Some((job, input)), portion.is_last)),
             Err(reason) => {
                 input.erase();
-                Ok(Outcome::Failed(Failure::new(reason)))
+                Err(Error::Unavailable(reason).into())
             }
         }
     }

@@ -22,6 +22,9 @@ pub mod page;
 mod protocol;
 #[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub mod trust;
 
 #[cfg(feature = "server")]
 #[doc(inline)]

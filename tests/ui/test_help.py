@@ -1,7 +1,9 @@
 """The help: its size, and its examples."""
 
+import collections
 import contextlib
 import os
+import pathlib
 import re
 import subprocess
 
@@ -35,6 +37,17 @@ class HelpTest(CommandTest):
         for text in ["--jwt-allow-http", "--max-user-streams", "--max-user-memory", "PGPASSWORD"]:
             self.assertIn(text, self.help("serve", "--help"))
             self.assertNotIn(text, self.help("serve", "-h"))
+
+    def test_the_reference_lists_each_flag(self):
+        offered = collections.defaultdict(set)
+        for command in self.commands()[1:]:
+            for flag in re.findall(r"^ {6}(--[\w-]+)", self.help(*command, "--help"), re.MULTILINE):
+                offered[flag].add(command[0])
+        text = (pathlib.Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
+        listed = collections.defaultdict(set)
+        for flag, commands in re.findall(r"^\| `(--[\w-]+)[^|]*\| ([^|]+) \|", text.split("\n## Flags\n")[1].split("\n## ")[0], re.MULTILINE):
+            listed[flag].update(commands.split(", "))
+        self.assertEqual(listed, offered)
 
     def test_each_example_runs(self):
         self.enterContext(contextlib.chdir(self.directory))

@@ -83,6 +83,26 @@ class CatchUpTest(OnceTest):
         observer.line()
         self.assertEqual(self.incremental(), [["put a"]])
 
+    def test_once_waits_for_a_servers_barrier(self):
+        # Without triggers, the server learns of a commit only with its next poll.
+        url = self.serve(*self.source).url
+        self.source = [url]
+        self.incremental()
+        for name in "abcde":
+            self.set(name, 1)
+            self.assertEqual(self.incremental(), [[f"put {name}"]])
+        for name in "abcde":
+            self.set(name, 2)
+            self.assertEqual(self.kvwatch("tail", url, "--table=settings", "--where=value=2", "--once").count(f"settings/{name}"), 1)
+
+    def test_once_warns_if_it_cannot_resume(self):
+        self.install()
+        self.once("--position", self.position, "--where", "value=1")
+        self.assertRegex(self.messages, "warning: .*reset.*--incremental")
+        for flags in [["--where", "value=1", "--state"], []]:
+            self.once("--position", self.position, *flags)
+            self.assertNotIn("warning", self.messages)
+
     def test_once_reads_a_silent_etcd_again(self):
         port, etcdctl = self.etcd()
         self.source = [f"etcd://127.0.0.1:{port}", "--prefix", "settings/"]
@@ -150,7 +170,23 @@ class DifferenceTest(OnceTest):
         self.incremental(then="exit 3", status=3)
         self.set("a", 1)
         self.sql("DELETE FROM settings WHERE name = 'b'")
-        self.assertEqual(self.incremental(), [["put a", "delete b"]])
+        self.assertEqual(self.incremental(), [["delete b", "put a"]])
+
+    def test_deletes_come_first_across_runs(self):
+        self.sql("INSERT INTO settings VALUES('y', 1), ('z', 1)")
+        self.incremental()
+        self.sql("DELETE FROM settings")
+        self.fill(2500)
+        runs = self.incremental()
+        self.assertEqual((runs[0][:3], len(runs)), (["delete y", "delete z", "put k1"], 2))
+
+    def test_max_rows_limits_states_and_transactions(self):
+        self.install()
+        self.fill(25)
+        flags = ["--max-rows", "10", "--commits"]
+        self.assertEqual([len(run) for run in self.incremental(*flags)], [12, 11, 6])
+        self.sql("DELETE FROM settings")
+        self.assertEqual([(len(run), run[-1]) for run in self.incremental(*flags)], [(11, "commit"), (11, "commit"), (6, "commit")])
 
     def test_a_failed_reset_returns_with_deletions(self):
         self.set("a", 1)
@@ -196,6 +232,55 @@ class DifferenceTest(OnceTest):
         self.incremental()
         self.fill(2500)
         self.assertEqual([len(run) for run in self.incremental()], [2500])
+
+    def accept_unless(self, condition, *flags):
+        """Starts a command that fails under a condition on its file `input`, and prints it otherwise."""
+        script = f"cat > input; ! {{ {condition}; }} && cat input"
+        return self.start(KVWATCH, "run", *self.source, "--incremental", "--position", self.position, *flags, "--", "sh", "-c", script)
+
+    def test_a_transaction_splits_after_a_failure(self):
+        self.install()
+        self.incremental()
+        self.fill(3000)
+        run = self.accept_unless('[ "$(wc -l < input)" -gt 1200 ]', "--commits")
+        lines = []
+        while (line := run.json("type", "partial")) != ("commit", None):
+            lines.append(line)
+        self.assertEqual(lines.count(("put", None)), 3000)
+        self.assertIn(("commit", True), lines)
+
+    def test_a_corrected_row_blocks_nothing(self):
+        self.install()
+        self.incremental()
+        self.set("a", "bad")
+        run = self.accept_unless("grep -q bad input")
+        run.says("failed")
+        for name in "bca":
+            self.set(name, "good")
+        self.assertEqual([run.json("key")[0][-1] for _ in range(4)], list("abca"))
+        run.says("skipping a change of settings/a")
+
+    def test_a_corrected_row_blocks_no_first_load(self):
+        self.install()
+        self.set("a", "bad")
+        run = self.accept_unless("grep -q bad input", "--max-rows=1")
+        run.says("failed")
+        self.set("a", "good")
+        self.assertEqual([run.json("type")[0] for _ in range(4)], ["reset", "state", "ready", "put"])
+
+    def test_an_outage_drops_no_change(self):
+        self.install()
+        self.incremental()
+        (self.directory / "down").touch()
+        self.set("a", 0)
+        run = self.accept_unless("[ -e down ]", "--max-rows=1")
+        for value in range(1, 4):
+            run.says(f"(?s)(failed.*){{{value}}}")
+            self.set("a", value)
+        self.set("end", "end")
+        (self.directory / "down").unlink()
+        values = list(iter(lambda: run.json("row")[0]["value"], "end"))
+        self.assertEqual(values[-4:], [0, 1, 2, 3])
 
     def test_postgres_restart_passes_the_difference(self):
         cluster = self.enterContext(Cluster("wal_level = logical"))

@@ -1,28 +1,56 @@
-//! Short times as people type them.
+//! Times as people type them.
 
 use std::time::Duration;
 
-/// Longer times are mistakes, and could overflow the clock.
-const MAX_SECONDS: f64 = 86_400.0;
+/// Longer waits are mistakes, and could overflow the clock.
+const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 
-/// Parses a number with a unit. Only zero needs none, because `500` could mean seconds or milliseconds.
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let text = text.trim().to_ascii_lowercase();
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let number = number.trim().parse::<f64>().unwrap_or(f64::NAN);
-    let seconds = match unit {
-        "ms" | "msec" | "millisecond" | "milliseconds" => number / 1000.0,
-        "s" | "sec" | "secs" | "second" | "seconds" => number,
-        "m" | "min" | "mins" | "minute" | "minutes" => number * 60.0,
-        "h" | "hour" | "hours" => number * 3600.0,
-        "" if number == 0.0 => 0.0,
-        "" if number > 0.0 => return Err(format!("add a unit: {number}ms or {number}s")),
-        _ => f64::NAN,
-    };
-    match (0.0..=MAX_SECONDS).contains(&seconds) {
-        true => Ok(Duration::from_secs_f64(seconds.abs())),
-        false => Err("write a time up to 24h, such as 250ms, 1.5s or 2m".to_owned()),
+/// Parses numbers with units, such as `1.5s` or `1h 30min`. Returns `None` if the text is no time.
+///
+/// Only zero needs no unit, because `500` could mean seconds or milliseconds.
+pub(crate) fn parse_any(text: &str) -> Result<Option<Duration>, String> {
+    let text = text.trim().to_lowercase();
+    match text.parse::<f64>() {
+        Ok(0.0) => Ok(Some(Duration::ZERO)),
+        Ok(number) if number > 0.0 && number.is_finite() => {
+            Err(format!("add a unit: {number}ms or {number}s"))
+        }
+        _ => Ok(sum_of_parts(&text)),
     }
+}
+
+fn sum_of_parts(mut text: &str) -> Option<Duration> {
+    let mut total = Duration::ZERO;
+    loop {
+        let (number, rest) = text.split_at(text.find(char::is_alphabetic)?);
+        let is_past_unit = |next: char| !next.is_alphabetic();
+        let (unit, rest) = rest.split_at(rest.find(is_past_unit).unwrap_or(rest.len()));
+        let seconds = number.trim().parse::<f64>().ok()? * seconds_in(unit)?;
+        total = total.checked_add(Duration::try_from_secs_f64(seconds).ok()?)?;
+        if rest.is_empty() {
+            return Some(total);
+        }
+        text = rest;
+    }
+}
+
+fn seconds_in(unit: &str) -> Option<f64> {
+    Some(match unit {
+        "ns" => 1e-9,
+        "us" | "µs" | "μs" => 1e-6,
+        "ms" | "msec" | "millisecond" | "milliseconds" => 1e-3,
+        "s" | "sec" | "secs" | "second" | "seconds" => 1.0,
+        "m" | "min" | "mins" | "minute" | "minutes" => 60.0,
+        "h" | "hour" | "hours" => 3600.0,
+        "d" | "day" | "days" => 86_400.0,
+        _ => return None,
+    })
+}
+
+/// Parses a time of up to a day.
+pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+    let time = parse_any(text)?.filter(|time| *time <= LONGEST_WAIT);
+    time.ok_or_else(|| "write a time up to 24h, such as 250ms, 1.5s or 2m".to_owned())
 }
 
 /// Parses a limit. People write zero for "no limit", which would have the opposite effect.
@@ -39,10 +67,10 @@ mod tests {
 
     #[test]
     fn reads_times_with_a_unit() {
-        let times = ["0", "250ms", " 1.5 S", "2 min", "24h"].map(parse);
-        let millis = [0, 250, 1_500, 120_000, 86_400_000];
+        let times = ["0", "250ms", " 1.5 S", "2 min", "1d", "1m 30s"].map(parse);
+        let millis = [0, 250, 1_500, 120_000, 86_400_000, 90_000];
         assert_eq!(times, millis.map(|it| Ok(Duration::from_millis(it))));
-        for text in ["", "5", "-1s", "s", "1,5s", "inf", "25h", "1m30s"] {
+        for text in ["", "5", "-1s", "s", "1,5s", "inf", "25h", "1m30", "1h-1s"] {
             assert!(parse(text).is_err(), "{text}");
         }
     }

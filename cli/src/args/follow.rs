@@ -1,13 +1,14 @@
 //! The flags of `tail` and `run`.
 
 use std::ffi::OsString;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueHint};
 
 use super::keys::Keys;
-use super::{duration, help, size};
+use super::{count, duration, help, size};
 
 const MAX_DELAY: Duration = Duration::from_secs(2);
 
@@ -53,6 +54,12 @@ pub(crate) struct Run {
     /// It keeps a hash of each row beside --position, and loads the first state in several runs.
     #[arg(long, requires = "position", conflicts_with = "whole_state", help_heading = help::RUNS)]
     pub(crate) incremental: bool,
+    /// With --incremental: pass at most this many rows per run
+    ///
+    /// A larger transaction comes in parts. Default: 100000, and whole transactions.
+    #[arg(long, value_name = "COUNT", requires = "incremental", value_parser = count::parse::<NonZeroUsize>)]
+    #[arg(help_heading = help::RUNS)]
+    pub(crate) max_rows: Option<NonZeroUsize>,
     /// Catch up, and exit with the command's status
     #[arg(long, help_heading = help::RUNS)]
     pub(crate) once: bool,

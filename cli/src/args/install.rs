@@ -1,12 +1,13 @@
 //! The arguments of `install` and `remove`.
 
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use kvwatch_sqlite::Retention;
 
-use super::{help, size};
+use super::{count, duration, help, size};
 
 #[derive(Debug, Args)]
 pub(crate) struct Install {
@@ -25,7 +26,7 @@ pub(crate) struct Install {
     #[arg(long, conflicts_with = "columns")]
     pub(crate) sql: bool,
     /// Keep this many changes, or `unlimited`. A new log keeps 1000000
-    #[arg(long, value_name = "COUNT", value_parser = |text: &str| Limit::parse(text, count))]
+    #[arg(long, value_name = "COUNT", value_parser = |text: &str| Limit::parse(text, changes))]
     #[arg(help_heading = help::LOG)]
     keep_changes: Option<Limit>,
     /// Keep this much, such as 2MiB, or `unlimited`. A new log keeps 256MiB
@@ -68,8 +69,6 @@ impl Install {
     }
 }
 
-const SECONDS: [(&str, u64); 4] = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
-
 /// One limit of the retention. `None` for `unlimited`.
 #[derive(Clone, Copy, Debug)]
 struct Limit(Option<u64>);
@@ -84,20 +83,21 @@ impl Limit {
     }
 }
 
-fn count(text: &str) -> Result<u64, String> {
-    let count = text.trim().parse().ok().filter(|it| *it > 0);
-    count.ok_or_else(|| "write a whole number above zero".to_owned())
+fn changes(text: &str) -> Result<u64, String> {
+    count::parse(text).map(NonZeroU64::get)
 }
 
 fn bytes(text: &str) -> Result<u64, String> {
     size::parse(text).map(|it| it as u64)
 }
 
+/// The log counts whole seconds. Rounding up drops no change early.
 fn seconds(text: &str) -> Result<u64, String> {
-    let text = text.trim().to_ascii_lowercase();
-    let convert = |(unit, factor)| count(text.strip_suffix(unit)?).ok()?.checked_mul(factor);
-    let seconds = SECONDS.into_iter().find_map(convert);
-    seconds.ok_or_else(|| "write an age such as 90s, 30m, 12h or 7d".to_owned())
+    let age = duration::parse_any(text)?.filter(|age| *age >= Duration::from_secs(1));
+    let age = age.ok_or("write an age of at least a second, such as 90s, 30m, 12h or 7d")?;
+    Ok(age
+        .as_secs()
+        .saturating_add(u64::from(age.subsec_nanos() > 0)))
 }
 
 #[derive(Debug, Args)]

@@ -1,19 +1,25 @@
 //! The file of `--rules`. Each line is a flag, and has that flag's parser.
 
-use std::fs::File;
-use std::io::{self, Read as _};
-use std::path::Path;
-
 use super::keys::Keys;
 use super::{columns, rules};
 use crate::error::Error;
+use crate::text_file;
 
-const MAX_BYTES: u64 = 1 << 20;
+const MAX_BYTES: usize = 1 << 20;
 
 /// Adds the lines of each file to the flags.
 pub(super) fn load(keys: &mut Keys) -> Result<(), Error> {
     for path in keys.rules.files.clone() {
-        let text = read(&path).map_err(|error| format!("--rules {}: {error}", path.display()))?;
+        let unreadable = |error| {
+            format!(
+                "--rules {}: {error}: check the path, and save the file as UTF-8",
+                path.display()
+            )
+        };
+        // A file without a last line end leaves the mark of the next one within a line.
+        let text = text_file::read(&path, MAX_BYTES)
+            .map_err(unreadable)?
+            .replace('\u{feff}', "");
         let mut lines = (1..)
             .zip(text.lines().map(without_comment))
             .filter(|(_, line)| !line.is_empty())
@@ -40,37 +46,6 @@ pub(super) fn load(keys: &mut Keys) -> Result<(), Error> {
         return Err("rules serve whole tables: leave out --prefix".into());
     }
     Ok(())
-}
-
-fn read(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(path)?
-        .take(MAX_BYTES + 1)
-        .read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_BYTES {
-        return Err(io::Error::other(format!(
-            "it has more than {MAX_BYTES} bytes: check the path"
-        )));
-    }
-    let utf16 = |units: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&Vec::from_iter(
-            units.as_chunks().0.iter().copied().map(unit),
-        ))
-        .ok()
-    };
-    // Windows PowerShell writes UTF-16.
-    let text = match &bytes[..] {
-        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok(),
-    };
-    let text =
-        text.ok_or_else(|| io::Error::other("it is no text in UTF-8: save it with that encoding"))?;
-    // With lone carriage returns, a comment would swallow the lines that restrict a rule.
-    Ok(text
-        .replace('\u{feff}', "")
-        .replace("\r\n", "\n")
-        .replace('\r', "\n"))
 }
 
 /// Also drops the backslash of a line that was copied from a shell script.

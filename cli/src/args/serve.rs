@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::jwt::Jwt;
 use super::keys::Keys;
 use super::rules::Rules;
-use super::{help, rules_file, size};
+use super::{count, help, rules_file, size};
 use crate::error::Error;
 
 #[derive(Debug, Args)]
@@ -38,7 +38,8 @@ pub(crate) struct Serve {
     /// The most streams of one user
     ///
     /// Default: 1000 for each `sub`, and no limit for tokens without one.
-    #[arg(long, value_name = "COUNT", help_heading = help::USERS, hide_short_help = true)]
+    #[arg(long, value_name = "COUNT", value_parser = count::parse::<NonZeroUsize>)]
+    #[arg(help_heading = help::USERS, hide_short_help = true)]
     pub(crate) max_user_streams: Option<NonZeroUsize>,
     /// The most memory for one user's streams and selectors
     ///

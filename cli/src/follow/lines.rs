@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvwatch::mirror::View;
-use kvwatch::{Batch, PrevValue, Revision, Transaction};
+use kvwatch::{Batch, EventRef, PrevValue, Revision};
 use serde::de::IgnoredAny;
 
 use crate::args;
@@ -44,27 +44,47 @@ impl<W: Write> Lines<W> {
 
     pub(crate) fn changes(&mut self, batch: &Batch<'_>, has_rows: bool) -> Result<(), Error> {
         for transaction in batch.transactions() {
-            self.transaction(&transaction, has_rows)?;
+            for event in transaction.iter() {
+                self.change(&event, has_rows)?;
+            }
+            self.commit(transaction.revision())?;
         }
         self.out.flush().map_err(Error::output)
     }
 
-    pub(crate) fn transaction(
-        &mut self,
-        transaction: &Transaction<'_>,
-        has_rows: bool,
-    ) -> Result<(), Error> {
-        for event in transaction.iter() {
-            let line = Line {
-                kind: event.value().map_or("delete", |_| "put"),
-                revision: event.revision(),
-                key: event.key(),
-                value: event.value().map(AsRef::as_ref),
-                prev: event.prev_value().map(AsRef::as_ref),
-            };
-            self.key(&line, has_rows).map_err(Error::output)?;
+    pub(crate) fn change(&mut self, event: &EventRef<'_>, has_rows: bool) -> Result<(), Error> {
+        let line = Line {
+            kind: event.value().map_or("delete", |_| "put"),
+            revision: event.revision(),
+            key: event.key(),
+            value: event.value().map(AsRef::as_ref),
+            prev: event.prev_value().map(AsRef::as_ref),
+        };
+        self.key(&line, has_rows).map_err(Error::output)
+    }
+
+    /// Repeats the JSON of a key. A `put` or a `state` becomes a line of this kind.
+    pub(crate) fn repeat(&mut self, kind: &str, line: &[u8]) -> Result<(), Error> {
+        let written = match [&br#"{"type":"put""#[..], br#"{"type":"state""#]
+            .into_iter()
+            .find_map(|start| line.strip_prefix(start))
+        {
+            Some(rest) => {
+                write!(self.out, r#"{{"type":"{kind}""#).and_then(|()| self.out.write_all(rest))
+            }
+            None => self.out.write_all(line),
+        };
+        written.map_err(Error::output)
+    }
+
+    /// Ends a part of a transaction in JSON, if the user has asked for such lines.
+    pub(crate) fn partial_commit(&mut self, revision: Revision) -> Result<(), Error> {
+        if self.has_commits {
+            self.mark(&format!(
+                r#"{{"type":"commit","revision":"{revision}","partial":true}}"#
+            ))?;
         }
-        self.commit(transaction.revision())
+        Ok(())
     }
 
     /// Ends a transaction, if the user has asked for such lines.

@@ -1,344 +1,205 @@
-//! The file of `--position`: one JSON object, which is replaced at once.
+//! The one writer of the position file. No stored position is ever ahead of the lines that have taken effect.
+//!
+//! The follower reports each [`Checkpoint`] that its output has received. `run` also reports the start and the success of each run.
 
-use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+mod file;
+
+use std::io;
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use kvwatch::{Bookmark, LockFile, Selector, SelectorPart};
-use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
+use kvwatch::Selector;
 
+use self::file::PositionFile;
+pub(super) use self::file::{Progress, Unfinished};
 use crate::error::Error;
-use crate::os::sharing;
-use crate::source::Position;
+use crate::terminal::say;
 
-/// A longer file is no position.
-const MAX_BYTES: u64 = 4 << 20;
-
-const IN_USE: &str =
-    "another `kvwatch tail` or `kvwatch run` uses this file: stop it, or name a new file";
-
-/// The command never leaves an empty file, so something else has erased the position.
-const EMPTY: &str = "the file is empty: restore it, or delete it to start at the present";
-
-const FOREIGN: &str = "this is no position of kvwatch, or a damaged one: restore it, or name a new file to start at the present";
-
-/// The version of a file that has a stamp. Other files stay at version 1, which every release reads.
-const STAMPED: u64 = 2;
-
-/// How far the output has come.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Progress {
-    /// Everything up to here is in the output.
-    pub(crate) position: Position,
-    pub(crate) unfinished: Option<Unfinished>,
+/// A progress, with the keys for which it holds.
+#[derive(Clone)]
+pub(crate) struct Checkpoint {
+    pub(super) progress: Progress,
+    pub(super) keys: Selector,
 }
 
-/// Lines that the output may have in part. They are recorded before they are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unfinished {
-    /// Changes up to this bookmark. The next run repeats them, unless a restore has undone them.
-    Changes(Bookmark),
-    /// A reset or a state, which no changes can complete.
-    State,
+/// The time at which lines take effect.
+#[derive(Clone, Copy)]
+pub(crate) enum Effect {
+    /// When this function has made the output durable. A full disk is an error.
+    Synced(fn() -> io::Result<()>),
+    /// When their run has succeeded. A full disk postpones the next run.
+    Handled,
+    /// The same, and the file keeps the stamp of a ledger.
+    InLedger,
+    /// Never, because each start reads the state. The file keeps a second `run` out, and gives other starts a reset.
+    Never,
 }
 
-/// The content of the file. Version 1 has neither `version` nor `stamp`.
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-struct Stored {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u64>,
-    bookmark: String,
-    /// A bookmark is valid only for the keys that it came with.
-    keys: Vec<Keys>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cursor: Option<String>,
-    /// See [`Unfinished::Changes`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    begun: Option<String>,
-    /// See [`Unfinished::State`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    torn: bool,
-    /// See [`PositionFile::stamp`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stamp: Option<String>,
+/// What the next start must repeat if a run does not succeed.
+#[derive(Clone)]
+pub(crate) enum Repeat {
+    Changes,
+    /// A replay from the stored position may not meet the cause of a reset again.
+    Reset,
+    /// The difference from the ledger that has this stamp.
+    Difference(String),
+    Nothing,
 }
 
-/// The field that all later versions share.
-#[derive(Deserialize)]
-struct Versioned {
-    version: u64,
+pub(crate) struct Keeper {
+    file: Option<PositionFile>,
+    effect: Effect,
+    received: Option<Checkpoint>,
+    /// A checkpoint that has taken effect, and that a full disk has kept out of the file.
+    unstored: Option<Checkpoint>,
 }
 
-/// A part of a selector, with escapes for bytes that are not ASCII. It is only compared as text.
-type Keys = String;
-
-pub(crate) struct PositionFile {
-    path: PathBuf,
-    stored: Option<(Progress, Vec<Keys>)>,
-    stamp: Option<String>,
-    /// The file at `path`, locked. Two commands would each skip the lines of the other.
-    held: Option<LockFile>,
-    /// Takes the place of that lock on Windows.
-    #[cfg(windows)]
-    _claim: File,
-}
-
-impl PositionFile {
-    /// Reads the file. One that is missing has no position yet.
-    pub(crate) fn open(path: PathBuf) -> Result<Self, Error> {
-        let failed = |reason: &str| Error::from(format!("--position {}: {reason}", path.display()));
-        // The file is replaced, which must happen neither to a link nor to a device.
-        let target = path.canonicalize().unwrap_or_else(|_| path.clone());
-        if target
-            .symlink_metadata()
-            .is_ok_and(|found| !found.is_file())
-        {
-            return Err(failed("this is no regular file: name a new file"));
-        }
-        if let Err(error) = NamedTempFile::new_in(directory(&target)) {
-            let reason = format!(
-                "cannot create a file ({}): choose a writable directory",
-                error.kind()
-            );
-            return Err(failed(&reason));
-        }
-        #[cfg(windows)]
-        let claim = claim(&target).map_err(|error| failed(&error.to_string()))?;
-        let found = sharing::retry(&target, || read(&target));
-        let (held, bytes) = found.map_err(|error| failed(&error.to_string()))?;
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let foreign = || failed(FOREIGN);
-        if let Ok(Versioned { version }) = serde_json::from_slice(bytes)
-            && version > STAMPED
-        {
-            return Err(failed(&format!(
-                "the file has format {version}, which needs a later release of kvwatch: upgrade, or name a new file"
-            )));
-        }
-        let (stored, stamp) = match bytes.trim_ascii() {
-            [] if !target.exists() => (None, None),
-            [] => return Err(failed(EMPTY)),
-            bytes => {
-                let (progress, stored) = parse(bytes).ok_or_else(foreign)?;
-                (Some((progress, stored.keys)), stored.stamp)
-            }
-        };
+impl Keeper {
+    /// Without a path, nothing is stored.
+    pub(crate) fn open(path: Option<PathBuf>, effect: Effect) -> Result<Self, Error> {
         Ok(Self {
-            path: target,
-            stored,
-            stamp,
-            held,
-            #[cfg(windows)]
-            _claim: claim,
+            file: path.map(PositionFile::open).transpose()?,
+            effect,
+            received: None,
+            unstored: None,
         })
     }
 
     /// The path of the file, without symbolic links once it exists.
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
+    pub(crate) fn path(&self) -> Option<&Path> {
+        self.file.as_ref().map(PositionFile::path)
     }
 
-    /// Whether the file has exactly this content, and no stamp.
-    pub(crate) fn has(&self, progress: &Progress, selector: &Selector) -> bool {
-        self.stamp.is_none() && self.progress() == Some(progress) && !self.has_other_keys(selector)
-    }
-
-    /// The value that ties the ledger of `run --incremental` to this file. Every other writer removes it.
+    /// The value that ties the ledger of `run --incremental` to the file. Every other writer removes it.
     pub(crate) fn stamp(&self) -> Option<&str> {
-        self.stamp.as_deref()
+        self.file.as_ref()?.stamp()
+    }
+
+    pub(crate) fn has_position(&self) -> bool {
+        self.stored().is_some()
     }
 
     /// Makes the follower of this process start with a state.
     pub(crate) fn require_state(&mut self) {
-        if let Some((progress, _)) = &mut self.stored {
-            progress.unfinished = Some(Unfinished::State);
+        if let Some(file) = &mut self.file {
+            file.require_state();
         }
     }
 
-    pub(crate) fn progress(&self) -> Option<&Progress> {
-        self.stored.as_ref().map(|(progress, _)| progress)
+    /// The checkpoint after all lines so far.
+    pub(crate) fn received(&self) -> Option<Checkpoint> {
+        self.received.clone()
     }
 
-    /// Whether the stored position belongs to other keys than these.
-    pub(crate) fn has_other_keys(&self, selector: &Selector) -> bool {
-        let stored = self.stored.as_ref();
-        stored.is_some_and(|(_, known)| *known != describe(selector))
+    /// The progress from which the follower continues.
+    pub(super) fn progress(&self) -> Option<&Progress> {
+        let received = self.received.as_ref().map(|received| &received.progress);
+        received.or(self.stored())
     }
 
     /// Refuses keys whose earlier changes the output has never had.
-    pub(crate) fn check_keys(&self, selector: &Selector) -> Result<(), Error> {
-        match &self.stored {
-            Some((_, known)) if !describe(selector).iter().all(|it| covers(known, it)) => {
-                Err(format!(
-                    "--position {} belongs to other keys ({}): name a new file to start at the present. To get its \
-                     unread changes first, use --table or --prefix for those of its keys that still exist",
-                    self.path.display(),
-                    known.join(", ")
-                )
-                .into())
-            }
-            _ => Ok(()),
+    pub(super) fn check_keys(&self, keys: &Selector) -> Result<(), Error> {
+        self.resumed().map_or(Ok(()), |file| file.check_keys(keys))
+    }
+
+    /// Whether the earlier lines have other keys. Those of an earlier start count only if they `may_differ`.
+    pub(super) fn has_other_keys(&self, keys: &Selector, may_differ: bool) -> bool {
+        match &self.received {
+            Some(received) => received.keys != *keys,
+            None => may_differ && self.resumed().is_some_and(|file| file.has_other_keys(keys)),
         }
     }
 
-    /// Replaces the file. A crash leaves the old position or the new one. A full disk gives [`Error::Unavailable`].
-    pub(crate) fn store(&mut self, progress: Progress, selector: &Selector) -> Result<(), Error> {
-        self.store_stamped(progress, selector, None)
+    /// Notes that the output has received all lines up to a checkpoint, and stores it unless some of them wait.
+    pub(super) fn receive(
+        &mut self,
+        mut checkpoint: Checkpoint,
+        has_waiting: bool,
+    ) -> Result<(), Error> {
+        let is_first = self.received.replace(checkpoint.clone()).is_none();
+        match self.effect {
+            Effect::Synced(_) => self.store(checkpoint, None),
+            Effect::Never if is_first => {
+                checkpoint.progress.unfinished = Some(Unfinished::State);
+                self.store(checkpoint, None)
+            }
+            Effect::Never => Ok(()),
+            _ if has_waiting => Ok(()),
+            // Each run marks its own lines as unfinished.
+            Effect::InLedger if checkpoint.progress.unfinished.is_some() => Ok(()),
+            Effect::Handled | Effect::InLedger => self.confirm(checkpoint),
+        }
     }
 
-    /// As [`store`](Self::store), with a [`stamp`](Self::stamp).
-    pub(crate) fn store_stamped(
+    /// Stores that a run may pass on any received line, so that a later start detects a restore.
+    pub(crate) fn begin_run(&mut self, repeat: Repeat) -> Result<(), Error> {
+        let Some(mut begun) = self.received() else {
+            return Ok(());
+        };
+        let Progress {
+            position,
+            unfinished,
+        } = &mut begun.progress;
+        let stamp;
+        (*unfinished, stamp) = match repeat {
+            Repeat::Changes => (
+                unfinished.or(Some(Unfinished::Changes(position.bookmark))),
+                None,
+            ),
+            Repeat::Reset => (Some(Unfinished::State), None),
+            Repeat::Difference(stamp) => (Some(Unfinished::State), Some(stamp)),
+            Repeat::Nothing => return Ok(()),
+        };
+        let confirmed = self.unstored.as_ref().map(|unstored| &unstored.progress);
+        if let Some(confirmed) = confirmed.or(self.stored()) {
+            position.bookmark = confirmed.position.bookmark;
+        }
+        self.store(begun, stamp)
+    }
+
+    /// Stores a checkpoint that has taken effect, or postpones that on a full disk. An older position only repeats
+    /// lines, but a missing one would skip them.
+    pub(crate) fn confirm(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
+        let stamp = match self.effect {
+            Effect::Never => return Ok(()),
+            Effect::InLedger => self.stamp().map(str::to_owned),
+            Effect::Synced(_) | Effect::Handled => None,
+        };
+        match self.store(checkpoint.clone(), stamp) {
+            Err(Error::Unavailable(reason)) if self.has_position() => {
+                if self.unstored.replace(checkpoint).is_none() {
+                    say(reason);
+                }
+                Ok(())
+            }
+            stored => stored,
+        }
+    }
+
+    fn store(
         &mut self,
-        progress: Progress,
-        selector: &Selector,
+        Checkpoint { progress, keys }: Checkpoint,
         stamp: Option<String>,
     ) -> Result<(), Error> {
-        let Progress {
-            ref position,
-            unfinished,
-        } = progress;
-        let stored = Stored {
-            version: stamp.as_ref().map(|_| STAMPED),
-            stamp,
-            begun: match unfinished {
-                Some(Unfinished::Changes(last)) => Some(last.to_string()),
-                _ => None,
-            },
-            torn: unfinished == Some(Unfinished::State),
-            bookmark: position.bookmark.to_string(),
-            keys: describe(selector),
-            cursor: position.proof.as_ref().map(|it| BASE64_STANDARD.encode(it)),
-        };
-        let replace = || -> io::Result<LockFile> {
-            let mut file = NamedTempFile::new_in(directory(&self.path))?;
-            file.as_file_mut()
-                .write_all((serde_json::to_string(&stored)? + "\n").as_bytes())?;
-            file.as_file().sync_all()?;
-            let held = lock(file.as_file())?;
-            let persisted = match self.held {
-                // Another command may have started without the file too.
-                None if cfg!(unix) => file.persist_noclobber(&self.path),
-                _ => file.persist(&self.path),
-            };
-            persisted.map_err(|failed| match failed.error.kind() {
-                ErrorKind::AlreadyExists => io::Error::other(IN_USE),
-                _ => failed.error,
-            })?;
-            Ok(held)
-        };
-        let file = sharing::retry(&self.path, replace).map_err(|error| self.explain(&error))?;
-        self.held = cfg!(unix).then_some(file);
-        // Without the first position, a restart would begin later. An old one only repeats lines.
-        if cfg!(unix) && (self.stored.is_none() || unfinished.is_some()) {
-            File::open(directory(&self.path))
-                .and_then(|directory| directory.sync_all())
-                .map_err(|error| self.explain(&error))?;
+        if let Some(file) = &mut self.file
+            && !file.has(&progress, &keys, stamp.as_deref())
+        {
+            if let Effect::Synced(sync) = self.effect {
+                sync().map_err(Error::output)?;
+            }
+            file.store(progress, &keys, stamp)?;
         }
-        self.stored = Some((progress, stored.keys));
-        self.stamp = stored.stamp;
+        self.unstored = None;
         Ok(())
     }
 
-    fn explain(&self, error: &io::Error) -> Error {
-        let cause = format!("--position {}: {error}", self.path.display());
-        match error.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
-                Error::Unavailable(format!("{cause}: free some space on its disk"))
-            }
-            _ => Error::Failed(cause),
-        }
+    fn stored(&self) -> Option<&Progress> {
+        self.resumed()?.progress()
     }
-}
 
-fn directory(path: &Path) -> &Path {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-    parent.unwrap_or(Path::new("."))
-}
-
-/// Keeps other commands away from a position, through a file beside it.
-#[cfg(windows)]
-fn claim(position: &Path) -> io::Result<File> {
-    let mut path = position.as_os_str().to_owned();
-    path.push("-kvwatch-lock");
-    sharing::claim(path.as_ref())?.ok_or_else(|| io::Error::other(IN_USE))
-}
-
-/// Only Unix replaces a file that is open, so only there does a command hold its file.
-fn lock(file: &File) -> io::Result<LockFile> {
-    let file = LockFile::from(file.try_clone()?);
-    match cfg!(unix).then(|| file.try_lock()) {
-        Some(Err(TryLockError::WouldBlock)) => Err(io::Error::other(IN_USE)),
-        // Some file systems have no locks.
-        _ => Ok(file),
+    /// The file, if its position counts.
+    fn resumed(&self) -> Option<&PositionFile> {
+        self.file
+            .as_ref()
+            .filter(|_| !matches!(self.effect, Effect::Never))
     }
-}
-
-/// Locks the file if it exists, and reads it.
-fn read(path: &Path) -> io::Result<(Option<LockFile>, Vec<u8>)> {
-    let mut bytes = Vec::new();
-    let file = match File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok((None, bytes)),
-        opened => opened?,
-    };
-    let held = lock(&file)?;
-    // Its holder has just replaced it, and holds the new one.
-    #[cfg(unix)]
-    if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 0 {
-        return Err(io::Error::other(IN_USE));
-    }
-    (&file).take(MAX_BYTES).read_to_end(&mut bytes)?;
-    Ok((cfg!(unix).then_some(held), bytes))
-}
-
-fn parse(bytes: &[u8]) -> Option<(Progress, Stored)> {
-    let stored: Stored = serde_json::from_slice(bytes).ok()?;
-    if stored.version != stored.stamp.as_ref().map(|_| STAMPED) {
-        return None;
-    }
-    let proof = stored
-        .cursor
-        .as_ref()
-        .map(|text| BASE64_STANDARD.decode(text));
-    let proof = proof.transpose().ok()?.map(Into::into);
-    let bookmark = stored.bookmark.parse().ok()?;
-    let unfinished = match &stored.begun {
-        Some(last) => Some(Unfinished::Changes(last.parse().ok()?)),
-        None => stored.torn.then_some(Unfinished::State),
-    };
-    let position = Position { bookmark, proof };
-    Some((
-        Progress {
-            position,
-            unfinished,
-        },
-        stored,
-    ))
-}
-
-/// Whether one of the known parts has all keys of `part`. The escapes keep a prefix a prefix.
-fn covers(known: &[Keys], part: &str) -> bool {
-    let start = part.strip_prefix("prefix ").or(part.strip_prefix("key "));
-    known
-        .iter()
-        .any(|it| match (it.strip_prefix("prefix "), start) {
-            (Some(prefix), Some(start)) => start.starts_with(prefix),
-            _ => it == part || it == "all",
-        })
-}
-
-fn describe(selector: &Selector) -> Vec<Keys> {
-    let describe = |part| match part {
-        SelectorPart::Exact(key) => format!("key {}", key.escape_ascii()),
-        SelectorPart::Prefix(prefix) => format!("prefix {}", prefix.escape_ascii()),
-        SelectorPart::Range(start, end) => {
-            format!("from {} to {}", start.escape_ascii(), end.escape_ascii())
-        }
-        SelectorPart::FromKey(start) => format!("from {}", start.escape_ascii()),
-        _ => "all".to_owned(),
-    };
-    selector.parts().map(describe).collect()
 }

@@ -13,32 +13,36 @@
 //! The ledger always describes the command's rows, so a state can replace all work that waits. A ledger whose stamp the
 //! position file lacks may have missed a run: one of the files was restored, or the flag was left out. It is replaced,
 //! and a new ledger begins with a `reset`.
+//!
+//! Each failure shrinks the runs, down to one row. From there, a [`Detour`] looks for a way past that row.
 
-use std::borrow::Cow;
-use std::collections::VecDeque;
+mod compose;
+mod detour;
+mod ledger;
+mod queue;
+
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvwatch::mirror::View;
-use kvwatch::{Batch, Selector};
+use kvwatch::{Batch, Revision};
 
+use self::detour::Detour;
+use self::ledger::{Ledger, LedgerError, Phase, Update};
+use self::queue::{Change, Queue};
 use super::backlog::TOO_LARGE;
-use super::ledger::{Ledger, LedgerError, Phase, Update};
 use super::schedule::Schedule;
-use super::work::{Work, WorkError};
+use super::work::{Portion, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{Intake, Lines, Output, PositionFile, Progress, Unfinished};
-use crate::terminal::say;
+use crate::follow::{Intake, Keeper, Lines, Output, Repeat};
+use crate::terminal::{Escaped, say};
 
-/// The limit on the rows of a run: its first value, and its largest.
+/// The limit on the rows of a run: its first value, and its largest without `--max-rows`.
 const FIRST_ROWS: usize = 1000;
 const MAX_ROWS: usize = 100_000;
-
-/// A run takes no further row or transaction once its input has this size.
-const MAX_BYTES: usize = 16 << 20;
 
 /// What a start does with the ledger that it finds.
 #[derive(Clone, Copy)]
@@ -51,21 +55,20 @@ pub(super) enum Existing {
 pub(super) struct Incremental {
     /// Its buffer is empty between two calls.
     lines: Lines<Vec<u8>>,
-    file: PositionFile,
     ledger: Ledger,
+    path: PathBuf,
     reset_reason: &'static str,
-    /// The state that waits. It comes before all transactions.
+    /// The state whose difference waits.
     state: Option<State>,
-    transactions: VecDeque<Transaction>,
-    /// The size of the lines in `transactions`, and its limit.
-    bytes: usize,
-    max_bytes: usize,
-    /// The progress after all work.
-    end: Option<(Progress, Selector)>,
+    queue: Queue,
+    max_backlog: usize,
+    max_rows: Option<usize>,
+    split: Option<Split>,
+    detour: Detour,
     attempt: Option<Attempt>,
+    last_handled: Option<Change>,
     /// Whether the follower has been past its start.
-    has_caught_up: bool,
-    has_warned_of_disk: bool,
+    has_started: bool,
     timeout: Option<Duration>,
     schedule: Schedule,
 }
@@ -73,238 +76,116 @@ pub(super) struct Incremental {
 struct State {
     view: View,
     has_rows: bool,
-    /// The keys that the command still needs. `None` until a run begins, because the current run changes the ledger.
-    keys: Option<VecDeque<Bytes>>,
+    /// Whether the queue has its keys. That waits for the next run, because the current one changes the ledger.
+    is_compared: bool,
 }
 
-struct Transaction {
-    lines: Vec<u8>,
-    updates: Vec<Update>,
+/// A transaction that has failed by itself, and comes in parts.
+#[derive(Clone, Copy)]
+struct Split {
+    revision: Revision,
+    has_timed_out: bool,
 }
 
-/// The input of one run, and its effect if it succeeds.
-struct Part {
-    lines: Vec<u8>,
-    updates: Vec<Update>,
-    phase: Phase,
-    taken: Taken,
-    /// Whether no work waits after it.
-    is_last: bool,
-}
-
-/// The waiting work that a success removes.
-enum Taken {
-    Keys(usize),
-    State,
-    Transactions(usize),
+/// The rows of a run.
+enum Rows {
+    First(usize),
+    Trial(Vec<usize>),
+    /// A state has replaced the queue meanwhile.
+    Gone,
 }
 
 struct Attempt {
-    /// Its lines are with the runner.
-    part: Part,
-    max_rows: usize,
+    rows: Rows,
+    updates: Vec<Update>,
+    last_row: Option<Change>,
+    /// The phase after a success.
+    phase: Phase,
+    /// The limit on rows that applied to it.
+    limit: usize,
+    has_lines: bool,
     started: Instant,
-    end: Option<(Progress, Selector)>,
+}
+
+impl Attempt {
+    /// The type of a line with a row.
+    fn kind(&self) -> &'static str {
+        if self.phase == Phase::Ready {
+            "put"
+        } else {
+            "state"
+        }
+    }
 }
 
 impl Incremental {
     pub(super) fn open(
         args: &Run,
-        mut file: PositionFile,
+        position: &Path,
+        keeper: &mut Keeper,
         existing: Existing,
     ) -> Result<Self, WorkError> {
-        let (ledger, phase, reset_reason) =
-            open_ledger(&file, existing).map_err(|error| explain(&file, &error))?;
+        let mut path = position.as_os_str().to_owned();
+        path.push("-kvwatch-ledger");
+        let path = PathBuf::from(path);
+        let opened = open_ledger(&path, keeper, existing);
+        let (ledger, phase, reset_reason) = opened.map_err(|error| explain(&path, &error))?;
         if phase != Phase::Ready {
-            file.require_state();
+            keeper.require_state();
         }
         Ok(Self {
             lines: Lines::new(Vec::new(), false, &args.follow),
-            file,
             ledger,
+            path,
             reset_reason,
             state: None,
-            transactions: VecDeque::new(),
-            bytes: 0,
-            max_bytes: args.max_backlog,
-            end: None,
+            queue: Queue::default(),
+            max_backlog: args.max_backlog,
+            max_rows: args.max_rows.map(usize::from),
+            split: None,
+            detour: Detour::default(),
             attempt: None,
-            has_caught_up: false,
-            has_warned_of_disk: false,
+            last_handled: None,
+            has_started: false,
             timeout: args.timeout,
             schedule: Schedule::new(args),
         })
     }
 
     fn has_work(&self) -> bool {
-        self.state.is_some() || !self.transactions.is_empty()
+        self.state.is_some() || self.queue.len() > 0
+    }
+
+    fn largest_limit(&self) -> usize {
+        self.max_rows.unwrap_or(MAX_ROWS)
     }
 
     /// Drops the waiting work. A state must follow.
     fn clear(&mut self) {
         self.state = None;
-        self.transactions = VecDeque::new();
-        self.bytes = 0;
+        self.queue = Queue::default();
+        self.split = None;
+        self.detour.first_succeeded(&self.queue, 0);
         if let Some(attempt) = &mut self.attempt {
-            attempt.part.taken = Taken::Transactions(0);
+            attempt.rows = Rows::Gone;
         }
     }
 
-    /// Removes work that the command has handled, and stores the progress that this leads to.
-    fn complete(&mut self, taken: &Taken, end: Option<(Progress, Selector)>) -> Result<(), Error> {
-        match *taken {
-            Taken::Keys(count) => {
-                if let Some(State {
-                    keys: Some(keys), ..
-                }) = &mut self.state
-                {
-                    keys.drain(..count);
-                }
-            }
-            Taken::State => self.state = None,
-            Taken::Transactions(count) => {
-                for transaction in self.transactions.drain(..count) {
-                    self.bytes -= transaction.lines.len();
-                }
-            }
-        }
-        match end {
-            Some((progress, keys)) => self.advance(progress, &keys)?,
-            None => self.schedule.note_remainder(),
+    fn compare(&mut self) -> Result<(), LedgerError> {
+        if let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) {
+            let keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
+            self.queue.set_difference(keys);
+            state.is_compared = true;
         }
         Ok(())
     }
 
-    /// Returns the next keys of the waiting state. Without one, returns the next transactions.
-    fn next_part(&mut self, phase: Phase, max_rows: usize) -> Result<Part, WorkError> {
-        let Some(State {
-            view,
-            has_rows,
-            keys,
-        }) = &mut self.state
-        else {
-            return Ok(self.next_transactions(phase, max_rows));
-        };
-        let keys = match keys {
-            Some(keys) => keys,
-            None => {
-                let differing = self.ledger.differing_keys(view, *has_rows);
-                keys.insert(
-                    differing
-                        .map_err(|error| explain(&self.file, &error))?
-                        .into(),
-                )
-            }
-        };
-        if phase == Phase::Reset {
-            self.lines.reset(self.reset_reason)?;
-        }
-        let kind = if phase == Phase::Ready {
-            "put"
-        } else {
-            "state"
-        };
-        let mut updates = Vec::new();
-        for key in keys.iter().take(max_rows) {
-            self.lines.current(kind, view, key, *has_rows)?;
-            let value = view.get(key).map(AsRef::as_ref);
-            updates.push(self.ledger.hasher.update(key.clone(), value, *has_rows));
-            if self.lines.out.len() >= MAX_BYTES {
-                break;
-            }
-        }
-        let is_complete = updates.len() == keys.len();
-        if is_complete && phase != Phase::Ready {
-            self.lines.ready(view.revision())?;
-        } else if !updates.is_empty() {
-            self.lines.commit(view.revision())?;
-        }
-        Ok(Part {
-            lines: mem::take(&mut self.lines.out),
-            phase: if is_complete || phase == Phase::Ready {
-                Phase::Ready
-            } else {
-                Phase::Loading
-            },
-            taken: if is_complete {
-                Taken::State
-            } else {
-                Taken::Keys(updates.len())
-            },
-            is_last: is_complete && self.transactions.is_empty(),
-            updates,
-        })
-    }
-
-    fn next_transactions(&self, phase: Phase, max_rows: usize) -> Part {
-        let mut lines = Vec::new();
-        let mut updates = Vec::new();
-        let mut count = 0;
-        for transaction in &self.transactions {
-            let is_full =
-                lines.len() >= MAX_BYTES || updates.len() + transaction.updates.len() > max_rows;
-            if is_full && count > 0 {
-                break;
-            }
-            lines.extend_from_slice(&transaction.lines);
-            updates.extend_from_slice(&transaction.updates);
-            count += 1;
-        }
-        Part {
-            lines,
-            updates,
-            phase,
-            taken: Taken::Transactions(count),
-            is_last: count == self.transactions.len(),
-        }
-    }
-
-    /// Lets the limit on rows apply within a transaction that would otherwise never meet `--timeout`.
-    fn split_first_transaction(&mut self) {
-        let Some(Transaction { lines, updates }) = self.transactions.pop_front() else {
-            return;
-        };
-        // Each update has one line. The last one keeps the `commit` that may follow it.
-        let mut lines = lines.split_inclusive(|byte| *byte == b'\n');
-        let mut rows =
-            Vec::from_iter(
-                updates
-                    .into_iter()
-                    .zip(&mut lines)
-                    .map(|(update, line)| Transaction {
-                        lines: line.to_vec(),
-                        updates: vec![update],
-                    }),
-            );
-        if let Some(last) = rows.last_mut() {
-            last.lines.extend(lines.flatten());
-        }
-        for row in rows.into_iter().rev() {
-            self.transactions.push_front(row);
-        }
-    }
-
-    /// Takes the steps before the command.
-    fn prepare(&mut self, part: &Part, max_rows: usize) -> Result<(), WorkError> {
-        let Some((end, keys)) = &self.end else {
-            return Err(Error::from("--incremental got lines without a position").into());
-        };
-        // The lower limit is stored in advance, so that it also holds after a kill, and for the next `--once`.
-        let after_failure = max_rows.div_ceil(4);
-        let marked = self
-            .ledger
-            .mark(&part.updates, self.file.stamp(), after_failure);
-        let stamp = marked.map_err(|error| explain(&self.file, &error))?;
-        let begun = Progress {
-            position: self.file.progress().unwrap_or(end).position.clone(),
-            unfinished: Some(Unfinished::State),
-        };
-        Ok(self.file.store_stamped(begun, keys, Some(stamp))?)
-    }
-
     /// Returns the limit on rows after a success. It grows slowly once runs come near `--timeout`.
-    fn next_max_rows(&self, attempt: &Attempt) -> usize {
-        let rows = attempt.part.updates.len();
+    fn next_limit(&self, attempt: &Attempt) -> usize {
+        if let Rows::Trial(_) = attempt.rows {
+            return attempt.limit;
+        }
+        let rows = attempt.updates.len();
         let is_slow = self
             .timeout
             .is_some_and(|limit| attempt.started.elapsed() > limit / 2);
@@ -312,28 +193,58 @@ impl Incremental {
             rows + rows.div_ceil(16)
         } else {
             // Outages lower the limit too, so even small runs raise it back to its first value.
-            (rows * 2).max((attempt.max_rows * 2).min(FIRST_ROWS))
+            (rows * 2).max(attempt.limit.saturating_mul(2).min(FIRST_ROWS))
         };
-        grown.max(attempt.max_rows).min(MAX_ROWS)
+        grown.max(attempt.limit).min(self.largest_limit())
     }
 
-    /// Stores the progress, unless the disk is full. An older position only causes repeats or a comparison.
-    fn advance(&mut self, progress: Progress, keys: &Selector) -> Result<(), Error> {
-        if self.file.progress() == Some(&progress) && !self.file.has_other_keys(keys) {
-            return Ok(());
+    fn note_success(&mut self, attempt: Attempt) -> Result<(), LedgerError> {
+        if attempt.has_lines {
+            let limit = self.next_limit(&attempt);
+            self.ledger
+                .confirm(&attempt.updates, attempt.phase, limit)?;
         }
-        let stamp = self.file.stamp().map(str::to_owned);
-        match self.file.store_stamped(progress, keys, stamp) {
-            Err(Error::Unavailable(reason)) => {
-                if !mem::replace(&mut self.has_warned_of_disk, true) {
-                    say(reason);
+        self.last_handled = attempt.last_row.or(self.last_handled.take());
+        match attempt.rows {
+            Rows::First(count) => {
+                self.queue.remove_first(count);
+                self.state.take_if(|_| self.queue.difference_len() == 0);
+                self.detour.first_succeeded(&self.queue, count);
+            }
+            Rows::Trial(rows) => self.detour.trial_succeeded(rows),
+            Rows::Gone => {}
+        }
+        Ok(())
+    }
+
+    fn note_failure(&mut self, attempt: &Attempt) {
+        match attempt.rows {
+            // A trial after each hiccup would show newer values early without need.
+            Rows::First(1) if attempt.limit == 1 => {
+                if let Some(key) = self.detour.first_failed(&mut self.queue) {
+                    say(format_args!(
+                        "skipping a change of {} that the command refuses: it has accepted a later one",
+                        Escaped(&key)
+                    ));
                 }
-                Ok(())
             }
-            stored => {
-                self.has_warned_of_disk = false;
-                stored
+            Rows::First(count) => {
+                if let Some(&Change { revision, .. }) = self.queue.change(0)
+                    && self.state.is_none()
+                    && count <= self.queue.rest_of_group(0).end
+                    && self.split.is_none_or(|split| split.revision != revision)
+                {
+                    let has_timed_out = self
+                        .timeout
+                        .is_some_and(|limit| attempt.started.elapsed() >= limit);
+                    self.split = Some(Split {
+                        revision,
+                        has_timed_out,
+                    });
+                }
             }
+            Rows::Trial(ref rows) => self.detour.trial_failed(&self.queue, rows.len()),
+            Rows::Gone => {}
         }
     }
 }
@@ -347,62 +258,75 @@ impl Work for Incremental {
         self.schedule.due().filter(|_| self.has_work())
     }
 
-    fn begin(&mut self) -> Result<Option<Cow<'_, [u8]>>, WorkError> {
-        let header = self
-            .ledger
-            .header()
-            .map_err(|error| explain(&self.file, &error))?;
-        let mut part = self.next_part(header.phase, header.max_rows)?;
-        let lines = mem::take(&mut part.lines);
-        let end = self.end.clone().filter(|_| part.is_last);
-        if lines.is_empty() {
-            self.complete(&part.taken, end)?;
-            return Ok(None);
-        }
-        self.prepare(&part, header.max_rows)?;
-        if header.phase == Phase::Reset && part.phase != Phase::Reset {
+    fn begin(&mut self, stamp: Option<&str>) -> Result<Portion<'_>, WorkError> {
+        let header = self.compare().and_then(|()| self.ledger.header());
+        let header = header.map_err(|error| explain(&self.path, &error))?;
+        let mut attempt = Attempt {
+            rows: Rows::Gone,
+            updates: Vec::new(),
+            last_row: None,
+            phase: header.phase,
+            limit: header.max_rows.min(self.largest_limit()),
+            has_lines: false,
+            started: Instant::now(),
+        };
+        if header.phase == Phase::Reset && self.state.is_some() {
             say(format_args!(
                 "the command gets a reset: {}",
                 self.reset_reason
             ));
+            self.lines.reset(self.reset_reason)?;
+            attempt.phase = Phase::Loading;
         }
-        self.attempt = Some(Attempt {
-            part,
-            max_rows: header.max_rows,
-            started: Instant::now(),
-            end,
-        });
-        Ok(Some(lines.into()))
+        if let Some(rows) = self.detour.next_trial(&self.queue, self.largest_limit()) {
+            self.write_trial(rows, &mut attempt)?;
+        } else if let Some(state) = &self.state {
+            self.write_difference(state.view.revision(), &mut attempt)?;
+        } else {
+            self.write_transactions(&mut attempt)?;
+        }
+        let lines = mem::take(&mut self.lines.out);
+        attempt.has_lines = !lines.is_empty();
+        let mut repeat = Repeat::Nothing;
+        if attempt.has_lines {
+            // The lower limit is stored in advance, so that it also holds after a kill, and for the next `--once`.
+            let after_failure = attempt
+                .limit
+                .min(attempt.updates.len().max(FIRST_ROWS))
+                .div_ceil(4);
+            let marked = self.ledger.mark(&attempt.updates, stamp, after_failure);
+            repeat = Repeat::Difference(marked.map_err(|error| explain(&self.path, &error))?);
+        }
+        let is_last = matches!(attempt.rows, Rows::First(count) if count == self.queue.len());
+        attempt.started = Instant::now();
+        self.attempt = Some(attempt);
+        Ok(Portion {
+            lines: lines.into(),
+            repeat,
+            is_last,
+        })
     }
 
-    fn finish(&mut self, has_succeeded: bool) -> Result<(), WorkError> {
-        let Some(attempt) = self.attempt.take() else {
-            return Ok(());
-        };
-        if !has_succeeded {
-            let has_timed_out = self
-                .timeout
-                .is_some_and(|limit| attempt.started.elapsed() >= limit);
-            if has_timed_out && matches!(attempt.part.taken, Taken::Transactions(1)) {
-                self.split_first_transaction();
+    fn finish(&mut self, verdict: Verdict) -> Result<(), WorkError> {
+        match (self.attempt.take(), verdict) {
+            (Some(attempt), Verdict::Handled) => {
+                self.note_success(attempt)
+                    .map_err(|error| explain(&self.path, &error))?;
             }
-            return Ok(());
+            (Some(attempt), Verdict::Failed) => self.note_failure(&attempt),
+            (None, _) | (_, Verdict::NotStarted) => {}
         }
-        let max_rows = self.next_max_rows(&attempt);
-        let Attempt { part, end, .. } = attempt;
-        let confirmed = self.ledger.confirm(&part.updates, part.phase, max_rows);
-        confirmed.map_err(|error| explain(&self.file, &error))?;
-        Ok(self.complete(&part.taken, end)?)
+        Ok(())
     }
 }
 
 impl Output for Incremental {
-    fn file(&self) -> Option<&PositionFile> {
-        Some(&self.file)
+    fn has_waiting(&self) -> bool {
+        self.has_work() || self.attempt.is_some()
     }
 
-    fn adapts_to_keys(&self) -> bool {
-        true
+    fn note_watch(&mut self) {
+        self.has_started = true;
     }
 
     fn reset(&mut self, reason: &str) -> Result<(), Error> {
@@ -411,61 +335,49 @@ impl Output for Incremental {
 
     fn state(&mut self, reason: &str, view: &View, has_rows: bool) -> Result<(), Error> {
         // At a start, a comparison is the usual way, and cron would mail this line.
-        if self.has_caught_up {
+        if self.has_started {
             say(format_args!("comparing all rows with the ledger: {reason}"));
         }
         self.clear();
         self.state = Some(State {
             view: view.clone(),
             has_rows,
-            keys: None,
+            is_compared: false,
         });
         self.schedule.note_reset();
         Ok(())
     }
 
     fn changes(&mut self, batch: &Batch<'_>, has_rows: bool) -> Result<Intake, Error> {
-        for transaction in batch.transactions() {
-            self.lines.transaction(&transaction, has_rows)?;
-            let lines = mem::take(&mut self.lines.out);
-            let updates = transaction.iter().map(|event| {
-                // A copy does not keep the event's value in memory.
-                let key = Bytes::copy_from_slice(event.key());
-                self.ledger
-                    .hasher
-                    .update(key, event.value().map(AsRef::as_ref), has_rows)
+        for event in batch.iter() {
+            self.lines.change(&event, has_rows)?;
+            // A copy does not keep the event's value in memory.
+            let key = Bytes::copy_from_slice(event.key());
+            let value = event.value().map(AsRef::as_ref);
+            self.queue.push(Change {
+                update: self.ledger.hasher.update(key, value, has_rows),
+                revision: event.revision(),
+                line: self.lines.out[..].into(),
             });
-            let updates = updates.collect();
-            self.bytes += lines.len();
-            self.transactions.push_back(Transaction { lines, updates });
+            self.lines.out.clear();
         }
         self.schedule.note_change();
-        if self.bytes > self.max_bytes {
+        if self.queue.bytes() > self.max_backlog {
             self.clear();
             return Ok(Intake::Dropped(TOO_LARGE));
         }
         Ok(Intake::Accepted)
     }
-
-    fn record(&mut self, progress: Progress, keys: &Selector) -> Result<(), Error> {
-        self.end = Some((progress.clone(), keys.clone()));
-        self.has_caught_up |= progress.unfinished.is_none();
-        // Unfinished lines need no record here, because each run makes its own.
-        if progress.unfinished.is_none() && !self.has_work() && self.attempt.is_none() {
-            self.advance(progress, keys)?;
-        }
-        Ok(())
-    }
 }
 
 /// Opens the ledger if it belongs to the position file, and replaces it otherwise. Also returns the reason for a reset.
 fn open_ledger(
-    file: &PositionFile,
+    path: &Path,
+    keeper: &Keeper,
     existing: Existing,
 ) -> Result<(Ledger, Phase, &'static str), LedgerError> {
-    let path = ledger_path(file.path());
     let found = match existing {
-        Existing::Keep => Ledger::open(&path),
+        Existing::Keep => Ledger::open(path),
         Existing::Damaged => Err(LedgerError::Damaged),
     };
     let reason = match found {
@@ -474,7 +386,7 @@ fn open_ledger(
             if header
                 .stamps
                 .iter()
-                .any(|stamp| Some(&**stamp) == file.stamp())
+                .any(|stamp| Some(&**stamp) == keeper.stamp())
             {
                 return Ok((ledger, header.phase, "the last state is incomplete"));
             }
@@ -486,18 +398,16 @@ fn open_ledger(
         Err(LedgerError::Damaged) => "the ledger is damaged",
         Err(error) => return Err(error),
     };
-    let reason = file.progress().map_or("the start", |_| reason);
-    Ok((Ledger::create(&path, FIRST_ROWS)?, Phase::Reset, reason))
+    let reason = if keeper.has_position() {
+        reason
+    } else {
+        "the start"
+    };
+    Ok((Ledger::create(path, FIRST_ROWS)?, Phase::Reset, reason))
 }
 
-fn ledger_path(position: &Path) -> PathBuf {
-    let mut path = position.as_os_str().to_owned();
-    path.push("-kvwatch-ledger");
-    path.into()
-}
-
-fn explain(file: &PositionFile, error: &LedgerError) -> WorkError {
-    let reason = format!("{}: {error}", ledger_path(file.path()).display());
+fn explain(path: &Path, error: &LedgerError) -> WorkError {
+    let reason = format!("{}: {error}", path.display());
     match error {
         LedgerError::Damaged => WorkError::DamagedLedger(reason),
         LedgerError::Io(_) => Error::Unavailable(reason).into(),

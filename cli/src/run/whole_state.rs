@@ -1,22 +1,19 @@
 //! `--whole-state`: the current keys, and those that the command has last handled.
 
-use std::borrow::Cow;
 use std::time::Instant;
 
+use kvwatch::Batch;
 use kvwatch::mirror::View;
-use kvwatch::{Batch, Selector};
 
 use super::schedule::Schedule;
-use super::work::{Work, WorkError};
+use super::work::{Portion, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{Intake, Lines, Output, PositionFile, Progress, Unfinished};
+use crate::follow::{Intake, Lines, Output, Repeat};
 
 pub(super) struct WholeState {
     lines: Lines<Vec<u8>>,
     schedule: Schedule,
-    file: Option<PositionFile>,
-    is_file_written: bool,
     has_rows: bool,
     current: View,
     /// The input of the last run, unless it has failed. A failed run may have undone the work of the one before it.
@@ -25,12 +22,10 @@ pub(super) struct WholeState {
 }
 
 impl WholeState {
-    pub(super) fn new(args: &Run, file: Option<PositionFile>) -> Self {
+    pub(super) fn new(args: &Run) -> Self {
         Self {
             lines: Lines::new(Vec::new(), false, &args.follow),
             schedule: Schedule::new(args),
-            file,
-            is_file_written: false,
             has_rows: false,
             current: View::default(),
             handled: None,
@@ -53,18 +48,21 @@ impl Work for WholeState {
         self.schedule.due()
     }
 
-    fn begin(&mut self) -> Result<Option<Cow<'_, [u8]>>, WorkError> {
+    fn begin(&mut self, _: Option<&str>) -> Result<Portion<'_>, WorkError> {
         let before = self.handled.replace(self.current.clone());
-        if before.is_some_and(|before| self.is_current(&before)) {
-            return Ok(None);
+        if !before.is_some_and(|before| self.is_current(&before)) {
+            self.lines
+                .state("--whole-state", &self.current, self.has_rows)?;
         }
-        self.lines
-            .state("--whole-state", &self.current, self.has_rows)?;
-        Ok(Some(std::mem::take(&mut self.lines.out).into()))
+        Ok(Portion {
+            lines: std::mem::take(&mut self.lines.out).into(),
+            repeat: Repeat::Nothing,
+            is_last: true,
+        })
     }
 
-    fn finish(&mut self, has_succeeded: bool) -> Result<(), WorkError> {
-        if !has_succeeded {
+    fn finish(&mut self, verdict: Verdict) -> Result<(), WorkError> {
+        if verdict != Verdict::Handled {
             self.handled = None;
         }
         Ok(())
@@ -72,9 +70,8 @@ impl Work for WholeState {
 }
 
 impl Output for WholeState {
-    /// Each start reads the state, so the follower has nothing to resume.
-    fn file(&self) -> Option<&PositionFile> {
-        None
+    fn has_waiting(&self) -> bool {
+        self.due().is_some()
     }
 
     fn reset(&mut self, reason: &str) -> Result<(), Error> {
@@ -102,17 +99,5 @@ impl Output for WholeState {
             self.schedule.note_change();
         }
         Ok(Intake::Accepted)
-    }
-
-    /// Writes the file once. It keeps a second `run` out, and gives a reset to a start without `--whole-state`.
-    fn record(&mut self, mut progress: Progress, keys: &Selector) -> Result<(), Error> {
-        if let Some(file) = &mut self.file
-            && !self.is_file_written
-        {
-            progress.unfinished = Some(Unfinished::State);
-            file.store(progress, keys)?;
-            self.is_file_written = true;
-        }
-        Ok(())
     }
 }

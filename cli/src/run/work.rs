@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::schedule::Schedule;
 use crate::error::Error;
-use crate::follow::Output;
+use crate::follow::{Output, Repeat};
 
 /// Why a run cannot begin or finish.
 pub(super) enum WorkError {
@@ -20,6 +20,24 @@ impl From<Error> for WorkError {
     }
 }
 
+/// The work of one run.
+pub(super) struct Portion<'a> {
+    /// Without any, the run succeeds without the command.
+    pub(super) lines: Cow<'a, [u8]>,
+    pub(super) repeat: Repeat,
+    /// Whether no work waits after it.
+    pub(super) is_last: bool,
+}
+
+/// The end of a run, as far as its work is concerned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Handled,
+    Failed,
+    /// The command has not seen the lines.
+    NotStarted,
+}
+
 /// The runner's side of an [`Output`].
 pub(super) trait Work: Output {
     fn schedule(&mut self) -> &mut Schedule;
@@ -27,9 +45,9 @@ pub(super) trait Work: Output {
     /// The time at which the command should start. `None` while nothing waits.
     fn due(&self) -> Option<Instant>;
 
-    /// Returns the input of the next run, or `None` if that run is needless.
-    fn begin(&mut self) -> Result<Option<Cow<'_, [u8]>>, WorkError>;
+    /// Returns the work of the next run. The position file has this stamp.
+    fn begin(&mut self, stamp: Option<&str>) -> Result<Portion<'_>, WorkError>;
 
-    /// Notes that the run has ended. After a success, its work is gone for good.
-    fn finish(&mut self, has_succeeded: bool) -> Result<(), WorkError>;
+    /// Notes that the run has ended. Handled work is gone for good.
+    fn finish(&mut self, verdict: Verdict) -> Result<(), WorkError>;
 }

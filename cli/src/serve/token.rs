@@ -1,7 +1,5 @@
 //! The one token that permits every served key.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use subtle::ConstantTimeEq as _;
 
 use crate::error::Error;
+use crate::text_file;
 
 const MAX_BYTES: usize = 4096;
 
@@ -22,12 +21,9 @@ pub(super) struct Token(Arc<[u8]>);
 impl Token {
     pub(super) fn read(path: &Path) -> Result<Self, Error> {
         let failed = |reason| format!("--token-file {}: {reason}: {HOW_TO_MAKE}", path.display());
-        let mut bytes = Vec::new();
-        let limit = 2 * MAX_BYTES as u64;
-        let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
-        read.map_err(|error| failed(error.to_string()))?;
-        let token = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let token = token.trim_ascii();
+        let text =
+            text_file::read(path, 4 * MAX_BYTES).map_err(|error| failed(error.to_string()))?;
+        let token = text.trim().as_bytes();
         if !(1..=MAX_BYTES).contains(&token.len()) || !token.iter().all(u8::is_ascii_graphic) {
             let reason = format!("a token is one word of 1 to {MAX_BYTES} ASCII characters");
             return Err(failed(reason).into());

@@ -34,6 +34,7 @@ pub(super) async fn attempt(opener: &Opener, previous: Option<&Origin>) -> Resul
         connect(keys, start, safeguards, previous).await?
     } else {
         let mirror = Start {
+            wants_barrier: start.wants_barrier,
             during_migration: start.during_migration,
             ..Start::MIRROR
         };

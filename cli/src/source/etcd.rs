@@ -1,21 +1,27 @@
 //! An etcd cluster as a source, with the credentials that `etcdctl` takes from the environment.
 
 use std::ffi::OsString;
+use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs, io};
+use std::{env, io};
 
 use kvwatch::Selector;
 use kvwatch::source::Source;
 use kvwatch_etcd::source::{ConnectError, Cursor, EtcdSource};
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+use kvwatch_http::trust::Verifier;
+use tonic::transport::{ClientTlsConfig, Identity};
 
 use super::origin::{Kind, Origin};
 use super::start::{Position, Start};
 use super::store::Follower;
 use crate::args::Keys;
 use crate::error::Error;
+use crate::text_file;
 
 const PORT: u16 = 2379;
+
+/// Far more than a bundle of all public authorities.
+const MAX_PEM_BYTES: usize = 16 << 20;
 
 /// How long the first watch may take to open.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -24,6 +30,7 @@ const ETCD: Kind = Kind {
     is_remote: true,
     why_removed: "etcd has compacted them, or the output was too slow",
     why_diverged: "etcd has compacted them, or was restored or replaced",
+    why_no_resume: None,
     explain: |_| None,
 };
 
@@ -47,7 +54,12 @@ pub(super) async fn open(
     }
     if scheme == "https" {
         read_tls().map_err(|error| error.to_string())?;
-        source = source.tls_from(read_tls);
+        source = source.tls_with(|endpoint| {
+            let (config, verifier) = read_tls()?;
+            endpoint
+                .tls_config_with_verifier(config, Arc::new(verifier))
+                .map_err(io::Error::other)
+        });
     }
     if let Some(Position {
         bookmark,
@@ -121,26 +133,29 @@ fn user() -> Option<(String, String)> {
     Some((name.to_owned(), password.to_owned()))
 }
 
-fn read_tls() -> io::Result<ClientTlsConfig> {
+fn read_tls() -> io::Result<(ClientTlsConfig, Verifier)> {
     let read = |variable: &str| {
         let unset =
             || io::Error::other(format!("etcds:// needs a PEM file: name it in {variable}"));
         let path = setting(variable).ok_or_else(unset)?;
         let unreadable =
             |error| io::Error::other(format!("{variable}: {}: {error}", path.display()));
-        fs::read(&path).map_err(unreadable)
+        text_file::read(path.as_ref(), MAX_PEM_BYTES).map_err(unreadable)
     };
-    let config = match setting("ETCDCTL_CACERT") {
-        Some(_) => {
-            ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read("ETCDCTL_CACERT")?))
-        }
-        None => ClientTlsConfig::new().with_native_roots(),
-    };
-    if setting("ETCDCTL_CERT").is_none() {
-        return Ok(config);
+    let authorities = setting("ETCDCTL_CACERT")
+        .map(|_| read("ETCDCTL_CACERT"))
+        .transpose()?;
+    let verifier = Verifier::new(authorities.as_ref().map(String::as_bytes));
+    let verifier =
+        verifier.map_err(|reason| io::Error::other(format!("ETCDCTL_CACERT: {reason}")))?;
+    let mut config = ClientTlsConfig::new();
+    if setting("ETCDCTL_CERT").is_some() {
+        config = config.identity(Identity::from_pem(
+            read("ETCDCTL_CERT")?,
+            read("ETCDCTL_KEY")?,
+        ));
     }
-    let identity = Identity::from_pem(read("ETCDCTL_CERT")?, read("ETCDCTL_KEY")?);
-    Ok(config.identity(identity))
+    Ok((config, verifier))
 }
 
 /// Waits until the source has a cursor, without which no position can be stored.

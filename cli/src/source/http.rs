@@ -17,6 +17,7 @@ const HTTP: Kind = Kind {
     is_remote: true,
     why_removed: "the server does not have them, or the output was too slow",
     why_diverged: "the server has restarted, or its source was restored or replaced",
+    why_no_resume: None,
     explain: |error| error.downcast().map(|it| explain(&it)),
 };
 
@@ -28,7 +29,9 @@ pub(super) async fn open(
 ) -> Result<Origin, Error> {
     let tables = keys.tables.iter().map(|name| table(name));
     let url = format!("{scheme}://{rest}");
-    let mut source = with_token(&url).prev_value(start.wants_prev);
+    let mut source = with_token(&url)
+        .prev_value(start.wants_prev)
+        .sync(start.wants_barrier);
     // Without a selector, the server sends all that it permits. It may refuse the empty prefix.
     if !keys.are_all() {
         let prefixes = keys.prefixes.iter().map(Selector::prefix);
@@ -95,6 +98,11 @@ fn explain(error: &ClientError) -> Error {
         } => error.to_string().into(),
         // The server's own store refuses it, and may relent.
         ClientError::Refused { status: 200, .. } => Error::Refused(error.to_string()),
+        ClientError::Tls { message, .. } if message.contains("UnknownIssuer") => {
+            Error::Unavailable(format!(
+                "{error}. For a private CA or a self-signed certificate, name it in SSL_CERT_FILE"
+            ))
+        }
         _ => Error::Unavailable(error.to_string()),
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct Kind {
     pub(crate) why_removed: &'static str,
     /// The possible causes of a position that is no part of the store's history.
     pub(crate) why_diverged: &'static str,
+    /// Set if no later start can continue from a position.
+    pub(crate) why_no_resume: Option<&'static str>,
     /// Recognizes the errors of a read that are a lock or a refusal.
     pub(super) explain: fn(&SourceError) -> Option<Error>,
 }

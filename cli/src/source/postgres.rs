@@ -16,10 +16,13 @@ use crate::rules::needed_columns;
 
 const POLL: Duration = Duration::from_secs(1);
 
+const KEEPS_NO_CHANGES: &str = "PostgreSQL keeps no changes for a follower that has stopped";
+
 const POSTGRES: Kind = Kind {
     is_remote: false,
     why_removed: "the connection broke, the schema changed, or the output was too slow",
-    why_diverged: "PostgreSQL keeps no changes for a follower that has stopped",
+    why_diverged: KEEPS_NO_CHANGES,
+    why_no_resume: Some(KEEPS_NO_CHANGES),
     explain: |_| None,
 };
 
@@ -31,7 +34,7 @@ pub(super) async fn open(
 ) -> Result<Origin, Error> {
     if start.is_durable {
         let remedy = "replace it by --state, or follow a `kvwatch serve` of this database";
-        return Err(format!("--position: {}: {remedy}", POSTGRES.why_diverged).into());
+        return Err(format!("--position: {KEEPS_NO_CHANGES}: {remedy}").into());
     }
     let mut tables = keys.tables.clone();
     let mut selectors = Vec::new();

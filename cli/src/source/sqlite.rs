@@ -20,11 +20,13 @@ const LOG: Kind = Kind {
     is_remote: false,
     why_removed: "the schema or the triggers changed, or the changes exceeded the limits of the log",
     why_diverged: "the database was restored or replaced, or its log was removed",
+    why_no_resume: None,
     explain: lock,
 };
 const READ_ONLY: Kind = Kind {
     why_removed: "a table went missing or came back, or the output was too slow",
     why_diverged: "the read-only mode cannot resume, or the database was restored or replaced",
+    why_no_resume: Some("the read-only mode cannot resume"),
     ..LOG
 };
 

@@ -22,6 +22,8 @@ pub(crate) struct Start {
     pub(crate) wants_prev: bool,
     /// Whether an attempt succeeds only once it has read the state.
     pub(crate) wants_state: bool,
+    /// Whether another server should first get everything that was committed by now.
+    pub(crate) wants_barrier: bool,
     pub(crate) during_migration: DuringMigration,
 }
 
@@ -33,6 +35,7 @@ impl Start {
         is_durable: false,
         wants_prev: false,
         wants_state: true,
+        wants_barrier: false,
         during_migration: DuringMigration::Wait,
     };
 }

@@ -183,10 +183,8 @@ impl Members {
         range: &KeyRange,
     ) -> Result<Connection, Status> {
         let mut endpoint = self.endpoints[member].1.clone();
-        if let Some(read) = &options.tls {
-            let config = read().map_err(|error| Status::from_error(Box::new(error)))?;
-            let secured = endpoint.tls_config(config);
-            endpoint = secured.map_err(|error| Status::from_error(Box::new(error)))?;
+        if let Some(secure) = &options.tls {
+            endpoint = secure(endpoint).map_err(|error| Status::from_error(Box::new(error)))?;
         }
         let limit = options.connect_timeout;
         let opening = async { open(&endpoint, resolve(endpoint.uri(), limit).await?, limit).await };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvwatch::{Backoff, Bookmark, Builder};
-use tonic::transport::ClientTlsConfig;
+use tonic::transport::{ClientTlsConfig, Endpoint};
 
 use super::addresses::without_secrets;
 use super::cache::SourceCache;
@@ -18,7 +18,7 @@ use crate::keys::KeyRange;
 use crate::record;
 use crate::wire::mvccpb::KeyValue;
 
-pub(super) type ReadTls = Box<dyn Fn() -> io::Result<ClientTlsConfig> + Send + Sync>;
+pub(super) type Secure = Box<dyn Fn(Endpoint) -> io::Result<Endpoint> + Send + Sync>;
 
 /// The options of a source: the cluster, the keys to watch, and what to keep of them.
 ///
@@ -42,7 +42,7 @@ pub struct EtcdSource {
     cache: SourceCache,
     pub(super) on_divergence: OnDivergence,
     pub(super) user: Option<(String, String)>,
-    pub(super) tls: Option<ReadTls>,
+    pub(super) tls: Option<Secure>,
     pub(super) fence: Option<Bytes>,
     pub(super) builder: Box<dyn Fn() -> Builder + Send + Sync>,
     pub(super) connect_timeout: Duration,
@@ -234,10 +234,28 @@ impl EtcdSource {
     /// });
     /// ```
     pub fn tls_from(
-        mut self,
+        self,
         read: impl Fn() -> io::Result<ClientTlsConfig> + Send + Sync + 'static,
     ) -> Self {
-        self.tls = Some(Box::new(read));
+        self.tls_with(move |endpoint| endpoint.tls_config(read()?).map_err(io::Error::other))
+    }
+
+    /// Like [`tls_from`](Self::tls_from), but the function sets TLS up itself. Use it for your own check of
+    /// certificates, with [`Endpoint::tls_config_with_verifier`].
+    ///
+    /// ```
+    /// # use kvwatch_etcd::source::EtcdSource;
+    /// use tonic::transport::ClientTlsConfig;
+    ///
+    /// let source = EtcdSource::to(["https://10.0.0.1:2379"]).prefix("app/").tls_with(|endpoint| {
+    ///     endpoint.tls_config(ClientTlsConfig::new().domain_name("etcd")).map_err(std::io::Error::other)
+    /// });
+    /// ```
+    pub fn tls_with(
+        mut self,
+        secure: impl Fn(Endpoint) -> io::Result<Endpoint> + Send + Sync + 'static,
+    ) -> Self {
+        self.tls = Some(Box::new(secure));
         self
     }
 

@@ -14,15 +14,13 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::error::ClientError;
 use super::response::EVENT_STREAM;
 use crate::protocol::PATH;
 use crate::protocol::query::Query;
+use crate::trust::Verifier;
 
 /// Longer queries travel in a body, because proxies limit URLs.
 const MAX_QUERY_BYTES: usize = 2_000;
@@ -76,7 +74,8 @@ impl Endpoint {
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let tls = if is_tls {
             let name = ServerName::try_from(host.clone()).map_err(|_| invalid(form))?;
-            Some((connector(ca)?, name))
+            let verifier = Verifier::new(ca).map_err(ClientError::tls)?;
+            Some((verifier.into_config().into(), name))
         } else if ca.is_some() {
             return Err(invalid("it must start with https:// to use certificates"));
         } else {
@@ -174,36 +173,6 @@ async fn exchange(
     let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
     tokio::spawn(connection);
     sender.send_request(request).await
-}
-
-/// Trusts the certificates of this PEM text, or else those of the system.
-fn connector(ca: Option<&[u8]>) -> Result<TlsConnector, ClientError> {
-    let mut roots = RootCertStore::empty();
-    match ca {
-        Some(pem) => {
-            let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
-            for certificate in CertificateDer::pem_slice_iter(pem) {
-                let certificate = certificate.map_err(ClientError::tls)?;
-                roots.add(certificate).map_err(ClientError::tls)?;
-            }
-        }
-        None => _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
-    }
-    if roots.is_empty() {
-        return Err(ClientError::tls(
-            "no CA certificate in PEM format was found",
-        ));
-    }
-    #[allow(
-        deprecated,
-        reason = "since 0.23.48, for its lack of post-quantum algorithms"
-    )]
-    let config = ClientConfig::builder_with_provider(ring::default_provider().into());
-    let config = config
-        .with_safe_default_protocol_versions()
-        .map_err(ClientError::tls)?;
-    let config = config.with_root_certificates(roots).with_no_client_auth();
-    Ok(Arc::new(config).into())
 }
 
 #[cfg(test)]

@@ -81,6 +81,11 @@ impl ClientError {
         }
     }
 
+    /// Whether the server has given up on a barrier.
+    pub(super) fn is_behind(&self) -> bool {
+        matches!(self, Self::Unreachable { message } if message.contains("it ended the stream: behind"))
+    }
+
     pub(super) fn unreachable(cause: impl fmt::Display) -> Self {
         let message = printable(cause);
         Self::Unreachable { message }

@@ -1,6 +1,7 @@
 //! The loop on a client's thread: it follows the server, reconnects, and replaces the hub after a restore.
 
 use std::convert::Infallible;
+use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +18,7 @@ use super::reader::StateReader;
 use super::session::{Server, Session, contains};
 use super::shared::{Link, Shared};
 use crate::protocol::decode::{Hello, Message};
-use crate::protocol::query::Query;
+use crate::protocol::query::{Barrier, Query};
 
 pub(super) type Engine = Arc<dyn Fn() -> Builder + Send + Sync>;
 
@@ -71,7 +72,13 @@ impl Follower {
         bookmarks.sort_unstable_by_key(|bookmark| std::cmp::Reverse(bookmark.revision));
         let (mut hello, session) = loop {
             plan.query.after = bookmarks.pop();
-            let (hello, session) = server.open(&plan.query).await?;
+            let mut opened = server.open(&plan.query).await;
+            if mem::take(&mut plan.query.barrier) == Barrier::Always
+                && opened.as_ref().is_err_and(ClientError::is_behind)
+            {
+                opened = server.open(&plan.query).await;
+            }
+            let (hello, session) = opened?;
             if hello.start.is_some() || plan.query.after.is_none() {
                 break (hello, session);
             }

@@ -13,7 +13,7 @@ use super::follower::{Follower, Plan};
 use super::handle::{Client, Stop};
 use super::session::{Server, Session};
 use super::shared::Shared;
-use crate::protocol::query::Query;
+use crate::protocol::query::{Barrier, Query};
 
 type Connected = Result<Arc<Shared>, ClientError>;
 
@@ -104,6 +104,20 @@ impl HttpSource {
         self
     }
 
+    /// Sets whether [`connect`](Self::connect) waits until the server has everything that was committed before the call.
+    /// Default: no.
+    ///
+    /// The wait lasts for as long as the server's source is live. It is skipped if that source stays stale for 5
+    /// seconds, and on servers that have no barrier, such as relays.
+    pub fn sync(mut self, wanted: bool) -> Self {
+        self.plan.query.barrier = if wanted {
+            Barrier::Always
+        } else {
+            Barrier::Never
+        };
+        self
+    }
+
     /// Sends this bearer token with each request.
     pub fn token(self, token: impl Into<String>) -> Self {
         let token = token.into();
@@ -120,6 +134,8 @@ impl HttpSource {
     }
 
     /// Trusts only the certificate authorities in this PEM text, and requires `https`. Default: those of the system.
+    ///
+    /// A server's self-signed certificate counts as its own authority.
     pub fn ca_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.ca = Some(pem.into());
         self

@@ -16,7 +16,7 @@ use super::error::ClientError;
 use super::response::stream_of;
 use crate::protocol::PROOF_INTERVAL;
 use crate::protocol::decode::{Decoder, Hello, Message};
-use crate::protocol::query::Query;
+use crate::protocol::query::{Barrier, Query};
 
 /// Added to two heartbeats, for a server or a network that is briefly busy.
 const SILENCE_MARGIN: Duration = Duration::from_secs(1);
@@ -55,17 +55,27 @@ impl Server {
         let millis = interval.min(LONGEST_PROOF_INTERVAL).as_millis() as u64;
         request.headers_mut().insert(PROOF_INTERVAL, millis.into());
         let addresses = self.in_time("no address", self.endpoint.resolve()).await?;
-        self.open_any(addresses, &request).await
+        self.open_any(addresses, &request, query.barrier).await
     }
 
     /// Tries one address after the other, until one is reachable.
-    async fn open_any(&self, mut addresses: Vec<SocketAddr>, request: &WatchRequest) -> Opened {
+    async fn open_any(
+        &self,
+        mut addresses: Vec<SocketAddr>,
+        request: &WatchRequest,
+        barrier: Barrier,
+    ) -> Opened {
         let preferred = *self.preferred.lock();
         addresses.sort_by_key(|address| Some(*address) != preferred);
         let mut causes = Vec::new();
         for address in addresses {
             let greeting = self.greet(address, request.clone());
-            match self.in_time("no greeting", greeting).await {
+            let greeted = match barrier {
+                Barrier::Never => self.in_time("no greeting", greeting).await,
+                // The server sends comments while it waits, so only a silence counts.
+                Barrier::IfMoved | Barrier::Always => greeting.await,
+            };
+            match greeted {
                 Err(ClientError::Unreachable { message }) => causes.push(message),
                 answer => {
                     *self.preferred.lock() = answer.is_ok().then_some(address);
@@ -89,9 +99,9 @@ impl Server {
 
     async fn greet(&self, address: SocketAddr, request: WatchRequest) -> Opened {
         let clock = Clock::start();
-        let response = self.endpoint.send(address, request).await?;
+        let stream = async { stream_of(self.endpoint.send(address, request).await?).await };
         let mut session = Session {
-            body: stream_of(response).await?,
+            body: self.in_time("no greeting", stream).await?,
             unread: Bytes::new(),
             decoder: Decoder::new(self.transaction_bytes),
             silence: self.timeout,
@@ -175,7 +185,10 @@ mod tests {
         let open = async {
             // The second request would wait for an hour if it began with the silent address again.
             for _ in 0..2 {
-                let (hello, _) = server.open_any(addresses.into(), &request).await.unwrap();
+                let (hello, _) = server
+                    .open_any(addresses.into(), &request, Barrier::Never)
+                    .await
+                    .unwrap();
                 assert_eq!(hello.epoch, 7);
             }
         };

@@ -167,6 +167,7 @@ impl fmt::Display for Query {
             self.state.then(|| "state=true".to_owned()),
             self.prev.then(|| "prev=true".to_owned()),
             self.lineage.then(|| "lineage=true".to_owned()),
+            (self.barrier == Barrier::Always).then(|| "_sync=true".to_owned()),
         ];
         let pairs: Vec<String> = selectors.chain(others.into_iter().flatten()).collect();
         f.write_str(&pairs.join("&"))

@@ -96,7 +96,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "error header identity keys leases limits random record refusal system transaction wire",
         ],
     ),
-    ("http", &["server client", "admission page protocol"]),
+    ("http", &["server client", "admission page protocol trust"]),
     (
         "cli",
         &[
@@ -105,7 +105,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "source",
             "database rules",
             "args os",
-            "terminal",
+            "terminal text_file",
             "error",
         ],
     ),

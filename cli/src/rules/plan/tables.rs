@@ -48,8 +48,11 @@ impl<'a> Planner<'a> {
             }
             let nth = planner.add(&flag.table);
             for name in &flag.columns {
-                if let Err(cause @ Cause::Generated(..)) = planner.column(nth, name) {
-                    return Err(cause.at(&flag.label));
+                match planner.column(nth, name) {
+                    Err(cause @ Cause::Generated(..)) => return Err(cause.at(&flag.label)),
+                    // A migration may still add the column before the first row.
+                    Err(cause) => _ = planner.warnings.insert(format!("{}: {cause}", flag.label)),
+                    Ok(_) => {}
                 }
             }
             planner.policy.tables[nth].leading.clone_from(&flag.columns);

@@ -1,7 +1,5 @@
 //! The keys of `--jwt-key-file`, which follow the file.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +12,7 @@ use super::pem;
 use super::secrets::{self, REMEDY};
 use crate::error::Error;
 use crate::terminal::say;
+use crate::text_file;
 
 const MAX_BYTES: usize = 64 * 1024;
 
@@ -88,17 +87,10 @@ fn warn(path: &Path, warning: Option<&str>) {
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    let mut text = String::new();
-    let limit = MAX_BYTES as u64 + 1;
-    match File::open(path).and_then(|file| file.take(limit).read_to_string(&mut text)) {
-        Ok(..=MAX_BYTES) => Ok(text),
-        Ok(_) => Err(format!("it has more than {MAX_BYTES} bytes: {REMEDY}")),
-        Err(error) => Err(format!("{error}: {REMEDY}")),
-    }
+    text_file::read(path, MAX_BYTES).map_err(|error| format!("{error}: {REMEDY}"))
 }
 
-fn parse(text: &str) -> Result<Document, String> {
-    let lines = text.trim_start_matches('\u{feff}');
+fn parse(lines: &str) -> Result<Document, String> {
     let text = lines.trim();
     if text.is_empty() {
         Err(format!("it is empty: {REMEDY}"))
@@ -119,9 +111,7 @@ mod tests {
     #[test]
     fn takes_only_secrets_as_secrets() {
         let long = "a".repeat(32);
-        let keys = parse(&format!("\u{feff}{long}\r\n\n b{long} "))
-            .unwrap()
-            .keys;
+        let keys = parse(&format!("{long}\r\n\n b{long} ")).unwrap().keys;
         assert!(keys == [Key::secret(&long), Key::secret(format!("b{long}"))]);
         for (text, remedy) in [
             (" \n".to_owned(), "empty"),

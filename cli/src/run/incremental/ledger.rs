@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 
-use super::input::create_private;
+use crate::run::input::create_private;
 
 /// The `application_id` and the `user_version` of the file.
 const APPLICATION: i32 = i32::from_be_bytes(*b"kvwl");
@@ -129,9 +129,21 @@ impl RowHasher {
 /// The effect of one line.
 #[derive(Clone)]
 pub(super) struct Update {
-    key: Bytes,
+    pub(super) key: Bytes,
     /// `None` for a deletion.
     hash: Option<[u8; 16]>,
+}
+
+impl Update {
+    pub(super) fn is_delete(&self) -> bool {
+        self.hash.is_none()
+    }
+
+    #[cfg(test)]
+    pub(super) fn for_test(key: Bytes, is_delete: bool) -> Self {
+        let hash = (!is_delete).then_some([0; 16]);
+        Self { key, hash }
+    }
 }
 
 /// An open ledger, which no other process can use.
@@ -194,7 +206,9 @@ impl Ledger {
         read_header(&self.connection)
     }
 
-    /// Returns the keys for which the command may have something else than the view, in order.
+    /// Returns the keys for which the command may have something else than the view.
+    ///
+    /// The deleted keys come first, because they may free values that must be unique. Each kind is in order.
     pub(super) fn differing_keys(
         &self,
         view: &View,
@@ -205,6 +219,7 @@ impl Ledger {
             .prepare("SELECT key, hash FROM entries ORDER BY key")?;
         let mut entries = statement.query([])?;
         let mut rows = view.iter().peekable();
+        let mut deleted = Vec::new();
         let mut differing = Vec::new();
         let mut checksum = 0;
         let mut previous: Option<Vec<u8>> = None;
@@ -223,13 +238,14 @@ impl Ledger {
             match rows.next_if(|(next, _)| next[..] == *key) {
                 Some((_, value)) if self.hasher.hash(value, has_rows) == hash => {}
                 Some((changed, _)) => differing.push(changed.clone()),
-                None => differing.push(Bytes::copy_from_slice(key)),
+                None => deleted.push(Bytes::copy_from_slice(key)),
             }
         }
         if checksum != self.header()?.checksum {
             return Err(LedgerError::Damaged);
         }
         differing.extend(rows.map(|(added, _)| added.clone()));
+        differing.splice(..0, deleted);
         Ok(differing)
     }
 

@@ -1,0 +1,343 @@
+//! The file of `--position`: one JSON object, which is replaced at once.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use kvwatch::{Bookmark, LockFile, Selector, SelectorPart};
+use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
+
+use crate::error::Error;
+use crate::os::sharing;
+use crate::source::Position;
+use crate::text_file;
+
+/// A longer file is no position.
+const MAX_BYTES: u64 = 4 << 20;
+
+const IN_USE: &str =
+    "another `kvwatch tail` or `kvwatch run` uses this file: stop it, or name a new file";
+
+/// The command never leaves an empty file, so something else has erased the position.
+const EMPTY: &str = "the file is empty: restore it, or delete it to start at the present";
+
+const FOREIGN: &str = "this is no position of kvwatch, or a damaged one: restore it, or name a new file to start at the present";
+
+/// The version of a file that has a stamp. Other files stay at version 1, which every release reads.
+const STAMPED: u64 = 2;
+
+/// How far the output has come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// Everything up to here is in the output.
+    pub(crate) position: Position,
+    pub(crate) unfinished: Option<Unfinished>,
+}
+
+/// Lines that the output may have in part. They are recorded before they are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unfinished {
+    /// Changes up to this bookmark. The next run repeats them, unless a restore has undone them.
+    Changes(Bookmark),
+    /// A reset or a state, which no changes can complete.
+    State,
+}
+
+/// The content of the file. Version 1 has neither `version` nor `stamp`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Stored {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    bookmark: String,
+    /// A bookmark is valid only for the keys that it came with.
+    keys: Vec<Keys>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
+    /// See [`Unfinished::Changes`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    begun: Option<String>,
+    /// See [`Unfinished::State`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    torn: bool,
+    /// Ties a ledger to this file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stamp: Option<String>,
+}
+
+/// The field that all later versions share.
+#[derive(Deserialize)]
+struct Versioned {
+    version: u64,
+}
+
+/// A part of a selector, with escapes for bytes that are not ASCII. It is only compared as text.
+type Keys = String;
+
+pub(super) struct PositionFile {
+    path: PathBuf,
+    stored: Option<(Progress, Vec<Keys>)>,
+    stamp: Option<String>,
+    /// The file at `path`, locked. Two commands would each skip the lines of the other.
+    held: Option<LockFile>,
+    /// Takes the place of that lock on Windows.
+    #[cfg(windows)]
+    _claim: File,
+}
+
+impl PositionFile {
+    /// Reads the file. One that is missing has no position yet.
+    pub(super) fn open(path: PathBuf) -> Result<Self, Error> {
+        let failed = |reason: &str| Error::from(format!("--position {}: {reason}", path.display()));
+        // The file is replaced, which must happen neither to a link nor to a device.
+        let target = path.canonicalize().unwrap_or_else(|_| path.clone());
+        if target
+            .symlink_metadata()
+            .is_ok_and(|found| !found.is_file())
+        {
+            return Err(failed("this is no regular file: name a new file"));
+        }
+        if let Err(error) = NamedTempFile::new_in(directory(&target)) {
+            let reason = format!(
+                "cannot create a file ({}): choose a writable directory",
+                error.kind()
+            );
+            return Err(failed(&reason));
+        }
+        #[cfg(windows)]
+        let claim = claim(&target).map_err(|error| failed(&error.to_string()))?;
+        let found = sharing::retry(&target, || read(&target));
+        let (held, bytes) = found.map_err(|error| failed(&error.to_string()))?;
+        let foreign = || failed(FOREIGN);
+        let text = text_file::decode(bytes).ok_or_else(foreign)?;
+        let bytes = text.as_bytes();
+        if let Ok(Versioned { version }) = serde_json::from_slice(bytes)
+            && version > STAMPED
+        {
+            return Err(failed(&format!(
+                "the file has format {version}, which needs a later release of kvwatch: upgrade, or name a new file"
+            )));
+        }
+        let (stored, stamp) = match bytes.trim_ascii() {
+            [] if !target.exists() => (None, None),
+            [] => return Err(failed(EMPTY)),
+            bytes => {
+                let (progress, stored) = parse(bytes).ok_or_else(foreign)?;
+                (Some((progress, stored.keys)), stored.stamp)
+            }
+        };
+        Ok(Self {
+            path: target,
+            stored,
+            stamp,
+            held,
+            #[cfg(windows)]
+            _claim: claim,
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whether the file has exactly this content.
+    pub(super) fn has(
+        &self,
+        progress: &Progress,
+        selector: &Selector,
+        stamp: Option<&str>,
+    ) -> bool {
+        self.stamp() == stamp && self.progress() == Some(progress) && !self.has_other_keys(selector)
+    }
+
+    pub(super) fn stamp(&self) -> Option<&str> {
+        self.stamp.as_deref()
+    }
+
+    /// Changes only the progress in memory.
+    pub(super) fn require_state(&mut self) {
+        if let Some((progress, _)) = &mut self.stored {
+            progress.unfinished = Some(Unfinished::State);
+        }
+    }
+
+    pub(super) fn progress(&self) -> Option<&Progress> {
+        self.stored.as_ref().map(|(progress, _)| progress)
+    }
+
+    /// Whether the stored position belongs to other keys than these.
+    pub(super) fn has_other_keys(&self, selector: &Selector) -> bool {
+        let stored = self.stored.as_ref();
+        stored.is_some_and(|(_, known)| *known != describe(selector))
+    }
+
+    pub(super) fn check_keys(&self, selector: &Selector) -> Result<(), Error> {
+        match &self.stored {
+            Some((_, known)) if !describe(selector).iter().all(|it| covers(known, it)) => {
+                Err(format!(
+                    "--position {} belongs to other keys ({}): name a new file to start at the present. To get its \
+                     unread changes first, use --table or --prefix for those of its keys that still exist",
+                    self.path.display(),
+                    known.join(", ")
+                )
+                .into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Replaces the file. A crash leaves the old position or the new one. A full disk gives [`Error::Unavailable`].
+    pub(super) fn store(
+        &mut self,
+        progress: Progress,
+        selector: &Selector,
+        stamp: Option<String>,
+    ) -> Result<(), Error> {
+        let Progress {
+            ref position,
+            unfinished,
+        } = progress;
+        let stored = Stored {
+            version: stamp.as_ref().map(|_| STAMPED),
+            stamp,
+            begun: match unfinished {
+                Some(Unfinished::Changes(last)) => Some(last.to_string()),
+                _ => None,
+            },
+            torn: unfinished == Some(Unfinished::State),
+            bookmark: position.bookmark.to_string(),
+            keys: describe(selector),
+            cursor: position.proof.as_ref().map(|it| BASE64_STANDARD.encode(it)),
+        };
+        let replace = || -> io::Result<LockFile> {
+            let mut file = NamedTempFile::new_in(directory(&self.path))?;
+            file.as_file_mut()
+                .write_all((serde_json::to_string(&stored)? + "\n").as_bytes())?;
+            file.as_file().sync_all()?;
+            let held = lock(file.as_file())?;
+            let persisted = match self.held {
+                // Another command may have started without the file too.
+                None if cfg!(unix) => file.persist_noclobber(&self.path),
+                _ => file.persist(&self.path),
+            };
+            persisted.map_err(|failed| match failed.error.kind() {
+                ErrorKind::AlreadyExists => io::Error::other(IN_USE),
+                _ => failed.error,
+            })?;
+            Ok(held)
+        };
+        let file = sharing::retry(&self.path, replace).map_err(|error| self.explain(&error))?;
+        self.held = cfg!(unix).then_some(file);
+        // Without the first position, a restart would begin later. An old one only repeats lines.
+        if cfg!(unix) && (self.stored.is_none() || unfinished.is_some()) {
+            File::open(directory(&self.path))
+                .and_then(|directory| directory.sync_all())
+                .map_err(|error| self.explain(&error))?;
+        }
+        self.stored = Some((progress, stored.keys));
+        self.stamp = stored.stamp;
+        Ok(())
+    }
+
+    fn explain(&self, error: &io::Error) -> Error {
+        let cause = format!("--position {}: {error}", self.path.display());
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
+                Error::Unavailable(format!("{cause}: free some space on its disk"))
+            }
+            _ => Error::Failed(cause),
+        }
+    }
+}
+
+fn directory(path: &Path) -> &Path {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
+}
+
+/// Keeps other commands away from a position, through a file beside it.
+#[cfg(windows)]
+fn claim(position: &Path) -> io::Result<File> {
+    let mut path = position.as_os_str().to_owned();
+    path.push("-kvwatch-lock");
+    sharing::claim(path.as_ref())?.ok_or_else(|| io::Error::other(IN_USE))
+}
+
+/// Only Unix replaces a file that is open, so only there does a command hold its file.
+fn lock(file: &File) -> io::Result<LockFile> {
+    let file = LockFile::from(file.try_clone()?);
+    match cfg!(unix).then(|| file.try_lock()) {
+        Some(Err(TryLockError::WouldBlock)) => Err(io::Error::other(IN_USE)),
+        // Some file systems have no locks.
+        _ => Ok(file),
+    }
+}
+
+/// Locks the file if it exists, and reads it.
+fn read(path: &Path) -> io::Result<(Option<LockFile>, Vec<u8>)> {
+    let mut bytes = Vec::new();
+    let file = match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok((None, bytes)),
+        opened => opened?,
+    };
+    let held = lock(&file)?;
+    // Its holder has just replaced it, and holds the new one.
+    #[cfg(unix)]
+    if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 0 {
+        return Err(io::Error::other(IN_USE));
+    }
+    (&file).take(MAX_BYTES).read_to_end(&mut bytes)?;
+    Ok((cfg!(unix).then_some(held), bytes))
+}
+
+fn parse(bytes: &[u8]) -> Option<(Progress, Stored)> {
+    let stored: Stored = serde_json::from_slice(bytes).ok()?;
+    if stored.version != stored.stamp.as_ref().map(|_| STAMPED) {
+        return None;
+    }
+    let proof = stored
+        .cursor
+        .as_ref()
+        .map(|text| BASE64_STANDARD.decode(text));
+    let proof = proof.transpose().ok()?.map(Into::into);
+    let bookmark = stored.bookmark.parse().ok()?;
+    let unfinished = match &stored.begun {
+        Some(last) => Some(Unfinished::Changes(last.parse().ok()?)),
+        None => stored.torn.then_some(Unfinished::State),
+    };
+    let position = Position { bookmark, proof };
+    Some((
+        Progress {
+            position,
+            unfinished,
+        },
+        stored,
+    ))
+}
+
+/// Whether one of the known parts has all keys of `part`. The escapes keep a prefix a prefix.
+fn covers(known: &[Keys], part: &str) -> bool {
+    let start = part.strip_prefix("prefix ").or(part.strip_prefix("key "));
+    known
+        .iter()
+        .any(|it| match (it.strip_prefix("prefix "), start) {
+            (Some(prefix), Some(start)) => start.starts_with(prefix),
+            _ => it == part || it == "all",
+        })
+}
+
+fn describe(selector: &Selector) -> Vec<Keys> {
+    let describe = |part| match part {
+        SelectorPart::Exact(key) => format!("key {}", key.escape_ascii()),
+        SelectorPart::Prefix(prefix) => format!("prefix {}", prefix.escape_ascii()),
+        SelectorPart::Range(start, end) => {
+            format!("from {} to {}", start.escape_ascii(), end.escape_ascii())
+        }
+        SelectorPart::FromKey(start) => format!("from {}", start.escape_ascii()),
+        _ => "all".to_owned(),
+    };
+    selector.parts().map(describe).collect()
+}

@@ -1,0 +1,208 @@
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use super::super::ledger::Update;
+use super::super::queue::Change;
+use super::*;
+
+/// A key, and its value unless it is deleted. A value is `[is_bad, unique, parent]`, and parent 0 is none.
+type Row = (u8, Option<[u8; 3]>);
+
+const GOOD: u8 = 0;
+const BAD: u8 = 1;
+
+/// A copy with a unique column and a foreign key.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Table(BTreeMap<u8, [u8; 3]>);
+
+impl Table {
+    /// Returns `None` if the row breaks a constraint.
+    fn with(mut self, (key, value): Row) -> Option<Self> {
+        self.0.remove(&key);
+        let is_valid = match value {
+            None => self.0.values().all(|other| other[2] != key),
+            Some([_, unique, parent]) => {
+                self.0.values().all(|other| other[1] != unique)
+                    && (parent == 0 || self.0.contains_key(&parent))
+            }
+        };
+        self.0.extend(value.map(|value| (key, value)));
+        is_valid.then_some(self)
+    }
+}
+
+fn queue(rows: &[Row]) -> Queue {
+    let mut queue = Queue::default();
+    for (revision, (key, value)) in (1..).zip(rows) {
+        let line = Vec::from_iter(value.iter().flatten().copied()).into();
+        let update = Update::for_test(vec![*key].into(), value.is_none());
+        queue.push(Change {
+            update,
+            revision,
+            line,
+        });
+    }
+    queue
+}
+
+/// Runs one row or trial at a time, until the queue is empty. The command is down for some runs after the first.
+/// Returns its table, the rows of its successful runs, and the number of all runs.
+fn deliver(rows: &[Row], outage: usize) -> (Table, Vec<Row>, usize) {
+    let mut queue = queue(rows);
+    let mut detour = Detour::default();
+    let mut table = Table::default();
+    let mut handled = Vec::new();
+    for run in 0..10_000 {
+        if queue.len() == 0 {
+            return (table, handled, run);
+        }
+        let trial = detour.next_trial(&queue, usize::MAX);
+        let row = |index: &usize| {
+            (
+                queue.key(*index)[0],
+                queue.change(*index).unwrap().line[..].try_into().ok(),
+            )
+        };
+        let mut input: Vec<Row> = trial.as_deref().unwrap_or(&[0]).iter().map(row).collect();
+        if input.is_empty() {
+            input.extend(handled.last());
+        }
+        let is_refused = (1..=outage).contains(&run)
+            || input
+                .iter()
+                .any(|(_, value)| value.is_some_and(|value| value[0] == BAD));
+        let next = input
+            .iter()
+            .copied()
+            .try_fold(table.clone(), Table::with)
+            .filter(|_| !is_refused);
+        match (next.is_some(), trial) {
+            (true, Some(trial)) => detour.trial_succeeded(trial),
+            (false, Some(trial)) => detour.trial_failed(&queue, trial.len()),
+            (true, None) => {
+                queue.remove_first(1);
+                detour.first_succeeded(&queue, 1);
+            }
+            (false, None) => drop(detour.first_failed(&mut queue)),
+        }
+        if let Some(next) = next {
+            table = next;
+            handled.extend(input);
+        }
+    }
+    panic!("blocked after {handled:?} of {rows:?}, with an outage of {outage}");
+}
+
+fn source(rows: &[Row]) -> Table {
+    rows.iter()
+        .copied()
+        .try_fold(Table::default(), Table::with)
+        .unwrap()
+}
+
+/// Returns valid changes of a few keys, which end without a bad value.
+fn history(rng: &mut Rng, has_bad_values: bool) -> Vec<Row> {
+    let mut table = Table::default();
+    let mut rows = Vec::new();
+    for _ in 0..rng.usize(..30) {
+        let quality = if has_bad_values && rng.u8(..4) == 0 {
+            BAD
+        } else {
+            GOOD
+        };
+        let key = rng.u8(1..7);
+        // No order may fit if a refused update frees a unique value, or if refused rows need each other.
+        let kept = table
+            .0
+            .get(&key)
+            .filter(|_| has_bad_values)
+            .map(|value| value[1]);
+        let value = [
+            quality,
+            kept.unwrap_or(rng.u8(..8)),
+            if has_bad_values {
+                0
+            } else {
+                rng.u8(..7) * rng.u8(..2)
+            },
+        ];
+        let row = (key, (rng.u8(..4) > 0).then_some(value));
+        if let Some(next) = table.clone().with(row) {
+            table = next;
+            rows.push(row);
+        }
+    }
+    let bad = table.0.into_iter().filter(|(_, value)| value[0] == BAD);
+    rows.extend(bad.map(|(key, [_, unique, parent])| (key, Some([GOOD, unique, parent]))));
+    rows
+}
+
+#[test]
+fn corrected_parent_comes_before_its_child() {
+    let rows = [
+        (1, Some([BAD, 1, 0])),
+        (2, Some([GOOD, 2, 1])),
+        (1, Some([GOOD, 1, 0])),
+    ];
+    assert_eq!(deliver(&rows, 0).1, [rows[2], rows[1], rows[2]]);
+}
+
+#[test]
+fn correction_may_need_a_later_parent() {
+    let rows = [
+        (1, Some([BAD, 1, 0])),
+        (2, Some([GOOD, 2, 0])),
+        (1, Some([GOOD, 1, 2])),
+        (2, Some([GOOD, 3, 0])),
+    ];
+    assert_eq!(deliver(&rows, 0).0, source(&rows));
+}
+
+#[test]
+fn nothing_overtakes_an_uncorrected_row() {
+    let mut queue = queue(&[(1, Some([BAD, 1, 0])), (2, Some([GOOD, 2, 0])), (2, None)]);
+    let mut detour = Detour::default();
+    detour.first_failed(&mut queue);
+    assert_eq!(detour.next_trial(&queue, 1), None);
+}
+
+#[test]
+fn many_bad_rows_take_few_runs() {
+    let all = |quality| (1..=255).map(move |key| (key, Some([quality, key, 0])));
+    let rows = Vec::from_iter(all(BAD).chain(all(GOOD)));
+    let (table, _, runs) = deliver(&rows, 0);
+    assert_eq!(table, source(&rows));
+    assert!(runs < 255 + 30, "{runs}");
+}
+
+#[test]
+fn outage_ends_equal_to_the_source() {
+    let mut rng = Rng::with_seed(1);
+    for _ in 0..5000 {
+        let rows = history(&mut rng, false);
+        assert_eq!(deliver(&rows, rng.usize(..20)).0, source(&rows), "{rows:?}");
+    }
+}
+
+#[test]
+fn outage_drops_no_change() {
+    let rows = [
+        (1, Some([GOOD, 1, 0])),
+        (2, Some([GOOD, 2, 0])),
+        (1, Some([GOOD, 3, 0])),
+        (2, None),
+    ];
+    for outage in 0..10 {
+        assert!(deliver(&rows, outage).1.ends_with(&rows[1..]), "{outage}");
+    }
+}
+
+#[test]
+fn corrected_rows_end_equal_to_the_source() {
+    let mut rng = Rng::with_seed(1);
+    for _ in 0..5000 {
+        let rows = history(&mut rng, true);
+        assert_eq!(deliver(&rows, 0).0, source(&rows), "{rows:?}");
+    }
+}
