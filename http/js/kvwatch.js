@@ -2266,7 +2266,8 @@ async function prepareSuccessor(running, session, syncs) {
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const credential = await session.tokens.renew(signal, () => {}).catch(() => undefined);
+    const isServed = failures === 0 && running.credential?.calls === syncs.count;
+    const credential = isServed ? running.credential : await session.tokens.renew(signal, () => {}).catch(() => undefined);
     if (!credential || signal.aborted || !syncs.isPending) {
       continue;
     }
@@ -2474,8 +2475,8 @@ async function* attempt(connection, session) {
     session.failures = 0;
   }
   // The round trip for digests has no delay, unless the server asks for them again and again.
-  const isPrompt = connection.interruption || end === "sync" || (end === "digests" && connection.offer !== "digests");
-  return !(isPrompt || session.successor || (end && resume?.syncs.hasUnsent));
+  const isPrompt = end === "digests" ? connection.offer !== "digests" : end === "sync" || (end && resume?.syncs.hasUnsent);
+  return !(isPrompt || connection.interruption || session.successor);
 }
 
 /**

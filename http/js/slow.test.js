@@ -190,14 +190,30 @@ test("sync needs one token for a changed grant", async (t) => {
   assert.equal(token.callCount(), 2);
 });
 
+test("sync needs one token if its stream ends", async (t) => {
+  const running = held(EMPTY);
+  const { map, token } = await open(t, running, stay(hello() + state(2)), stay(synced(2, "e-2")));
+  let deliver;
+  token.mockImplementation(never);
+  token.mockImplementationOnce(() => new Promise((resolve) => (deliver = resolve)));
+  const call = map.sync({ timeout: 60_000 });
+  await eventually(() => deliver);
+  running.write(EXPIRED);
+  await eventually(() => token.callCount() === 3);
+  deliver("slow");
+  await eventually(() => token.callCount() > 3 || map.bookmark === "e-2");
+  await Promise.race([call, eventually(() => token.callCount() > 3 || map.status === "closed")]);
+  assert.equal(token.callCount(), 3);
+});
+
 test("a successor takes over after its call's timeout", async (t) => {
   stopTimers(t);
   const successor = held(":\n");
   const { map, requests } = await open(t, stay(EMPTY), successor, LAST);
-  const expire = t.mock.method(globalThis, "setTimeout").mock;
   const call = map.sync(FOR_EVER);
+  const [expire] = setTimeout.mock.calls.findLast(({ arguments: [, delay] }) => delay > 2 ** 30).arguments;
   await successor.opened;
-  expire.calls[0].arguments[0]();
+  expire();
   await assert.rejects(call, { name: "TimeoutError" });
   successor.write(synced(2, "e-1") + changes(2));
   await until(map, () => map.bookmark !== "e-1");

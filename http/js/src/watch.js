@@ -136,8 +136,8 @@ async function* attempt(connection, session) {
     session.failures = 0;
   }
   // The round trip for digests has no delay, unless the server asks for them again and again.
-  const isPrompt = connection.interruption || end === "sync" || (end === "digests" && connection.offer !== "digests");
-  return !(isPrompt || session.successor || (end && resume?.syncs.hasUnsent));
+  const isPrompt = end === "digests" ? connection.offer !== "digests" : end === "sync" || (end && resume?.syncs.hasUnsent);
+  return !(isPrompt || connection.interruption || session.successor);
 }
 
 /**
