@@ -180,6 +180,13 @@ class DifferenceTest(OnceTest):
         runs = self.incremental()
         self.assertEqual((runs[0][:3], len(runs)), (["delete y", "delete z", "put k1"], 2))
 
+    def test_tables_keep_their_order_in_a_difference(self):
+        self.sql("INSERT INTO users VALUES(1, 'ann', '')")
+        self.incremental("--table=users")
+        self.sql("DELETE FROM users")
+        self.set("a", 1)
+        self.assertEqual(self.incremental("--table=users"), [["put a", "delete users/1"]])
+
     def test_max_rows_limits_states_and_transactions(self):
         self.install()
         self.fill(25)
@@ -266,7 +273,27 @@ class DifferenceTest(OnceTest):
         run = self.accept_unless("grep -q bad input", "--max-rows=1")
         run.says("failed")
         self.set("a", "good")
-        self.assertEqual([run.json("type")[0] for _ in range(4)], ["reset", "state", "ready", "put"])
+        self.assertEqual([run.json("type")[0] for _ in range(4)], ["reset", "state", "state", "ready"])
+
+    def test_a_split_transaction_comes_whole_again(self):
+        self.install()
+        self.incremental()
+        self.fill(2)
+        (self.directory / "down").touch()
+        run = self.accept_unless('[ -e down ] || [ "$(wc -l < input)" -ne 2 ]', "--max-rows=2")
+        run.says("(?s)(failed.*){3}")
+        (self.directory / "down").unlink()
+        self.assertEqual([run.json("key")[0] for _ in range(2)], ["settings/k1", "settings/k2"])
+
+    def test_one_refusal_renews_a_difference(self):
+        self.install()
+        self.fill(500)
+        self.sql("UPDATE settings SET value = 'bad' WHERE value % 10 = 1")
+        run = self.accept_unless("grep -q bad input", "--max-rows=16")
+        run.says("failed")
+        self.sql("UPDATE settings SET value = 'good' WHERE value = 'bad'")
+        self.assertEqual(len(set(iter(lambda: run.json("type", "key"), ("ready", None))) - {("reset", None)}), 500)
+        self.assertEqual("".join(run.messages).count("skipping"), 1)
 
     def test_an_outage_drops_no_change(self):
         self.install()

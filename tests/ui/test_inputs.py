@@ -60,5 +60,7 @@ class CertificateTest(CommandTest):
 
     def test_etcds_trusts_a_self_signed_certificate(self):
         self.etcd("--cert-file", self.pem, "--key-file", self.key, tls_port=self.port)
-        for env in [{"SSL_CERT_FILE": self.pem}, {"ETCDCTL_CACERT": self.pem}, {"ETCDCTL_CACERT": self.marked}]:
+        latin = self.directory / "latin"
+        latin.write_text(f"# Müller\n{self.pem.read_text()}", encoding="latin-1")
+        for env in [{"SSL_CERT_FILE": self.pem}, *({"ETCDCTL_CACERT": file} for file in [self.pem, self.marked, latin])]:
             self.tail(f"etcds://127.0.0.1:{self.port}", env=env)

@@ -64,9 +64,11 @@ pub(super) struct Incremental {
     max_backlog: usize,
     max_rows: Option<usize>,
     split: Option<Split>,
+    /// Whether the first row has failed alone, and next comes with the rest of its transaction or difference. Some
+    /// constraints hold only at a commit.
+    is_rejoined: bool,
     detour: Detour,
     attempt: Option<Attempt>,
-    last_handled: Option<Change>,
     /// Whether the follower has been past its start.
     has_started: bool,
     timeout: Option<Duration>,
@@ -75,6 +77,8 @@ pub(super) struct Incremental {
 
 struct State {
     view: View,
+    /// The view with the changes of the queue.
+    newest: View,
     has_rows: bool,
     /// Whether the queue has its keys. That waits for the next run, because the current one changes the ledger.
     is_compared: bool,
@@ -98,7 +102,6 @@ enum Rows {
 struct Attempt {
     rows: Rows,
     updates: Vec<Update>,
-    last_row: Option<Change>,
     /// The phase after a success.
     phase: Phase,
     /// The limit on rows that applied to it.
@@ -143,9 +146,9 @@ impl Incremental {
             max_backlog: args.max_backlog,
             max_rows: args.max_rows.map(usize::from),
             split: None,
+            is_rejoined: false,
             detour: Detour::default(),
             attempt: None,
-            last_handled: None,
             has_started: false,
             timeout: args.timeout,
             schedule: Schedule::new(args),
@@ -165,7 +168,8 @@ impl Incremental {
         self.state = None;
         self.queue = Queue::default();
         self.split = None;
-        self.detour.first_succeeded(&self.queue, 0);
+        self.is_rejoined = false;
+        self.detour.first_left(&self.queue);
         if let Some(attempt) = &mut self.attempt {
             attempt.rows = Rows::Gone;
         }
@@ -204,12 +208,12 @@ impl Incremental {
             self.ledger
                 .confirm(&attempt.updates, attempt.phase, limit)?;
         }
-        self.last_handled = attempt.last_row.or(self.last_handled.take());
         match attempt.rows {
             Rows::First(count) => {
                 self.queue.remove_first(count);
+                self.is_rejoined = false;
                 self.state.take_if(|_| self.queue.difference_len() == 0);
-                self.detour.first_succeeded(&self.queue, count);
+                self.detour.first_left(&self.queue);
             }
             Rows::Trial(rows) => self.detour.trial_succeeded(rows),
             Rows::Gone => {}
@@ -219,32 +223,51 @@ impl Incremental {
 
     fn note_failure(&mut self, attempt: &Attempt) {
         match attempt.rows {
-            // A trial after each hiccup would show newer values early without need.
-            Rows::First(1) if attempt.limit == 1 => {
-                if let Some(key) = self.detour.first_failed(&mut self.queue) {
-                    say(format_args!(
-                        "skipping a change of {} that the command refuses: it has accepted a later one",
-                        Escaped(&key)
-                    ));
-                }
-            }
-            Rows::First(count) => {
-                if let Some(&Change { revision, .. }) = self.queue.change(0)
-                    && self.state.is_none()
-                    && count <= self.queue.rest_of_group(0).end
-                    && self.split.is_none_or(|split| split.revision != revision)
-                {
-                    let has_timed_out = self
-                        .timeout
-                        .is_some_and(|limit| attempt.started.elapsed() >= limit);
-                    self.split = Some(Split {
-                        revision,
-                        has_timed_out,
-                    });
-                }
-            }
-            Rows::Trial(ref rows) => self.detour.trial_failed(&self.queue, rows.len()),
+            Rows::First(count) => self.note_failure_of_first(count, attempt),
+            Rows::Trial(ref rows) => self.detour.trial_failed(rows.len()),
             Rows::Gone => {}
+        }
+    }
+
+    fn note_failure_of_first(&mut self, count: usize, attempt: &Attempt) {
+        let group = self.queue.rest_of_group(0).len();
+        if let Some(&Change { revision, .. }) = self.queue.change(0)
+            && count <= group
+            && self.split.is_none_or(|split| split.revision != revision)
+        {
+            let has_timed_out = self
+                .timeout
+                .is_some_and(|limit| attempt.started.elapsed() >= limit);
+            self.split = Some(Split {
+                revision,
+                has_timed_out,
+            });
+        }
+        // A trial after each hiccup would show newer values early without need.
+        let has_failed_alone = count == 1 && attempt.limit == 1;
+        let was_rejoined = mem::take(&mut self.is_rejoined);
+        if has_failed_alone && !was_rejoined && group.min(self.largest_limit()) > 1 {
+            self.is_rejoined = true;
+        } else if (has_failed_alone || was_rejoined)
+            && let Some(key) = self.detour.first_failed(&mut self.queue)
+        {
+            self.note_refusal(&key);
+        }
+    }
+
+    fn note_refusal(&mut self, key: &[u8]) {
+        say(format_args!(
+            "skipping a change of {} that the command refuses: it has accepted a later one",
+            Escaped(key)
+        ));
+        // The difference may have many more values that were corrected since, and it has no order to keep.
+        if let Some(state) = self.state.take() {
+            self.clear();
+            self.state = Some(State {
+                view: state.newest.clone(),
+                is_compared: false,
+                ..state
+            });
         }
     }
 }
@@ -264,7 +287,6 @@ impl Work for Incremental {
         let mut attempt = Attempt {
             rows: Rows::Gone,
             updates: Vec::new(),
-            last_row: None,
             phase: header.phase,
             limit: header.max_rows.min(self.largest_limit()),
             has_lines: false,
@@ -341,6 +363,7 @@ impl Output for Incremental {
         self.clear();
         self.state = Some(State {
             view: view.clone(),
+            newest: view.clone(),
             has_rows,
             is_compared: false,
         });
@@ -360,6 +383,9 @@ impl Output for Incremental {
                 line: self.lines.out[..].into(),
             });
             self.lines.out.clear();
+            if let Some(state) = &mut self.state {
+                state.newest.apply(event);
+            }
         }
         self.schedule.note_change();
         if self.queue.bytes() > self.max_backlog {

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, io};
+use std::{env, fs, io};
 
 use kvwatch::Selector;
 use kvwatch::source::Source;
@@ -19,9 +19,6 @@ use crate::error::Error;
 use crate::text_file;
 
 const PORT: u16 = 2379;
-
-/// Far more than a bundle of all public authorities.
-const MAX_PEM_BYTES: usize = 16 << 20;
 
 /// How long the first watch may take to open.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -140,14 +137,20 @@ fn read_tls() -> io::Result<(ClientTlsConfig, Verifier)> {
         let path = setting(variable).ok_or_else(unset)?;
         let unreadable =
             |error| io::Error::other(format!("{variable}: {}: {error}", path.display()));
-        text_file::read(path.as_ref(), MAX_PEM_BYTES).map_err(unreadable)
+        let bytes = fs::read(&path).map_err(unreadable)?;
+        // The comments between the sections may have any encoding.
+        io::Result::Ok(text_file::decode(bytes.clone()).map_or(bytes, String::into_bytes))
     };
     let authorities = setting("ETCDCTL_CACERT")
         .map(|_| read("ETCDCTL_CACERT"))
         .transpose()?;
-    let verifier = Verifier::new(authorities.as_ref().map(String::as_bytes));
-    let verifier =
-        verifier.map_err(|reason| io::Error::other(format!("ETCDCTL_CACERT: {reason}")))?;
+    let variable = if authorities.is_some() {
+        "ETCDCTL_CACERT: "
+    } else {
+        ""
+    };
+    let verifier = Verifier::new(authorities.as_deref());
+    let verifier = verifier.map_err(|reason| io::Error::other(format!("{variable}{reason}")))?;
     let mut config = ClientTlsConfig::new();
     if setting("ETCDCTL_CERT").is_some() {
         config = config.identity(Identity::from_pem(

@@ -4,7 +4,7 @@ use kvwatch::Revision;
 
 use super::ledger::Phase;
 use super::queue::Change;
-use super::{Attempt, Incremental, Rows, State};
+use super::{Attempt, FIRST_ROWS, Incremental, Rows, State};
 use crate::error::Error;
 
 /// A run takes no further row or transaction once its input has this size.
@@ -18,13 +18,10 @@ impl Incremental {
         max_bytes: usize,
         attempt: &mut Attempt,
     ) -> Result<(), Error> {
-        let mut last = None;
         for index in rows {
-            let start = self.lines.out.len();
             if let Some(change) = self.queue.change(index) {
                 self.lines.repeat(attempt.kind(), &change.line)?;
                 attempt.updates.push(change.update.clone());
-                last = Some((start, change.revision));
             } else if let Some(State { view, has_rows, .. }) = &self.state {
                 let key = self.queue.key(index);
                 self.lines.current(attempt.kind(), view, key, *has_rows)?;
@@ -32,19 +29,11 @@ impl Incremental {
                 attempt
                     .updates
                     .push(self.ledger.hasher.update(key.clone(), value, *has_rows));
-                last = Some((start, view.revision()));
             }
             if self.lines.out.len() >= max_bytes {
                 break;
             }
         }
-        attempt.last_row = last
-            .zip(attempt.updates.last())
-            .map(|((start, revision), update)| Change {
-                update: update.clone(),
-                revision,
-                line: self.lines.out[start..].into(),
-            });
         Ok(())
     }
 
@@ -53,16 +42,13 @@ impl Incremental {
         mut rows: Vec<usize>,
         attempt: &mut Attempt,
     ) -> Result<(), Error> {
-        if let Some(handled) = self.last_handled.as_ref().filter(|_| rows.is_empty()) {
-            self.lines.repeat(attempt.kind(), &handled.line)?;
-            attempt.updates.push(handled.update.clone());
-            attempt.last_row = Some(handled.clone());
-        } else {
-            self.write_rows(rows.iter().copied(), MAX_BYTES, attempt)?;
-            rows.truncate(attempt.updates.len());
-        }
-        if let Some(last) = &attempt.last_row {
-            self.lines.partial_commit(last.revision)?;
+        self.write_rows(rows.iter().copied(), MAX_BYTES, attempt)?;
+        rows.truncate(attempt.updates.len());
+        let last = rows.last().and_then(|last| self.queue.change(*last));
+        match (last, &self.state) {
+            (Some(change), _) => self.lines.partial_commit(change.revision)?,
+            (None, Some(state)) => self.lines.partial_commit(state.view.revision())?,
+            (None, None) => {}
         }
         attempt.rows = Rows::Trial(rows);
         Ok(())
@@ -74,7 +60,12 @@ impl Incremental {
         attempt: &mut Attempt,
     ) -> Result<(), Error> {
         let keys = self.queue.difference_len();
-        self.write_rows(0..keys.min(attempt.limit), MAX_BYTES, attempt)?;
+        let limit = if self.is_rejoined {
+            FIRST_ROWS.min(self.largest_limit())
+        } else {
+            attempt.limit
+        };
+        self.write_rows(0..keys.min(limit), MAX_BYTES, attempt)?;
         attempt.rows = Rows::First(attempt.updates.len());
         if attempt.updates.len() == keys && attempt.phase != Phase::Ready {
             attempt.phase = Phase::Ready;
@@ -93,9 +84,16 @@ impl Incremental {
             if rows.start > 0 && (rows.end > attempt.limit || self.lines.out.len() >= MAX_BYTES) {
                 break;
             }
-            let split = self.split.filter(|split| split.revision == revision);
+            let split = self
+                .split
+                .filter(|split| split.revision == revision && !self.is_rejoined);
             if split.is_some() || self.max_rows.is_some_and(|most| rows.len() > most) {
-                self.write_rows(rows.clone().take(attempt.limit), MAX_BYTES, attempt)?;
+                let limit = if self.is_rejoined {
+                    self.largest_limit()
+                } else {
+                    attempt.limit
+                };
+                self.write_rows(rows.clone().take(limit), MAX_BYTES, attempt)?;
             } else {
                 self.write_rows(rows.clone(), usize::MAX, attempt)?;
             }

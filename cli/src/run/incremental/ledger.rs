@@ -208,7 +208,8 @@ impl Ledger {
 
     /// Returns the keys for which the command may have something else than the view.
     ///
-    /// The deleted keys come first, because they may free values that must be unique. Each kind is in order.
+    /// They are in order, but within each table the deleted ones come first, because they may free values that must be
+    /// unique. Across tables, an early delete could cascade to a row that has only moved to another parent.
     pub(super) fn differing_keys(
         &self,
         view: &View,
@@ -246,6 +247,10 @@ impl Ledger {
         }
         differing.extend(rows.map(|(added, _)| added.clone()));
         differing.splice(..0, deleted);
+        if has_rows {
+            // The sort is stable.
+            differing.sort_by(|one, other| table_prefix(one).cmp(table_prefix(other)));
+        }
         Ok(differing)
     }
 
@@ -295,6 +300,12 @@ impl Ledger {
         write_header(&transaction, &header)?;
         Ok(transaction.commit()?)
     }
+}
+
+fn table_prefix(key: &[u8]) -> &[u8] {
+    key.split_inclusive(|byte| *byte == b'/')
+        .next()
+        .unwrap_or(key)
 }
 
 /// Opens the file, and locks it until the connection closes.

@@ -8,7 +8,6 @@ use kvwatch::Revision;
 
 use super::ledger::Update;
 
-#[derive(Clone)]
 pub(super) struct Change {
     pub(super) update: Update,
     pub(super) revision: Revision,

@@ -46,7 +46,7 @@ fn queue(rows: &[Row]) -> Queue {
     queue
 }
 
-/// Runs one row or trial at a time, until the queue is empty. The command is down for some runs after the first.
+/// Runs one row or trial at a time, until the queue is empty. The command is down for the first runs.
 /// Returns its table, the rows of its successful runs, and the number of all runs.
 fn deliver(rows: &[Row], outage: usize) -> (Table, Vec<Row>, usize) {
     let mut queue = queue(rows);
@@ -64,11 +64,8 @@ fn deliver(rows: &[Row], outage: usize) -> (Table, Vec<Row>, usize) {
                 queue.change(*index).unwrap().line[..].try_into().ok(),
             )
         };
-        let mut input: Vec<Row> = trial.as_deref().unwrap_or(&[0]).iter().map(row).collect();
-        if input.is_empty() {
-            input.extend(handled.last());
-        }
-        let is_refused = (1..=outage).contains(&run)
+        let input: Vec<Row> = trial.as_deref().unwrap_or(&[0]).iter().map(row).collect();
+        let is_refused = run < outage
             || input
                 .iter()
                 .any(|(_, value)| value.is_some_and(|value| value[0] == BAD));
@@ -79,10 +76,10 @@ fn deliver(rows: &[Row], outage: usize) -> (Table, Vec<Row>, usize) {
             .filter(|_| !is_refused);
         match (next.is_some(), trial) {
             (true, Some(trial)) => detour.trial_succeeded(trial),
-            (false, Some(trial)) => detour.trial_failed(&queue, trial.len()),
+            (false, Some(trial)) => detour.trial_failed(trial.len()),
             (true, None) => {
                 queue.remove_first(1);
-                detour.first_succeeded(&queue, 1);
+                detour.first_left(&queue);
             }
             (false, None) => drop(detour.first_failed(&mut queue)),
         }
@@ -112,7 +109,7 @@ fn history(rng: &mut Rng, has_bad_values: bool) -> Vec<Row> {
             GOOD
         };
         let key = rng.u8(1..7);
-        // No order may fit if a refused update frees a unique value, or if refused rows need each other.
+        // No trial helps a correction that relies on a row in between.
         let kept = table
             .0
             .get(&key)
@@ -149,12 +146,13 @@ fn corrected_parent_comes_before_its_child() {
 }
 
 #[test]
-fn correction_may_need_a_later_parent() {
+fn recreated_row_may_take_a_freed_value() {
     let rows = [
-        (1, Some([BAD, 1, 0])),
         (2, Some([GOOD, 2, 0])),
-        (1, Some([GOOD, 1, 2])),
-        (2, Some([GOOD, 3, 0])),
+        (1, Some([BAD, 1, 0])),
+        (1, None),
+        (2, None),
+        (1, Some([GOOD, 2, 0])),
     ];
     assert_eq!(deliver(&rows, 0).0, source(&rows));
 }
@@ -194,7 +192,7 @@ fn outage_drops_no_change() {
         (2, None),
     ];
     for outage in 0..10 {
-        assert!(deliver(&rows, outage).1.ends_with(&rows[1..]), "{outage}");
+        assert!(deliver(&rows, outage).1.ends_with(&rows), "{outage}");
     }
 }
 
@@ -205,4 +203,38 @@ fn corrected_rows_end_equal_to_the_source() {
         let rows = history(&mut rng, true);
         assert_eq!(deliver(&rows, 0).0, source(&rows), "{rows:?}");
     }
+}
+
+#[test]
+fn first_row_returns_between_trials() {
+    let mut queue = Queue::default();
+    queue.set_difference((0..9).map(|key| vec![key].into()).collect());
+    let mut detour = Detour::default();
+    for next in 1..9 {
+        detour.first_failed(&mut queue);
+        assert_eq!(detour.next_trial(&queue, 9), Some(vec![next]));
+        detour.trial_failed(1);
+        assert_eq!(detour.next_trial(&queue, 9), None);
+    }
+}
+
+#[test]
+fn wide_trial_stays_within_the_walk() {
+    let mut queue = Queue::default();
+    for (key, revision) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
+        let update = Update::for_test(vec![key].into(), false);
+        queue.push(Change {
+            update,
+            revision,
+            line: Box::default(),
+        });
+    }
+    let mut detour = Detour::default();
+    for _ in 0..2 {
+        detour.first_failed(&mut queue);
+        assert_eq!(detour.next_trial(&queue, 9), Some(vec![1]));
+        detour.trial_succeeded(vec![1]);
+    }
+    detour.first_failed(&mut queue);
+    assert_eq!(detour.next_trial(&queue, 9), None);
 }
