@@ -33,7 +33,11 @@ grant-histories: ## 1,000 histories with random rules on each database, judged b
 
 .PHONY: incremental-histories
 incremental-histories: ## 500 histories of an index behind `run --incremental` on each database, judged by SQL (HISTORIES=n, SEED=n)
-	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_incremental_random.py
+	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_incremental_
+
+.PHONY: slot-histories
+slot-histories: ## 300 histories of `run --slot` with failures, kills, crashes, migrations and a spare (HISTORIES=n, SEED=n, KVWATCH_PG_BIN=directory)
+	HISTORIES=$(or $(HISTORIES),300) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_slot_random.py
 
 .PHONY: rocksdb-test
 rocksdb-test: | $(ROCKSDB_DIR) ## 200 random histories of each kind on RocksDB (HISTORIES=n, SEED=n)

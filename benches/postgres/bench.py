@@ -1,4 +1,4 @@
-"""The command that KVWATCH names, on PostgreSQL: bench.py [peers|cost|polls|idle|memory|refusal|bulk|far].
+"""The command that KVWATCH names, on PostgreSQL: bench.py [peers|cost|polls|idle|memory|refusal|bulk|slot|far].
 
 ROUNDS=n sets the rounds, and ROWS=n the largest table. A row has an integer key and 100 bytes of text.
 BASELINE=path measures a second command in turns with the first, except in `far`.
@@ -89,6 +89,40 @@ def measure_peer(database: Database, process: Process) -> tuple[float, float]:
     return backlog(commits), median(delay(nth) for nth in range(300))
 
 
+def install_slot(database: Database, table: str) -> None:
+    line = [KVWATCH, "install", database.url, "--slot=peer", "--table", table, "--allow-unlimited-wal"]
+    subprocess.run(line, capture_output=True, check=True)
+
+
+def slot(database: Database) -> None:
+    """Measures the start on a table of 3 * ROWS rows, and a transaction of ROWS kB."""
+    table = database.table(3 * ROWS)
+    database.sql("CREATE TABLE large(id integer PRIMARY KEY, v text)")
+    for name in [table, "large"]:
+        install_slot(database, name)
+    end = b"<end>"
+    for command, words in {"tail": [], "run": ["--", "tail", "-n", "1"]}.items():
+        database.sql(f"UPDATE {table} SET v = '<end>' WHERE id = 1")
+        start = time.perf_counter()
+        with started(KVWATCH, command, database.url, "--slot=peer", *words) as process:
+            read_until(process, end)
+            print(f"  {command}: first line after {time.perf_counter() - start:.2f} s, {mebibytes(process.pid, 'VmHWM'):.0f} MiB")
+            database.sql(f"""TRUNCATE large; INSERT INTO large SELECT id, repeat('x', 1000) FROM generate_series(1, {ROWS}) id;
+                INSERT INTO large VALUES (0, '<end>')""")
+            start = time.perf_counter()
+            read_until(process, end)
+            seconds = time.perf_counter() - start
+            print(f"  {command}: {ROWS / 1000:,.0f} MB in one transaction, {seconds:.1f} s, {mebibytes(process.pid, 'VmHWM'):.0f} MiB")
+            wait(lambda: not retains_log(database))
+        wait(lambda: not database.sql("SELECT 1 FROM pg_replication_slots WHERE active"))
+
+
+def retains_log(database: Database) -> bool:
+    # A slot advances at a record of the running transactions, which a checkpoint writes.
+    database.sql("CHECKPOINT")
+    return database.sql("SELECT pg_current_wal_lsn() - restart_lsn > 1e6 FROM pg_replication_slots") == [True]
+
+
 def peers(database: Database) -> None:
     database.sql("CREATE TABLE stream(id bigserial PRIMARY KEY, v text); CREATE PUBLICATION peer FOR TABLE stream")
     database.install("stream")
@@ -96,6 +130,7 @@ def peers(database: Database) -> None:
     followers = {
         "pg_recvlogical": ("pgoutput", [*receive, "-o", "proto_version=1", "-o", "publication_names=peer"]),
         **{f"{name} tail": (None, [path, "tail", database.url, "--table", "stream"]) for name, path in PROGRAMS.items()},
+        "kvwatch tail --slot": ("kvwatch", [KVWATCH, "tail", database.url, "--slot=peer"]),
         "wal2json": ("wal2json", [*receive, "-o", "format-version=2"]),
         "pg-logical-replication": ("pgoutput", ["node", "-e", NPM_CLIENT, database.url]),
     }
@@ -103,7 +138,9 @@ def peers(database: Database) -> None:
     for nth in range(ROUNDS):
         for name, (plugin, line) in followers.items():
             database.sql("TRUNCATE stream")
-            if plugin:
+            if plugin == "kvwatch":
+                install_slot(database, "stream")
+            elif plugin:
                 database.sql(f"SELECT pg_create_logical_replication_slot('peer', '{plugin}')")
             with started(*line) as process:
                 rate, p50 = measure_peer(database, process)
@@ -290,7 +327,7 @@ def far(database: Database) -> None:
 
 if __name__ == "__main__":
     # The refusal comes before `memory` fills their table with dead rows.
-    parts = {part.__name__: part for part in (peers, cost, polls, idle, refusal, memory, bulk, far)}
+    parts = {part.__name__: part for part in (peers, cost, polls, idle, refusal, memory, bulk, slot, far)}
     if not set(sys.argv[1:]) <= set(parts):
         sys.exit(__doc__)
     with Cluster("wal_level = logical", "autovacuum = off", "max_wal_size = 4GB") as cluster:

@@ -5,12 +5,14 @@
 //!   machine    decides each step, which this file takes
 //!   position   stores how far the lines have taken effect
 //!   lines      their text
+//!   slot       the connections to a slot of PostgreSQL, which needs no machine and no position
 //! ```
 
 mod lines;
 mod machine;
 mod plan;
 mod position;
+mod slot;
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -25,6 +27,7 @@ use self::machine::{End, Hub, Machine, Mark, Step};
 pub(crate) use self::plan::Plan;
 use self::position::{Checkpoint, Progress};
 pub(crate) use self::position::{Effect, Keeper, Repeat};
+pub(crate) use self::slot::SlotSource;
 use crate::args;
 use crate::error::Error;
 use crate::os::stop::Stop;
@@ -87,9 +90,10 @@ pub(crate) async fn follow(
         bookmark: progress.position.bookmark,
         unfinished: progress.unfinished,
     });
-    let start = plan.start(progress.map(|progress| progress.position));
+    let mut start = plan.start(progress.map(|progress| progress.position));
     let following = async {
         let present = find_present(plan, &start).await?;
+        start.wants_barrier &= present.is_none();
         let (handle, driver) = source::open(&plan.keys, start).await?;
         if present.is_none() {
             require_live(plan, &handle).await?;

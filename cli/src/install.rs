@@ -9,6 +9,7 @@ use std::process;
 use std::time::Duration;
 
 use crate::args::{Install, Remove, connection};
+use crate::database::postgres::SLOT_IS_FOR_POSTGRES;
 use crate::error::Error;
 use crate::os::stop::until_stopped;
 
@@ -18,6 +19,7 @@ pub(crate) fn install(args: &Install) -> Result<(), Error> {
     match connection(&args.file) {
         Some(connection) => postgres::install(connection, args),
         None if args.sql => Err(SQL_IS_FOR_POSTGRES.into()),
+        None if args.slot.is_some() => Err(SLOT_IS_FOR_POSTGRES.into()),
         None => finish(&args.file, || sqlite::install(args)),
     }
 }
@@ -33,6 +35,7 @@ pub(crate) fn remove(args: &Remove) -> Result<(), Error> {
     match connection(&args.file) {
         Some(connection) => postgres::remove(connection, args),
         None if args.sql => Err(SQL_IS_FOR_POSTGRES.into()),
+        None if args.slot.is_some() => Err(SLOT_IS_FOR_POSTGRES.into()),
         None => finish(&args.file, || sqlite::remove(args)),
     }
 }

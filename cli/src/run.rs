@@ -6,6 +6,8 @@
 //! ```text
 //!   work          the pending input: a backlog of lines, the whole_state, or an incremental difference
 //!     schedule      when the next run is due
+//!   slot          takes the place of both loops for --slot, and collects its lines in a spool
+//!   launcher      starts the command
 //!   supervisor    one run: signals, the time limit, and the wait for its process group
 //!   input         the command's standard input
 //!     record        the identity of its process group, for the start after a kill
@@ -16,10 +18,13 @@
 mod backlog;
 mod incremental;
 mod input;
+mod launcher;
 mod marker;
 mod program;
 mod record;
 mod schedule;
+mod slot;
+mod spool;
 mod supervisor;
 mod system;
 mod whole_state;
@@ -27,19 +32,20 @@ mod work;
 
 use std::cell::RefCell;
 use std::future::ready;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
 use std::process;
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout_at};
 
 use self::backlog::Backlog;
 use self::incremental::{Existing, Incremental};
-use self::input::Input;
-use self::supervisor::{Failure, Outcome, Supervisor};
-use self::system::{Job, Signals};
+use self::input::{Content, Input};
+use self::launcher::{End, Launcher};
+use self::supervisor::{Failure, Outcome};
+use self::system::Job;
 use self::whole_state::WholeState;
 use self::work::{Verdict, Work, WorkError};
 use crate::args::Run;
@@ -54,23 +60,7 @@ struct Runner<'a> {
     args: &'a Run,
     work: &'a RefCell<dyn Work>,
     keeper: &'a RefCell<Keeper>,
-    /// The position file. The next start finds the input beside it.
-    position: Option<PathBuf>,
-    signals: Signals,
-    has_follower_failed: watch::Receiver<bool>,
-    /// The warning of a background job that loses its input appears only once.
-    has_warned_of_input: bool,
-    stop: Stop,
-}
-
-/// Why the runner has ended.
-enum End {
-    /// A signal has arrived, or the follower has failed.
-    Stopped,
-    /// `--once` has no work left.
-    CaughtUp,
-    /// `--once` repeats no run.
-    Failed(Failure),
+    launcher: Launcher<'a>,
 }
 
 pub(crate) async fn run(args: Run, stop: Stop) -> Result<(), Error> {
@@ -92,6 +82,9 @@ pub(crate) async fn run(args: Run, stop: Stop) -> Result<(), Error> {
 
 /// Starts a second time, with a new ledger, if the ledger turns out to be damaged.
 async fn start_or_rebuild(args: &Run, stop: Stop) -> Result<End, Error> {
+    if let Some(name) = &args.follow.slot {
+        return slot::run(args, name, stop).await;
+    }
     let mut result = start(args, Existing::Keep, stop.clone()).await;
     if let Err(WorkError::DamagedLedger(reason)) = &result {
         say(reason);
@@ -135,10 +128,7 @@ async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkErro
     };
     let mut keeper = Keeper::open(args.follow.position.clone(), effect)?;
     let position = keeper.path().map(Path::to_owned);
-    if position.is_none() {
-        // Without a place for the input, no run could ever start.
-        Input::create(None, b"\n").map_err(Error::from)?;
-    }
+    let launcher = Launcher::new(args, position.clone(), stop.clone())?;
     let work: &RefCell<dyn Work> = match (effect, &position) {
         (Effect::InLedger, Some(path)) => {
             &RefCell::new(Incremental::open(args, path, &mut keeper, ledger)?)
@@ -147,19 +137,13 @@ async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkErro
         _ => &RefCell::new(Backlog::new(args)),
     };
     let keeper = &RefCell::new(keeper);
-    let signals =
-        Signals::new().map_err(|error| Error::from(format!("cannot handle signals: {error}")))?;
-    let has_follower_failed = watch::Sender::new(false);
+    let has_follower_failed = launcher.has_follower_failed.clone();
     let follower_ended = Notify::new();
     let mut runner = Runner {
         args,
         work,
         keeper,
-        position,
-        signals,
-        has_follower_failed: has_follower_failed.subscribe(),
-        has_warned_of_input: false,
-        stop: stop.clone(),
+        launcher,
     };
     let plan = Plan::for_run(args);
     let mut running = pin!(runner.run(&follower_ended));
@@ -178,7 +162,7 @@ async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkErro
 
 impl Runner<'_> {
     async fn run(&mut self, follower_ended: &Notify) -> Result<End, WorkError> {
-        if let Outcome::Stopped = self.finish_earlier_run().await? {
+        if let Outcome::Stopped = self.launcher.finish_earlier_run().await? {
             return Ok(End::Stopped);
         }
         if self.args.once {
@@ -190,7 +174,7 @@ impl Runner<'_> {
 
     /// Runs the command whenever it is due, until a signal arrives or the follower fails.
     async fn repeat(&mut self) -> Result<End, WorkError> {
-        while self.idle(due(self.work)).await.is_some() {
+        while self.launcher.idle(due(self.work)).await.is_some() {
             match self.step().await? {
                 Outcome::Succeeded => self.work.borrow_mut().schedule().note_success(),
                 Outcome::Failed(Failure { reason, .. }) => {
@@ -205,11 +189,16 @@ impl Runner<'_> {
 
     /// Waits for all work up to the present, and runs the command until that is done or a run fails.
     async fn catch_up(&mut self, follower_ended: &Notify) -> Result<End, WorkError> {
-        if self.idle(follower_ended.notified()).await.is_none() {
+        if self
+            .launcher
+            .idle(follower_ended.notified())
+            .await
+            .is_none()
+        {
             return Ok(End::Stopped);
         }
         while self.work.borrow().due().is_some() {
-            if self.idle(ready(())).await.is_none() {
+            if self.launcher.idle(ready(())).await.is_none() {
                 return Ok(End::Stopped);
             }
             match self.step().await? {
@@ -223,7 +212,7 @@ impl Runner<'_> {
 
     /// Runs the command once, with the work that is next. A full disk before or after it is a failure.
     async fn step(&mut self) -> Result<Outcome, WorkError> {
-        let stop = self.stop.clone();
+        let stop = self.launcher.stop.clone();
         let _held = stop.hold().await;
         match self.attempt().await {
             Err(WorkError::Other(Error::Unavailable(reason))) => {
@@ -231,35 +220,6 @@ impl Runner<'_> {
             }
             outcome => outcome,
         }
-    }
-
-    /// Waits for a future between two runs. Returns `None` if `run` must end first.
-    async fn idle<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            () = self.signals.stop() => None,
-            _ = self.has_follower_failed.wait_for(|has_failed| *has_failed) => None,
-            // The request may be older than the handlers of `signals`.
-            output = self.stop.or(future) => output,
-        }
-    }
-
-    /// Waits for the command that a killed `run` has left behind.
-    async fn finish_earlier_run(&mut self) -> Result<Outcome, Error> {
-        let left = self.position.as_deref().map(Input::left_beside);
-        let Some(input) = left.transpose()?.flatten() else {
-            return Ok(Outcome::Succeeded);
-        };
-        let Some(found) = self.idle(input.find_job_or_wait()).await else {
-            return Ok(Outcome::Stopped);
-        };
-        let Some(job) = found else {
-            input.remove();
-            return Ok(Outcome::Succeeded);
-        };
-        let stop = self.stop.clone();
-        let _held = stop.hold().await;
-        Ok(self.supervise(job, input).await)
     }
 
     async fn attempt(&mut self) -> Result<Outcome, WorkError> {
@@ -272,7 +232,7 @@ impl Runner<'_> {
             }
         };
         let outcome = match started {
-            Some((job, input)) => self.supervise(job, input).await,
+            Some((job, input)) => self.launcher.supervise(job, input).await,
             None => Outcome::Succeeded,
         };
         let mut work = self.work.borrow_mut();
@@ -297,26 +257,8 @@ impl Runner<'_> {
             return Ok((None, portion.is_last));
         }
         keeper.begin_run(portion.repeat)?;
-        let (input, stdin) =
-            Input::create(self.position.as_deref(), &portion.lines).map_err(Error::Unavailable)?;
-        match program::spawn(&self.args.command, &input, stdin) {
-            Ok(job) => Ok((Some((job, input)), portion.is_last)),
-            Err(reason) => {
-                input.erase();
-                Err(Error::Unavailable(reason).into())
-            }
-        }
-    }
-
-    async fn supervise(&mut self, job: Job, input: Input) -> Outcome {
-        let supervisor = Supervisor::new(job, input, self.args.timeout);
-        supervisor
-            .run(
-                &mut self.signals,
-                &self.has_follower_failed,
-                &mut self.has_warned_of_input,
-            )
-            .await
+        let started = self.launcher.start(&Content::Memory(&portion.lines));
+        Ok((Some(started.map_err(Error::Unavailable)?), portion.is_last))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The command `tail`.
 
+mod slot;
 mod stdout;
 
 use std::cell::RefCell;
@@ -10,17 +11,26 @@ use kvwatch::mirror::View;
 
 use crate::args::Tail;
 use crate::error::Error;
-use crate::follow::{Effect, Intake, Keeper, Lines, Output, Plan, follow};
+use crate::follow::{Effect, Intake, Keeper, Lines, Output, Plan, SlotSource, follow};
 use crate::os::stop::Stop;
 
 /// The standard output.
 struct Printer(Lines<BufWriter<Stdout>>);
 
 pub(crate) async fn run(args: Tail, stop: Stop) -> Result<(), Error> {
+    let slot = args.follow.slot.as_deref();
+    let slot = slot
+        .map(|name| SlotSource::new(&args.follow, name, args.once, None))
+        .transpose()?;
     let position = args.follow.position.clone();
-    let has_file = position.is_some();
-    if has_file && stdout::is_discarded() {
-        let reason = "the output is closed or /dev/null, so --position would skip changes";
+    let resumes = position.is_some() || slot.is_some();
+    if resumes && stdout::is_discarded() {
+        let flag = if slot.is_some() {
+            "--slot"
+        } else {
+            "--position"
+        };
+        let reason = format!("the output is closed or /dev/null, so {flag} would skip changes");
         return Err(format!("{reason}: send the output to a file or a pipe").into());
     }
     let keeper = RefCell::new(Keeper::open(position, Effect::Synced(stdout::sync))?);
@@ -32,15 +42,27 @@ pub(crate) async fn run(args: Tail, stop: Stop) -> Result<(), Error> {
     match stdout::is_torn() {
         Some(true) => lines.mark("")?,
         // Unlike an empty line, this one is valid JSON if nothing was torn.
-        None if has_file && !is_terminal => lines.mark(r#"{"type":"start"}"#)?,
+        None if resumes && !is_terminal => lines.mark(r#"{"type":"start"}"#)?,
         _ => {}
     }
-    let printer = RefCell::new(Printer(lines));
-    let plan = Plan::for_tail(&args);
+    let printing = async {
+        match slot {
+            Some(source) => slot::print(source, lines, args.once, &stop).await,
+            None => {
+                follow(
+                    &Plan::for_tail(&args),
+                    &RefCell::new(Printer(lines)),
+                    &keeper,
+                    stop,
+                )
+                .await
+            }
+        }
+    };
     tokio::select! {
         biased;
         () = stdout::closed() => Err(Error::ClosedPipe),
-        result = follow(&plan, &printer, &keeper, stop) => result,
+        result = printing => result,
     }
 }
 

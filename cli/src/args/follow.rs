@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, ValueHint};
+use clap::{ArgGroup, Args, ValueHint};
 
 use super::keys::Keys;
 use super::{count, duration, help, size};
@@ -23,6 +23,12 @@ pub(crate) struct Follow {
     /// Keep the position in this file, and resume from it
     #[arg(long, value_name = "FILE", help_heading = help::OUTPUT)]
     pub(crate) position: Option<PathBuf>,
+    /// Consume this slot of PostgreSQL: each change comes at least once
+    ///
+    /// `kvwatch install --slot` creates it. Changes that were passed on are gone for other consumers of the slot, also
+    /// after `tail`.
+    #[arg(long, value_name = "NAME", help_heading = help::OUTPUT)]
+    pub(crate) slot: Option<String>,
     /// Add the previous value to each change, where the source has it
     #[arg(long, help_heading = help::OUTPUT)]
     pub(crate) prev: bool,
@@ -41,6 +47,7 @@ pub(crate) struct Tail {
 }
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("limited").args(["incremental", "slot"]).multiple(true)))]
 pub(crate) struct Run {
     #[command(flatten)]
     pub(crate) follow: Follow,
@@ -54,10 +61,10 @@ pub(crate) struct Run {
     /// It keeps a hash of each row beside --position, and loads the first state in several runs.
     #[arg(long, requires = "position", conflicts_with = "whole_state", help_heading = help::RUNS)]
     pub(crate) incremental: bool,
-    /// With --incremental: pass at most this many rows per run
+    /// With --incremental or --slot: pass at most this many rows per run
     ///
-    /// A larger transaction comes in parts. Default: 100000, and whole transactions.
-    #[arg(long, value_name = "COUNT", requires = "incremental", value_parser = count::parse::<NonZeroUsize>)]
+    /// A larger transaction comes in parts. Without this flag, transactions stay whole.
+    #[arg(long, value_name = "COUNT", requires = "limited", value_parser = count::parse::<NonZeroUsize>)]
     #[arg(help_heading = help::RUNS)]
     pub(crate) max_rows: Option<NonZeroUsize>,
     /// Catch up, and exit with the command's status
@@ -81,7 +88,7 @@ pub(crate) struct Run {
     /// The most input that may wait for the command
     ///
     /// A reset replaces a larger backlog.
-    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size::parse)]
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size::parse, conflicts_with = "slot")]
     #[arg(help_heading = help::RUNS)]
     pub(crate) max_backlog: usize,
     /// The program and its arguments. No shell reads them

@@ -25,6 +25,16 @@ pub(crate) struct Install {
     /// For PostgreSQL: print the SQL for a migration, and do not connect
     #[arg(long, conflicts_with = "columns")]
     pub(crate) sql: bool,
+    /// For PostgreSQL: keep each change in this slot, until `run` or `tail` consumes it
+    ///
+    /// The server keeps its log for the slot, so remove a slot that you no longer consume.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["sql", "columns"])]
+    pub(crate) slot: Option<String>,
+    /// Create the slot although the server has no max_slot_wal_keep_size
+    ///
+    /// A slot that nobody consumes then fills the server's disk.
+    #[arg(long, requires = "slot")]
+    pub(crate) allow_unlimited_wal: bool,
     /// Keep this many changes, or `unlimited`. A new log keeps 1000000
     #[arg(long, value_name = "COUNT", value_parser = |text: &str| Limit::parse(text, changes))]
     #[arg(help_heading = help::LOG)]
@@ -111,4 +121,7 @@ pub(crate) struct Remove {
     /// For PostgreSQL: print the SQL for a migration, and do not connect
     #[arg(long)]
     pub(crate) sql: bool,
+    /// For PostgreSQL: drop this slot and its unread changes, or take --table out of it
+    #[arg(long, value_name = "NAME", conflicts_with = "sql")]
+    pub(crate) slot: Option<String>,
 }

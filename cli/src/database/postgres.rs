@@ -5,6 +5,9 @@ use kvwatch_postgres::{Error as PostgresError, Watched};
 use crate::args::FROM_VARIABLE;
 use crate::error::Error;
 
+pub(crate) const SLOT_IS_FOR_POSTGRES: &str =
+    "--slot is for PostgreSQL: elsewhere, `tail` and `run` resume with --position";
+
 /// Replaces `env:NAME` by the value of that variable.
 fn expand(connection: &str) -> Result<String, Error> {
     let Some(name) = connection.strip_prefix(FROM_VARIABLE) else {

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvwatch::mirror::View;
 use kvwatch::{Batch, EventRef, PrevValue, Revision};
+use kvwatch_postgres::SlotEvent;
 use serde::de::IgnoredAny;
 
 use crate::args;
@@ -22,6 +23,8 @@ struct Line<'a> {
     key: &'a [u8],
     value: Option<&'a [u8]>,
     prev: PrevValue<&'a [u8]>,
+    /// Further fields in JSON, each after a comma.
+    more: &'a str,
 }
 
 /// A writer of lines. The methods for whole batches, states and resets flush it.
@@ -59,16 +62,81 @@ impl<W: Write> Lines<W> {
             key: event.key(),
             value: event.value().map(AsRef::as_ref),
             prev: event.prev_value().map(AsRef::as_ref),
+            more: "",
         };
         self.key(&line, has_rows).map_err(Error::output)
     }
 
-    /// Repeats the JSON of a key. A `put` or a `state` becomes a line of this kind.
+    pub(crate) fn slot_event(&mut self, event: &SlotEvent) -> Result<(), Error> {
+        // The position is spelled as PostgreSQL does.
+        let id = |commit: &u64, ordinal| {
+            format!(
+                r#","id":"{:X}/{:X}:{ordinal}""#,
+                commit >> 32,
+                *commit as u32
+            )
+        };
+        let (revision, key, row, more) = match event {
+            SlotEvent::Put {
+                commit,
+                ordinal,
+                key,
+                row,
+                is_insert,
+                unchanged,
+                ..
+            } => {
+                let mut more = id(commit, ordinal);
+                more.push_str(if *is_insert {
+                    r#","insert":true"#
+                } else {
+                    r#","insert":false"#
+                });
+                if !unchanged.is_empty() {
+                    more += &field("unchanged", &serde_json::json!(unchanged));
+                }
+                (*commit, key, Some(&row[..]), more)
+            }
+            SlotEvent::Delete {
+                commit,
+                ordinal,
+                key,
+                ..
+            } => (*commit, key, None, id(commit, ordinal)),
+            SlotEvent::Truncate {
+                commit,
+                ordinal,
+                table,
+                ..
+            } => {
+                let line = if self.is_terminal {
+                    format!("{commit:>8}  truncate  {}", Escaped(table.as_bytes()))
+                } else {
+                    let table = field("table", &serde_json::json!(table));
+                    format!(
+                        r#"{{"type":"truncate","revision":"{commit}"{table}{}}}"#,
+                        id(commit, ordinal)
+                    )
+                };
+                return writeln!(self.out, "{line}").map_err(Error::output);
+            }
+            SlotEvent::Commit { commit, .. } => return self.commit(*commit),
+            _ => return Ok(()),
+        };
+        let line = Line {
+            kind: row.map_or("delete", |_| "put"),
+            revision,
+            key,
+            value: row,
+            prev: PrevValue::Unavailable,
+            more: &more,
+        };
+        self.key(&line, true).map_err(Error::output)
+    }
+
+    /// Repeats the JSON of a change. A `put` becomes a line of this kind.
     pub(crate) fn repeat(&mut self, kind: &str, line: &[u8]) -> Result<(), Error> {
-        let written = match [&br#"{"type":"put""#[..], br#"{"type":"state""#]
-            .into_iter()
-            .find_map(|start| line.strip_prefix(start))
-        {
+        let written = match line.strip_prefix(br#"{"type":"put""#) {
             Some(rest) => {
                 write!(self.out, r#"{{"type":"{kind}""#).and_then(|()| self.out.write_all(rest))
             }
@@ -115,6 +183,7 @@ impl<W: Write> Lines<W> {
             key,
             value,
             prev: PrevValue::Unavailable,
+            more: "",
         };
         self.key(&line, has_rows).map_err(Error::output)
     }
@@ -130,6 +199,7 @@ impl<W: Write> Lines<W> {
                 key,
                 value: Some(value),
                 prev: PrevValue::Unavailable,
+                more: "",
             };
             self.key(&line, has_rows).map_err(Error::output)?;
         }
@@ -213,8 +283,15 @@ impl Line<'_> {
             PrevValue::Absent => write_raw(out, "prev", "null")?,
             PrevValue::Unavailable => {}
         }
-        writeln!(out, "}}")
+        writeln!(out, "{}}}", self.more)
     }
+}
+
+/// Returns a field, after its comma.
+fn field(name: &str, value: &serde_json::Value) -> String {
+    let mut text = Vec::new();
+    write_raw(&mut text, name, &value.to_string()).expect("a vector takes all bytes");
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Returns the value if it is a JSON object on one line. A remote server may send anything.
@@ -257,6 +334,7 @@ mod tests {
             key,
             value,
             prev: PrevValue::Unavailable,
+            more: "",
         };
         line.write_json(&mut out, true).unwrap();
         let line = String::from_utf8(out).unwrap();

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use kvwatch_postgres::{Mode, Report};
+use kvwatch_postgres::{Error as PostgresError, Mode, Report};
 
 use crate::args::{Install, Remove};
 use crate::database::postgres::{choose, explain};
@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::terminal::print;
 
 pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
-    if args.tables.is_empty() {
+    if args.tables.is_empty() && args.slot.is_none() {
         return Err("name the tables with --table".into());
     }
     if args.retention(Default::default()).is_some() {
@@ -20,6 +20,17 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
         );
     }
     let watched = choose(connection, &args.tables)?;
+    if let Some(name) = &args.slot {
+        let slot = watched.slot(name).map_err(explain)?;
+        slot.allow_unlimited_wal(args.allow_unlimited_wal)
+            .install()
+            .map_err(explain)?;
+        describe_slots(connection, "")?;
+        return print(
+            "The server keeps its log until a slot's changes are consumed. Run `kvwatch remove URL --slot NAME` when you no \
+             longer consume one.",
+        );
+    }
     if let Some(columns) = args.chosen_columns()? {
         let chosen = watched.table_columns(args.tables[0].trim(), &columns);
         let report = chosen.and_then(|it| it.status()).map_err(explain)?;
@@ -42,7 +53,8 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
 }
 
 pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
-    describe(&choose(connection, tables)?.status().map_err(explain)?)
+    describe(&choose(connection, tables)?.status().map_err(explain)?)?;
+    describe_slots(connection, "")
 }
 
 pub(super) fn remove(connection: &str, args: &Remove) -> Result<(), Error> {
@@ -50,10 +62,60 @@ pub(super) fn remove(connection: &str, args: &Remove) -> Result<(), Error> {
     if args.sql {
         return print_sql(&watched.remove_sql());
     }
-    match &watched.remove().map_err(explain)?[..] {
-        [] => print("nothing to remove: no such table is installed"),
-        tables => (tables.iter()).try_for_each(|it| print(&format!("{it}: no longer published"))),
+    let removed = match &args.slot {
+        None => watched.remove().map_err(explain)?,
+        Some(name) => {
+            if !watched
+                .slot(name)
+                .and_then(|slot| slot.remove())
+                .map_err(explain_removal)?
+            {
+                print("nothing to remove: there is no such slot, or it has no such table")?;
+            } else if args.tables.is_empty() {
+                print(&format!("slot {name}: removed"))?;
+            }
+            return describe_slots(connection, "still there: ");
+        }
+    };
+    if removed.is_empty() {
+        print("nothing to remove: no such table is installed")?;
     }
+    for table in removed {
+        print(&format!("{table}: no longer published"))?;
+    }
+    describe_slots(connection, "only --slot removes ")
+}
+
+fn explain_removal(error: PostgresError) -> Error {
+    match error {
+        PostgresError::SlotInUse { .. } => format!("{error}: stop it and its spares first").into(),
+        other => explain(other),
+    }
+}
+
+fn describe_slots(connection: &str, lead: &str) -> Result<(), Error> {
+    for slot in choose(connection, &[])?.slots().map_err(explain)? {
+        let consumer = if slot.is_consumed {
+            "a consumer"
+        } else {
+            "no consumer"
+        };
+        let limit = if slot.is_limited {
+            ""
+        } else {
+            ", without a limit"
+        };
+        print(&format!(
+            "{lead}slot {}: has {consumer}, and retains {} bytes of WAL{limit}. Its tables: {}",
+            slot.name,
+            slot.retained_bytes,
+            slot.tables.join(", ")
+        ))?;
+        if let Some(error) = slot.error {
+            print(&format!("  {error}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Unlike `print`, this escapes nothing, which would change the statement.

@@ -6,7 +6,7 @@
 
 use std::env;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Seek as _, Write as _};
+use std::io::{self, ErrorKind, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,33 @@ const POLL: Duration = Duration::from_millis(100);
 /// The time that a new background job gets to close the input, and the pause between two checks.
 const CLOSE_WITHIN: Duration = Duration::from_millis(100);
 const CLOSE_POLL: Duration = Duration::from_millis(5);
+
+/// The lines of an input.
+pub(super) enum Content<'a> {
+    Memory(&'a [u8]),
+    /// This many bytes from the start of a file, and then some more.
+    Spooled(&'a File, u64, &'a [u8]),
+}
+
+impl Content<'_> {
+    fn size(&self) -> u64 {
+        match self {
+            Self::Memory(lines) => lines.len() as u64,
+            Self::Spooled(_, size, rest) => size + rest.len() as u64,
+        }
+    }
+
+    fn write_to(&self, out: &mut File) -> io::Result<()> {
+        match *self {
+            Self::Memory(lines) => out.write_all(lines),
+            Self::Spooled(mut file, size, rest) => {
+                file.rewind()?;
+                io::copy(&mut file.take(size), out)?;
+                out.write_all(rest)
+            }
+        }
+    }
+}
 
 pub(super) struct Input {
     /// Opened apart from the command's file, so it does not share the lock.
@@ -57,12 +84,16 @@ impl Paths {
 
 impl Input {
     /// Writes the lines to a file that only this user can read. Also returns the file for the command.
-    pub(super) fn create(position: Option<&Path>, lines: &[u8]) -> Result<(Self, File), String> {
+    pub(super) fn create(
+        position: Option<&Path>,
+        lines: &Content<'_>,
+    ) -> Result<(Self, File), String> {
+        let size = lines.size();
         let failed = |place: &Path, error| {
             format!(
                 "cannot write the command's input to {} ({} bytes: {error})",
                 place.display(),
-                lines.len()
+                size
             )
         };
         let paths = position.map(Paths::beside);
@@ -242,36 +273,38 @@ fn open_left(path: &Path) -> io::Result<File> {
     options.write(true).open(path)
 }
 
-fn write_named(path: &Path, lines: &[u8]) -> io::Result<(File, File)> {
+fn write_named(path: &Path, lines: &Content<'_>) -> io::Result<(File, File)> {
     let mut file = create_private(path)?;
     let stdin = File::open(file.path())?;
-    file.write_all(lines)?;
+    lines.write_to(file.as_file_mut())?;
     Ok((file.keep()?.0, stdin))
 }
 
-fn write_unnamed(lines: &[u8]) -> io::Result<(File, File)> {
+fn write_unnamed(lines: &Content<'_>) -> io::Result<(File, File)> {
     let named = NamedTempFile::new()?;
     let stdin = File::open(named.path())?;
     // The file loses its name before it has data, so that a kill leaves none behind.
     let mut file = named.into_file();
-    file.write_all(lines)?;
+    lines.write_to(&mut file)?;
     Ok((file, stdin))
 }
 
 /// Needs no directory, which a read-only container may lack.
 #[cfg(target_os = "linux")]
-fn write_to_memory(lines: &[u8]) -> io::Result<(File, File)> {
-    use std::os::unix::fs::FileExt as _;
-
+fn write_to_memory(lines: &Content<'_>) -> io::Result<(File, File)> {
     use rustix::fs::{MemfdFlags, memfd_create};
 
-    let file = File::from(memfd_create("kvwatch-input", MemfdFlags::CLOEXEC)?);
-    // The command shares the offset, which must stay at the start.
-    file.write_all_at(lines, 0)?;
+    let Content::Memory(lines) = lines else {
+        return Err(ErrorKind::Unsupported.into());
+    };
+    let mut file = File::from(memfd_create("kvwatch-input", MemfdFlags::CLOEXEC)?);
+    file.write_all(lines)?;
+    // The command shares the offset.
+    file.rewind()?;
     Ok((file.try_clone()?, file))
 }
 
 #[cfg(not(target_os = "linux"))]
-fn write_to_memory(_: &[u8]) -> io::Result<(File, File)> {
+fn write_to_memory(_: &Content<'_>) -> io::Result<(File, File)> {
     Err(ErrorKind::Unsupported.into())
 }

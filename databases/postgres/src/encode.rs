@@ -9,6 +9,7 @@ use kvwatch_rows::schema::{Column, Kind};
 use serde_json::value::RawValue;
 
 use crate::catalog::table::Table;
+use crate::connection::fields::Fields;
 use crate::error::Error;
 
 /// The text of a value depends on these settings. `row_security` makes a filtered read fail.
@@ -65,6 +66,22 @@ pub(crate) enum Datum<'a> {
     /// A large value that an update did not touch.
     Unchanged,
     Text(&'a [u8]),
+}
+
+/// Reads a tuple that must have at least `width` columns.
+pub(crate) fn tuple<'a>(message: &mut Fields<'a>, width: usize) -> Result<Vec<Datum<'a>>, Error> {
+    let mut data = Vec::with_capacity(width);
+    for _ in 0..message.u16()? {
+        data.push(match message.u8()? {
+            b'n' => Datum::Null,
+            b'u' => Datum::Unchanged,
+            b't' => message.value()?.map_or(Datum::Null, Datum::Text),
+            _ => return Err(Error::malformed()),
+        });
+    }
+    Some(data)
+        .filter(|it| it.len() >= width)
+        .ok_or_else(Error::malformed)
 }
 
 /// A row as its key and value.
@@ -156,7 +173,22 @@ impl Encoded {
     }
 }
 
-fn convert(kind: u32, text: &[u8], write: impl FnOnce(CellRef<'_>)) -> Result<(), Error> {
+/// Returns the oid of a built-in type whose values are no plain text.
+pub(crate) fn oid_of_builtin(name: &[u8]) -> Option<u32> {
+    match name {
+        b"bool" => Some(BOOL),
+        b"bytea" => Some(BYTEA),
+        b"int2" | b"int4" | b"int8" => Some(INTEGERS[0]),
+        b"float4" | b"float8" => Some(FLOATS[0]),
+        _ => None,
+    }
+}
+
+pub(crate) fn convert(
+    kind: u32,
+    text: &[u8],
+    write: impl FnOnce(CellRef<'_>),
+) -> Result<(), Error> {
     fn parse<T: std::str::FromStr>(text: &[u8]) -> Result<T, Error> {
         // A type has changed, and the fingerprint has not been checked yet.
         str::from_utf8(text)

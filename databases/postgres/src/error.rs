@@ -133,6 +133,24 @@ pub enum Error {
         /// Why there is no slot.
         obstacle: Obstacle,
     },
+    /// A [`Slot`](crate::Slot) is missing or lost, or one of its tables has left it. No retry heals this.
+    #[error("slot {slot} has missed changes, or may have, because {reason}")]
+    #[non_exhaustive]
+    Missed {
+        /// The name of the slot.
+        slot: String,
+        /// The cause and its remedy.
+        reason: String,
+    },
+    /// A [`Slot`](crate::Slot) has a consumer already.
+    #[error("slot {slot} has a consumer, which process {process} of the server serves")]
+    #[non_exhaustive]
+    SlotInUse {
+        /// The name of the slot.
+        slot: String,
+        /// The `pid` in `pg_stat_replication`.
+        process: u32,
+    },
 }
 
 impl Error {

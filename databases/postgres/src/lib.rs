@@ -10,8 +10,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! This crate watches current state. It is no pipeline for changes made while nothing follows: each start reads the
-//! tables anew, and refuses the bookmarks of an earlier run. It needs no async runtime and no system library.
+//! A driver watches current state: each start reads the tables anew, and refuses the bookmarks of an earlier run. A
+//! [`Slot`] instead keeps every change, also while nothing follows. Neither needs an async runtime or a system library.
 //!
 //! | to | use |
 //! | --- | --- |
@@ -23,6 +23,7 @@
 //! | keep a copy of tables in memory | [`Driver::mirror`] |
 //! | receive the rows of a table, and then its changes, as a type of yours | [`Driver::watch_table`] |
 //! | read your own writes | [`Driver::sync`] |
+//! | handle each change at least once, as for an outbox | [`Watched::slot`] |
 //! | leave out secrets | [`Watched::table_columns`], or `GRANT SELECT (a, b)` |
 //!
 //! See [the guide](https://github.com/kvwatch/kvwatch/blob/main/docs/postgres.md) and
@@ -65,6 +66,7 @@ mod follow;
 mod plan;
 mod report;
 mod script;
+mod slot;
 mod table_watcher;
 mod thread;
 mod upkeep;
@@ -77,5 +79,6 @@ pub use kvwatch_rows::{Row, RowKey, decode, table};
 #[doc(hidden)]
 pub use plan::Safeguards;
 pub use report::{Mode, Report, TableReport};
+pub use slot::{Consumer, Slot, SlotEvent, SlotReport};
 pub use table_watcher::{RowEvent, RowsError, TableWatcher};
 pub use watched::Watched;

@@ -11,7 +11,7 @@ use crate::error::{Error, OWNED_BY, Obstacle};
 use crate::plan::Plan;
 
 /// Long enough for PostgreSQL to cancel an autovacuum that holds the table.
-const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '5s';";
+pub(crate) const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '5s';";
 
 pub(crate) async fn install(plan: Plan) -> Result<(), Error> {
     let mut db = connect(&plan.config, plan.timeout).await?;
@@ -21,35 +21,52 @@ pub(crate) async fn install(plan: Plan) -> Result<(), Error> {
     if let Some(obstacle) = tables.iter().find_map(|it| it.obstacle.clone()) {
         return Err(Error::NoSlot(obstacle));
     }
-    // From 18 on, a full replica identity allows no writes unless the publication has the generated columns.
-    let generated = if db.version >= 18 {
-        ", publish_generated_columns = stored"
-    } else {
-        ""
-    };
-    // A transaction for each table holds no lock while it waits for the next table, so it deadlocks no migration.
-    for table in tables.iter().filter(|it| it.publication.is_none()) {
-        let (publication, name) = (random_name(), table.name.sql());
-        // Planning fails, which undoes the publication, if the application could no longer update or delete.
+    let options = publication_options(&db);
+    for table in tables.iter().filter(|table| table.publication.is_none()) {
         let sql = format!(
-            "{PREAMBLE} {LOCK_TIMEOUT} CREATE PUBLICATION {publication} FOR TABLE {name}
-                WITH (publish_via_partition_root{generated});
-            SET LOCAL lock_timeout = '10ms'; EXPLAIN DELETE FROM {name}"
+            "CREATE PUBLICATION {} FOR TABLE {} WITH ({options})",
+            random_name(),
+            table.name.sql()
         );
-        db.execute(&sql).await.map_err(|error| match error {
-            Error::Server { code, message } if code == "42P10" || code == "55000" => {
-                Error::NoSlot(Obstacle::new(
-                    format!("a publication would make writes fail ({message})"),
-                    format!(
-                        "run `ALTER TABLE {name} REPLICA IDENTITY {}`, also for each partition",
-                        table.safe_identity()
-                    ),
-                ))
-            }
-            other => other,
-        })?;
+        publish(&mut db, table, &sql).await?;
     }
     Ok(())
+}
+
+pub(crate) fn publication_options(db: &Connection) -> &'static str {
+    // From 18 on, a full replica identity allows no writes unless the publication has the generated columns.
+    if db.version >= 18 {
+        "publish_via_partition_root, publish_generated_columns = stored"
+    } else {
+        "publish_via_partition_root"
+    }
+}
+
+/// Runs a statement that publishes a table, unless the application could then no longer update or delete.
+///
+/// A transaction for each table holds no lock while it waits for the next table, so it deadlocks no migration.
+pub(crate) async fn publish(
+    db: &mut Connection,
+    table: &Table,
+    statement: &str,
+) -> Result<(), Error> {
+    let name = table.name.sql();
+    // A failure of the planning undoes the statement.
+    let sql = format!(
+        "{PREAMBLE} {LOCK_TIMEOUT} {statement}; SET LOCAL lock_timeout = '10ms'; EXPLAIN DELETE FROM {name}"
+    );
+    db.execute(&sql).await.map_err(|error| match error {
+        Error::Server { code, message } if code == "42P10" || code == "55000" => {
+            Error::NoSlot(Obstacle::new(
+                format!("a publication would make writes fail ({message})"),
+                format!(
+                    "run `ALTER TABLE {name} REPLICA IDENTITY {}`, also for each partition",
+                    table.safe_identity()
+                ),
+            ))
+        }
+        other => other,
+    })
 }
 
 /// One of our publications.

@@ -11,7 +11,8 @@ use crate::driver::Driver;
 use crate::error::Error;
 use crate::plan::{Plan, Safeguards};
 use crate::report::{self, Report};
-use crate::{script, thread, upkeep};
+use crate::slot::{Slot, SlotReport};
+use crate::{script, slot, thread, upkeep};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -230,6 +231,22 @@ impl Watched {
     /// The errors of connecting, and those of a named table that cannot be watched at all.
     pub fn status(&self) -> Result<Report, Error> {
         thread::run(report::status(self.plan.detached()))
+    }
+
+    /// Chooses a permanent slot for the named tables, in place of a driver. It does not connect yet.
+    ///
+    /// # Errors
+    /// [`Invalid`](Error::Invalid) unless the name has up to 50 letters, digits and underscores. Case does not matter.
+    pub fn slot(self, name: &str) -> Result<Slot, Error> {
+        Slot::new(self.plan, name)
+    }
+
+    /// Lists the permanent slots that were [installed](Slot::install) in the database.
+    ///
+    /// # Errors
+    /// The errors of connecting.
+    pub fn slots(&self) -> Result<Vec<SlotReport>, Error> {
+        thread::run(slot::upkeep::list(self.plan.detached()))
     }
 
     fn require_table(&self) -> Result<(), Error> {

@@ -48,7 +48,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
         "databases/postgres",
         &[
             "watched",
-            "driver report script",
+            "driver report script slot",
             "follow table_watcher upkeep",
             "copy encode plan",
             "catalog",

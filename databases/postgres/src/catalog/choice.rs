@@ -50,7 +50,7 @@ impl Columns {
         }
     }
 
-    pub(super) fn contains(&self, column: &str) -> bool {
+    pub(crate) fn contains(&self, column: &str) -> bool {
         match self {
             Self::All => true,
             Self::Exactly(names) => names.iter().any(|name| name == column),

@@ -10,7 +10,7 @@ use crate::error::{DISK_FULL, Error, Obstacle};
 use crate::warning::warn_once;
 
 /// Whether commits would take our confirmation for that of a synchronous standby.
-pub(super) const IS_SYNCHRONOUS: &str = "(current_setting('synchronous_standby_names') ~ '[*]' OR \
+pub(crate) const IS_SYNCHRONOUS: &str = "(current_setting('synchronous_standby_names') ~ '[*]' OR \
     strpos(' ' || translate(lower(current_setting('synchronous_standby_names')), ',()\"', '    ') || ' ', \
     ' ' || lower(current_setting('application_name')) || ' ') > 0)";
 

@@ -10,7 +10,7 @@ use crate::connection::wire::Connection;
 use crate::error::Error;
 
 /// Whether the server would accept this session's login again. It never ends a session for that.
-pub(super) const MAY_LOG_IN: &str = "(SELECT rolcanlogin \
+pub(crate) const MAY_LOG_IN: &str = "(SELECT rolcanlogin \
     AND has_database_privilege(oid, current_database(), 'CONNECT') FROM pg_roles WHERE rolname = session_user)";
 
 /// A table whose rows were published.

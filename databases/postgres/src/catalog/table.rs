@@ -76,7 +76,7 @@ pub(crate) fn publications() -> String {
 /// An expression for a publication of ours whose column list leaves out a row of `pg_attribute`, or NULL.
 ///
 /// Every list counts, also that of a publication that no slot can use.
-pub(super) fn unlisted_by() -> String {
+pub(crate) fn unlisted_by() -> String {
     format!(
         "(SELECT min(pubname::text) FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
         WHERE prrelid = attrelid AND starts_with(pubname, '{PREFIX}') AND attnum <> ALL(prattrs::int2[]))"

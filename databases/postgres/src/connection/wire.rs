@@ -114,6 +114,29 @@ impl Connection {
         sent.map_err(|error| self.server.unreachable(error))
     }
 
+    /// The error for a stream that the server has ended.
+    pub(crate) fn shuts_down(&self) -> Error {
+        self.server
+            .unreachable(io::Error::other("the server shuts down"))
+    }
+
+    /// Tells the server that a stream's slot needs no commit before this position.
+    pub(crate) async fn confirm(&mut self, position: u64, wants_reply: bool) -> Result<(), Error> {
+        let position = position.to_be_bytes();
+        // Written, flushed and applied. Without a time, the server shows no `reply_time`.
+        let status = [
+            &b"r"[..],
+            &position,
+            &position,
+            &position,
+            &[0; 8],
+            &[wants_reply.into()],
+        ]
+        .concat();
+        self.send(|out| frontend::CopyData::new(&status[..]).map(|data| data.write(out)))
+            .await
+    }
+
     /// Whether a whole message has arrived, for [`take`](Self::take).
     pub(crate) fn has_message(&mut self) -> Result<bool, Error> {
         self.input.advance(std::mem::take(&mut self.returned));

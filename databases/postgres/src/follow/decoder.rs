@@ -9,7 +9,7 @@ use std::mem;
 use super::transaction::{Layout, Layouts, Open, Transaction, Write, exceeds_limit};
 use crate::catalog::table::Table;
 use crate::connection::fields::Fields;
-use crate::encode::{Datum, Encoder};
+use crate::encode::{Datum, Encoder, tuple};
 use crate::error::Error;
 
 /// Turns tuples into rows, by one description of the tables.
@@ -283,22 +283,6 @@ impl Encoders<'_> {
             new,
         })
     }
-}
-
-/// Reads a tuple that must have at least `width` columns.
-fn tuple<'a>(message: &mut Fields<'a>, width: usize) -> Result<Vec<Datum<'a>>, Error> {
-    let mut data = Vec::with_capacity(width);
-    for _ in 0..message.u16()? {
-        data.push(match message.u8()? {
-            b'n' => Datum::Null,
-            b'u' => Datum::Unchanged,
-            b't' => message.value()?.map_or(Datum::Null, Datum::Text),
-            _ => return Err(Error::malformed()),
-        });
-    }
-    Some(data)
-        .filter(|it| it.len() >= width)
-        .ok_or_else(Error::malformed)
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ const COPY_MEMORY: usize = 32 << 10;
 const BYTES_PER_TIMEOUT: usize = 32 << 20;
 
 /// Unlike the flushed position, this one follows commits with `synchronous_commit = off` too.
-pub(super) const END_OF_LOG: &str = "pg_current_wal_insert_lsn() - '0/0'";
+pub(crate) const END_OF_LOG: &str = "pg_current_wal_insert_lsn() - '0/0'";
 
 /// The transactions that a read contains.
 pub(super) struct Seen {

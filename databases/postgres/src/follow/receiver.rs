@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use postgres_protocol::message::frontend::CopyData;
 use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -120,16 +119,12 @@ async fn receive_until_described(
                         let (position, _time, wants_reply) = (data.u64()?, data.u64()?, data.u8()?);
                         queue.advance(position, None);
                         if wants_reply == 1 {
-                            confirm(stream, queue, false).await?;
+                            stream.confirm(queue.passed(), false).await?;
                         }
                     }
                     _ => return Err(Error::malformed()),
                 },
-                (b'c' | b'C', _) => {
-                    return Err(stream
-                        .server
-                        .unreachable(std::io::Error::other("the server shuts down")));
-                }
+                (b'c' | b'C', _) => return Err(stream.shuts_down()),
                 _ => {}
             }
         }
@@ -142,7 +137,7 @@ async fn receive_until_described(
                 if silence > stream.timeout {
                     return Err(stream.silent());
                 }
-                confirm(stream, queue, !is_full).await?;
+                stream.confirm(queue.passed(), !is_full).await?;
             }
             () = queue.emptied.notified(), if is_full => {}
             filled = stream.fill(), if !is_full => {
@@ -152,21 +147,4 @@ async fn receive_until_described(
         }
     }
     Ok(())
-}
-
-async fn confirm(stream: &mut Connection, queue: &Queue, wants_reply: bool) -> Result<(), Error> {
-    let position = queue.passed().to_be_bytes();
-    // Written, flushed and applied. Without a time, the server shows no `reply_time`.
-    let status = [
-        &b"r"[..],
-        &position,
-        &position,
-        &position,
-        &[0; 8],
-        &[wants_reply.into()],
-    ]
-    .concat();
-    stream
-        .send(|out| CopyData::new(&status[..]).map(|it| it.write(out)))
-        .await
 }

@@ -72,7 +72,7 @@ impl Slot {
 }
 
 /// Returns a replication connection with our settings, and its process.
-async fn prepare(config: &Config, db: &Connection) -> Result<(Connection, u32), Error> {
+pub(crate) async fn prepare(config: &Config, db: &Connection) -> Result<(Connection, u32), Error> {
     let mut stream = connect(config, db).await?;
     let mut settings = timeouts(db);
     settings.extend(SETTINGS.map(str::to_owned));
@@ -92,4 +92,19 @@ async fn prepare(config: &Config, db: &Connection) -> Result<(Connection, u32), 
         Err(error) if error.code() != "22023" => Err(error),
         _ => Ok((stream, number(&process)?)),
     }
+}
+
+/// Makes the server flush its log: at once, or else with the next round of its WAL writer.
+pub(crate) async fn flush_log(db: &mut Connection, at_once: bool) -> Result<(), Error> {
+    // A commit flushes only if its transaction has written a record. No other slot gets a message that is rolled back.
+    const WITH_RECORD: &str = "BEGIN; SET LOCAL synchronous_commit = local; SAVEPOINT record;
+        SELECT pg_catalog.pg_logical_emit_message(true, 'kvwatch', ''::text); ROLLBACK TO record; COMMIT";
+    if at_once {
+        match db.execute(WITH_RECORD).await {
+            // An operator may have revoked the function.
+            Err(error) if error.is_refusal() => db.execute("ROLLBACK").await?,
+            flushed => return flushed,
+        }
+    }
+    db.execute("SELECT pg_catalog.pg_current_xact_id()").await
 }

@@ -18,7 +18,7 @@ use super::pace::CheckPace;
 use super::read::{END_OF_LOG, Reader};
 use super::receiver::{Queue, receive};
 use super::round::{REPORT_AFTER, Round};
-use super::slot::Slot;
+use super::slot::{Slot, flush_log};
 use super::state::{Proof, State};
 use super::transaction::Transaction;
 use super::visibility::Visible;
@@ -34,10 +34,6 @@ use crate::plan::Plan;
 const FULL_CHECK: Duration = Duration::from_secs(1);
 /// A `sync` waits this long for the stream, before it makes the server flush its log.
 const FLUSH_AFTER: Duration = Duration::from_millis(20);
-/// A commit becomes visible within microseconds, far sooner than a timer fires.
-const EAGER_CHECKS: u32 = 4;
-/// The OID of `pg_current_snapshot`. PostgreSQL keeps the OIDs of built-in functions across releases.
-const PG_CURRENT_SNAPSHOT: u32 = 5061;
 
 /// Reads the tables and follows the stream, until the first doubt that concerns all tables.
 pub(super) async fn stream(
@@ -142,7 +138,7 @@ impl Streaming<'_> {
             if needs_flush {
                 // The log may end with records of an open transaction. One flush is enough for all positions so far, so a
                 // stream that is only slow causes no more.
-                self.flush(unflushed.is_some()).await?;
+                flush_log(self.db, unflushed.is_some()).await?;
                 completed = self.flushed.max(newest.map_or(0, |sync| sync.position));
             }
             self.rest(syncs.front()).await;
@@ -257,23 +253,6 @@ impl Streaming<'_> {
         Ok(())
     }
 
-    /// Makes the server flush its log: at once, or else with the next round of its WAL writer.
-    async fn flush(&mut self, at_once: bool) -> Result<(), Error> {
-        // A commit flushes only if its transaction has written a record. No other slot gets a message that is rolled back.
-        const WITH_RECORD: &str = "BEGIN; SET LOCAL synchronous_commit = local; SAVEPOINT record;
-            SELECT pg_catalog.pg_logical_emit_message(true, 'kvwatch', ''::text); ROLLBACK TO record; COMMIT";
-        if at_once {
-            match self.db.execute(WITH_RECORD).await {
-                // An operator may have revoked the function.
-                Err(error) if error.is_refusal() => self.db.execute("ROLLBACK").await?,
-                flushed => return flushed,
-            }
-        }
-        self.db
-            .execute("SELECT pg_catalog.pg_current_xact_id()")
-            .await
-    }
-
     async fn start_sync(&mut self) -> Result<Option<Sync>, Error> {
         let request = self.state.sync_request();
         let [position] = self
@@ -333,8 +312,7 @@ impl Streaming<'_> {
             let now = if probes {
                 self.probe().await?
             } else {
-                let [snapshot] = self.db.call(PG_CURRENT_SNAPSHOT).await?;
-                Some(Visible::parse(&snapshot)?)
+                Some(Visible::read(self.db).await?)
             };
             let Some(now) = now else {
                 return Ok(None);
@@ -353,7 +331,7 @@ impl Streaming<'_> {
                     .report("waiting until a commit is visible: check the synchronous standbys");
             }
             attempts += 1;
-            if attempts > EAGER_CHECKS {
+            if attempts > Visible::EAGER_READS {
                 sleep(pause(start)).await;
             }
         }

@@ -1,17 +1,29 @@
 //! The transactions that a snapshot of the server sees.
 
 use crate::catalog::table::number;
+use crate::connection::wire::Connection;
 use crate::error::Error;
+
+/// The OID of `pg_current_snapshot`. PostgreSQL keeps the OIDs of built-in functions across releases.
+const PG_CURRENT_SNAPSHOT: u32 = 5061;
 
 /// The result of `pg_current_snapshot()`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Visible {
+pub(crate) struct Visible {
     /// The first transaction id after all finished ones.
     end: u64,
     running: Vec<u64>,
 }
 
 impl Visible {
+    /// A commit becomes visible within microseconds, far sooner than a timer fires.
+    pub(crate) const EAGER_READS: u32 = 4;
+
+    pub(crate) async fn read(db: &mut Connection) -> Result<Self, Error> {
+        let [snapshot] = db.call(PG_CURRENT_SNAPSHOT).await?;
+        Self::parse(&snapshot)
+    }
+
     pub(super) fn parse(text: &str) -> Result<Self, Error> {
         let mut parts = text.split(':').skip(1);
         let (end, running) = parts
@@ -34,7 +46,7 @@ impl Visible {
     }
 
     /// Like [`sees`](Self::sees) for an id from the stream, if this snapshot is recent.
-    pub(super) fn sees_streamed(&self, xid: u32) -> bool {
+    pub(crate) fn sees_streamed(&self, xid: u32) -> bool {
         self.sees(self.widen(xid))
     }
 

@@ -16,7 +16,7 @@ use crate::error::{Error, Obstacle};
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// The pause between two checks, which grows with the wait so far.
-pub(super) fn pause(start: Instant) -> Duration {
+pub(crate) fn pause(start: Instant) -> Duration {
     (start.elapsed() / 4).clamp(Duration::from_millis(1), LONGEST_PAUSE)
 }
 

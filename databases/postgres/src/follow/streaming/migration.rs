@@ -11,7 +11,7 @@ use kvwatch::source::Freshness;
 use kvwatch_rows::encoding::table_prefix;
 use tokio::time::{sleep, timeout};
 
-use super::{FULL_CHECK, PG_CURRENT_SNAPSHOT, Streaming};
+use super::{FULL_CHECK, Streaming};
 use crate::catalog::PREAMBLE;
 use crate::catalog::table::{Table, number};
 use crate::error::Error;
@@ -19,6 +19,7 @@ use crate::follow::apply::{Applied, size_of_row};
 use crate::follow::description::{Description, TableSet};
 use crate::follow::read::{Reader, Seen};
 use crate::follow::round::Round;
+use crate::follow::slot::flush_log;
 use crate::follow::state::{Content, Proof, Read};
 use crate::follow::transaction::Transaction;
 use crate::follow::visibility::Visible;
@@ -121,8 +122,7 @@ impl Streaming<'_> {
             Err(error) if error.code() == LOCK_NOT_AVAILABLE || error.is_refusal() => Vec::new(),
             empty => empty?,
         };
-        let [snapshot] = self.db.call(PG_CURRENT_SNAPSHOT).await?;
-        let snapshot = Visible::parse(&snapshot)?;
+        let snapshot = Visible::read(self.db).await?;
         empty
             .iter()
             .map(|[oid]| Ok((number(oid)?, snapshot.clone())))
@@ -195,7 +195,7 @@ impl Streaming<'_> {
         let read = &seen.snapshot;
         let end = seen.end_of_log;
         if self.queue.passed() < end {
-            self.flush(true).await?;
+            flush_log(self.db, true).await?;
         }
         let mut later = Vec::new();
         let mut checked = Instant::now();

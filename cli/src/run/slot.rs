@@ -1,0 +1,240 @@
+//! `run --slot`: it collects the lines of one run, repeats that run until it succeeds, and then confirms them.
+//!
+//! Nothing is received meanwhile, so a confirmation covers exactly the commits that the command has handled. The slot
+//! keeps the rest, and a lost connection only drops what was collected.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use kvwatch_postgres::{Consumer, Error as PostgresError, SlotEvent};
+use tokio::time::{sleep, timeout_at};
+
+use super::launcher::{End, Launcher};
+use super::schedule::Schedule;
+use super::spool::Spool;
+use super::supervisor::{Failure, Outcome};
+use crate::args::Run;
+use crate::error::Error;
+use crate::follow::{Lines, SlotSource};
+use crate::os::stop::Stop;
+use crate::terminal::say;
+
+/// Without `--max-rows`, a run takes no further transaction once it has this many rows. Any run does so at this size.
+const USUAL_ROWS: usize = 1000;
+const USUAL_BYTES: u64 = 16 << 20;
+
+/// The pause after the spool has met a full disk.
+const DISK_PAUSE: Duration = Duration::from_secs(5);
+
+/// Why a connection was left.
+enum Break {
+    End(End),
+    Lost(PostgresError),
+    /// The spool has failed for this reason.
+    Disk(String),
+}
+
+pub(super) async fn run(args: &Run, name: &str, stop: Stop) -> Result<End, Error> {
+    let state_flag = args
+        .incremental
+        .then_some("--incremental")
+        .or(args.whole_state.then_some("--whole-state"));
+    let mut source = SlotSource::new(&args.follow, name, args.once, state_flag)?;
+    let mut launcher = Launcher::new(args, None, stop)?;
+    while let Some(consumer) = launcher.idle(source.connect()).await {
+        let mut feeder = Feeder::new(args, consumer?);
+        let left = feeder.run(&mut launcher).await;
+        // A spare can take the slot during a pause.
+        drop(feeder);
+        match left {
+            Break::End(end) => return Ok(end),
+            Break::Lost(error) => source.note_end(error)?,
+            Break::Disk(reason) if args.once => return Err(reason.into()),
+            Break::Disk(reason) => {
+                say(format_args!("waiting, because {reason}"));
+                if launcher.idle(sleep(DISK_PAUSE)).await.is_none() {
+                    break;
+                }
+            }
+        }
+    }
+    Ok(End::Stopped)
+}
+
+/// A place in the spool.
+#[derive(Clone, Copy, Default)]
+struct Offset {
+    bytes: u64,
+    rows: usize,
+}
+
+/// Passes the changes of one connection to the command.
+struct Feeder<'a> {
+    args: &'a Run,
+    consumer: Consumer,
+    lines: Lines<Spool>,
+    rows: usize,
+    /// The end of the last whole transaction.
+    committed: Offset,
+    /// A change that has not fit into the last run.
+    held: Option<SlotEvent>,
+    has_caught_up: bool,
+    schedule: Schedule,
+}
+
+impl<'a> Feeder<'a> {
+    fn new(args: &'a Run, consumer: Consumer) -> Self {
+        Self {
+            args,
+            consumer,
+            lines: Lines::new(Spool::default(), false, &args.follow),
+            rows: 0,
+            committed: Offset::default(),
+            held: None,
+            has_caught_up: false,
+            schedule: Schedule::new(args),
+        }
+    }
+
+    async fn run(&mut self, launcher: &mut Launcher<'_>) -> Break {
+        while !self.has_caught_up {
+            let Some(collected) = launcher.idle(self.collect()).await else {
+                return Break::End(End::Stopped);
+            };
+            let passed = match collected {
+                Ok(end) => self.pass_on(end, launcher).await,
+                Err(left) => Err(left),
+            };
+            if let Err(left) = passed {
+                return left;
+            }
+        }
+        Break::End(End::CaughtUp)
+    }
+
+    /// Receives until a run is due, and returns the end of its lines.
+    async fn collect(&mut self) -> Result<Offset, Break> {
+        let max_rows = self.args.max_rows.map(NonZeroUsize::get);
+        loop {
+            let Some(event) = self.next_event().await? else {
+                return Ok(self.committed);
+            };
+            let commit = match &event {
+                SlotEvent::Put { commit, .. }
+                | SlotEvent::Delete { commit, .. }
+                | SlotEvent::Truncate { commit, .. } => *commit,
+                SlotEvent::Commit { .. } => {
+                    self.write(&event)?;
+                    self.committed = self.end();
+                    self.schedule.note_change();
+                    if self.rows >= max_rows.unwrap_or(USUAL_ROWS)
+                        || self.committed.bytes >= USUAL_BYTES
+                    {
+                        return Ok(self.committed);
+                    }
+                    continue;
+                }
+                SlotEvent::CaughtUp if self.args.once => {
+                    self.has_caught_up = true;
+                    return Ok(self.committed);
+                }
+                _ => continue,
+            };
+            if Some(self.rows) != max_rows {
+                self.write(&event)?;
+                self.rows += 1;
+                continue;
+            }
+            self.held = Some(event);
+            if self.committed.rows > 0 {
+                return Ok(self.committed);
+            }
+            // The transaction alone exceeds the limit.
+            self.lines
+                .partial_commit(commit)
+                .map_err(|error| Break::Disk(error.to_string()))?;
+            return Ok(self.end());
+        }
+    }
+
+    /// Returns `None` once the whole transactions have settled.
+    async fn next_event(&mut self) -> Result<Option<SlotEvent>, Break> {
+        if let Some(held) = self.held.take() {
+            return Ok(Some(held));
+        }
+        let mut due = None;
+        if self.consumer.is_empty() {
+            // A backlog that never runs dry must not starve the signals.
+            tokio::task::yield_now().await;
+            due = self
+                .schedule
+                .due()
+                .filter(|_| self.committed.rows > 0 && !self.args.once);
+        }
+        let received = match due {
+            Some(due) if !due.elapsed().is_zero() => return Ok(None),
+            Some(due) => timeout_at(due.into(), self.consumer.recv_async())
+                .await
+                .ok(),
+            None => Some(self.consumer.recv_async().await),
+        };
+        received.transpose().map_err(Break::Lost)
+    }
+
+    fn write(&mut self, event: &SlotEvent) -> Result<(), Break> {
+        let written = self
+            .lines
+            .slot_event(event)
+            .map_err(|error| error.to_string());
+        written
+            .and_then(|()| self.lines.out.spill())
+            .map_err(Break::Disk)
+    }
+
+    fn end(&self) -> Offset {
+        Offset {
+            bytes: self.lines.out.len(),
+            rows: self.rows,
+        }
+    }
+
+    /// Runs the command until it has handled the lines up to `end`.
+    async fn pass_on(&mut self, end: Offset, launcher: &mut Launcher<'_>) -> Result<(), Break> {
+        while end.rows > 0 {
+            // Another consumer may have these lines by now.
+            while !self.consumer.is_connected() {
+                self.consumer.recv_async().await.map_err(Break::Lost)?;
+            }
+            match self.attempt(end, launcher).await {
+                Outcome::Succeeded => break,
+                Outcome::Stopped => return Err(Break::End(End::Stopped)),
+                Outcome::Failed(failure) if self.args.once => {
+                    return Err(Break::End(End::Failed(failure)));
+                }
+                Outcome::Failed(Failure { reason, .. }) => {
+                    let pause = self.schedule.note_failure();
+                    say(format_args!("{reason}: trying again in {pause:.1?}"));
+                    launcher
+                        .idle(sleep(pause))
+                        .await
+                        .ok_or(Break::End(End::Stopped))?;
+                }
+            }
+        }
+        self.consumer.confirm();
+        self.schedule.note_success();
+        self.rows -= end.rows;
+        self.committed = Offset::default();
+        self.lines.out.remove_first(end.bytes).map_err(Break::Disk)
+    }
+
+    async fn attempt(&mut self, end: Offset, launcher: &mut Launcher<'_>) -> Outcome {
+        let stop = launcher.stop.clone();
+        let _held = stop.hold().await;
+        self.schedule.note_start();
+        match launcher.start(&self.lines.out.first(end.bytes)) {
+            Ok((job, input)) => launcher.supervise(job, input).await,
+            Err(reason) => Outcome::Failed(Failure::new(reason)),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The columns of a table that a consumer may get. The stream itself ignores all rights.
+//!
+//! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
+//! a name must therefore be readable now.
+
+use postgres_protocol::escape::escape_literal;
+use serde::Deserialize;
+
+use crate::catalog::PREAMBLE;
+use crate::catalog::choice::Columns;
+use crate::catalog::key::{Preference, key_index};
+use crate::catalog::name::Name;
+use crate::catalog::table::unlisted_by;
+use crate::connection::wire::Connection;
+use crate::error::Error;
+
+#[derive(Default, Deserialize)]
+pub(super) struct Access {
+    /// Whether the role may read every column that the table has ever had.
+    reads_all: bool,
+    has_row_security: bool,
+    role: String,
+    /// Empty if the table is gone.
+    columns: Vec<CurrentColumn>,
+}
+
+#[derive(Deserialize)]
+struct CurrentColumn {
+    name: String,
+    is_readable: bool,
+    is_generated: bool,
+    /// Its place in the key.
+    in_key: Option<usize>,
+}
+
+impl Access {
+    /// Reads the rights to a table. If it was dropped, those to its successor of the same name count.
+    pub(super) async fn read(db: &mut Connection, oid: u32, name: &Name) -> Result<Self, Error> {
+        let schema = escape_literal(&name.schema);
+        let table = escape_literal(&name.table);
+        let key_index = key_index("c.oid", &Preference::default());
+        let unlisted_by = unlisted_by();
+        let sql = format!(
+            "{PREAMBLE} SELECT json_build_object('role', quote_ident(current_user),
+                'has_row_security', row_security_active(c.oid) IS TRUE,
+                'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
+                    pg_has_role('pg_read_all_data', 'USAGE')),
+                'columns', ARRAY(SELECT json_build_object('name', attname, 'is_generated', attgenerated <> '',
+                        'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
+                            AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
+                    FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))
+            FROM coalesce((SELECT oid FROM pg_class WHERE oid = '{oid}'), (SELECT t.oid FROM pg_class t
+                JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = {schema} AND relname = {table})) found(oid)
+            LEFT JOIN pg_class c USING (oid) LEFT JOIN LATERAL {key_index} key_index ON true"
+        );
+        let [json] = db.query_one(&sql).await?;
+        let access: Self = serde_json::from_str(&json).map_err(|_| Error::malformed())?;
+        access.check(name)?;
+        Ok(access)
+    }
+
+    fn check(&self, table: &Name) -> Result<(), Error> {
+        if self.has_row_security {
+            return Err(Error::Server {
+                code: "42501".to_owned(),
+                message: format!("row-level security applies to table {table}"),
+            });
+        }
+        let key = self.columns.iter().filter(|column| column.in_key.is_some());
+        self.require_key(table, key.map(|column| &*column.name))
+    }
+
+    /// Fails if a column of a key is known to be hidden.
+    pub(super) fn require_key<'a>(
+        &self,
+        table: &Name,
+        mut key: impl Iterator<Item = &'a str>,
+    ) -> Result<(), Error> {
+        let Some(hidden) =
+            key.find(|name| self.column(name).is_some_and(|column| !column.is_readable))
+        else {
+            return Ok(());
+        };
+        Err(Error::NotGranted {
+            table: table.to_string(),
+            column: hidden.to_owned(),
+            grant: format!("GRANT SELECT ON {} TO {}", table.sql(), self.role),
+        })
+    }
+
+    fn column(&self, name: &str) -> Option<&CurrentColumn> {
+        self.columns.iter().find(|column| column.name == name)
+    }
+
+    fn stored(&self) -> impl Iterator<Item = &CurrentColumn> {
+        self.columns.iter().filter(|column| !column.is_generated)
+    }
+
+    /// Whether a column of the stream may be shown. `None` if it is gone, and may have been hidden.
+    pub(super) fn shows(&self, name: &str, chosen: &Columns) -> Option<bool> {
+        if !chosen.contains(name) {
+            return Some(false);
+        }
+        match self.column(name) {
+            Some(column) => Some(column.is_readable && !column.is_generated),
+            None => {
+                (self.reads_all && self.stored().all(|column| column.is_readable)).then_some(true)
+            }
+        }
+    }
+
+    /// Puts the flagged columns of a key into the order of today's key, if that has as many.
+    pub(super) fn order_key(&self, flagged: Vec<usize>) -> Vec<usize> {
+        let places = Vec::from_iter(self.columns.iter().filter_map(|column| column.in_key));
+        if places.len() != flagged.len() {
+            return flagged;
+        }
+        let mut key = Vec::from_iter(places.into_iter().zip(flagged));
+        key.sort_unstable();
+        key.into_iter().map(|(_, position)| position).collect()
+    }
+
+    /// Finds today's key among the columns of the stream. A renamed column is known by its position.
+    pub(super) fn find_key(&self, names: &[&str]) -> Option<Vec<usize>> {
+        let has_same_columns = self.stored().count() == names.len();
+        let mut key = Vec::new();
+        for (nth, column) in self.stored().enumerate() {
+            if let Some(place) = column.in_key {
+                let renamed =
+                    || (has_same_columns && self.column(names[nth]).is_none()).then_some(nth);
+                key.push((
+                    place,
+                    names
+                        .iter()
+                        .position(|name| *name == column.name)
+                        .or_else(renamed)?,
+                ));
+            }
+        }
+        key.sort_unstable();
+        (!key.is_empty()).then(|| key.into_iter().map(|(_, position)| position).collect())
+    }
+}

@@ -1,0 +1,132 @@
+//! The caller's end of a slot's stream.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::event::SlotEvent;
+use super::session::{Batch, Session};
+use super::state::SlotName;
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::thread;
+
+const WAITING_BATCHES: usize = 4;
+
+/// One connection to a [`Slot`](crate::Slot). It holds about a megabyte of events, and the slot holds the rest.
+///
+/// After an error, [consume](crate::Slot::consume) again. All that was not confirmed then comes again, from the start of
+/// its transaction. A crash of the server can also repeat confirmed transactions.
+///
+/// Dropping it waits up to two seconds until the server has the last confirmation.
+pub struct Consumer {
+    batches: mpsc::Receiver<Batch>,
+    events: VecDeque<(SlotEvent, u64)>,
+    /// The position that confirms the commits which were returned.
+    returned: u64,
+    confirmed: watch::Sender<u64>,
+    /// Set before the channel of batches closes.
+    error: Arc<Mutex<Option<Error>>>,
+    thread: Option<JoinHandle<Result<(), Error>>>,
+}
+
+impl Consumer {
+    pub(super) async fn start(plan: Plan, name: SlotName) -> Result<Self, Error> {
+        let (sender, batches) = mpsc::channel(WAITING_BATCHES);
+        let (confirmed, confirmations) = watch::channel(0);
+        let (report, opened) = oneshot::channel();
+        let error = Arc::new(Mutex::new(None));
+        let failure = Arc::clone(&error);
+        let thread = thread::spawn(async move {
+            let opened = tokio::select! {
+                opened = Session::open(plan, name, confirmations) => opened,
+                () = sender.closed() => return,
+            };
+            let mut session = match opened {
+                Ok(session) => session,
+                Err(error) => return drop(report.send(Err(error))),
+            };
+            _ = report.send(Ok(()));
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                Err(error) = session.run(&sender) => *failure.lock() = Some(error),
+            }
+            drop(sender);
+            session.close().await;
+        })?;
+        opened.await.unwrap_or(Err(Error::Stopped))?;
+        Ok(Self {
+            batches,
+            events: VecDeque::new(),
+            returned: 0,
+            confirmed,
+            error,
+            thread: Some(thread),
+        })
+    }
+
+    /// Waits for the next event.
+    ///
+    /// # Errors
+    /// The reason why the connection has ended, as for [`consume`](crate::Slot::consume). Later calls return
+    /// [`Stopped`](Error::Stopped).
+    pub fn recv(&mut self) -> Result<SlotEvent, Error> {
+        thread::block_on(self.recv_async(), Duration::MAX).unwrap_or(Err(Error::Stopped))
+    }
+
+    /// The async version of [`recv`](Self::recv), for any executor. Cancel safe.
+    ///
+    /// # Errors
+    /// As [`recv`](Self::recv).
+    pub async fn recv_async(&mut self) -> Result<SlotEvent, Error> {
+        loop {
+            if let Some((event, position)) = self.events.pop_front() {
+                self.returned = self.returned.max(position);
+                return Ok(event);
+            }
+            // Nobody could confirm the batches that a closed connection has left.
+            match self.batches.recv().await.filter(|_| self.is_connected()) {
+                Some(batch) => self.events = batch.into(),
+                None => return Err(self.error.lock().take().unwrap_or(Error::Stopped)),
+            }
+        }
+    }
+
+    /// Whether the next receive may have to wait.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.events.is_empty()
+    }
+
+    /// Whether a confirmation can still reach the slot.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        !self.batches.is_closed()
+    }
+
+    /// Lets the slot forget each transaction whose [`Commit`](SlotEvent::Commit) was received. It does not wait.
+    pub fn confirm(&mut self) {
+        self.confirmed.send_replace(self.returned);
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        self.batches.close();
+        if let Some(thread) = self.thread.take() {
+            let _ended = thread.join();
+        }
+    }
+}
+
+impl fmt::Debug for Consumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Consumer").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,56 @@
+//! The events of a slot.
+
+use bytes::Bytes;
+
+/// What a [`Consumer`](crate::Consumer) receives. Transactions come whole, in the order of their commits.
+///
+/// `commit` is the position of the transaction's commit in the server's log, and `ordinal` counts its changes from 0. A
+/// repeated change has the same pair. After a restore, another change may get it too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SlotEvent {
+    /// A row was inserted or updated. An update of the key is a `Delete` and a `Put`.
+    #[non_exhaustive]
+    Put {
+        /// The position of the commit.
+        commit: u64,
+        /// The place in the transaction.
+        ordinal: u64,
+        /// The key, as for [`RowKey`](crate::RowKey).
+        key: Bytes,
+        /// The columns as JSON, for [`decode`](crate::decode).
+        row: Bytes,
+        /// Otherwise it was an update.
+        is_insert: bool,
+        /// The large columns that `row` lacks, because the update has not changed them.
+        unchanged: Vec<String>,
+    },
+    /// A row was deleted.
+    #[non_exhaustive]
+    Delete {
+        /// The position of the commit.
+        commit: u64,
+        /// The place in the transaction.
+        ordinal: u64,
+        /// The key, as for [`RowKey`](crate::RowKey).
+        key: Bytes,
+    },
+    /// All rows of a table were deleted.
+    #[non_exhaustive]
+    Truncate {
+        /// The position of the commit.
+        commit: u64,
+        /// The place in the transaction.
+        ordinal: u64,
+        /// The name in keys.
+        table: String,
+    },
+    /// The transaction is complete.
+    #[non_exhaustive]
+    Commit {
+        /// The position of the commit.
+        commit: u64,
+    },
+    /// Every transaction from before the consumer's start has arrived. This comes once.
+    CaughtUp,
+}

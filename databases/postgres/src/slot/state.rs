@@ -1,0 +1,305 @@
+//! A slot and its publication, as the catalog shows them.
+//!
+//! The stream says nothing when a table leaves the publication. Its return gives the membership a new oid, so the
+//! publication's comment records those oids, and any other one means that changes may be missing.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use postgres_protocol::escape::escape_literal;
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::name::Name;
+use crate::catalog::obstacles::IS_SYNCHRONOUS;
+use crate::catalog::rights::MAY_LOG_IN;
+use crate::catalog::{PREAMBLE, PREFIX};
+use crate::connection::wire::Connection;
+use crate::error::{Error, Obstacle};
+
+/// These surround the name of a slot in that of its publication. Earlier releases drop what starts with `kvwatch_`.
+const BEFORE: &str = "slot_";
+const AFTER: &str = "_kvwatch";
+const MAX_NAME: usize = 63 - BEFORE.len() - AFTER.len();
+
+const FORMAT: u32 = 1;
+
+/// A name that needs no quotes within a statement's text.
+#[derive(Clone, Debug)]
+pub(crate) struct SlotName(String);
+
+impl SlotName {
+    pub(super) fn parse(text: &str) -> Result<Self, Error> {
+        let name = text.trim().to_ascii_lowercase();
+        let is_plain = name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        if !is_plain || !(1..=MAX_NAME).contains(&name.len()) || name.starts_with(PREFIX) {
+            return Err(Error::invalid(format!(
+                "the name of a slot has up to {MAX_NAME} letters, digits and underscores, and does not start with {PREFIX}"
+            )));
+        }
+        Ok(Self(name))
+    }
+
+    pub(super) fn publication(&self) -> String {
+        format!("{BEFORE}{self}{AFTER}")
+    }
+
+    /// The slots that have a publication in this database.
+    pub(super) async fn all(db: &mut Connection) -> Result<Vec<Self>, Error> {
+        let names = db
+            .query(&format!(
+                "{PREAMBLE} SELECT pubname FROM pg_publication ORDER BY 1"
+            ))
+            .await?;
+        let parse =
+            |[name]: [String; 1]| Self::parse(name.strip_prefix(BEFORE)?.strip_suffix(AFTER)?).ok();
+        Ok(names.into_iter().filter_map(parse).collect())
+    }
+}
+
+impl fmt::Display for SlotName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct State {
+    pub(super) slot: Option<ServerSlot>,
+    pub(super) publication: Option<Publication>,
+    pub(super) has_wal_limit: bool,
+    is_standby: bool,
+    is_synchronous: bool,
+    may_log_in: bool,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ServerSlot {
+    /// Whether it is a permanent slot of `pgoutput` in this database.
+    fits: bool,
+    is_lost: bool,
+    /// The process that uses it.
+    pub(super) process: Option<u32>,
+    pub(super) confirmed: u64,
+    pub(super) retained_bytes: u64,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Publication {
+    oid: u32,
+    /// The transaction that has last changed its options or its owner.
+    xmin: String,
+    comment: Option<String>,
+    pub(super) members: Vec<Member>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Member {
+    /// The oid of its row in `pg_publication_rel`.
+    membership: u32,
+    pub(super) oid: u32,
+    schema: String,
+    table: String,
+}
+
+impl Member {
+    pub(super) fn name(&self) -> Name {
+        Name {
+            schema: self.schema.clone(),
+            table: self.table.clone(),
+        }
+    }
+}
+
+/// The content of the comment.
+#[derive(Deserialize, Serialize)]
+struct Record {
+    version: u32,
+    publication: u32,
+    xmin: String,
+    /// The name of each table at that time, by its membership.
+    tables: BTreeMap<u32, String>,
+}
+
+impl Publication {
+    fn record(&self) -> Option<Record> {
+        let record: Record = serde_json::from_str(self.comment.as_ref()?).ok()?;
+        (record.version == FORMAT && record.publication == self.oid).then_some(record)
+    }
+
+    /// Whether its slot was ever complete.
+    pub(super) fn was_recorded(&self) -> bool {
+        self.comment.is_some()
+    }
+
+    /// Returns the statement that records the publication as it is now.
+    pub(super) fn record_sql(&self, slot: &SlotName) -> String {
+        let tables = self
+            .members
+            .iter()
+            .map(|member| (member.membership, member.name().to_string()));
+        let record = Record {
+            version: FORMAT,
+            publication: self.oid,
+            xmin: self.xmin.clone(),
+            tables: tables.collect(),
+        };
+        let text = serde_json::to_string(&record).expect("a record is plain data");
+        format!(
+            "COMMENT ON PUBLICATION {} IS {};",
+            slot.publication(),
+            escape_literal(&text)
+        )
+    }
+
+    /// Describes a change since the record that may have hidden rows from the slot.
+    pub(super) fn gap(&self) -> Option<String> {
+        let record = self.record()?;
+        let has_left = |membership: &u32| {
+            self.members
+                .iter()
+                .all(|member| member.membership != *membership)
+        };
+        let left = record
+            .tables
+            .iter()
+            .filter(|(membership, _)| has_left(membership));
+        let left = Vec::from_iter(left.map(|(_, name)| &**name)).join(", ");
+        if !left.is_empty() {
+            return Some(format!(
+                "table {left} was dropped, was replaced or has left the publication"
+            ));
+        }
+        (record.xmin != self.xmin)
+            .then(|| "the options or the owner of the publication have changed".to_owned())
+    }
+}
+
+impl State {
+    pub(super) async fn read(db: &mut Connection, name: &SlotName) -> Result<Self, Error> {
+        let publication = name.publication();
+        let sql = format!(
+            "{PREAMBLE} SELECT json_build_object(
+                'has_wal_limit', current_setting('max_slot_wal_keep_size') <> '-1', 'is_standby', pg_is_in_recovery(),
+                'is_synchronous', {IS_SYNCHRONOUS}, 'may_log_in', {MAY_LOG_IN},
+                'slot', (SELECT json_build_object(
+                    'fits', (database = current_database() AND plugin = 'pgoutput' AND NOT temporary) IS TRUE,
+                    'is_lost', wal_status IS NOT DISTINCT FROM 'lost', 'process', active_pid,
+                    'confirmed', coalesce(confirmed_flush_lsn - '0/0', 0),
+                    'retained_bytes', greatest(0,
+                        CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_lsn() - restart_lsn END))
+                    FROM pg_replication_slots WHERE slot_name = '{name}'),
+                'publication', (SELECT json_build_object(
+                    'oid', p.oid::int8, 'xmin', p.xmin, 'comment', obj_description(p.oid, 'pg_publication'),
+                    'members', ARRAY(SELECT json_build_object(
+                        'membership', r.oid::int8, 'oid', c.oid::int8, 'schema', nspname, 'table', relname)
+                        FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid
+                        JOIN pg_namespace n ON n.oid = relnamespace WHERE prpubid = p.oid ORDER BY nspname, relname))
+                    FROM pg_publication p WHERE pubname = '{publication}'))"
+        );
+        let [json] = db.query_one(&sql).await?;
+        serde_json::from_str(&json).map_err(|_| Error::malformed())
+    }
+
+    /// A standby has no slot of ours, or one that it cannot use.
+    pub(super) fn require_primary(&self) -> Result<(), Error> {
+        if self.is_standby {
+            return Err(Error::NoSlot(Obstacle::new(
+                "the server is a standby",
+                "connect to the primary",
+            )));
+        }
+        Ok(())
+    }
+
+    /// Fails if the slot may be somebody else's.
+    pub(super) fn require_own(&self, name: &SlotName) -> Result<(), Error> {
+        match &self.slot {
+            Some(slot) if !slot.fits => Err(Error::invalid(format!(
+                "slot {name} belongs to another database or program: choose another name"
+            ))),
+            Some(_) if self.publication.is_none() => Err(Error::invalid(format!(
+                "slot {name} has no publication {}, so it belongs to another program, or has missed changes. Choose another \
+                 name, or run `SELECT pg_drop_replication_slot('{name}')` if it is yours",
+                name.publication()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if an existing slot can never deliver again.
+    pub(super) fn require_intact(&self, name: &SlotName) -> Result<(), Error> {
+        let Some((slot, publication)) = self.slot.as_ref().zip(self.publication.as_ref()) else {
+            return Ok(());
+        };
+        let cause = if slot.is_lost {
+            "the server has given it up, as it does above max_slot_wal_keep_size"
+        } else if publication.record().is_some() {
+            return Ok(());
+        } else if let Some(process) = slot.process {
+            // `install` is still creating it.
+            return Err(in_use(name, process));
+        } else {
+            // The stream would jam on PostgreSQL 15, and skip rows on 18.
+            "its publication was created anew, or has lost its comment"
+        };
+        Err(missed(
+            name,
+            format!("{cause}. Run `kvwatch remove URL --slot {name}`, and install it again"),
+        ))
+    }
+
+    /// Returns the slot and its publication if they have every change, and may be consumed.
+    pub(super) fn require_complete(
+        &self,
+        name: &SlotName,
+    ) -> Result<(&ServerSlot, &Publication), Error> {
+        self.require_primary()?;
+        self.require_own(name)?;
+        self.require_intact(name)?;
+        let install = format!("`kvwatch install URL --slot {name} --table NAME`");
+        let Some((slot, publication)) = self.slot.as_ref().zip(self.publication.as_ref()) else {
+            let cause = "it does not exist: it was never installed, or a failover, a restore or somebody has removed it";
+            return Err(missed(
+                name,
+                format!("{cause}. Run {install} to start at the present"),
+            ));
+        };
+        if let Some(gap) = publication.gap() {
+            return Err(missed(
+                name,
+                format!("{gap}. Run {install} to continue with the changes that the slot has"),
+            ));
+        }
+        Ok((slot, publication))
+    }
+
+    /// Fails if this session must not stream.
+    pub(super) fn require_permission(&self) -> Result<(), Error> {
+        if !self.may_log_in {
+            return Err(Error::Server {
+                code: "28000".to_owned(),
+                message: "the role lacks LOGIN, or CONNECT on the database".to_owned(),
+            });
+        }
+        // Commits would wait for the consumer, which waits until they are visible.
+        if self.is_synchronous {
+            return Err(Error::NoSlot(Obstacle::new(
+                "synchronous_standby_names would count this consumer as a standby",
+                "list the real standbys there by name",
+            )));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn in_use(name: &SlotName, process: u32) -> Error {
+    let slot = name.to_string();
+    Error::SlotInUse { slot, process }
+}
+
+fn missed(name: &SlotName, reason: String) -> Error {
+    let slot = name.to_string();
+    Error::Missed { slot, reason }
+}

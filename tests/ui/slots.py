@@ -1,0 +1,52 @@
+"""A database with the table `events` and the slot `mail`."""
+
+import json
+import subprocess
+
+import psycopg
+from cluster import Cluster
+from processes import KVWATCH, LIMIT, CommandTest, eventually
+
+LIMITED = "max_slot_wal_keep_size = '10GB'"
+
+
+class SlotTest(CommandTest):
+    settings = (LIMITED,)
+
+    def setUp(self):
+        super().setUp()
+        self.cluster = self.enterContext(Cluster("wal_level = logical", *self.settings))
+        self.url = self.cluster.url()
+        self.execute("CREATE TABLE events(id integer PRIMARY KEY, body text)")
+
+    def execute(self, statements):
+        """Runs statements in one transaction, and returns the first value of their result."""
+        with psycopg.connect(self.url, autocommit=True) as connection:
+            cursor = connection.execute(statements)
+            return cursor.description and (cursor.fetchone() or [None])[0]
+
+    def configure(self, setting, value):
+        self.execute(f"ALTER SYSTEM SET {setting} = '{value}'")
+        self.execute("SELECT pg_reload_conf()")
+        eventually(lambda: self.execute(f"SHOW {setting}") == value)
+
+    def install(self, *tables, status=0):
+        return self.kvwatch("install", self.url, "--slot=mail", *(f"--table={table}" for table in tables or ["events"]), status=status)
+
+    def drain(self, *flags, url=None):
+        """Consumes the backlog, and returns its lines."""
+        line = [KVWATCH, "tail", url or self.url, "--slot=mail", "--once", *flags]
+        done = subprocess.run(line, capture_output=True, text=True, timeout=LIMIT, check=False)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.messages = done.stderr
+        return [json.loads(line) for line in done.stdout.splitlines()[1:]]
+
+    def refusal(self, *flags, url=None):
+        return self.kvwatch("tail", url or self.url, "--slot=mail", "--once", *flags, status=1)
+
+    def consume(self, script, *flags):
+        """Starts `run` with a script, whose `$0` is the test's directory."""
+        return self.start(KVWATCH, "run", self.url, "--slot=mail", *flags, "--", "sh", "-c", script, self.directory)
+
+    def slot(self, column):
+        return self.execute(f"SELECT {column} FROM pg_replication_slots WHERE slot_name = 'mail'")

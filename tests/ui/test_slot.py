@@ -1,0 +1,267 @@
+"""`--slot`: the lines, their delivery, and the dangers of a permanent slot."""
+
+import concurrent.futures
+import json
+import pathlib
+import re
+import subprocess
+
+import psycopg
+from cluster import Cluster
+from processes import KVWATCH, LIMIT, eventually
+from slots import SlotTest
+
+# Text that PostgreSQL cannot compress, and therefore stores apart.
+LARGE = "(SELECT string_agg(md5(i::text), '') FROM generate_series(1, 500) i)"
+HELD = 'cat; until [ -e "$0/go" ]; do sleep 0.05; done'
+
+
+def summary(lines):
+    return [f"{line['type']} {line.get('key') or line.get('table', '')}".strip() for line in lines]
+
+
+def peak_mebibytes(process):
+    return int(re.search(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{process.process.pid}/status").read_text())[1]) >> 10
+
+
+class LineTest(SlotTest):
+    def test_an_outbox_loses_no_deleted_row(self):
+        self.install()
+        for key in [2, 1]:
+            self.execute(f"INSERT INTO events VALUES({key}, 'mail'); DELETE FROM events")
+        lines = self.drain("--commits")
+        self.assertEqual(summary(lines), ["put events/2", "delete events/2", "commit", "put events/1", "delete events/1", "commit"])
+        position = self.execute(f"SELECT ('0/0'::pg_lsn + {lines[0]['revision']})::text")
+        self.assertEqual([line["id"] for line in lines[:2]], [f"{position}:0", f"{position}:1"])
+        self.assertEqual(self.drain(), [])
+
+    def test_old_rows_are_neither_read_nor_repeated(self):
+        self.execute("INSERT INTO events SELECT i, 'old' FROM generate_series(1, 1000) i")
+        self.install()
+        with psycopg.connect(self.url) as locker:
+            locker.execute("LOCK events")
+            self.assertEqual(self.drain(), [])
+        self.execute("ALTER TABLE events ADD seen integer DEFAULT 0; UPDATE events SET seen = 1 WHERE id = 1")
+        self.execute("ALTER TABLE events RENAME TO mails; ALTER TABLE mails RENAME body TO text; INSERT INTO mails VALUES(0, 'new')")
+        self.execute("UPDATE mails SET id = -1 WHERE id = 0; TRUNCATE mails")
+        lines = self.drain()
+        self.assertEqual(summary(lines), ["put events/1", "put mails/0", "delete mails/0", "put mails/-1", "truncate mails"])
+        expected = [({"id": 1, "body": "old", "seen": 1}, False), ({"id": 0, "text": "new", "seen": 0}, True)]
+        self.assertEqual([(line["row"], line["insert"]) for line in lines[:2]], expected)
+
+    def test_keys_and_rows_equal_those_of_a_follower(self):
+        self.execute("""CREATE DOMAIN small AS int2; CREATE DOMAIN tiny AS small; CREATE TYPE mood AS ENUM('ok'); CREATE SCHEMA "A b";
+            CREATE TABLE "A b".t(a tiny, b text, c bool, d bytea, e float8, f mood, g timestamptz, h jsonb, i int[], "j""k" numeric,
+                twice integer GENERATED ALWAYS AS (a * 2) STORED, PRIMARY KEY(b, a))""")
+        self.install('"A b".t')
+        for identity in ["DEFAULT", "FULL"]:
+            self.execute(f"""ALTER TABLE "A b".t REPLICA IDENTITY {identity}; DELETE FROM "A b".t;
+                INSERT INTO "A b".t VALUES(1, '7,\u2028', true, '\\x00ff', 'NaN', 'ok', now(), '{{"a": 1}}', '{{1}}', 1.50)""")
+            state = self.kvwatch("tail", self.url, '--table="A b".t', "--once").split("\n")[1]
+            line = self.drain()[-1]
+            self.assertEqual([line["key"], line["row"]], [json.loads(state)[field] for field in ["key", "row"]])
+
+    def test_unchanged_values_are_named_or_supplied(self):
+        self.execute("""CREATE TABLE parts(id integer PRIMARY KEY, body text, n integer) PARTITION BY LIST(id);
+            CREATE TABLE one PARTITION OF parts FOR VALUES IN(1); ALTER TABLE parts REPLICA IDENTITY FULL""")
+        self.install("parts")
+        self.execute("CREATE TABLE two PARTITION OF parts DEFAULT; ALTER TABLE one REPLICA IDENTITY FULL")
+        self.execute(f"INSERT INTO parts SELECT i, {LARGE}, 0 FROM generate_series(1, 2) i")
+        self.drain()
+        self.execute("UPDATE parts SET n = 1; UPDATE parts SET id = 3 WHERE id = 2")
+        full, *others = [line for line in self.drain() if line["type"] == "put"]
+        self.assertEqual((len(full["row"]["body"]), full.get("unchanged")), (16000, None))
+        self.assertEqual([(line["row"], line["unchanged"]) for line in others], [({"id": key, "n": 1}, ["body"]) for key in [2, 3]])
+
+    def test_flags_without_a_meaning_are_refused(self):
+        for flag in ["--state", "--prev", "--where=id=1", "--key=events=body", "--table=events", f"--position={self.directory}/p"]:
+            self.assertIn(f"leave out {flag.split('=')[0]} with --slot: ", self.refusal(flag))
+        self.assertIn("no current rows", self.kvwatch("run", self.url, "--slot=mail", "--whole-state", "--", "true", status=1))
+        self.assertIn("--slot is for PostgreSQL", self.refusal(url=self.file))
+        discarded = self.start(KVWATCH, "tail", self.url, "--slot=mail", stdout=subprocess.DEVNULL)
+        self.assertEqual(discarded.wait(), 1)
+
+
+class RightsTest(SlotTest):
+    def setUp(self):
+        super().setUp()
+        self.install()
+        self.execute("CREATE ROLE reader LOGIN REPLICATION PASSWORD 'x'; GRANT SELECT(id) ON events TO reader")
+        self.reader = self.cluster.url("reader:x")
+
+    def test_grants_hide_earlier_and_later_columns(self):
+        self.execute("INSERT INTO events VALUES(1, 'secret'); ALTER TABLE events RENAME body TO text")
+        self.execute("ALTER TABLE events ADD later text; INSERT INTO events VALUES(2, 'secret', 'secret')")
+        self.assertEqual([line["row"] for line in self.drain(url=self.reader)], [{"id": 1}, {"id": 2}])
+
+    def test_a_revoked_column_stops_while_running(self):
+        self.execute("GRANT SELECT ON events TO reader")
+        tail = self.tail(self.reader, "--slot=mail")
+        tail.line()
+        self.execute("REVOKE SELECT ON events FROM reader; GRANT SELECT(id) ON events TO reader")
+        eventually(lambda: self.execute("DELETE FROM events; INSERT INTO events VALUES(1, 'secret')") or tail.json("row") == ({"id": 1},))
+
+    def test_chosen_columns_outlast_migrations(self):
+        self.execute("ALTER TABLE events ADD secret text")
+        tail = self.tail(self.url, "--slot=mail", "--columns=events=BODY")
+        self.execute("ALTER TABLE events RENAME TO mails; ALTER TABLE mails ADD later text; INSERT INTO mails VALUES(1, 'a', 'b', 'c')")
+        self.assertEqual([tail.json("row")[0] for _ in range(2)], [None, {"id": 1, "body": "a"}])
+
+    def test_a_followers_column_list_applies(self):
+        self.execute("CREATE PUBLICATION kvwatch_list FOR TABLE events(id); INSERT INTO events VALUES(1, 'secret')")
+        self.assertEqual(self.drain()[0]["row"], {"id": 1})
+
+    def test_missing_rights_consume_nothing(self):
+        self.execute("INSERT INTO events VALUES(1, 'secret'); ALTER TABLE events ENABLE ROW LEVEL SECURITY")
+        self.assertIn("row-level security", self.refusal(url=self.reader))
+        self.execute("ALTER TABLE events DISABLE ROW LEVEL SECURITY; REVOKE ALL ON events FROM reader")
+        self.assertIn("GRANT SELECT", self.refusal(url=self.reader))
+        self.assertEqual(summary(self.drain()), ["put events/1"])
+
+
+class DeliveryTest(SlotTest):
+    def setUp(self):
+        super().setUp()
+        self.install()
+
+    def test_only_a_success_confirms(self):
+        self.execute("INSERT INTO events VALUES(1, 'a')")
+        line = ["run", self.url, "--slot=mail", "--once", "--", "sh", "-c"]
+        first = self.kvwatch(*line, "cat; exit 3", status=3).split("\n")[0]
+        self.assertEqual(self.kvwatch(*line, "cat"), f"{first}\n")
+        self.assertEqual(self.kvwatch(*line, "echo ran"), "")
+
+    def test_max_rows_splits_only_larger_transactions(self):
+        for first, last in [(1, 2), (3, 4), (5, 11), (12, 12)]:
+            self.execute(f"INSERT INTO events SELECT i FROM generate_series({first}, {last}) i")
+        sizes = self.kvwatch("run", self.url, "--slot=mail", "--once", "--max-rows=3", "--", "wc", "-l")
+        self.assertEqual(sizes.split(), ["2", "2", "3", "3", "2"])
+
+    def test_a_part_of_a_transaction_is_not_confirmed(self):
+        self.execute("INSERT INTO events VALUES(1), (2)")
+        self.kvwatch("run", self.url, "--slot=mail", "--once", "--max-rows=1", "--", "grep", "events/1", status=1)
+        self.assertEqual(len(self.drain()), 2)
+
+    def test_a_spare_takes_over_unconfirmed_changes(self):
+        first = self.consume(HELD)
+        self.execute("INSERT INTO events VALUES(1, 'a')")
+        held = first.line()
+        spare = self.consume("cat")
+        spare.says("waiting, because slot mail has a consumer")
+        self.assertIn("has a consumer", self.kvwatch("remove", self.url, "--slot=mail", status=1))
+        first.process.kill()
+        self.assertEqual(spare.line(), held)
+        (self.directory / "go").touch()
+
+    def test_a_large_transaction_needs_little_memory(self):
+        self.execute("INSERT INTO events SELECT i, repeat('x', 1000) FROM generate_series(1, 100000) i")
+        run = self.consume("wc -l")
+        self.assertEqual(run.line().strip(), "100000")
+        self.assertLess(peak_mebibytes(run), 64)
+
+    def test_a_pending_commit_blocks_no_shutdown(self):
+        run = self.consume(HELD)
+        self.execute("INSERT INTO events VALUES(1, 'a')")
+        first = run.line()
+        self.cluster.control("restart", "--mode=fast", f"--timeout={LIMIT}")
+        (self.directory / "go").touch()
+        self.assertEqual(run.line(), first)
+
+    def test_idle_tables_hold_back_no_log(self):
+        self.tail(self.url, "--slot=mail")
+        self.execute("CREATE TABLE other AS SELECT generate_series(1, 100000)")
+        end = self.execute("SELECT pg_current_wal_lsn()::text")
+        eventually(lambda: self.execute("CHECKPOINT") or self.slot(f"restart_lsn >= '{end}'"))
+
+    def test_an_invisible_commit_is_not_passed_on(self):
+        tail = self.tail(self.url, "--slot=mail")
+        tail.line()
+        self.configure("synchronous_standby_names", "absent")
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            pool.submit(self.execute, "INSERT INTO events VALUES(1, 'a')")
+            eventually(lambda: self.execute("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"))
+            end = self.execute("SELECT pg_current_wal_flush_lsn()::text")
+            eventually(lambda: self.execute(f"SELECT sent_lsn >= '{end}' FROM pg_stat_replication"))
+            is_early = not tail.lines.empty() or self.slot(f"confirmed_flush_lsn >= '{end}'")
+            self.configure("synchronous_standby_names", "")
+        self.assertEqual((is_early, tail.json("key")), (False, ("events/1",)))
+
+    def test_a_consumer_is_never_a_synchronous_standby(self):
+        tail = self.tail(self.url, "--slot=mail")
+        self.configure("synchronous_standby_names", "*")
+        tail.says("synchronous_standby_names")
+        eventually(lambda: not self.slot("active"))
+        self.assertIn("synchronous_standby_names", self.refusal())
+
+
+class UpkeepTest(SlotTest):
+    def test_install_needs_a_limit_or_a_flag(self):
+        self.configure("max_slot_wal_keep_size", "-1")
+        self.assertIn("max_slot_wal_keep_size", self.install(status=1))
+        self.assertEqual(self.execute("SELECT count(*) FROM pg_publication"), 0)
+        self.kvwatch("install", self.url, "--slot=Mail", "--table=events", "--allow-unlimited-wal")
+        self.assertRegex(self.kvwatch("status", self.url), r"slot mail: has no consumer, and retains \d+ bytes of WAL, without a limit")
+        if int(self.execute("SHOW server_version_num")) >= 170000:
+            self.assertTrue(self.slot("failover"))
+
+    def test_install_breaks_no_delete(self):
+        self.execute("CREATE TABLE notes(text text); CREATE TABLE blind(id integer PRIMARY KEY); ALTER TABLE blind REPLICA IDENTITY NOTHING")
+        self.assertIn("no primary key", self.install("events", "notes", status=1))
+        self.assertIn("replica identity", self.install("events", "blind", status=1))
+        self.assertEqual((self.execute("SELECT count(*) FROM pg_publication"), self.cluster.slots()), (0, 0))
+
+    def test_only_remove_with_the_slot_drops_it(self):
+        self.execute("CREATE TABLE notes(id integer PRIMARY KEY)")
+        self.install()
+        self.execute("INSERT INTO events VALUES(1)")
+        self.install("events", "notes")
+        self.assertIn("only --slot removes slot mail", self.kvwatch("remove", self.url))
+        self.assertFalse(self.execute("SELECT pubname FROM pg_publication").startswith("kvwatch_"))
+        self.kvwatch("remove", self.url, "--slot=mail", "--table=events")
+        self.execute("INSERT INTO events VALUES(2); INSERT INTO notes VALUES(3)")
+        self.assertEqual(summary(self.drain()), ["put events/1", "put notes/3"])
+        self.kvwatch("remove", self.url, "--slot=mail")
+        self.assertEqual((self.execute("SELECT count(*) FROM pg_publication"), self.cluster.slots()), (0, 0))
+        self.assertIn("missed changes", self.refusal())
+
+    def test_a_foreign_slot_is_left_alone(self):
+        self.execute("SELECT pg_create_logical_replication_slot('mail', 'pgoutput')")
+        for said in [self.install(status=1), self.refusal(), self.kvwatch("remove", self.url, "--slot=mail", status=1)]:
+            self.assertIn("another program", said)
+        self.assertEqual(self.cluster.slots(), 1)
+
+    def test_a_returned_table_reports_missed_changes(self):
+        self.install()
+        self.execute("INSERT INTO events VALUES(1); ALTER PUBLICATION slot_mail_kvwatch DROP TABLE events")
+        self.execute("INSERT INTO events VALUES(2)")
+        self.execute("ALTER PUBLICATION slot_mail_kvwatch ADD TABLE events")
+        self.assertRegex(self.refusal(), "missed changes.*table events")
+        self.assertIn("may have missed changes", self.install())
+        self.assertEqual(summary(self.drain()), ["put events/1"])
+
+    def test_a_replaced_table_ends_a_running_consumer(self):
+        self.install()
+        tail = self.tail(self.url, "--slot=mail")
+        self.execute("DROP TABLE events; CREATE TABLE events(id integer PRIMARY KEY)")
+        self.assertEqual(tail.wait(), 1)
+        tail.says("missed changes")
+
+    def test_a_new_publication_reports_missed_changes(self):
+        self.install()
+        self.execute("DROP PUBLICATION slot_mail_kvwatch; CREATE PUBLICATION slot_mail_kvwatch FOR TABLE events")
+        for said in [self.refusal(), self.install(status=1)]:
+            self.assertRegex(said, "missed changes.*remove URL --slot mail")
+
+    def test_a_lost_slot_reports_missed_changes(self):
+        self.install()
+        self.configure("max_slot_wal_keep_size", "1MB")
+        write = "INSERT INTO events SELECT count(*) FROM events; SELECT pg_switch_wal()"
+        eventually(lambda: self.execute(write) or self.execute("CHECKPOINT") or self.slot("wal_status = 'lost'"))
+        self.assertRegex(self.refusal(), "missed changes.*max_slot_wal_keep_size")
+
+    def test_a_failover_reports_missed_changes(self):
+        self.install()
+        standby = self.enterContext(Cluster(standby_of=self.cluster))
+        self.assertIn("connect to the primary", self.refusal(url=standby.url()))
+        standby.control("promote")
+        self.assertRegex(self.refusal(url=standby.url()), "missed changes.*failover")
