@@ -247,6 +247,10 @@ export type Credential = {
      * How many calls of `sync` came before the token was asked for. A later one may need newer claims.
      */
     calls: number;
+    /**
+     * Whether it stands in for a failed call of the token function.
+     */
+    isFallback?: boolean | undefined;
 };
 /**
  * A map at one moment. It never changes.

@@ -2097,6 +2097,7 @@ function plannedEnd(end, connection, session) {
  * @typedef {object} Credential
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
+ * @property {boolean} [isFallback] Whether it stands in for a failed call of the token function.
  */
 
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
@@ -2175,7 +2176,7 @@ class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      this.#last = { token: (this.isRefused && this.#accepted) || this.#last.token, calls };
+      this.#last = { token: (this.isRefused && this.#accepted) || this.#last.token, calls, isFallback: true };
       return this.#last;
     }
   }
@@ -2266,7 +2267,7 @@ async function prepareSuccessor(running, session, syncs) {
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const isServed = failures === 0 && running.credential?.calls === syncs.count;
+    const isServed = failures === 0 && running.credential?.calls === syncs.count && !running.credential.isFallback;
     const credential = isServed ? running.credential : await session.tokens.renew(signal, () => {}).catch(() => undefined);
     if (!credential || signal.aborted || !syncs.isPending) {
       continue;

@@ -8,6 +8,7 @@ import { startTimer, unlessAborted } from "./wait.js";
  * @typedef {object} Credential
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
+ * @property {boolean} [isFallback] Whether it stands in for a failed call of the token function.
  */
 
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
@@ -86,7 +87,7 @@ export class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      this.#last = { token: (this.isRefused && this.#accepted) || this.#last.token, calls };
+      this.#last = { token: (this.isRefused && this.#accepted) || this.#last.token, calls, isFallback: true };
       return this.#last;
     }
   }
