@@ -257,7 +257,7 @@ impl Incremental {
 
     fn note_refusal(&mut self, key: &[u8]) {
         say(format_args!(
-            "skipping a change of {} that the command refuses: it has accepted a later one",
+            "skipping a change of {} that the command refuses: a later one replaces it",
             Escaped(key)
         ));
         // The difference may have many more values that were corrected since, and it has no order to keep.

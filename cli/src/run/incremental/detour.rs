@@ -1,12 +1,13 @@
 //! The way past a first row that fails alone.
 //!
 //! A failure does not tell a refused row from an outage, so nothing is dropped because it fails. Instead, these *trials*
-//! come between two attempts of the first row. None of them can make an earlier row break a constraint.
+//! come between two attempts of the first row. They must do no harm after an outage. Above all, an early delete could
+//! cascade to a row that an earlier change moves to another parent.
 //!
 //! 1. The row's newest value. After an outage, the first row undoes it.
-//! 2. The row's next delete, if it was created again since. Its new value may rely on rows in between.
-//! 3. The next step of a walk through its difference or transaction, if that has each key once. Such rows belong to
-//!    one state, and a source that compares states gives them in the order of their keys.
+//! 2. Instead, if the row is *doomed*, because a later change deletes it: the next row that is not, and that row's newest value.
+//! 3. The next step of a walk through its table in its difference or transaction, if that has each key once. A source
+//!    that compares states gives such rows in the order of their keys, so a delete that frees a unique value may be late.
 //!
 //! After a trial has succeeded, the first row runs again:
 //!
@@ -15,16 +16,18 @@
 //! | succeeds | an outage has ended | stays whole, so every change comes in order, and the trial's rows come again |
 //! | fails | the command refuses it | loses the rows that the trial has made needless |
 //!
-//! A row therefore leaves the queue only after the command has handled it, or a later value of its key.
+//! A row therefore leaves the queue only after the command has handled it, or while a later change of its key waits.
+//!
+//! One harm remains: the second trial can take a unique value that the doomed rows hold between two of their updates.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::{HashMap, HashSet};
-use std::mem;
 
 use bytes::Bytes;
 
+use super::ledger::table_prefix;
 use super::queue::Queue;
 
 /// The rows of the next run.
@@ -33,7 +36,8 @@ enum Turn {
     #[default]
     First,
     Newest,
-    Delete,
+    Next,
+    NewestOfNext,
     Walk,
 }
 
@@ -41,8 +45,9 @@ impl Turn {
     fn next(self) -> Self {
         match self {
             Self::First => Self::Newest,
-            Self::Newest => Self::Delete,
-            Self::Delete => Self::Walk,
+            Self::Newest => Self::Next,
+            Self::Next => Self::NewestOfNext,
+            Self::NewestOfNext => Self::Walk,
             Self::Walk => Self::First,
         }
     }
@@ -72,8 +77,12 @@ impl Detour {
         loop {
             let rows = match self.turn {
                 Turn::First => return None,
-                Turn::Newest => newest_rows(queue, size),
-                Turn::Delete => Vec::from_iter(next_delete(queue)),
+                Turn::Newest if after_doomed(queue).is_some() => Vec::new(),
+                Turn::Newest => newest_rows(queue, 0, size),
+                Turn::Next => Vec::from_iter(after_doomed(queue)),
+                Turn::NewestOfNext => after_doomed(queue)
+                    .filter(|next| !queue.is_deleting_change(*next))
+                    .map_or_else(Vec::new, |next| newest_rows(queue, next, 1)),
                 Turn::Walk => self.walk(queue, size),
             };
             if !rows.is_empty() {
@@ -84,7 +93,13 @@ impl Detour {
     }
 
     pub(super) fn trial_succeeded(&mut self, rows: Vec<usize>) {
-        self.accepted = Some((mem::take(&mut self.turn), rows));
+        self.accepted = Some((self.turn, rows));
+        // After an outage, the row's own value must undo its newest one, which could conflict with the first row.
+        self.turn = if self.turn == Turn::NewestOfNext {
+            Turn::Next
+        } else {
+            Turn::First
+        };
         self.is_narrowed = false;
     }
 
@@ -94,7 +109,11 @@ impl Detour {
             return;
         }
         self.passed += usize::from(self.turn == Turn::Walk);
-        self.turn = self.turn.next();
+        self.turn = if self.accepted.is_some() {
+            Turn::First
+        } else {
+            self.turn.next()
+        };
     }
 
     /// Notes that the first rows have left the queue.
@@ -106,13 +125,22 @@ impl Detour {
         };
     }
 
-    /// Notes that the first row has failed alone. Returns its key if a later value has now replaced it.
+    /// Notes that the first row has failed alone. Returns its key if it has now left the queue.
     pub(super) fn first_failed(&mut self, queue: &mut Queue) -> Option<Bytes> {
         self.turn = Turn::Newest;
         let (turn, trial) = self.accepted.take()?;
         let first = queue.key(0).clone();
-        self.extra = 2 * trial.len() - 1;
-        let needless = needless_rows(queue, turn, trial);
+        let mut covered = trial.len();
+        let needless = match turn {
+            Turn::First | Turn::Walk => trial,
+            Turn::Newest => replaced_rows(queue, &trial),
+            // The trial has only shown that the command works.
+            Turn::Next | Turn::NewestOfNext => {
+                covered = after_doomed(queue).unwrap_or(1).min(self.extra + 1);
+                (0..covered).collect()
+            }
+        };
+        self.extra = 2 * covered - 1;
         queue.remove(&needless);
         if needless.first() == Some(&0) {
             self.first_left(queue);
@@ -128,54 +156,70 @@ impl Detour {
         {
             return Vec::new();
         }
-        if self.passed + 1 >= group.end {
+        let table = table_prefix(queue.key(0));
+        let rest = || {
+            group
+                .clone()
+                .skip(1)
+                .filter(|index| table_prefix(queue.key(*index)) == table)
+        };
+        if rest().nth(self.passed).is_none() {
             self.passed = 0;
         }
-        group.skip(self.passed + 1).take(size).collect()
+        rest().skip(self.passed).take(size).collect()
     }
 }
 
-/// Returns the newest value of each of the first rows, unless the very first has none.
-fn newest_rows(queue: &Queue, size: usize) -> Vec<usize> {
+/// Returns the newest value of each row from `start` on, unless the first of them has none. It leaves out deletes.
+fn newest_rows(queue: &Queue, start: usize, size: usize) -> Vec<usize> {
     // No trial has rows of both a difference and later changes.
-    let end = if queue.difference_len() > 0 {
+    let size = if start < queue.difference_len() {
         1
     } else {
-        queue.len().min(size)
+        size
     };
-    let mut newest: HashMap<_, _> = (0..end).map(|index| (queue.key(index), index)).collect();
-    for index in end.max(queue.difference_len())..queue.len() {
+    let rows = start..queue.len().min(start + size);
+    let mut newest: HashMap<_, _> = rows
+        .clone()
+        .map(|index| (queue.key(index), index))
+        .collect();
+    for index in rows.end.max(queue.difference_len())..queue.len() {
         if let Some(last) = newest.get_mut(queue.key(index)) {
             *last = index;
         }
     }
-    if newest[queue.key(0)] == 0 {
+    newest.retain(|_, index| !queue.is_deleting_change(*index));
+    if newest
+        .get(queue.key(start))
+        .is_none_or(|index| *index == start)
+    {
         return Vec::new();
     }
-    (0..end)
-        .filter_map(|index| newest.remove(queue.key(index)))
+    rows.filter_map(|index| newest.remove(queue.key(index)))
         .collect()
 }
 
-/// Returns the next delete of the first row's key, if a later change follows it.
-fn next_delete(queue: &Queue) -> Option<usize> {
-    let mut later = (queue.difference_len().max(1)..queue.len())
-        .filter(|index| queue.key(*index) == queue.key(0));
-    let delete = later.find(|index| {
-        queue
-            .change(*index)
-            .is_some_and(|change| change.update.is_delete())
-    })?;
-    later.next().map(|_| delete)
+/// Returns the first row that is no put before a delete of its key, unless that is the very first.
+fn after_doomed(queue: &Queue) -> Option<usize> {
+    let deletes =
+        (queue.difference_len()..queue.len()).filter(|index| queue.is_deleting_change(*index));
+    let last_deletes: HashMap<_, _> = deletes.map(|index| (queue.key(index), index)).collect();
+    let is_doomed = |index: &usize| {
+        !queue.is_deleting_change(*index)
+            && last_deletes
+                .get(queue.key(*index))
+                .is_some_and(|delete| delete > index)
+    };
+    (0..queue.len())
+        .find(|index| !is_doomed(index))
+        .filter(|index| *index > 0)
 }
 
-/// Returns the indexes of the rows that a successful trial has delivered or replaced.
-fn needless_rows(queue: &Queue, turn: Turn, trial: Vec<usize>) -> Vec<usize> {
-    if turn == Turn::Walk {
-        return trial;
-    }
-    // A later value comes again in its place, because the rows before it may undo it, as a cascading delete does. The
-    // failed run of the first row may have done that too.
+/// Returns the rows that these later values replace.
+///
+/// Those come again in their place, because the rows before them may undo them, as a cascading delete does. The failed
+/// run of the first row may have done that too.
+fn replaced_rows(queue: &Queue, trial: &[usize]) -> Vec<usize> {
     let handled: HashMap<_, _> = trial
         .iter()
         .map(|index| (queue.key(*index), *index))
@@ -185,7 +229,7 @@ fn needless_rows(queue: &Queue, turn: Turn, trial: Vec<usize>) -> Vec<usize> {
             .get(queue.key(*index))
             .is_some_and(|later| index < later)
     };
-    (0..trial.into_iter().max().unwrap_or_default())
+    (0..trial.iter().copied().max().unwrap_or_default())
         .filter(is_replaced)
         .collect()
 }

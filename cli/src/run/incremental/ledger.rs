@@ -302,7 +302,7 @@ impl Ledger {
     }
 }
 
-fn table_prefix(key: &[u8]) -> &[u8] {
+pub(super) fn table_prefix(key: &[u8]) -> &[u8] {
     key.split_inclusive(|byte| *byte == b'/')
         .next()
         .unwrap_or(key)

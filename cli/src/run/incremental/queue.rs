@@ -48,6 +48,11 @@ impl Queue {
         self.changes.get(index.checked_sub(self.difference.len())?)
     }
 
+    pub(super) fn is_deleting_change(&self, index: usize) -> bool {
+        self.change(index)
+            .is_some_and(|change| change.update.is_delete())
+    }
+
     /// The rows from this one to the end of its transaction, or of the difference.
     pub(super) fn rest_of_group(&self, index: usize) -> Range<usize> {
         let changes = self.change(index).map_or(0, |first| {

@@ -32,11 +32,15 @@ impl Table {
     }
 }
 
+fn key_of(id: u8) -> Bytes {
+    vec![b't', b'/', id].into()
+}
+
 fn queue(rows: &[Row]) -> Queue {
     let mut queue = Queue::default();
     for (revision, (key, value)) in (1..).zip(rows) {
         let line = Vec::from_iter(value.iter().flatten().copied()).into();
-        let update = Update::for_test(vec![*key].into(), value.is_none());
+        let update = Update::for_test(key_of(*key), value.is_none());
         queue.push(Change {
             update,
             revision,
@@ -60,7 +64,7 @@ fn deliver(rows: &[Row], outage: usize) -> (Table, Vec<Row>, usize) {
         let trial = detour.next_trial(&queue, usize::MAX);
         let row = |index: &usize| {
             (
-                queue.key(*index)[0],
+                queue.key(*index)[2],
                 queue.change(*index).unwrap().line[..].try_into().ok(),
             )
         };
@@ -208,7 +212,7 @@ fn corrected_rows_end_equal_to_the_source() {
 #[test]
 fn first_row_returns_between_trials() {
     let mut queue = Queue::default();
-    queue.set_difference((0..9).map(|key| vec![key].into()).collect());
+    queue.set_difference((0..9).map(key_of).collect());
     let mut detour = Detour::default();
     for next in 1..9 {
         detour.first_failed(&mut queue);
@@ -222,7 +226,7 @@ fn first_row_returns_between_trials() {
 fn wide_trial_stays_within_the_walk() {
     let mut queue = Queue::default();
     for (key, revision) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
-        let update = Update::for_test(vec![key].into(), false);
+        let update = Update::for_test(key_of(key), false);
         queue.push(Change {
             update,
             revision,
@@ -236,5 +240,16 @@ fn wide_trial_stays_within_the_walk() {
         detour.trial_succeeded(vec![1]);
     }
     detour.first_failed(&mut queue);
+    assert_eq!(detour.next_trial(&queue, 9), None);
+}
+
+#[test]
+fn no_delete_overtakes_a_move_to_another_parent() {
+    let moved = (3, Some([GOOD, 3, 2]));
+    let mut queue = queue(&[(1, Some([GOOD, 1, 0])), moved, (1, None)]);
+    let mut detour = Detour::default();
+    detour.first_failed(&mut queue);
+    assert_eq!(detour.next_trial(&queue, 9), Some(vec![1]));
+    detour.trial_failed(1);
     assert_eq!(detour.next_trial(&queue, 9), None);
 }
