@@ -73,6 +73,13 @@ class LineTest(SlotTest):
         self.assertEqual((len(full["row"]["body"]), full.get("unchanged")), (16000, None))
         self.assertEqual([(line["row"], line["unchanged"]) for line in others], [({"id": key, "n": 1}, ["body"]) for key in [2, 3]])
 
+    def test_a_renamed_key_invents_no_delete(self):
+        self.execute("ALTER TABLE events REPLICA IDENTITY FULL")
+        self.install()
+        self.execute("INSERT INTO events VALUES(1, 'a'); UPDATE events SET body = 'b'")
+        self.execute("ALTER TABLE events RENAME id TO number; ALTER TABLE events ADD seen integer")
+        self.assertEqual(summary(self.drain()), ["put events/1"] * 2)
+
     def test_flags_without_a_meaning_are_refused(self):
         for flag in ["--state", "--prev", "--where=id=1", "--key=events=body", "--table=events", f"--position={self.directory}/p"]:
             self.assertIn(f"leave out {flag.split('=')[0]} with --slot: ", self.refusal(flag))
@@ -107,9 +114,24 @@ class RightsTest(SlotTest):
         self.execute("ALTER TABLE events RENAME TO mails; ALTER TABLE mails ADD later text; INSERT INTO mails VALUES(1, 'a', 'b', 'c')")
         self.assertEqual([tail.json("row")[0] for _ in range(2)], [None, {"id": 1, "body": "a"}])
 
+    def test_no_key_shows_a_hidden_column(self):
+        self.execute("""CREATE TABLE users(token text NOT NULL UNIQUE, name text NOT NULL UNIQUE); ALTER TABLE users REPLICA IDENTITY FULL;
+            GRANT SELECT ON users TO reader; ALTER TABLE events REPLICA IDENTITY FULL""")
+        self.install("users")
+        self.execute("INSERT INTO users VALUES('secret', 'ada'); INSERT INTO events VALUES(1, 'secret')")
+        self.execute("ALTER TABLE events DROP body, DROP CONSTRAINT events_pkey, ADD uid serial PRIMARY KEY; GRANT SELECT(uid) ON events TO reader")
+        lines = self.drain("--columns=users=name", url=self.reader)
+        self.assertEqual([(line["key"], line["row"]) for line in lines], [("users/ada", {"name": "ada"}), ("events/NULL", {"id": 1})])
+
     def test_a_followers_column_list_applies(self):
         self.execute("CREATE PUBLICATION kvwatch_list FOR TABLE events(id); INSERT INTO events VALUES(1, 'secret')")
         self.assertEqual(self.drain()[0]["row"], {"id": 1})
+
+    def test_a_dropped_table_loses_no_value(self):
+        self.execute("GRANT SELECT ON events TO reader; INSERT INTO events VALUES(1, 'a'); DROP TABLE events")
+        self.kvwatch("install", self.url, "--slot=mail")
+        self.assertIn("as its owner", self.refusal(url=self.reader))
+        self.assertEqual(self.drain()[0]["row"], {"id": 1, "body": "a"})
 
     def test_missing_rights_consume_nothing(self):
         self.execute("INSERT INTO events VALUES(1, 'secret'); ALTER TABLE events ENABLE ROW LEVEL SECURITY")
@@ -246,11 +268,50 @@ class UpkeepTest(SlotTest):
         self.assertEqual(tail.wait(), 1)
         tail.says("missed changes")
 
+    def test_a_swapped_table_reports_missed_changes(self):
+        self.install()
+        self.execute("ALTER TABLE events RENAME TO old; CREATE TABLE events(LIKE old INCLUDING ALL)")
+        self.assertRegex(self.refusal(), "missed changes.*events was replaced")
+        self.assertIn("may have missed changes", self.install())
+        self.assertEqual(self.drain(), [])
+
+    def test_a_second_install_waits_for_the_first(self):
+        line = [KVWATCH, "install", self.url, "--slot=mail", "--table=events"]
+        installs = []
+        with psycopg.connect(self.url) as writer:
+            writer.execute("SELECT pg_current_xact_id()")
+            for _ in range(2):
+                installs.append(self.start(*line))
+                installs[-1].says("waits for the open write transactions")
+        self.assertEqual([install.wait() for install in installs], [0, 0])
+
     def test_a_new_publication_reports_missed_changes(self):
         self.install()
         self.execute("DROP PUBLICATION slot_mail_kvwatch; CREATE PUBLICATION slot_mail_kvwatch FOR TABLE events")
         for said in [self.refusal(), self.install(status=1)]:
             self.assertRegex(said, "missed changes.*remove URL --slot mail")
+
+    def test_a_new_table_waits_for_open_writers(self):
+        self.execute("CREATE TABLE notes(id integer PRIMARY KEY)")
+        self.install()
+        with psycopg.connect(self.url) as writer:
+            writer.execute("INSERT INTO notes VALUES(1)")
+            install = self.start(KVWATCH, "install", self.url, "--slot=mail", "--table=notes")
+            install.says("waits for the open write transactions")
+        self.assertEqual(install.wait(), 0)
+
+    def test_an_unlogged_partition_reports_missed_changes(self):
+        self.execute("CREATE TABLE parts(id integer PRIMARY KEY) PARTITION BY LIST(id)")
+        self.install("parts")
+        self.execute("CREATE UNLOGGED TABLE rest PARTITION OF parts DEFAULT")
+        self.assertRegex(self.refusal(), "missed changes.*rest is unlogged")
+        self.execute("ALTER TABLE rest SET LOGGED, REPLICA IDENTITY DEFAULT")
+        self.assertIn("as those of parts", self.refusal("--columns=rest=id"))
+
+    def test_status_shows_a_slot_without_its_publication(self):
+        self.install()
+        self.execute("DROP PUBLICATION slot_mail_kvwatch")
+        self.assertIn("pg_drop_replication_slot('mail')", self.kvwatch("status", self.url))
 
     def test_a_lost_slot_reports_missed_changes(self):
         self.install()

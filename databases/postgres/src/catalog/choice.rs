@@ -14,20 +14,7 @@ pub(crate) struct Choice {
 impl Choice {
     /// A condition for the unique indexes that have a column which is not chosen.
     pub(super) fn left_out(&self) -> Option<String> {
-        let (names, compared) = match &self.columns {
-            Columns::All => return None,
-            Columns::Exactly(names) => (names.clone(), "attname::text"),
-            Columns::AtMost(names) => (
-                names.iter().map(|name| name.to_ascii_lowercase()).collect(),
-                "lower(attname COLLATE \"C\")",
-            ),
-        };
-        let names = Vec::from_iter(names.iter().map(|name| escape_literal(name))).join(", ");
-        Some(format!(
-            "indrelid = {} AND NOT key <@ ARRAY(SELECT attnum FROM pg_attribute
-                WHERE attrelid = indrelid AND {compared} = ANY(ARRAY[{names}]::text[]))",
-            self.name.oid()
-        ))
+        self.columns.left_out(&self.name.oid())
     }
 }
 
@@ -43,6 +30,23 @@ pub(crate) enum Columns {
 }
 
 impl Columns {
+    /// As [`Choice::left_out`], for the table with this oid.
+    pub(super) fn left_out(&self, oid: &str) -> Option<String> {
+        let (names, compared) = match self {
+            Self::All => return None,
+            Self::Exactly(names) => (names.clone(), "attname::text"),
+            Self::AtMost(names) => (
+                names.iter().map(|name| name.to_ascii_lowercase()).collect(),
+                "lower(attname COLLATE \"C\")",
+            ),
+        };
+        let names = Vec::from_iter(names.iter().map(|name| escape_literal(name))).join(", ");
+        Some(format!(
+            "indrelid = {oid} AND NOT key <@ ARRAY(SELECT attnum FROM pg_attribute
+                WHERE attrelid = indrelid AND {compared} = ANY(ARRAY[{names}]::text[]))"
+        ))
+    }
+
     pub(super) fn required(&self) -> &[String] {
         match self {
             Self::Exactly(names) => names,

@@ -2,6 +2,7 @@
 
 use kvwatch_rows::schema::ForeignKey;
 
+use super::choice::Columns;
 use super::name::Name;
 use crate::error::Error;
 
@@ -14,6 +15,16 @@ pub(crate) struct Preference<'a> {
     pub(super) known: &'a [KnownKey],
     /// Each holds for the indexes that have a column which the user has left out.
     pub(super) left_out: Vec<String>,
+}
+
+impl Preference<'_> {
+    /// Prefers the indexes on the chosen columns of the table with this oid.
+    pub(crate) fn within(oid: &str, chosen: &Columns) -> Self {
+        Self {
+            known: &[],
+            left_out: Vec::from_iter(chosen.left_out(oid)),
+        }
+    }
 }
 
 /// A subquery for the key of the table with this oid: its primary key, or else a unique index on `NOT NULL` columns.

@@ -293,7 +293,7 @@ impl Drop for Connection {
     }
 }
 
-fn server_error(mut body: Fields<'_>) -> Result<Error, Error> {
+pub(crate) fn server_error(mut body: Fields<'_>) -> Result<Error, Error> {
     let (mut code, mut message) = (String::new(), String::new());
     while let kind @ 1.. = body.u8()? {
         let text = String::from_utf8_lossy(body.text()?).into_owned();

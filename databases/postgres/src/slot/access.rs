@@ -6,6 +6,7 @@
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
+use super::state::SlotName;
 use crate::catalog::PREAMBLE;
 use crate::catalog::choice::Columns;
 use crate::catalog::key::{Preference, key_index};
@@ -19,6 +20,7 @@ pub(super) struct Access {
     /// Whether the role may read every column that the table has ever had.
     reads_all: bool,
     has_row_security: bool,
+    pub(super) has_primary_key: bool,
     role: String,
     /// Empty if the table is gone.
     columns: Vec<CurrentColumn>,
@@ -34,17 +36,26 @@ struct CurrentColumn {
 }
 
 impl Access {
-    /// Reads the rights to a table. If it was dropped, those to its successor of the same name count.
-    pub(super) async fn read(db: &mut Connection, oid: u32, name: &Name) -> Result<Self, Error> {
+    /// Reads the rights to a table. If it was dropped, those to its successor of the same name count. Without one,
+    /// only the owner of the slot's publication, who has owned the table too, and roles that read everything may get it.
+    pub(super) async fn read(
+        db: &mut Connection,
+        oid: u32,
+        name: &Name,
+        chosen: &Columns,
+        slot: &SlotName,
+    ) -> Result<Self, Error> {
         let schema = escape_literal(&name.schema);
         let table = escape_literal(&name.table);
-        let key_index = key_index("c.oid", &Preference::default());
+        let key_index = key_index("c.oid", &Preference::within("c.oid", chosen));
+        let publication = slot.publication();
         let unlisted_by = unlisted_by();
         let sql = format!(
             "{PREAMBLE} SELECT json_build_object('role', quote_ident(current_user),
-                'has_row_security', row_security_active(c.oid) IS TRUE,
+                'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
                 'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
-                    pg_has_role('pg_read_all_data', 'USAGE')),
+                    pg_has_role('pg_read_all_data', 'USAGE')
+                        OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
                 'columns', ARRAY(SELECT json_build_object('name', attname, 'is_generated', attgenerated <> '',
                         'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
                             AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
@@ -64,6 +75,16 @@ impl Access {
             return Err(Error::Server {
                 code: "42501".to_owned(),
                 message: format!("row-level security applies to table {table}"),
+            });
+        }
+        if self.columns.is_empty() && !self.reads_all {
+            return Err(Error::Table {
+                table: table.to_string(),
+                reason: format!(
+                    "it was dropped with its grants, and the slot still has changes of it: consume those as its owner, or \
+                     create it again and grant it to {}",
+                    self.role
+                ),
             });
         }
         let key = self.columns.iter().filter(|column| column.in_key.is_some());
@@ -92,15 +113,16 @@ impl Access {
         self.columns.iter().find(|column| column.name == name)
     }
 
+    pub(super) fn has_column(&self, name: &str) -> bool {
+        self.column(name).is_some()
+    }
+
     fn stored(&self) -> impl Iterator<Item = &CurrentColumn> {
         self.columns.iter().filter(|column| !column.is_generated)
     }
 
-    /// Whether a column of the stream may be shown. `None` if it is gone, and may have been hidden.
-    pub(super) fn shows(&self, name: &str, chosen: &Columns) -> Option<bool> {
-        if !chosen.contains(name) {
-            return Some(false);
-        }
+    /// Whether the role may read a column of the stream. `None` if it is gone, and may have been hidden.
+    pub(super) fn may_read(&self, name: &str) -> Option<bool> {
         match self.column(name) {
             Some(column) => Some(column.is_readable && !column.is_generated),
             None => {
@@ -120,20 +142,26 @@ impl Access {
         key.into_iter().map(|(_, position)| position).collect()
     }
 
-    /// Finds today's key among the columns of the stream. A renamed column is known by its position.
+    /// Finds today's key among the columns of the stream. A renamed column is known by the columns before it.
     pub(super) fn find_key(&self, names: &[&str]) -> Option<Vec<usize>> {
-        let has_same_columns = self.stored().count() == names.len();
         let mut key = Vec::new();
         for (nth, column) in self.stored().enumerate() {
             if let Some(place) = column.in_key {
-                let renamed =
-                    || (has_same_columns && self.column(names[nth]).is_none()).then_some(nth);
+                let is_aligned = self
+                    .stored()
+                    .zip(names)
+                    .take(nth)
+                    .all(|(column, name)| column.name == *name);
+                let is_gone = names
+                    .get(nth)
+                    .is_some_and(|name| self.column(name).is_none());
+                let renamed = (is_aligned && is_gone).then_some(nth);
                 key.push((
                     place,
                     names
                         .iter()
                         .position(|name| *name == column.name)
-                        .or_else(renamed)?,
+                        .or(renamed)?,
                 ));
             }
         }

@@ -18,8 +18,8 @@ use crate::warning::warn_once;
 /// A table, as it was when the next changes were made.
 struct Relation {
     name: Name,
-    /// Whether its replica identity is `FULL`, which flags all columns.
-    is_full: bool,
+    /// Its `relreplident`. `FULL` flags all columns, and `DEFAULT` the primary key.
+    identity: u8,
     columns: Vec<Column>,
     shape: Option<Shape>,
 }
@@ -34,7 +34,10 @@ struct Column {
 /// The columns of a relation that its events have, by their positions.
 struct Shape {
     prefix: Vec<u8>,
-    key: Vec<usize>,
+    /// `None` stands for a column that must not be shown.
+    key: Vec<Option<usize>>,
+    /// Otherwise the table had no key, and `key` has all shown columns.
+    has_key: bool,
     /// Each with its name in JSON.
     shown: Vec<(usize, String)>,
 }
@@ -76,7 +79,7 @@ impl Decoder {
         let oid = message.u32()?;
         let schema = text(message.text()?);
         let table = text(message.text()?);
-        let is_full = message.u8()? == b'f';
+        let identity = message.u8()?;
         let mut columns = Vec::new();
         for _ in 0..message.u16()? {
             let is_flagged = message.u8()? & 1 == 1;
@@ -95,7 +98,7 @@ impl Decoder {
             oid,
             Relation {
                 name,
-                is_full,
+                identity,
                 columns,
                 shape: None,
             },
@@ -184,7 +187,9 @@ impl Decoder {
             shape.write_key(columns, new, buffer)?;
         }
         let commit = self.commit;
-        if let Some(key) = old_key.filter(|key| new.is_none() || key != &buffer[..]) {
+        if let Some(key) =
+            old_key.filter(|key| new.is_none() || (shape.has_key && key != &buffer[..]))
+        {
             emit(SlotEvent::Delete {
                 commit,
                 ordinal: next(&mut self.count),
@@ -220,8 +225,25 @@ impl Relation {
     /// No schema is an error, because the slot could never get past it.
     fn shape(&self, access: &Access, chosen: &Columns) -> Result<Shape, Error> {
         let names = Vec::from_iter(self.columns.iter().map(|column| &*column.name));
-        let is_shown = |position: &usize| {
-            access.shows(names[*position], chosen).unwrap_or_else(|| {
+        let flagged = (0..names.len()).filter(|position| self.columns[*position].is_flagged);
+        let flagged = Vec::from_iter(flagged);
+        let (key, is_primary) = if self.identity == b'f' || flagged.is_empty() {
+            (access.find_key(&names), access.has_primary_key)
+        } else {
+            (Some(access.order_key(flagged)), self.identity == b'd')
+        };
+        access.require_key(
+            &self.name,
+            key.iter().flatten().map(|position| names[*position]),
+        )?;
+        // A choice cannot hide the primary key, unless that was only guessed from a position.
+        let is_chosen = |position: &usize| {
+            let is_certain = self.identity == b'd' || access.has_column(names[*position]);
+            chosen.contains(names[*position])
+                || (is_primary && is_certain && key.iter().flatten().any(|part| part == position))
+        };
+        let is_readable = |position: &usize| {
+            access.may_read(names[*position]).unwrap_or_else(|| {
                 warn_once(&format!(
                     "earlier changes of table {} come without column {:?}: it is gone, and the role may not read all columns",
                     self.name, names[*position]
@@ -229,19 +251,14 @@ impl Relation {
                 false
             })
         };
-        let flagged =
-            Vec::from_iter((0..names.len()).filter(|position| self.columns[*position].is_flagged));
-        let key = if self.is_full || flagged.is_empty() {
-            access
-                .find_key(&names)
-                .unwrap_or_else(|| flagged.into_iter().filter(is_shown).collect())
-        } else {
-            access.order_key(flagged)
-        };
-        access.require_key(&self.name, key.iter().map(|position| names[*position]))?;
-        let shown =
-            (0..names.len()).filter(|position| key.contains(position) || is_shown(position));
-        let shown = shown.map(|position| {
+        let shown = Vec::from_iter((0..names.len()).filter(is_chosen).filter(is_readable));
+        let has_key = key.is_some();
+        let key = key.unwrap_or_else(|| shown.clone());
+        let key = key
+            .into_iter()
+            .map(|position| shown.contains(&position).then_some(position))
+            .collect();
+        let shown = shown.into_iter().map(|position| {
             (
                 position,
                 serde_json::Value::from(names[position]).to_string(),
@@ -251,6 +268,7 @@ impl Relation {
             prefix: table_prefix(&self.name.in_keys()),
             shown: shown.collect(),
             key,
+            has_key,
         })
     }
 }
@@ -266,11 +284,11 @@ impl Shape {
         out.clone_from(&self.prefix);
         for (nth, position) in self.key.iter().enumerate() {
             out.extend((nth > 0).then_some(b','));
-            match data[*position] {
-                Datum::Text(text) => convert(columns[*position].kind, text, |cell| {
-                    print_column(cell, out)
+            match position.map(|position| (columns[position].kind, data[position])) {
+                Some((kind, Datum::Text(text))) => convert(kind, text, |cell| {
+                    print_column(cell, out);
                 })?,
-                Datum::Null | Datum::Unchanged => print_column(CellRef::Null, out),
+                _ => print_column(CellRef::Null, out),
             }
         }
         Ok(())

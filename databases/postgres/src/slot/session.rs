@@ -15,7 +15,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::access::Access;
 use super::decoder::Decoder;
 use super::event::SlotEvent;
-use super::state::{SlotName, State, in_use};
+use super::state::{Member, Publication, SlotName, State, in_use, useless};
 use crate::catalog::PREAMBLE;
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
@@ -23,13 +23,14 @@ use crate::catalog::obstacles;
 use crate::catalog::table::{describe_all, number};
 use crate::connection::fields::Fields;
 use crate::connection::open::connect;
-use crate::connection::wire::Connection;
+use crate::connection::wire::{Connection, server_error};
 use crate::error::{Error, Obstacle};
 use crate::follow::read::END_OF_LOG;
 use crate::follow::slot::{flush_log, prepare};
 use crate::follow::visibility::Visible;
 use crate::follow::waiting::pause;
 use crate::plan::Plan;
+use crate::warning::warn_once;
 
 const CHECK: Duration = Duration::from_secs(1);
 /// A batch takes no further message after this many bytes of the stream.
@@ -87,29 +88,7 @@ impl Session {
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
         }
-        let plan = plan.resolve(&mut db).await?;
-        let mut chosen = Vec::new();
-        for (table, choice) in describe_all(&mut db, &plan.tables, &[])
-            .await?
-            .into_iter()
-            .zip(plan.tables)
-        {
-            if publication
-                .members
-                .iter()
-                .all(|member| member.oid != table.oid)
-            {
-                return Err(table.unfit(format!("slot {name} does not have it: install it there")));
-            }
-            chosen.push(Chosen {
-                oid: table.oid,
-                name: table.name,
-                columns: choice.columns,
-            });
-        }
-        for member in &publication.members {
-            Access::read(&mut db, member.oid, &member.name()).await?;
-        }
+        let chosen = check_tables(&mut db, &plan, publication, &name).await?;
         let [present] = db
             .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
             .await?;
@@ -158,7 +137,9 @@ impl Session {
     pub(super) async fn run(&mut self, batches: &mpsc::Sender<Batch>) -> Result<Infallible, Error> {
         loop {
             while self.batch_bytes < BATCH_BYTES && self.stream.has_message()? {
-                self.take_message().await?;
+                self.take_message()
+                    .await
+                    .map_err(|error| self.explain(error))?;
             }
             tokio::select! {
                 biased;
@@ -177,13 +158,32 @@ impl Session {
     pub(super) async fn close(mut self) {
         let farewell = async {
             self.report(false).await?;
-            self.stream.send(|out| Ok(frontend::copy_done(out))).await?;
+            self.stream
+                .send(|out| {
+                    frontend::copy_done(out);
+                    Ok(())
+                })
+                .await?;
             // The server handles our messages in order.
             while self.stream.receive().await?.0 != b'c' {}
             Ok::<_, Error>(())
         };
         // At worst, the next consumer repeats some changes.
         let _unconfirmed = timeout(FAREWELL, farewell).await;
+    }
+
+    fn explain(&self, error: Error) -> Error {
+        match error.code() {
+            "42704" => useless(
+                &self.name,
+                &format!("its publication was missing for a while ({error})"),
+            ),
+            "22P05" | "22021" => useless(
+                &self.name,
+                &format!("the server cannot send its next change ({error})"),
+            ),
+            _ => error,
+        }
     }
 
     async fn check(&mut self) -> Result<(), Error> {
@@ -218,6 +218,11 @@ impl Session {
         let mut data = match self.stream.take()? {
             (b'd', data) => data,
             (b'c' | b'C', _) => return Err(self.stream.shuts_down()),
+            (b'N', notice) => {
+                // It says, for example, that the stream waits for a standby.
+                warn_once(&server_error(notice)?.to_string());
+                return Ok(());
+            }
             _ => return Ok(()),
         };
         if data.u8()? == b'k' {
@@ -250,16 +255,13 @@ impl Session {
             kind @ (b'I' | b'U' | b'D') => {
                 let oid = data.u32()?;
                 if let Some(name) = self.decoder.ungranted(oid) {
-                    let access = Access::read(&mut self.db, oid, name).await?;
                     let chosen = self
                         .chosen
                         .iter()
                         .find(|chosen| chosen.oid == oid || chosen.name == *name);
-                    self.decoder.grant(
-                        oid,
-                        &access,
-                        chosen.map_or(&Columns::All, |chosen| &chosen.columns),
-                    )?;
+                    let chosen = chosen.map_or(&Columns::All, |chosen| &chosen.columns);
+                    let access = Access::read(&mut self.db, oid, name, chosen, &self.name).await?;
+                    self.decoder.grant(oid, &access, chosen)?;
                 }
                 self.decoder.change(oid, kind == b'I', data, emit)?;
             }
@@ -317,6 +319,39 @@ impl Session {
         }
         Ok(())
     }
+}
+
+/// Checks the rights to the tables of a slot, and finds those whose columns the user has chosen.
+async fn check_tables(
+    db: &mut Connection,
+    plan: &Plan,
+    publication: &Publication,
+    name: &SlotName,
+) -> Result<Vec<Chosen>, Error> {
+    let plan = plan.resolve(db).await?;
+    let mut chosen = Vec::new();
+    for (table, choice) in describe_all(db, &plan.tables, &[])
+        .await?
+        .into_iter()
+        .zip(plan.tables)
+    {
+        let is_its_parent = |member: &&Member| member.partitions.contains(&table.oid);
+        if let Some(parent) = publication.members.iter().find(is_its_parent) {
+            return Err(table.unfit(format!(
+                "its changes come as those of {}: choose the columns of that table",
+                parent.name()
+            )));
+        }
+        chosen.push(Chosen {
+            oid: table.oid,
+            name: table.name,
+            columns: choice.columns,
+        });
+    }
+    for member in &publication.members {
+        Access::read(db, member.oid, &member.name(), &Columns::All, name).await?;
+    }
+    Ok(chosen)
 }
 
 fn end_of_commit(mut message: Fields<'_>) -> Result<u64, Error> {

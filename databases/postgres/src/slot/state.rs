@@ -9,7 +9,7 @@ use std::fmt;
 use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::name::Name;
+use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
 use crate::catalog::rights::MAY_LOG_IN;
 use crate::catalog::{PREAMBLE, PREFIX};
@@ -45,13 +45,13 @@ impl SlotName {
         format!("{BEFORE}{self}{AFTER}")
     }
 
-    /// The slots that have a publication in this database.
+    /// The slots of this database that have a publication of ours, and the unused ones that may have lost it.
     pub(super) async fn all(db: &mut Connection) -> Result<Vec<Self>, Error> {
-        let names = db
-            .query(&format!(
-                "{PREAMBLE} SELECT pubname FROM pg_publication ORDER BY 1"
-            ))
-            .await?;
+        let sql = format!(
+            "{PREAMBLE} SELECT pubname::text FROM pg_publication UNION SELECT concat('{BEFORE}', slot_name, '{AFTER}')
+            FROM pg_replication_slots WHERE database = current_database() AND plugin = 'pgoutput' AND NOT active ORDER BY 1"
+        );
+        let names = db.query(&sql).await?;
         let parse =
             |[name]: [String; 1]| Self::parse(name.strip_prefix(BEFORE)?.strip_suffix(AFTER)?).ok();
         Ok(names.into_iter().filter_map(parse).collect())
@@ -85,6 +85,13 @@ pub(super) struct ServerSlot {
     pub(super) retained_bytes: u64,
 }
 
+impl ServerSlot {
+    /// Whether an `install` still waits for open transactions. The slot gets no change before that ends.
+    pub(super) fn is_being_created(&self) -> bool {
+        self.fits && self.confirmed == 0 && self.process.is_some()
+    }
+}
+
 #[derive(Deserialize)]
 pub(super) struct Publication {
     oid: u32,
@@ -92,6 +99,9 @@ pub(super) struct Publication {
     xmin: String,
     comment: Option<String>,
     pub(super) members: Vec<Member>,
+    /// A table that has the recorded name of a member, and is none itself.
+    #[serde(skip)]
+    usurper: Option<Name>,
 }
 
 #[derive(Deserialize)]
@@ -101,6 +111,9 @@ pub(super) struct Member {
     pub(super) oid: u32,
     schema: String,
     table: String,
+    pub(super) partitions: Vec<u32>,
+    /// A partition whose changes are not logged, or lack their key.
+    unfit_partition: Option<String>,
 }
 
 impl Member {
@@ -153,6 +166,33 @@ impl Publication {
         )
     }
 
+    /// A migration may rename a table away, and give its name to a new one.
+    async fn find_usurper(&self, db: &mut Connection) -> Result<Option<Name>, Error> {
+        let recorded = self
+            .record()
+            .map(|record| record.tables)
+            .unwrap_or_default();
+        for name in recorded
+            .values()
+            .filter_map(|text| Name::parse(text, PUBLIC).ok())
+        {
+            if self.members.iter().any(|member| member.name() == name) {
+                continue;
+            }
+            // A view of the old name writes to the renamed table.
+            let sql = format!(
+                "{PREAMBLE} SELECT relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+                WHERE nspname = {} AND relname = {} AND relkind IN ('r', 'p')",
+                escape_literal(&name.schema),
+                escape_literal(&name.table)
+            );
+            if !db.query::<1>(&sql).await?.is_empty() {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
     /// Describes a change since the record that may have hidden rows from the slot.
     pub(super) fn gap(&self) -> Option<String> {
         let record = self.record()?;
@@ -169,6 +209,11 @@ impl Publication {
         if !left.is_empty() {
             return Some(format!(
                 "table {left} was dropped, was replaced or has left the publication"
+            ));
+        }
+        if let Some(table) = &self.usurper {
+            return Some(format!(
+                "table {table} was replaced by one that the slot does not have"
             ));
         }
         (record.xmin != self.xmin)
@@ -193,13 +238,23 @@ impl State {
                 'publication', (SELECT json_build_object(
                     'oid', p.oid::int8, 'xmin', p.xmin, 'comment', obj_description(p.oid, 'pg_publication'),
                     'members', ARRAY(SELECT json_build_object(
-                        'membership', r.oid::int8, 'oid', c.oid::int8, 'schema', nspname, 'table', relname)
+                        'membership', r.oid::int8, 'oid', c.oid::int8, 'schema', nspname, 'table', relname,
+                        'partitions', partitions, 'unfit_partition', (SELECT min(oid::regclass::text) FROM pg_class
+                            WHERE oid = ANY(partitions::oid[]) AND relkind <> 'p' AND (relpersistence <> 'p' OR relreplident = 'i'
+                                AND NOT EXISTS(SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisreplident AND indisprimary))))
                         FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid
-                        JOIN pg_namespace n ON n.oid = relnamespace WHERE prpubid = p.oid ORDER BY nspname, relname))
+                        JOIN pg_namespace n ON n.oid = relnamespace, LATERAL (WITH RECURSIVE tree(oid) AS (
+                            SELECT inhrelid FROM pg_inherits WHERE inhparent = c.oid AND c.relkind = 'p'
+                            UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid
+                        ) SELECT ARRAY(SELECT oid::int8 FROM tree)) below(partitions) WHERE prpubid = p.oid ORDER BY nspname, relname))
                     FROM pg_publication p WHERE pubname = '{publication}'))"
         );
         let [json] = db.query_one(&sql).await?;
-        serde_json::from_str(&json).map_err(|_| Error::malformed())
+        let mut state: Self = serde_json::from_str(&json).map_err(|_| Error::malformed())?;
+        if let Some(publication) = &mut state.publication {
+            publication.usurper = publication.find_usurper(db).await?;
+        }
+        Ok(state)
     }
 
     /// A standby has no slot of ours, or one that it cannot use.
@@ -237,17 +292,11 @@ impl State {
             "the server has given it up, as it does above max_slot_wal_keep_size"
         } else if publication.record().is_some() {
             return Ok(());
-        } else if let Some(process) = slot.process {
-            // `install` is still creating it.
-            return Err(in_use(name, process));
         } else {
             // The stream would jam on PostgreSQL 15, and skip rows on 18.
             "its publication was created anew, or has lost its comment"
         };
-        Err(missed(
-            name,
-            format!("{cause}. Run `kvwatch remove URL --slot {name}`, and install it again"),
-        ))
+        Err(useless(name, cause))
     }
 
     /// Returns the slot and its publication if they have every change, and may be consumed.
@@ -270,6 +319,19 @@ impl State {
             return Err(missed(
                 name,
                 format!("{gap}. Run {install} to continue with the changes that the slot has"),
+            ));
+        }
+        if let Some(partition) = publication
+            .members
+            .iter()
+            .find_map(|member| member.unfit_partition.as_ref())
+        {
+            return Err(missed(
+                name,
+                format!(
+                    "partition {partition} is unlogged, or has a replica identity of its own. Run `ALTER TABLE {partition} SET LOGGED, \
+                 REPLICA IDENTITY DEFAULT`"
+                ),
             ));
         }
         Ok((slot, publication))
@@ -297,6 +359,14 @@ impl State {
 pub(super) fn in_use(name: &SlotName, process: u32) -> Error {
     let slot = name.to_string();
     Error::SlotInUse { slot, process }
+}
+
+/// The error for a slot that can never deliver again.
+pub(super) fn useless(name: &SlotName, cause: &str) -> Error {
+    missed(
+        name,
+        format!("{cause}. Run `kvwatch remove URL --slot {name}`, and install it again"),
+    )
 }
 
 fn missed(name: &SlotName, reason: String) -> Error {

@@ -2,15 +2,18 @@
 //!
 //! A publication is older than its slot, and outlasts it. In between, it is only altered.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::state::{Publication, SlotName, State, in_use};
-use crate::catalog::table::{Table, describe_all};
+use tokio::time::sleep;
+
+use super::state::{Publication, ServerSlot, SlotName, State, in_use};
+use crate::catalog::table::{Table, describe_all, number};
 use crate::catalog::{PREAMBLE, obstacles};
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
 use crate::follow::slot::prepare;
+use crate::follow::waiting::pause;
 use crate::plan::Plan;
 use crate::upkeep::{LOCK_TIMEOUT, publication_options, publish};
 
@@ -49,7 +52,7 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
             is_consumed: state
                 .slot
                 .as_ref()
-                .is_some_and(|slot| slot.process.is_some()),
+                .is_some_and(|slot| slot.process.is_some() && !slot.is_being_created()),
             error: state
                 .require_complete(&name)
                 .and_then(|_| state.require_permission())
@@ -71,7 +74,7 @@ pub(super) async fn install(
     if let Some(obstacle) = tables.iter().find_map(|table| table.obstacle.clone()) {
         return Err(Error::NoSlot(obstacle));
     }
-    let state = State::read(&mut db, &name).await?;
+    let state = explain_wait(after_other_install(&mut db, &name)).await?;
     state.require_primary()?;
     state.require_own(&name)?;
     state.require_intact(&name)?;
@@ -80,11 +83,16 @@ pub(super) async fn install(
         return Err(Error::NothingWatched);
     }
     if state.slot.is_some() {
-        add_tables(&mut db, &name, &tables, earlier).await?;
+        let has_grown = add_tables(&mut db, &name, &tables, earlier).await?;
         warn_of_gap(&name, earlier.and_then(Publication::gap));
-        return record(&mut db, &name).await;
+        record(&mut db, &name).await?;
+        return if has_grown {
+            explain_wait(wait_for_writers(&mut db)).await
+        } else {
+            Ok(())
+        };
     }
-    let stream =
+    let mut stream =
         open_for_creation(&plan, &mut db, state.has_wal_limit || allows_unlimited_wal).await?;
     let publication = name.publication();
     if earlier.is_none() {
@@ -96,15 +104,24 @@ pub(super) async fn install(
     }
     let created = async {
         add_tables(&mut db, &name, &tables, earlier).await?;
-        // Nothing can fail after the slot exists, so none is left behind unannounced.
         record(&mut db, &name).await?;
-        create_slot(stream, &name).await
+        create_slot(&mut stream, &name).await?;
+        // The creation has waited for a `remove` that did not see the slot yet.
+        if State::read(&mut db, &name).await?.publication.is_none() {
+            stream.execute(&drop_slot(&name)).await?;
+            return Err(Error::invalid(format!(
+                "slot {name} was removed meanwhile: install it again"
+            )));
+        }
+        Ok(())
     };
     if let Err(error) = created.await {
         if earlier.is_none() && State::read(&mut db, &name).await?.slot.is_none() {
             // It would only restrict the application's migrations.
-            db.execute(&format!("{LOCK_TIMEOUT} DROP PUBLICATION {publication}"))
-                .await?;
+            db.execute(&format!(
+                "{LOCK_TIMEOUT} DROP PUBLICATION IF EXISTS {publication}"
+            ))
+            .await?;
         }
         return Err(error);
     }
@@ -114,6 +131,22 @@ pub(super) async fn install(
         was_gone.then(|| "it did not exist until now".to_owned()),
     );
     Ok(())
+}
+
+/// Reads the state once nobody is creating the slot.
+async fn after_other_install(db: &mut Connection, name: &SlotName) -> Result<State, Error> {
+    let start = Instant::now();
+    loop {
+        let state = State::read(db, name).await?;
+        if !state
+            .slot
+            .as_ref()
+            .is_some_and(ServerSlot::is_being_created)
+        {
+            return Ok(state);
+        }
+        sleep(pause(start)).await;
+    }
 }
 
 /// Returns a replication connection, if the server allows a new slot.
@@ -146,24 +179,25 @@ async fn open_for_creation(
     }
 }
 
+/// Returns whether any table was new.
 async fn add_tables(
     db: &mut Connection,
     name: &SlotName,
     tables: &[Table],
     earlier: Option<&Publication>,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let members = earlier.map_or(&[][..], |publication| &publication.members);
-    for table in tables {
-        if members.iter().all(|member| member.oid != table.oid) {
-            let sql = format!(
-                "ALTER PUBLICATION {} ADD TABLE {}",
-                name.publication(),
-                table.name.sql()
-            );
-            publish(db, table, &sql).await?;
-        }
+    let is_new = |table: &&Table| members.iter().all(|member| member.oid != table.oid);
+    let new = Vec::from_iter(tables.iter().filter(is_new));
+    for table in &new {
+        let sql = format!(
+            "ALTER PUBLICATION {} ADD TABLE {}",
+            name.publication(),
+            table.name.sql()
+        );
+        publish(db, table, &sql).await?;
     }
-    Ok(())
+    Ok(!new.is_empty())
 }
 
 async fn record(db: &mut Connection, name: &SlotName) -> Result<(), Error> {
@@ -175,7 +209,7 @@ async fn record(db: &mut Connection, name: &SlotName) -> Result<(), Error> {
         .await
 }
 
-async fn create_slot(mut stream: Connection, name: &SlotName) -> Result<(), Error> {
+async fn create_slot(stream: &mut Connection, name: &SlotName) -> Result<(), Error> {
     let failover = if stream.version >= 17 {
         ", failover => true"
     } else {
@@ -183,13 +217,37 @@ async fn create_slot(mut stream: Connection, name: &SlotName) -> Result<(), Erro
     };
     let sql = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput'{failover})");
     stream.timeout = Duration::MAX;
+    explain_wait(stream.execute(&sql)).await
+}
+
+/// Waits for the open write transactions. The slot lacks their earlier changes of a table that it has just got.
+async fn wait_for_writers(db: &mut Connection) -> Result<(), Error> {
+    let [next] = db
+        .query_one(&format!("{PREAMBLE} SELECT pg_current_xact_id()"))
+        .await?;
+    let next: u64 = number(&next)?;
+    let start = Instant::now();
+    loop {
+        let [oldest] = db
+            .query_one(&format!(
+                "{PREAMBLE} SELECT pg_snapshot_xmin(pg_current_snapshot())"
+            ))
+            .await?;
+        if number::<u64>(&oldest)? >= next {
+            return Ok(());
+        }
+        sleep(pause(start)).await;
+    }
+}
+
+async fn explain_wait<T>(wait: impl Future<Output = T>) -> T {
     let explain = async {
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        tracing::warn!("the new slot waits for the open write transactions: see pg_stat_activity");
+        sleep(Duration::from_secs(2)).await;
+        tracing::warn!("the slot waits for the open write transactions: see pg_stat_activity");
         std::future::pending().await
     };
     tokio::select! {
-        created = stream.execute(&sql) => created,
+        waited = wait => waited,
         never = explain => never,
     }
 }
@@ -215,9 +273,16 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
         return Ok(false);
     };
     if chosen.is_empty() {
-        return drop_all(&mut db, &name, state.slot.map(|slot| slot.process))
-            .await
-            .map(|()| true);
+        if let Some(process) = state.slot.and_then(|slot| slot.process) {
+            return Err(in_use(&name, process));
+        }
+        // Dropping a slot cannot be undone, so it comes last. If it fails, the publication stays too.
+        let sql = format!(
+            "{PREAMBLE} {LOCK_TIMEOUT} DROP PUBLICATION {}; {}",
+            name.publication(),
+            drop_slot(&name)
+        );
+        return db.execute(&sql).await.map(|()| true);
     }
     let gap = publication.gap();
     let leaving = publication.members.extract_if(.., |member| {
@@ -237,21 +302,8 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// `slot` is set if the slot exists, and has the process that uses it.
-async fn drop_all(
-    db: &mut Connection,
-    name: &SlotName,
-    slot: Option<Option<u32>>,
-) -> Result<(), Error> {
-    let drop_slot = match slot {
-        Some(Some(process)) => return Err(in_use(name, process)),
-        Some(None) => format!("SELECT pg_drop_replication_slot('{name}')"),
-        None => String::new(),
-    };
-    // Dropping a slot cannot be undone, so it comes last. If it fails, the publication stays too.
-    db.execute(&format!(
-        "{PREAMBLE} {LOCK_TIMEOUT} DROP PUBLICATION {}; {drop_slot}",
-        name.publication()
-    ))
-    .await
+fn drop_slot(name: &SlotName) -> String {
+    format!(
+        "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '{name}'"
+    )
 }
