@@ -200,7 +200,10 @@ impl<'a> Feeder<'a> {
 
     /// Runs the command until it has handled the lines up to `end`.
     async fn pass_on(&mut self, end: Offset, launcher: &mut Launcher<'_>) -> Result<(), Break> {
-        while end.rows > 0 {
+        if end.rows == 0 {
+            return Ok(());
+        }
+        loop {
             // Another consumer may have these lines by now.
             while !self.consumer.is_connected() {
                 self.consumer.recv_async().await.map_err(Break::Lost)?;
