@@ -123,6 +123,19 @@ class RightsTest(SlotTest):
         lines = self.drain("--columns=users=name", url=self.reader)
         self.assertEqual([(line["key"], line["row"]) for line in lines], [("users/ada", {"name": "ada"}), ("events/NULL", {"id": 1})])
 
+    def test_chosen_columns_hide_a_former_key(self):
+        self.execute("CREATE TABLE users(email text PRIMARY KEY, id integer NOT NULL); CREATE TABLE other(LIKE users INCLUDING ALL)")
+        self.install("users")
+        self.execute("INSERT INTO users VALUES('secret', 1); ALTER TABLE users DROP email, ADD PRIMARY KEY(id)")
+        self.assertIn("does not have it", self.refusal("--columns=other=id"))
+        self.assertEqual([(line["key"], line["row"]) for line in self.drain("--columns=users=id")], [("users/NULL", {"id": 1})])
+
+    def test_chosen_columns_cover_a_former_table(self):
+        self.execute("ALTER TABLE events RENAME TO old; CREATE TABLE events(LIKE old INCLUDING ALL) PARTITION BY LIST(id)")
+        self.execute("ALTER TABLE events ATTACH PARTITION old DEFAULT; INSERT INTO events VALUES(1, 'secret')")
+        self.install()
+        self.assertEqual(self.drain("--columns=events=id")[0]["row"], {"id": 1})
+
     def test_a_followers_column_list_applies(self):
         self.execute("CREATE PUBLICATION kvwatch_list FOR TABLE events(id); INSERT INTO events VALUES(1, 'secret')")
         self.assertEqual(self.drain()[0]["row"], {"id": 1})

@@ -95,6 +95,10 @@ fn explain_removal(error: PostgresError) -> Error {
 
 fn describe_slots(connection: &str, lead: &str) -> Result<(), Error> {
     for slot in choose(connection, &[])?.slots().map_err(explain)? {
+        // Only `status` mentions a slot that may be another program's.
+        if !lead.is_empty() && matches!(slot.error, Some(PostgresError::Invalid { .. })) {
+            continue;
+        }
         let consumer = if slot.is_consumed {
             "a consumer"
         } else {

@@ -72,7 +72,7 @@ impl Slot {
     }
 
     /// Creates the slot and its publication unless they exist, and adds the named tables. It needs their owner, with
-    /// `CREATE` on the database and the right to replicate. A new slot waits for every open write transaction.
+    /// `CREATE` on the database and the right to replicate. It waits for every open write transaction.
     ///
     /// After [`Missed`](Error::Missed), this accepts the gap with a `tracing` warning, so that consumers can continue.
     ///

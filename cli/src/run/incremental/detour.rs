@@ -5,9 +5,11 @@
 //! cascade to a row that an earlier change moves to another parent.
 //!
 //! 1. The row's newest value. After an outage, the first row undoes it.
-//! 2. Instead, if the row is *doomed*, because a later change deletes it: the next row that is not, and that row's newest value.
-//! 3. The next step of a walk through its table in its difference or transaction, if that has each key once. A source
-//!    that compares states gives such rows in the order of their keys, so a delete that frees a unique value may be late.
+//! 2. Instead, if the row is *doomed*, because a later change deletes it: the next row that is not, and that
+//!    row's newest value.
+//! 3. A step through the table of the first row that is not doomed, within its difference or transaction, if that has
+//!    each key once. A source that compares states gives such rows in the order of their keys, so a delete that
+//!    frees a unique value may be late.
 //!
 //! After a trial has succeeded, the first row runs again:
 //!
@@ -131,14 +133,14 @@ impl Detour {
         let (turn, trial) = self.accepted.take()?;
         let first = queue.key(0).clone();
         let mut covered = trial.len();
-        let needless = match turn {
-            Turn::First | Turn::Walk => trial,
-            Turn::Newest => replaced_rows(queue, &trial),
+        let needless = match (turn, after_doomed(queue)) {
+            (Turn::Newest, _) => replaced_rows(queue, &trial),
             // The trial has only shown that the command works.
-            Turn::Next | Turn::NewestOfNext => {
-                covered = after_doomed(queue).unwrap_or(1).min(self.extra + 1);
+            (_, Some(next)) => {
+                covered = next.min(self.extra + 1);
                 (0..covered).collect()
             }
+            (_, None) => trial,
         };
         self.extra = 2 * covered - 1;
         queue.remove(&needless);
@@ -150,13 +152,15 @@ impl Detour {
     }
 
     fn walk(&mut self, queue: &Queue, size: usize) -> Vec<usize> {
-        let group = queue.rest_of_group(0);
+        let start = after_doomed(queue).unwrap_or(0);
+        let group = queue.rest_of_group(start);
         let mut keys = HashSet::new();
-        if queue.difference_len() == 0 && !group.clone().all(|index| keys.insert(queue.key(index)))
+        if start >= queue.difference_len()
+            && !group.clone().all(|index| keys.insert(queue.key(index)))
         {
             return Vec::new();
         }
-        let table = table_prefix(queue.key(0));
+        let table = table_prefix(queue.key(start));
         let rest = || {
             group
                 .clone()

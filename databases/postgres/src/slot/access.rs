@@ -37,7 +37,7 @@ struct CurrentColumn {
 
 impl Access {
     /// Reads the rights to a table. If it was dropped, those to its successor of the same name count. Without one,
-    /// only the owner of the slot's publication, who has owned the table too, and roles that read everything may get it.
+    /// only the owner of the slot's publication, who could publish its tables, and roles that read everything may get it.
     pub(super) async fn read(
         db: &mut Connection,
         oid: u32,

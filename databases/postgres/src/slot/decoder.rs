@@ -172,6 +172,15 @@ impl Decoder {
             *place = Some(tuple(&mut message, columns.len())?);
         }
         let buffer = &mut self.buffer;
+        // A partition with another replica identity sends other columns.
+        let is_whole = |old: &Vec<Datum<'_>>| {
+            shape
+                .key
+                .iter()
+                .flatten()
+                .all(|position| matches!(old[*position], Datum::Text(_)))
+        };
+        let can_compare = shape.has_key && old.as_ref().is_some_and(is_whole);
         let mut old_key = None;
         if let Some(old) = &old {
             shape.write_key(columns, old, buffer)?;
@@ -188,7 +197,7 @@ impl Decoder {
         }
         let commit = self.commit;
         if let Some(key) =
-            old_key.filter(|key| new.is_none() || (shape.has_key && key != &buffer[..]))
+            old_key.filter(|key| new.is_none() || (can_compare && key != &buffer[..]))
         {
             emit(SlotEvent::Delete {
                 commit,
@@ -227,20 +236,23 @@ impl Relation {
         let names = Vec::from_iter(self.columns.iter().map(|column| &*column.name));
         let flagged = (0..names.len()).filter(|position| self.columns[*position].is_flagged);
         let flagged = Vec::from_iter(flagged);
-        let (key, is_primary) = if self.identity == b'f' || flagged.is_empty() {
-            (access.find_key(&names), access.has_primary_key)
+        let todays_key = access.find_key(&names);
+        let key = if self.identity == b'f' || flagged.is_empty() {
+            todays_key.clone()
         } else {
-            (Some(access.order_key(flagged)), self.identity == b'd')
+            Some(access.order_key(flagged))
         };
         access.require_key(
             &self.name,
             key.iter().flatten().map(|position| names[*position]),
         )?;
-        // A choice cannot hide the primary key, unless that was only guessed from a position.
+        // A choice cannot hide today's primary key. Under another name, a column must have been that key then.
         let is_chosen = |position: &usize| {
-            let is_certain = self.identity == b'd' || access.has_column(names[*position]);
+            let was_primary = self.identity == b'd' && self.columns[*position].is_flagged;
+            let is_primary =
+                access.has_primary_key && todays_key.iter().flatten().any(|part| part == position);
             chosen.contains(names[*position])
-                || (is_primary && is_certain && key.iter().flatten().any(|part| part == position))
+                || (is_primary && (was_primary || access.has_column(names[*position])))
         };
         let is_readable = |position: &usize| {
             access.may_read(names[*position]).unwrap_or_else(|| {
@@ -254,6 +266,12 @@ impl Relation {
         let shown = Vec::from_iter((0..names.len()).filter(is_chosen).filter(is_readable));
         let has_key = key.is_some();
         let key = key.unwrap_or_else(|| shown.clone());
+        if let Some(hidden) = key.iter().find(|position| !shown.contains(position)) {
+            warn_once(&format!(
+                "keys of table {} have NULL in place of the hidden column {:?}",
+                self.name, names[*hidden]
+            ));
+        }
         let key = key
             .into_iter()
             .map(|position| shown.contains(&position).then_some(position))

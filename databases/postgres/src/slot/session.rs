@@ -43,8 +43,9 @@ pub(super) type Batch = Vec<(SlotEvent, u64)>;
 
 /// The columns that the user has chosen for a table.
 struct Chosen {
-    /// The oid outlasts a new name, and the name outlasts a new table.
-    oid: u32,
+    /// The table and its partitions, which the slot may have had by themselves. These outlast a new name, and the name
+    /// outlasts a new table.
+    oids: Vec<u32>,
     name: Name,
     columns: Columns,
 }
@@ -258,7 +259,7 @@ impl Session {
                     let chosen = self
                         .chosen
                         .iter()
-                        .find(|chosen| chosen.oid == oid || chosen.name == *name);
+                        .find(|chosen| chosen.oids.contains(&oid) || chosen.name == *name);
                     let chosen = chosen.map_or(&Columns::All, |chosen| &chosen.columns);
                     let access = Access::read(&mut self.db, oid, name, chosen, &self.name).await?;
                     self.decoder.grant(oid, &access, chosen)?;
@@ -342,8 +343,17 @@ async fn check_tables(
                 parent.name()
             )));
         }
+        if publication
+            .members
+            .iter()
+            .all(|member| member.oid != table.oid)
+        {
+            return Err(table.unfit(format!(
+                "slot {name} does not have it: check its schema, or install it there"
+            )));
+        }
         chosen.push(Chosen {
-            oid: table.oid,
+            oids: [&[table.oid], &table.descendants[..]].concat(),
             name: table.name,
             columns: choice.columns,
         });

@@ -83,14 +83,14 @@ pub(super) async fn install(
         return Err(Error::NothingWatched);
     }
     if state.slot.is_some() {
-        let has_grown = add_tables(&mut db, &name, &tables, earlier).await?;
+        add_tables(&mut db, &name, &tables, earlier).await?;
         warn_of_gap(&name, earlier.and_then(Publication::gap));
         record(&mut db, &name).await?;
-        return if has_grown {
-            explain_wait(wait_for_writers(&mut db)).await
-        } else {
-            Ok(())
-        };
+        if !tables.is_empty() {
+            // An interrupted `install` may have added them.
+            explain_wait(wait_for_writers(&mut db)).await?;
+        }
+        return Ok(());
     }
     let mut stream =
         open_for_creation(&plan, &mut db, state.has_wal_limit || allows_unlimited_wal).await?;
@@ -179,17 +179,15 @@ async fn open_for_creation(
     }
 }
 
-/// Returns whether any table was new.
 async fn add_tables(
     db: &mut Connection,
     name: &SlotName,
     tables: &[Table],
     earlier: Option<&Publication>,
-) -> Result<bool, Error> {
+) -> Result<(), Error> {
     let members = earlier.map_or(&[][..], |publication| &publication.members);
     let is_new = |table: &&Table| members.iter().all(|member| member.oid != table.oid);
-    let new = Vec::from_iter(tables.iter().filter(is_new));
-    for table in &new {
+    for table in tables.iter().filter(is_new) {
         let sql = format!(
             "ALTER PUBLICATION {} ADD TABLE {}",
             name.publication(),
@@ -197,7 +195,7 @@ async fn add_tables(
         );
         publish(db, table, &sql).await?;
     }
-    Ok(!new.is_empty())
+    Ok(())
 }
 
 async fn record(db: &mut Connection, name: &SlotName) -> Result<(), Error> {

@@ -253,3 +253,24 @@ fn no_delete_overtakes_a_move_to_another_parent() {
     detour.trial_failed(1);
     assert_eq!(detour.next_trial(&queue, 9), None);
 }
+
+#[test]
+fn walk_starts_behind_doomed_rows() {
+    let mut queue = Queue::default();
+    for (key, revision, is_delete) in [(5, 1, false), (2, 2, false), (3, 2, true), (5, 3, true)] {
+        let update = Update::for_test(key_of(key), is_delete);
+        queue.push(Change {
+            update,
+            revision,
+            line: Box::default(),
+        });
+    }
+    let mut detour = Detour::default();
+    detour.first_failed(&mut queue);
+    assert_eq!(detour.next_trial(&queue, 9), Some(vec![1]));
+    detour.trial_failed(1);
+    assert_eq!(detour.next_trial(&queue, 9), Some(vec![2]));
+    detour.trial_succeeded(vec![2]);
+    assert_eq!(detour.first_failed(&mut queue), Some(key_of(5)));
+    assert_eq!(queue.len(), 3);
+}
