@@ -172,15 +172,7 @@ impl Decoder {
             *place = Some(tuple(&mut message, columns.len())?);
         }
         let buffer = &mut self.buffer;
-        // A partition with another replica identity sends other columns.
-        let is_whole = |old: &Vec<Datum<'_>>| {
-            shape
-                .key
-                .iter()
-                .flatten()
-                .all(|position| matches!(old[*position], Datum::Text(_)))
-        };
-        let can_compare = shape.has_key && old.as_ref().is_some_and(is_whole);
+        let can_compare = old.as_ref().is_some_and(|old| shape.has_key_in(old));
         let mut old_key = None;
         if let Some(old) = &old {
             shape.write_key(columns, old, buffer)?;
@@ -292,6 +284,12 @@ impl Relation {
 }
 
 impl Shape {
+    /// Whether an old tuple identifies its row. A partition with another replica identity sends other columns.
+    fn has_key_in(&self, old: &[Datum<'_>]) -> bool {
+        let mut parts = self.key.iter().flatten();
+        self.has_key && parts.all(|position| matches!(old[*position], Datum::Text(_)))
+    }
+
     /// Replaces the content of `out`.
     fn write_key(
         &self,
