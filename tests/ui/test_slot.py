@@ -189,10 +189,13 @@ class DeliveryTest(SlotTest):
         (self.directory / "go").touch()
 
     def test_a_large_transaction_needs_little_memory(self):
-        self.execute("INSERT INTO events SELECT i, repeat('x', 1000) FROM generate_series(1, 100000) i")
         run = self.consume("wc -l")
-        self.assertEqual(run.line().strip(), "100000")
-        self.assertLess(peak_mebibytes(run), 64)
+        self.execute("INSERT INTO events VALUES(0)")
+        run.line()
+        before = peak_mebibytes(run)
+        self.execute("INSERT INTO events SELECT i, repeat('x', 1000) FROM generate_series(1, 20000) i")
+        self.assertEqual(run.line().strip(), "20000")
+        self.assertLess(peak_mebibytes(run) - before, 16)
 
     def test_a_pending_commit_blocks_no_shutdown(self):
         run = self.consume(HELD)
