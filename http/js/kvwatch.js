@@ -2425,7 +2425,7 @@ function dropSuccessor(session) {
  * Yields the updates of one connection. Returns whether the next one must wait for the backoff.
  *
  * A call of `sync` may need several requests. They share the successor's token, so that it waits only once for a slow
- * provider. If that token has expired meanwhile, nothing has failed.
+ * provider. If that token has expired meanwhile, or the server has not yet freed the last stream, nothing has failed.
  * @param {Connection} connection
  * @param {Session} session
  * @returns {AsyncGenerator<Update, boolean, void>}
@@ -2456,7 +2456,8 @@ async function* attempt(connection, session) {
     isCrowded = findsNoRoom(error, connection);
     hasExpired = Boolean(handover) && isUnauthorized(error) && typeof session.options.token === "function";
     session.tokens.isRefused ||= hasExpired;
-    end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session));
+    const isExpected = isCrowded && Boolean(handover && session.end);
+    end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
   } finally {
     connection.close();
     resume?.disconnect();
@@ -2508,9 +2509,9 @@ function nextCredential({ end, tokens, status }, signal) {
 
 /**
  * Reports the failure of a connection, or throws it if a retry cannot help.
- * @type {(error: unknown, connection: Connection, session: Session) => Session["end"]}
+ * @type {(error: unknown, connection: Connection, session: Session, isExpected: boolean) => Session["end"]}
  */
-function recover(error, connection, session) {
+function recover(error, connection, session, isExpected) {
   const { options, tokens } = session;
   if (session.resume?.fallBack(error, connection)) {
     return "digests";
@@ -2520,7 +2521,8 @@ function recover(error, connection, session) {
   }
   tokens.isRefused ||= isUnauthorized(error);
   // A login library may return the expired token once more. The renewal has not failed yet.
-  session.status.report("connecting", session.end === "permission" && tokens.isRefused ? undefined : error);
+  const isRenewing = session.end === "permission" && tokens.isRefused;
+  session.status.report("connecting", isExpected || isRenewing ? undefined : error);
   return undefined;
 }
 

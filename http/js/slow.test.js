@@ -236,11 +236,22 @@ test("a token serves only the calls before it", async (t) => {
 
 for (const [name, full] of Object.entries({ 429: refuse(429, DENIED), 503: refuse(503), "a reset": (response) => response.destroy() })) {
   test(`sync outlasts a late stream after ${name}`, async (t) => {
-    const { map, asked, token } = await open(t, stay(EMPTY), refuse(429, DENIED), full, stay(synced(1, "e-1")));
+    const late = [refuse(429, DENIED), full, stay(synced(1, "e-1"))];
+    const { map, asked, token } = await open(t, stay(EMPTY), ...late, ...late);
+    const errors = [];
+    map.addEventListener("status", () => errors.push(map.error));
     await map.sync(FOR_EVER);
     assert.deepEqual([asked().slice(3), token.callCount()], [["true e-1"], 2]);
+    await map.sync(FOR_EVER);
+    assert.deepEqual(errors.filter(Boolean), []);
   });
 }
+
+test("sync reports a lasting lack of streams", async (t) => {
+  const full = refuse(429, DENIED);
+  const { map } = await open(t, stay(EMPTY), full, full, full, stay(synced(1, "e-1")));
+  await Promise.all([map.sync(FOR_EVER), until(map, () => map.error?.status === 429)]);
+});
 
 test("a new sync ends a successor's backoff", { timeout: 30_000 }, async (t) => {
   const { map } = await open(t, stay(EMPTY), BEHIND, stay(synced(1, "e-1")));
