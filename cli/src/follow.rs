@@ -56,7 +56,7 @@ pub(crate) trait Output {
 
     fn reset(&mut self, reason: &str) -> Result<(), Error>;
 
-    fn state(&mut self, reason: &str, view: &View, has_rows: bool) -> Result<(), Error>;
+    fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error>;
 
     fn changes(&mut self, batch: &Batch<'_>, has_rows: bool) -> Result<Intake, Error>;
 }
@@ -242,9 +242,7 @@ impl Follower<'_> {
         };
         let begun = self.machine.begin_state(view.bookmark());
         self.record(origin, begun)?;
-        self.output
-            .borrow_mut()
-            .state(reason, &view, origin.has_rows)?;
+        self.output.borrow_mut().state(reason, &view, origin)?;
         let (passed, next) = self.machine.passed_state(view.bookmark());
         self.record(origin, passed)?;
         Ok(next)

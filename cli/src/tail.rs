@@ -13,6 +13,7 @@ use crate::args::Tail;
 use crate::error::Error;
 use crate::follow::{Effect, Intake, Keeper, Lines, Output, Plan, SlotSource, follow};
 use crate::os::stop::Stop;
+use crate::source::Origin;
 
 /// The standard output.
 struct Printer(Lines<BufWriter<Stdout>>);
@@ -75,8 +76,8 @@ impl Output for Printer {
         self.0.reset(reason)
     }
 
-    fn state(&mut self, reason: &str, view: &View, has_rows: bool) -> Result<(), Error> {
-        self.0.state(reason, view, has_rows)
+    fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {
+        self.0.state(reason, view, origin.has_rows)
     }
 
     fn changes(&mut self, batch: &Batch<'_>, has_rows: bool) -> Result<Intake, Error> {

@@ -172,6 +172,15 @@ class DifferenceTest(OnceTest):
         self.sql("DELETE FROM settings WHERE name = 'b'")
         self.assertEqual(self.incremental(), [["delete b", "put a"]])
 
+    def test_no_delete_passes_its_own_tables_children(self):
+        self.sql("CREATE TABLE nodes(id integer PRIMARY KEY, parent integer REFERENCES Nodes)")
+        self.sql("INSERT INTO nodes VALUES(1, 2), (2, NULL), (3, NULL)")
+        self.source = [self.file, "--table", "nodes"]
+        self.incremental()
+        self.sql("UPDATE nodes SET parent = 3 WHERE id = 1")
+        self.sql("DELETE FROM nodes WHERE id = 2")
+        self.assertEqual(self.incremental(), [["put nodes/1", "delete nodes/2"]])
+
     def test_deletes_come_first_across_runs(self):
         self.sql("INSERT INTO settings VALUES('y', 1), ('z', 1)")
         self.incremental()

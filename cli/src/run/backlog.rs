@@ -10,6 +10,7 @@ use super::work::{Portion, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Intake, Lines, Output, Repeat};
+use crate::source::Origin;
 use crate::terminal::say;
 
 pub(super) const TOO_LARGE: &str = "the backlog exceeded --max-backlog";
@@ -112,10 +113,10 @@ impl Output for Backlog {
         Ok(())
     }
 
-    fn state(&mut self, reason: &str, view: &View, has_rows: bool) -> Result<(), Error> {
+    fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {
         self.drop_if_above_limit(0);
         let start = self.lines().len();
-        self.lines.state(reason, view, has_rows)?;
+        self.lines.state(reason, view, origin.has_rows)?;
         self.state_bytes = self.lines().len() - start;
         self.note_reset(reason);
         Ok(())

@@ -19,6 +19,7 @@
 mod compose;
 mod detour;
 mod ledger;
+mod order;
 mod queue;
 
 use std::mem;
@@ -28,6 +29,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvwatch::mirror::View;
 use kvwatch::{Batch, Revision};
+use kvwatch_rows::schema::Schema;
 
 use self::detour::Detour;
 use self::ledger::{Ledger, LedgerError, Phase, Update};
@@ -38,6 +40,7 @@ use super::work::{Portion, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Intake, Keeper, Lines, Output, Repeat};
+use crate::source::Origin;
 use crate::terminal::{Escaped, say};
 
 /// The limit on the rows of a run: its first value, and its largest without `--max-rows`.
@@ -80,6 +83,7 @@ struct State {
     /// The view with the changes of the queue.
     newest: View,
     has_rows: bool,
+    schema: Option<Schema>,
     /// Whether the queue has its keys. That waits for the next run, because the current one changes the ledger.
     is_compared: bool,
 }
@@ -177,7 +181,13 @@ impl Incremental {
 
     fn compare(&mut self) -> Result<(), LedgerError> {
         if let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) {
-            let keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
+            let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
+            order::deletes_first(
+                &mut keys,
+                &state.view,
+                state.has_rows,
+                state.schema.as_ref(),
+            );
             self.queue.set_difference(keys);
             state.is_compared = true;
         }
@@ -355,7 +365,7 @@ impl Output for Incremental {
         Err(format!("--incremental got a reset without a state: {reason}").into())
     }
 
-    fn state(&mut self, reason: &str, view: &View, has_rows: bool) -> Result<(), Error> {
+    fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {
         // At a start, a comparison is the usual way, and cron would mail this line.
         if self.has_started {
             say(format_args!("comparing all rows with the ledger: {reason}"));
@@ -364,7 +374,8 @@ impl Output for Incremental {
         self.state = Some(State {
             view: view.clone(),
             newest: view.clone(),
-            has_rows,
+            has_rows: origin.has_rows,
+            schema: origin.schema.clone(),
             is_compared: false,
         });
         self.schedule.note_reset();

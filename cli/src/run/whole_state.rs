@@ -10,6 +10,7 @@ use super::work::{Portion, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Intake, Lines, Output, Repeat};
+use crate::source::Origin;
 
 pub(super) struct WholeState {
     lines: Lines<Vec<u8>>,
@@ -78,12 +79,12 @@ impl Output for WholeState {
         Err(format!("--whole-state got a reset without a state: {reason}").into())
     }
 
-    fn state(&mut self, _: &str, view: &View, has_rows: bool) -> Result<(), Error> {
+    fn state(&mut self, _: &str, view: &View, origin: &Origin) -> Result<(), Error> {
         if !self.is_current(view) {
             self.schedule.note_reset();
         }
         self.current = view.clone();
-        self.has_rows = has_rows;
+        self.has_rows = origin.has_rows;
         self.has_state = true;
         Ok(())
     }

@@ -29,7 +29,7 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 
-use super::ledger::table_prefix;
+use super::order::table_prefix;
 use super::queue::Queue;
 
 /// The rows of the next run.

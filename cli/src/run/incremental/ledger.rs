@@ -206,10 +206,7 @@ impl Ledger {
         read_header(&self.connection)
     }
 
-    /// Returns the keys for which the command may have something else than the view.
-    ///
-    /// They are in order, but within each table the deleted ones come first, because they may free values that must be
-    /// unique. Across tables, an early delete could cascade to a row that has only moved to another parent.
+    /// Returns the keys for which the command may have something else than the view, in order.
     pub(super) fn differing_keys(
         &self,
         view: &View,
@@ -220,7 +217,6 @@ impl Ledger {
             .prepare("SELECT key, hash FROM entries ORDER BY key")?;
         let mut entries = statement.query([])?;
         let mut rows = view.iter().peekable();
-        let mut deleted = Vec::new();
         let mut differing = Vec::new();
         let mut checksum = 0;
         let mut previous: Option<Vec<u8>> = None;
@@ -239,18 +235,13 @@ impl Ledger {
             match rows.next_if(|(next, _)| next[..] == *key) {
                 Some((_, value)) if self.hasher.hash(value, has_rows) == hash => {}
                 Some((changed, _)) => differing.push(changed.clone()),
-                None => deleted.push(Bytes::copy_from_slice(key)),
+                None => differing.push(Bytes::copy_from_slice(key)),
             }
         }
         if checksum != self.header()?.checksum {
             return Err(LedgerError::Damaged);
         }
         differing.extend(rows.map(|(added, _)| added.clone()));
-        differing.splice(..0, deleted);
-        if has_rows {
-            // The sort is stable.
-            differing.sort_by(|one, other| table_prefix(one).cmp(table_prefix(other)));
-        }
         Ok(differing)
     }
 
@@ -300,12 +291,6 @@ impl Ledger {
         write_header(&transaction, &header)?;
         Ok(transaction.commit()?)
     }
-}
-
-pub(super) fn table_prefix(key: &[u8]) -> &[u8] {
-    key.split_inclusive(|byte| *byte == b'/')
-        .next()
-        .unwrap_or(key)
 }
 
 /// Opens the file, and locks it until the connection closes.
