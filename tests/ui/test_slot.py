@@ -1,6 +1,7 @@
 """`--slot`: the lines, their delivery, and the dangers of a permanent slot."""
 
 import concurrent.futures
+import contextlib
 import json
 import pathlib
 import re
@@ -121,14 +122,38 @@ class RightsTest(SlotTest):
         self.execute("INSERT INTO users VALUES('secret', 'ada'); INSERT INTO events VALUES(1, 'secret')")
         self.execute("ALTER TABLE events DROP body, DROP CONSTRAINT events_pkey, ADD uid serial PRIMARY KEY; GRANT SELECT(uid) ON events TO reader")
         lines = self.drain("--columns=users=name", url=self.reader)
-        self.assertEqual([(line["key"], line["row"]) for line in lines], [("users/ada", {"name": "ada"}), ("events/NULL", {"id": 1})])
+        self.assertEqual([(line["key"], line["row"]) for line in lines], [("users/ada", {"name": "ada"}), ("events/1", {"id": 1})])
 
     def test_chosen_columns_hide_a_former_key(self):
         self.execute("CREATE TABLE users(email text PRIMARY KEY, id integer NOT NULL); CREATE TABLE other(LIKE users INCLUDING ALL)")
         self.install("users")
         self.execute("INSERT INTO users VALUES('secret', 1); ALTER TABLE users DROP email, ADD PRIMARY KEY(id)")
         self.assertIn("does not have it", self.refusal("--columns=other=id"))
-        self.assertEqual([(line["key"], line["row"]) for line in self.drain("--columns=users=id")], [("users/NULL", {"id": 1})])
+        said = self.refusal("--columns=users=id")
+        self.assertEqual(("hidden now" in said, "secret" in said), (True, False))
+        self.assertEqual(summary(self.drain()), ["put users/secret"])
+
+    def test_renamed_key_columns_stay_in_keys(self):
+        self.execute("CREATE TABLE pairs(a integer, b integer, shown text, secret text, PRIMARY KEY(a, b))")
+        self.install("pairs")
+        self.execute("INSERT INTO pairs VALUES(1, 2, 'x', 'y'); ALTER TABLE pairs RENAME a TO c; ALTER TABLE pairs RENAME b TO d")
+        [line] = self.drain("--columns=pairs=shown")
+        self.assertEqual((line["key"], line["row"]), ("pairs/1,2", {"a": 1, "b": 2, "shown": "x"}))
+
+    def test_busy_tables_share_one_read_of_rights(self):
+        names = [f"t{nth}" for nth in range(20)]
+        self.execute("".join(f"CREATE TABLE {name}(id serial PRIMARY KEY);" for name in names))
+        self.install(*names)
+        self.configure("log_statement", "all")
+        tail = self.tail(self.url, "--slot=mail")
+        tail.line()
+
+        def is_shared():
+            self.execute("".join(f"INSERT INTO {name} DEFAULT VALUES;" for name in names))
+            self.assertEqual([tail.json("key")[0].split("/")[0] for _ in names], names)
+            return re.search("'t0'::name.*'t19'::name", self.cluster.log())
+
+        eventually(is_shared)
 
     def test_chosen_columns_cover_a_former_table(self):
         self.execute("ALTER TABLE events RENAME TO old; CREATE TABLE events(LIKE old INCLUDING ALL) PARTITION BY LIST(id)")
@@ -197,6 +222,19 @@ class DeliveryTest(SlotTest):
         self.assertEqual(run.line().strip(), "20000")
         self.assertLess(peak_mebibytes(run) - before, 16)
 
+    def test_whole_transactions_precede_a_large_one(self):
+        self.execute("INSERT INTO events VALUES(0)")
+        self.execute("INSERT INTO events SELECT i, repeat('x', 1000) FROM generate_series(1, 3000) i")
+        self.assertEqual(self.kvwatch("run", self.url, "--slot=mail", "--once", "--", "wc", "-l").split(), ["1", "3000"])
+
+    def test_an_unusable_spool_keeps_its_connection(self):
+        spool = self.directory / "spool"
+        run = self.start(KVWATCH, "run", self.url, "--slot=mail", "--", "wc", "-l", env={"TMPDIR": str(spool)})
+        self.execute("INSERT INTO events SELECT i, repeat('x', 1000) FROM generate_series(1, 3000) i")
+        run.says("TMPDIR")
+        spool.mkdir()
+        self.assertEqual((run.line().strip(), "".join(run.messages).count("watching slot")), ("3000", 1))
+
     def test_a_pending_commit_blocks_no_shutdown(self):
         run = self.consume(HELD)
         self.execute("INSERT INTO events VALUES(1, 'a')")
@@ -215,13 +253,13 @@ class DeliveryTest(SlotTest):
         tail = self.tail(self.url, "--slot=mail")
         tail.line()
         self.configure("synchronous_standby_names", "absent")
-        with concurrent.futures.ThreadPoolExecutor() as pool:
+        with concurrent.futures.ThreadPoolExecutor() as pool, contextlib.ExitStack() as cleanup:
+            cleanup.callback(self.configure, "synchronous_standby_names", "")
             pool.submit(self.execute, "INSERT INTO events VALUES(1, 'a')")
             eventually(lambda: self.execute("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"))
             end = self.execute("SELECT pg_current_wal_flush_lsn()::text")
             eventually(lambda: self.execute(f"SELECT sent_lsn >= '{end}' FROM pg_stat_replication"))
             is_early = not tail.lines.empty() or self.slot(f"confirmed_flush_lsn >= '{end}'")
-            self.configure("synchronous_standby_names", "")
         self.assertEqual((is_early, tail.json("key")), (False, ("events/1",)))
 
     def test_a_consumer_is_never_a_synchronous_standby(self):
@@ -261,6 +299,10 @@ class UpkeepTest(SlotTest):
         self.kvwatch("remove", self.url, "--slot=mail")
         self.assertEqual((self.execute("SELECT count(*) FROM pg_publication"), self.cluster.slots()), (0, 0))
         self.assertIn("missed changes", self.refusal())
+
+    def test_remove_needs_no_view_of_slots(self):
+        self.execute("CREATE ROLE app LOGIN PASSWORD 'x'; REVOKE SELECT ON pg_replication_slots FROM PUBLIC")
+        self.assertIn("cannot list the slots", self.kvwatch("remove", self.cluster.url("app:x")))
 
     def test_a_foreign_slot_is_left_alone(self):
         self.execute("SELECT pg_create_logical_replication_slot('mail', 'pgoutput')")

@@ -9,12 +9,15 @@ use tokio::time::sleep;
 
 use crate::args::typos::hide_secrets;
 use crate::args::{Follow, Keys, connection};
+use crate::database::find_column;
 use crate::database::postgres::{SLOT_IS_FOR_POSTGRES, choose, explain};
 use crate::error::Error;
 use crate::os::systemd;
 use crate::terminal::say;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+/// A connection that has lasted this long resets the backoff.
+const LASTING: Duration = Duration::from_secs(5);
 
 /// The time that `--once` gives an earlier consumer to leave the slot.
 const HANDOVER: Duration = Duration::from_secs(5);
@@ -120,7 +123,7 @@ impl<'a> SlotSource<'a> {
     /// Notes why a consumer has ended. Fails if no other may follow.
     pub(crate) fn note_end(&mut self, error: PostgresError) -> Result<(), Error> {
         // A change that fails each stream must not make the server decode without a pause.
-        if self.connected_at.elapsed() > HANDOVER {
+        if self.connected_at.elapsed() > LASTING {
             self.failures = 0;
         }
         self.note_failure(error, !self.is_once)
@@ -162,25 +165,14 @@ impl<'a> SlotSource<'a> {
                 }
                 Err(error) => return Ok(Err(error)),
             };
-            let columns = Vec::from_iter(flag.columns.iter().map(|name| spell(name, &known)));
+            let columns = Vec::from_iter(flag.columns.iter().map(|name| {
+                find_column(&known, name, String::as_str)
+                    .map_or(name.trim_matches('"'), String::as_str)
+            }));
             watched = watched
                 .table_columns(&flag.table, &columns)
                 .map_err(explain)?;
         }
         Ok(watched.slot(self.name))
     }
-}
-
-fn spell<'a>(name: &'a str, known: &'a [String]) -> &'a str {
-    let name = name.trim_matches('"');
-    let similar = || {
-        known
-            .iter()
-            .find(|column| column.eq_ignore_ascii_case(name))
-    };
-    known
-        .iter()
-        .find(|column| *column == name)
-        .or_else(similar)
-        .map_or(name, String::as_str)
 }

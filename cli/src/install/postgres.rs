@@ -7,7 +7,7 @@ use kvwatch_postgres::{Error as PostgresError, Mode, Report};
 use crate::args::{Install, Remove};
 use crate::database::postgres::{choose, explain};
 use crate::error::Error;
-use crate::terminal::print;
+use crate::terminal::{print, say};
 
 pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
     if args.tables.is_empty() && args.slot.is_none() {
@@ -93,8 +93,16 @@ fn explain_removal(error: PostgresError) -> Error {
     }
 }
 
+/// The command has done its work by now, so a role that may not list slots only gets a warning.
 fn describe_slots(connection: &str, lead: &str) -> Result<(), Error> {
-    for slot in choose(connection, &[])?.slots().map_err(explain)? {
+    let slots = choose(connection, &[])?.slots().unwrap_or_else(|error| {
+        say(format_args!(
+            "warning: cannot list the slots: {}",
+            explain(error)
+        ));
+        Vec::new()
+    });
+    for slot in slots {
         // Only `status` mentions a slot that may be another program's.
         if !lead.is_empty() && matches!(slot.error, Some(PostgresError::Invalid { .. })) {
             continue;

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout_at};
 
 use super::launcher::{End, Launcher};
 use super::schedule::Schedule;
-use super::spool::Spool;
+use super::spool::{MEMORY_BYTES, Spool};
 use super::supervisor::{Failure, Outcome};
 use crate::args::Run;
 use crate::error::Error;
@@ -30,8 +30,7 @@ const DISK_PAUSE: Duration = Duration::from_secs(5);
 enum Break {
     End(End),
     Lost(PostgresError),
-    /// The spool has failed for this reason.
-    Disk(String),
+    Failed(Error),
 }
 
 pub(super) async fn run(args: &Run, name: &str, stop: Stop) -> Result<End, Error> {
@@ -42,20 +41,12 @@ pub(super) async fn run(args: &Run, name: &str, stop: Stop) -> Result<End, Error
     let mut source = SlotSource::new(&args.follow, name, args.once, state_flag)?;
     let mut launcher = Launcher::new(args, None, stop)?;
     while let Some(consumer) = launcher.idle(source.connect()).await {
-        let mut feeder = Feeder::new(args, consumer?);
-        let left = feeder.run(&mut launcher).await;
-        // A spare can take the slot during a pause.
-        drop(feeder);
+        // The consumer ends here, so that a spare can take the slot during a pause.
+        let left = Feeder::new(args, consumer?).run(&mut launcher).await;
         match left {
             Break::End(end) => return Ok(end),
             Break::Lost(error) => source.note_end(error)?,
-            Break::Disk(reason) if args.once => return Err(reason.into()),
-            Break::Disk(reason) => {
-                say(format_args!("waiting, because {reason}"));
-                if launcher.idle(sleep(DISK_PAUSE)).await.is_none() {
-                    break;
-                }
-            }
+            Break::Failed(error) => return Err(error),
         }
     }
     Ok(End::Stopped)
@@ -116,6 +107,13 @@ impl<'a> Feeder<'a> {
     async fn collect(&mut self) -> Result<Offset, Break> {
         let max_rows = self.args.max_rows.map(NonZeroUsize::get);
         loop {
+            let open_bytes = self.lines.out.len() - self.committed.bytes;
+            if self.committed.rows == 0 || open_bytes == 0 {
+                self.spill().await?;
+            } else if open_bytes >= MEMORY_BYTES as u64 {
+                // The whole transactions run first, because this one may fill the disk.
+                return Ok(self.committed);
+            }
             let Some(event) = self.next_event().await? else {
                 return Ok(self.committed);
             };
@@ -150,9 +148,7 @@ impl<'a> Feeder<'a> {
                 return Ok(self.committed);
             }
             // The transaction alone exceeds the limit.
-            self.lines
-                .partial_commit(commit)
-                .map_err(|error| Break::Disk(error.to_string()))?;
+            self.lines.partial_commit(commit).map_err(Break::Failed)?;
             return Ok(self.end());
         }
     }
@@ -182,13 +178,28 @@ impl<'a> Feeder<'a> {
     }
 
     fn write(&mut self, event: &SlotEvent) -> Result<(), Break> {
-        let written = self
-            .lines
-            .slot_event(event)
-            .map_err(|error| error.to_string());
-        written
-            .and_then(|()| self.lines.out.spill())
-            .map_err(Break::Disk)
+        self.lines.slot_event(event).map_err(Break::Failed)
+    }
+
+    /// Frees memory. A full disk is waited out, with the lines and the connection.
+    async fn spill(&mut self) -> Result<(), Break> {
+        while let Err(reason) = self.lines.out.spill() {
+            if self.args.once {
+                return Err(Break::Failed(reason.into()));
+            }
+            say(format_args!("waiting, because {reason}"));
+            sleep(DISK_PAUSE).await;
+            self.require_connection().await?;
+        }
+        Ok(())
+    }
+
+    /// Another consumer may have the lines of a lost connection by now.
+    async fn require_connection(&mut self) -> Result<(), Break> {
+        while !self.consumer.is_connected() {
+            self.consumer.recv_async().await.map_err(Break::Lost)?;
+        }
+        Ok(())
     }
 
     fn end(&self) -> Offset {
@@ -204,10 +215,7 @@ impl<'a> Feeder<'a> {
             return Ok(());
         }
         loop {
-            // Another consumer may have these lines by now.
-            while !self.consumer.is_connected() {
-                self.consumer.recv_async().await.map_err(Break::Lost)?;
-            }
+            self.require_connection().await?;
             match self.attempt(end, launcher).await {
                 Outcome::Succeeded => break,
                 Outcome::Stopped => return Err(Break::End(End::Stopped)),
@@ -228,7 +236,8 @@ impl<'a> Feeder<'a> {
         self.schedule.note_success();
         self.rows -= end.rows;
         self.committed = Offset::default();
-        self.lines.out.remove_first(end.bytes).map_err(Break::Disk)
+        self.lines.out.remove_first(end.bytes);
+        Ok(())
     }
 
     async fn attempt(&mut self, end: Offset, launcher: &mut Launcher<'_>) -> Outcome {

@@ -7,7 +7,7 @@ use std::io::{self, Seek as _, SeekFrom, Write};
 use super::input::Content;
 
 /// More lines than this move to a file.
-const MEMORY_BYTES: usize = 1 << 20;
+pub(super) const MEMORY_BYTES: usize = 1 << 20;
 
 /// The bytes of the file come first, and then those in memory.
 #[derive(Default)]
@@ -43,32 +43,20 @@ impl Spool {
         Ok(())
     }
 
-    /// The first lines, up to this offset.
+    /// The first lines, up to an offset that is past the last spill.
     pub(super) fn first(&self, end: u64) -> Content<'_> {
-        let in_memory = &self.memory[..end.saturating_sub(self.file_bytes) as usize];
+        let in_memory = &self.memory[..(end - self.file_bytes) as usize];
         match &self.file {
-            Some(file) => Content::Spooled(file, end.min(self.file_bytes), in_memory),
+            Some(file) => Content::Spooled(file, self.file_bytes, in_memory),
             None => Content::Memory(in_memory),
         }
     }
 
-    /// Removes the lines before this offset.
-    pub(super) fn remove_first(&mut self, end: u64) -> Result<(), String> {
-        let Some(file) = self.file.as_mut().filter(|_| end < self.file_bytes) else {
-            self.memory.drain(..(end - self.file_bytes) as usize);
-            self.file = None;
-            self.file_bytes = 0;
-            return Ok(());
-        };
-        let mut copy = || {
-            let mut rest = tempfile::tempfile()?;
-            file.set_len(self.file_bytes)?;
-            file.seek(SeekFrom::Start(end))?;
-            io::copy(file, &mut rest).map(|_| rest)
-        };
-        self.file = Some(copy().map_err(explain)?);
-        self.file_bytes -= end;
-        Ok(())
+    /// Removes the [first](Self::first) lines.
+    pub(super) fn remove_first(&mut self, end: u64) {
+        self.memory.drain(..(end - self.file_bytes) as usize);
+        self.file = None;
+        self.file_bytes = 0;
     }
 }
 
@@ -108,12 +96,12 @@ mod tests {
             expected.extend(added);
             spool.spill().unwrap();
             if rng.bool() {
-                let end = rng.usize(..=expected.len());
+                let end = rng.usize(spool.file_bytes as usize..=expected.len());
                 let mut found = Vec::new();
                 let (_input, mut file) = Input::create(None, &spool.first(end as u64)).unwrap();
                 file.read_to_end(&mut found).unwrap();
                 assert!(found.into_iter().eq(expected.drain(..end)));
-                spool.remove_first(end as u64).unwrap();
+                spool.remove_first(end as u64);
             }
             assert_eq!(spool.len(), expected.len() as u64);
         }

@@ -20,4 +20,4 @@ mod streaming;
 mod transaction;
 pub(crate) mod visibility;
 pub(crate) mod waiting;
-mod writers;
+pub(crate) mod writers;

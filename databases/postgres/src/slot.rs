@@ -6,6 +6,7 @@
 //!   consumer   the caller's end: events and confirmations
 //!   session    its thread: the two connections, and the checks of each second
 //!   decoder    the messages of pgoutput, as events
+//!   rights     keeps the access to each table current
 //!   access     the columns that the role may read
 //!   upkeep     installing and removing
 //!   state      the slot and its publication in the catalog
@@ -15,6 +16,7 @@ mod access;
 mod consumer;
 mod decoder;
 mod event;
+mod rights;
 mod session;
 mod state;
 pub(crate) mod upkeep;

@@ -9,6 +9,7 @@ use kvwatch_rows::schema::{Column, Kind};
 use super::catalog::{Catalog, spell};
 use super::error::{Cause, PlanError};
 use crate::args::{KeyColumns, Keys, Label};
+use crate::database::find_column;
 use crate::rules::policy::{Condition, Policy, Table};
 use crate::rules::value;
 
@@ -110,13 +111,7 @@ impl<'a> Planner<'a> {
             });
         };
         let name = name.trim_matches('"');
-        let exact = columns.iter().find(|column| column.name == name);
-        let similar = || {
-            columns
-                .iter()
-                .find(|column| column.name.eq_ignore_ascii_case(name))
-        };
-        let Some(column) = exact.or_else(similar) else {
+        let Some(column) = find_column(columns, name, |column| &column.name) else {
             if self.catalog.is_generated(&table, name) {
                 return Err(Cause::Generated(table, name.to_owned()));
             }

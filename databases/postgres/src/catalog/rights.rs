@@ -13,6 +13,20 @@ use crate::error::Error;
 pub(crate) const MAY_LOG_IN: &str = "(SELECT rolcanlogin \
     AND has_database_privilege(oid, current_database(), 'CONNECT') FROM pg_roles WHERE rolname = session_user)";
 
+pub(crate) fn login_refusal() -> Error {
+    Error::Server {
+        code: "28000".to_owned(),
+        message: "the role lacks LOGIN, or CONNECT on the database".to_owned(),
+    }
+}
+
+pub(crate) fn row_security_refusal(table: &Name) -> Error {
+    Error::Server {
+        code: "42501".to_owned(),
+        message: format!("row-level security applies to table {table}"),
+    }
+}
+
 /// A table whose rows were published.
 pub(crate) struct Shown {
     name: Name,
@@ -84,10 +98,6 @@ pub(crate) async fn is_revoked(
     shown: &[Shown],
     was_revoked: bool,
 ) -> Result<bool, Error> {
-    let refusal = |code: &str, message| Error::Server {
-        code: code.to_owned(),
-        message,
-    };
     if shown.is_empty() {
         return Ok(false);
     }
@@ -111,15 +121,9 @@ pub(crate) async fn is_revoked(
     let mut is_revoked = false;
     for (Shown { name, .. }, [may_log_in, is_filtered, is_hidden]) in shown.iter().zip(rows) {
         if may_log_in != "t" {
-            return Err(refusal(
-                "28000",
-                "the role lacks LOGIN, or CONNECT on the database".to_owned(),
-            ));
+            return Err(login_refusal());
         } else if is_filtered == "t" {
-            return Err(refusal(
-                "42501",
-                format!("row-level security applies to table {name}"),
-            ));
+            return Err(row_security_refusal(name));
         }
         is_revoked |= is_hidden == "t";
     }

@@ -6,10 +6,10 @@ use crate::error::Error;
 
 /// Transaction ids, each with its process. The oldest comes first.
 #[derive(Default)]
-pub(super) struct Writers(Vec<[String; 2]>);
+pub(crate) struct Writers(Vec<[String; 2]>);
 
 impl Writers {
-    pub(super) async fn now(db: &mut Connection) -> Result<Self, Error> {
+    pub(crate) async fn now(db: &mut Connection) -> Result<Self, Error> {
         let sql = format!(
             "{PREAMBLE} SELECT transactionid, coalesce(pid, 0) FROM pg_locks
             WHERE locktype = 'transactionid' AND granted AND mode = 'ExclusiveLock' ORDER BY age(transactionid) DESC"
@@ -18,7 +18,7 @@ impl Writers {
     }
 
     /// Forgets the transactions that have ended.
-    pub(super) async fn refresh(&mut self, db: &mut Connection) -> Result<(), Error> {
+    pub(crate) async fn refresh(&mut self, db: &mut Connection) -> Result<(), Error> {
         if !self.0.is_empty() {
             let now = Self::now(db).await?;
             self.0
@@ -28,7 +28,7 @@ impl Writers {
     }
 
     /// The process of the oldest transaction.
-    pub(super) fn oldest(&self) -> Option<&str> {
+    pub(crate) fn oldest(&self) -> Option<&str> {
         self.0.first().map(|[_, process]| &**process)
     }
 }

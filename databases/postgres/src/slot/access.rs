@@ -11,6 +11,7 @@ use crate::catalog::PREAMBLE;
 use crate::catalog::choice::Columns;
 use crate::catalog::key::{Preference, key_index};
 use crate::catalog::name::Name;
+use crate::catalog::rights::row_security_refusal;
 use crate::catalog::table::unlisted_by;
 use crate::connection::wire::Connection;
 use crate::error::Error;
@@ -31,51 +32,44 @@ struct CurrentColumn {
     name: String,
     is_readable: bool,
     is_generated: bool,
+    /// Whether a column before it was ever dropped.
+    may_have_moved: bool,
     /// Its place in the key.
     in_key: Option<usize>,
 }
 
+/// A table whose rights are wanted.
+pub(super) struct Subject<'a> {
+    pub(super) oid: u32,
+    pub(super) name: &'a Name,
+    pub(super) chosen: &'a Columns,
+}
+
 impl Access {
-    /// Reads the rights to a table. If it was dropped, those to its successor of the same name count. Without one,
-    /// only the owner of the slot's publication, who could publish its tables, and roles that read everything may get it.
+    /// Reads the rights to these tables, in one round trip.
+    ///
+    /// If a table was dropped, the rights to its successor of the same name count. Without one, only the owner of the
+    /// slot's publication, who could publish its tables, and roles that read everything may get it.
     pub(super) async fn read(
         db: &mut Connection,
-        oid: u32,
-        name: &Name,
-        chosen: &Columns,
+        tables: &[Subject<'_>],
         slot: &SlotName,
-    ) -> Result<Self, Error> {
-        let schema = escape_literal(&name.schema);
-        let table = escape_literal(&name.table);
-        let key_index = key_index("c.oid", &Preference::within("c.oid", chosen));
-        let publication = slot.publication();
-        let unlisted_by = unlisted_by();
-        let sql = format!(
-            "{PREAMBLE} SELECT json_build_object('role', quote_ident(current_user),
-                'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
-                'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
-                    pg_has_role('pg_read_all_data', 'USAGE')
-                        OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
-                'columns', ARRAY(SELECT json_build_object('name', attname, 'is_generated', attgenerated <> '',
-                        'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
-                            AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
-                    FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))
-            FROM coalesce((SELECT oid FROM pg_class WHERE oid = '{oid}'), (SELECT t.oid FROM pg_class t
-                JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = {schema} AND relname = {table})) found(oid)
-            LEFT JOIN pg_class c USING (oid) LEFT JOIN LATERAL {key_index} key_index ON true"
-        );
-        let [json] = db.query_one(&sql).await?;
-        let access: Self = serde_json::from_str(&json).map_err(|_| Error::malformed())?;
-        access.check(name)?;
-        Ok(access)
+    ) -> Result<Vec<Self>, Error> {
+        let queries = tables
+            .chunk_by(|one, next| one.chosen == next.chosen)
+            .map(|alike| query(alike, slot));
+        let rows = db
+            .query(&format!("{PREAMBLE} {}", String::from_iter(queries)))
+            .await?;
+        rows.iter()
+            .map(|[json]| serde_json::from_str(json).map_err(|_| Error::malformed()))
+            .collect()
     }
 
-    fn check(&self, table: &Name) -> Result<(), Error> {
+    /// Fails if the role may get no row of this table.
+    pub(super) fn check(&self, table: &Name) -> Result<(), Error> {
         if self.has_row_security {
-            return Err(Error::Server {
-                code: "42501".to_owned(),
-                message: format!("row-level security applies to table {table}"),
-            });
+            return Err(row_security_refusal(table));
         }
         if self.columns.is_empty() && !self.reads_all {
             return Err(Error::Table {
@@ -142,30 +136,50 @@ impl Access {
         key.into_iter().map(|(_, position)| position).collect()
     }
 
-    /// Finds today's key among the columns of the stream. A renamed column is known by the columns before it.
+    /// Finds today's key among the columns of the stream. A renamed column is known by its place.
     pub(super) fn find_key(&self, names: &[&str]) -> Option<Vec<usize>> {
         let mut key = Vec::new();
         for (nth, column) in self.stored().enumerate() {
             if let Some(place) = column.in_key {
-                let is_aligned = self
-                    .stored()
-                    .zip(names)
-                    .take(nth)
-                    .all(|(column, name)| column.name == *name);
-                let is_gone = names
-                    .get(nth)
-                    .is_some_and(|name| self.column(name).is_none());
-                let renamed = (is_aligned && is_gone).then_some(nth);
-                key.push((
-                    place,
-                    names
-                        .iter()
-                        .position(|name| *name == column.name)
-                        .or(renamed)?,
-                ));
+                let named = names.iter().position(|name| *name == column.name);
+                let is_gone = names.get(nth).is_some_and(|name| !self.has_column(name));
+                let renamed = (is_gone && !column.may_have_moved).then_some(nth);
+                key.push((place, named.or(renamed)?));
             }
         }
         key.sort_unstable();
         (!key.is_empty()).then(|| key.into_iter().map(|(_, position)| position).collect())
     }
+}
+
+/// Returns a statement with one row for each of these tables, which have the same choice of columns.
+fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
+    let values = tables.iter().enumerate().map(|(nth, table)| {
+        let schema = escape_literal(&table.name.schema);
+        let name = escape_literal(&table.name.table);
+        format!(
+            "({nth}, '{}'::oid, {schema}::name, {name}::name)",
+            table.oid
+        )
+    });
+    let values = Vec::from_iter(values).join(", ");
+    let key_index = key_index("c.oid", &Preference::within("c.oid", tables[0].chosen));
+    let publication = slot.publication();
+    let unlisted_by = unlisted_by();
+    format!(
+        "SELECT json_build_object('role', quote_ident(current_user),
+            'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
+            'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
+                pg_has_role('pg_read_all_data', 'USAGE')
+                    OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
+            'columns', ARRAY(SELECT json_build_object('name', attname, 'is_generated', attgenerated <> '',
+                    'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum),
+                    'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
+                        AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
+                FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))
+        FROM (VALUES {values}) wanted(nth, id, schema, name)
+        LEFT JOIN pg_class c ON c.oid = coalesce((SELECT oid FROM pg_class WHERE oid = wanted.id), (SELECT t.oid FROM pg_class t
+            JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = wanted.schema AND relname = wanted.name))
+        LEFT JOIN LATERAL {key_index} key_index ON true ORDER BY nth;"
+    )
 }

@@ -34,8 +34,7 @@ struct Column {
 /// The columns of a relation that its events have, by their positions.
 struct Shape {
     prefix: Vec<u8>,
-    /// `None` stands for a column that must not be shown.
-    key: Vec<Option<usize>>,
+    key: Vec<usize>,
     /// Otherwise the table had no key, and `key` has all shown columns.
     has_key: bool,
     /// Each with its name in JSON.
@@ -74,7 +73,8 @@ impl Decoder {
         Ok(())
     }
 
-    pub(super) fn add_relation(&mut self, mut message: Fields<'_>) -> Result<(), Error> {
+    /// Returns the table's oid.
+    pub(super) fn add_relation(&mut self, mut message: Fields<'_>) -> Result<u32, Error> {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let oid = message.u32()?;
         let schema = text(message.text()?);
@@ -103,7 +103,7 @@ impl Decoder {
                 shape: None,
             },
         );
-        Ok(())
+        Ok(oid)
     }
 
     /// Returns the name of a table whose changes must wait for [`grant`](Self::grant).
@@ -223,8 +223,9 @@ fn next(count: &mut u64) -> u64 {
 }
 
 impl Relation {
-    /// No schema is an error, because the slot could never get past it.
+    /// Only missing rights are an error. The slot could never get past one about the schema.
     fn shape(&self, access: &Access, chosen: &Columns) -> Result<Shape, Error> {
+        access.check(&self.name)?;
         let names = Vec::from_iter(self.columns.iter().map(|column| &*column.name));
         let flagged = (0..names.len()).filter(|position| self.columns[*position].is_flagged);
         let flagged = Vec::from_iter(flagged);
@@ -259,15 +260,15 @@ impl Relation {
         let has_key = key.is_some();
         let key = key.unwrap_or_else(|| shown.clone());
         if let Some(hidden) = key.iter().find(|position| !shown.contains(position)) {
-            warn_once(&format!(
-                "keys of table {} have NULL in place of the hidden column {:?}",
-                self.name, names[*hidden]
-            ));
+            return Err(Error::Table {
+                table: self.name.to_string(),
+                reason: format!(
+                    "the key of its earlier changes has column {:?}, which is hidden now: consume those without a choice \
+                     of columns, as a role that may read all of them",
+                    names[*hidden]
+                ),
+            });
         }
-        let key = key
-            .into_iter()
-            .map(|position| shown.contains(&position).then_some(position))
-            .collect();
         let shown = shown.into_iter().map(|position| {
             (
                 position,
@@ -286,7 +287,7 @@ impl Relation {
 impl Shape {
     /// Whether an old tuple identifies its row. A partition with another replica identity sends other columns.
     fn has_key_in(&self, old: &[Datum<'_>]) -> bool {
-        let mut parts = self.key.iter().flatten();
+        let mut parts = self.key.iter();
         self.has_key && parts.all(|position| matches!(old[*position], Datum::Text(_)))
     }
 
@@ -300,11 +301,11 @@ impl Shape {
         out.clone_from(&self.prefix);
         for (nth, position) in self.key.iter().enumerate() {
             out.extend((nth > 0).then_some(b','));
-            match position.map(|position| (columns[position].kind, data[position])) {
-                Some((kind, Datum::Text(text))) => convert(kind, text, |cell| {
-                    print_column(cell, out);
+            match data[*position] {
+                Datum::Text(text) => convert(columns[*position].kind, text, |cell| {
+                    print_column(cell, out)
                 })?,
-                _ => print_column(CellRef::Null, out),
+                Datum::Null | Datum::Unchanged => print_column(CellRef::Null, out),
             }
         }
         Ok(())

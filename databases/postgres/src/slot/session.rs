@@ -12,15 +12,13 @@ use postgres_protocol::message::frontend;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::access::Access;
 use super::decoder::Decoder;
 use super::event::SlotEvent;
-use super::state::{Member, Publication, SlotName, State, in_use, useless};
+use super::rights::Rights;
+use super::state::{SlotName, State, in_use, useless};
 use crate::catalog::PREAMBLE;
-use crate::catalog::choice::Columns;
-use crate::catalog::name::Name;
 use crate::catalog::obstacles;
-use crate::catalog::table::{describe_all, number};
+use crate::catalog::table::number;
 use crate::connection::fields::Fields;
 use crate::connection::open::connect;
 use crate::connection::wire::{Connection, server_error};
@@ -41,22 +39,13 @@ const FAREWELL: Duration = Duration::from_secs(2);
 /// Events, each with the position that confirms it. Only a commit has one.
 pub(super) type Batch = Vec<(SlotEvent, u64)>;
 
-/// The columns that the user has chosen for a table.
-struct Chosen {
-    /// The table and its partitions, which the slot may have had by themselves. These outlast a new name, and the name
-    /// outlasts a new table.
-    oids: Vec<u32>,
-    name: Name,
-    columns: Columns,
-}
-
 pub(super) struct Session {
     db: Connection,
     stream: Connection,
     name: SlotName,
     /// The server's process for the stream.
     process: u32,
-    chosen: Vec<Chosen>,
+    rights: Rights,
     decoder: Decoder,
     /// A snapshot from after the last check. An older one could not widen the ids of the stream.
     visible: Option<Visible>,
@@ -89,7 +78,7 @@ impl Session {
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
         }
-        let chosen = check_tables(&mut db, &plan, publication, &name).await?;
+        let rights = Rights::check(&mut db, &plan, publication, &name).await?;
         let [present] = db
             .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
             .await?;
@@ -120,7 +109,7 @@ impl Session {
             stream,
             name,
             process,
-            chosen,
+            rights,
             decoder: Decoder::default(),
             visible: None,
             checked: Instant::now(),
@@ -197,6 +186,7 @@ impl Session {
                 "check the server's log",
             )));
         }
+        self.rights.expire();
         self.decoder.forget_grants();
         self.visible = None;
         self.checked = Instant::now();
@@ -256,18 +246,13 @@ impl Session {
             kind @ (b'I' | b'U' | b'D') => {
                 let oid = data.u32()?;
                 if let Some(name) = self.decoder.ungranted(oid) {
-                    let chosen = self
-                        .chosen
-                        .iter()
-                        .find(|chosen| chosen.oids.contains(&oid) || chosen.name == *name);
-                    let chosen = chosen.map_or(&Columns::All, |chosen| &chosen.columns);
-                    let access = Access::read(&mut self.db, oid, name, chosen, &self.name).await?;
-                    self.decoder.grant(oid, &access, chosen)?;
+                    let (access, chosen) = self.rights.get(&mut self.db, oid, name).await?;
+                    self.decoder.grant(oid, access, chosen)?;
                 }
                 self.decoder.change(oid, kind == b'I', data, emit)?;
             }
             b'T' => self.decoder.truncate(data, emit)?,
-            b'R' => self.decoder.add_relation(data)?,
+            b'R' => self.rights.expire_table(self.decoder.add_relation(data)?),
             b'Y' => self.decoder.add_type(data)?,
             // The origin of a replicated transaction.
             b'O' => {}
@@ -320,48 +305,6 @@ impl Session {
         }
         Ok(())
     }
-}
-
-/// Checks the rights to the tables of a slot, and finds those whose columns the user has chosen.
-async fn check_tables(
-    db: &mut Connection,
-    plan: &Plan,
-    publication: &Publication,
-    name: &SlotName,
-) -> Result<Vec<Chosen>, Error> {
-    let plan = plan.resolve(db).await?;
-    let mut chosen = Vec::new();
-    for (table, choice) in describe_all(db, &plan.tables, &[])
-        .await?
-        .into_iter()
-        .zip(plan.tables)
-    {
-        let is_its_parent = |member: &&Member| member.partitions.contains(&table.oid);
-        if let Some(parent) = publication.members.iter().find(is_its_parent) {
-            return Err(table.unfit(format!(
-                "its changes come as those of {}: choose the columns of that table",
-                parent.name()
-            )));
-        }
-        if publication
-            .members
-            .iter()
-            .all(|member| member.oid != table.oid)
-        {
-            return Err(table.unfit(format!(
-                "slot {name} does not have it: check its schema, or install it there"
-            )));
-        }
-        chosen.push(Chosen {
-            oids: [&[table.oid], &table.descendants[..]].concat(),
-            name: table.name,
-            columns: choice.columns,
-        });
-    }
-    for member in &publication.members {
-        Access::read(db, member.oid, &member.name(), &Columns::All, name).await?;
-    }
-    Ok(chosen)
 }
 
 fn end_of_commit(mut message: Fields<'_>) -> Result<u64, Error> {

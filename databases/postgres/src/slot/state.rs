@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
-use crate::catalog::rights::MAY_LOG_IN;
+use crate::catalog::rights::{MAY_LOG_IN, login_refusal};
 use crate::catalog::{PREAMBLE, PREFIX};
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
@@ -340,10 +340,7 @@ impl State {
     /// Fails if this session must not stream.
     pub(super) fn require_permission(&self) -> Result<(), Error> {
         if !self.may_log_in {
-            return Err(Error::Server {
-                code: "28000".to_owned(),
-                message: "the role lacks LOGIN, or CONNECT on the database".to_owned(),
-            });
+            return Err(login_refusal());
         }
         // Commits would wait for the consumer, which waits until they are visible.
         if self.is_synchronous {

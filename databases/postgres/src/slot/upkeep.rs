@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::state::{Publication, ServerSlot, SlotName, State, in_use};
-use crate::catalog::table::{Table, describe_all, number};
+use crate::catalog::table::{Table, describe_all};
 use crate::catalog::{PREAMBLE, obstacles};
 use crate::connection::open::connect;
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
 use crate::follow::slot::prepare;
 use crate::follow::waiting::pause;
+use crate::follow::writers::Writers;
 use crate::plan::Plan;
 use crate::upkeep::{LOCK_TIMEOUT, publication_options, publish};
 
@@ -220,22 +221,13 @@ async fn create_slot(stream: &mut Connection, name: &SlotName) -> Result<(), Err
 
 /// Waits for the open write transactions. The slot lacks their earlier changes of a table that it has just got.
 async fn wait_for_writers(db: &mut Connection) -> Result<(), Error> {
-    let [next] = db
-        .query_one(&format!("{PREAMBLE} SELECT pg_current_xact_id()"))
-        .await?;
-    let next: u64 = number(&next)?;
     let start = Instant::now();
-    loop {
-        let [oldest] = db
-            .query_one(&format!(
-                "{PREAMBLE} SELECT pg_snapshot_xmin(pg_current_snapshot())"
-            ))
-            .await?;
-        if number::<u64>(&oldest)? >= next {
-            return Ok(());
-        }
+    let mut writers = Writers::now(db).await?;
+    while writers.oldest().is_some() {
         sleep(pause(start)).await;
+        writers.refresh(db).await?;
     }
+    Ok(())
 }
 
 async fn explain_wait<T>(wait: impl Future<Output = T>) -> T {
