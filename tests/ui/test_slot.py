@@ -81,6 +81,14 @@ class LineTest(SlotTest):
         self.execute("ALTER TABLE events RENAME id TO number; ALTER TABLE events ADD seen integer")
         self.assertEqual(summary(self.drain()), ["put events/1"] * 2)
 
+    def test_no_key_is_guessed_for_a_replaced_table(self):
+        self.execute("CREATE TABLE items(name text, kind text, id integer PRIMARY KEY); ALTER TABLE items REPLICA IDENTITY FULL")
+        self.install("items")
+        self.execute("INSERT INTO items VALUES('a', 'same', 1); DROP TABLE items; CREATE TABLE items(title text, number integer PRIMARY KEY)")
+        self.install("items")
+        self.assertEqual(summary(self.drain()), ["put items/a,same,1"])
+        self.assertIn("all columns as their key", self.messages)
+
     def test_flags_without_a_meaning_are_refused(self):
         for flag in ["--state", "--prev", "--where=id=1", "--key=events=body", "--table=events", f"--position={self.directory}/p"]:
             self.assertIn(f"leave out {flag.split('=')[0]} with --slot: ", self.refusal(flag))
@@ -121,8 +129,9 @@ class RightsTest(SlotTest):
         self.install("users")
         self.execute("INSERT INTO users VALUES('secret', 'ada'); INSERT INTO events VALUES(1, 'secret')")
         self.execute("ALTER TABLE events DROP body, DROP CONSTRAINT events_pkey, ADD uid serial PRIMARY KEY; GRANT SELECT(uid) ON events TO reader")
-        lines = self.drain("--columns=users=name", url=self.reader)
-        self.assertEqual([(line["key"], line["row"]) for line in lines], [("users/ada", {"name": "ada"}), ("events/1", {"id": 1})])
+        said = self.refusal("--columns=users=name", url=self.reader)
+        self.assertEqual(("hidden now" in said, "secret" in said), (True, False))
+        self.assertEqual(summary(self.drain("--columns=users=name")), ["put users/ada", "put events/1,secret"])
 
     def test_chosen_columns_hide_a_former_key(self):
         self.execute("CREATE TABLE users(email text PRIMARY KEY, id integer NOT NULL); CREATE TABLE other(LIKE users INCLUDING ALL)")

@@ -32,7 +32,7 @@ struct CurrentColumn {
     name: String,
     is_readable: bool,
     is_generated: bool,
-    /// Whether a column before it was ever dropped.
+    /// Whether a column before it was ever dropped, or the table was replaced.
     may_have_moved: bool,
     /// Its place in the key.
     in_key: Option<usize>,
@@ -136,7 +136,7 @@ impl Access {
         key.into_iter().map(|(_, position)| position).collect()
     }
 
-    /// Finds today's key among the columns of the stream. A renamed column is known by its place.
+    /// Finds today's key among the columns of the stream. A renamed column is known by its place, if that is certain.
     pub(super) fn find_key(&self, names: &[&str]) -> Option<Vec<usize>> {
         let mut key = Vec::new();
         for (nth, column) in self.stored().enumerate() {
@@ -173,7 +173,7 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
                 pg_has_role('pg_read_all_data', 'USAGE')
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
             'columns', ARRAY(SELECT json_build_object('name', attname, 'is_generated', attgenerated <> '',
-                    'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum),
+                    'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
                     'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
                         AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
                 FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))

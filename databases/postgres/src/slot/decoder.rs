@@ -258,7 +258,15 @@ impl Relation {
         };
         let shown = Vec::from_iter((0..names.len()).filter(is_chosen).filter(is_readable));
         let has_key = key.is_some();
-        let key = key.unwrap_or_else(|| shown.clone());
+        let key = key.unwrap_or_else(|| {
+            warn_once(&format!(
+                "changes of table {} have all columns as their key: a migration has dropped or renamed the key",
+                self.name
+            ));
+            // A column that is gone may have been the key.
+            let may_identify = |position: &usize| shown.contains(position) || !access.has_column(names[*position]);
+            (0..names.len()).filter(may_identify).collect()
+        });
         if let Some(hidden) = key.iter().find(|position| !shown.contains(position)) {
             return Err(Error::Table {
                 table: self.name.to_string(),
