@@ -5,6 +5,7 @@ use std::error::Error;
 use tonic::{Code, Status};
 
 use crate::refusal::Refusal;
+use crate::refusal_log::log_refusal;
 
 /// Why a request was refused.
 ///
@@ -241,10 +242,38 @@ impl RequestError {
             Self::NoLeader => "etcdserver: no leader",
         }
     }
+
+    /// Logs a refusal by a limit, at a bounded rate. It names the field of `Limits`, and the flag of `kvwatch-server`.
+    pub(crate) fn log(self) {
+        let remedy = match self {
+            Self::RequestTooLarge => {
+                "it exceeds message_bytes (--max-request-bytes), or a watch has a very long key"
+            }
+            Self::TooManyOperations => {
+                "raise txn_operations (--max-txn-ops), or txn_operations_in_total (--max-txn-ops-total)"
+            }
+            Self::AnswerTooLarge => {
+                "it exceeds txn_answer_bytes. Read large ranges outside transactions"
+            }
+            Self::TxnTooSlow => "read large ranges outside transactions",
+            Self::TooManyWatches => "raise watches_per_stream (--max-watches-per-stream)",
+            Self::ServerFull => "the limit on all watches is reached",
+            Self::TooManyStreams => {
+                "streams_per_connection (--max-concurrent-streams) is reached, or the limit on all streams"
+            }
+            Self::TooManyRequests => {
+                "its response would exceed answer_bytes_in_total (--max-answer-bytes), alone or with those of stalled \
+                 clients. Or too many requests wait, or too many logins have failed"
+            }
+            _ => return,
+        };
+        log_refusal(self.message(), remedy);
+    }
 }
 
 impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
+        error.log();
         Self::new(error.code(), error.message())
     }
 }

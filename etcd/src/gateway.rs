@@ -112,7 +112,7 @@ use tower_layer::Layer;
 
 use self::answers::Open;
 use self::line::LineBudget;
-use self::methods::{METHODS, Method};
+use self::methods::{METHODS, Method, RANGE_STREAM};
 use self::requests::Requests;
 use self::slots::Slots;
 use crate::services::{Bounded, BoundsLayer, Deadline, Etcd, Timer, peer};
@@ -205,11 +205,16 @@ pub fn calls() -> impl Iterator<Item = Call> {
         others(*nth).iter().all(|other| other.call != method.call)
     };
     let first = METHODS.iter().enumerate().filter(is_first);
-    first.map(|(_, method)| Call {
+    let with_json = first.map(|(_, method)| Call {
         path: &method.call,
         takes_stream: method.takes_stream,
         gives_stream: method.gives_stream,
-    })
+    });
+    with_json.chain([Call {
+        path: RANGE_STREAM,
+        takes_stream: false,
+        gives_stream: true,
+    }])
 }
 
 async fn only_post() -> Response<Body> {

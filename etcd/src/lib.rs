@@ -114,6 +114,8 @@ pub mod record;
 #[cfg(feature = "server")]
 mod refusal;
 #[cfg(feature = "server")]
+mod refusal_log;
+#[cfg(feature = "server")]
 mod rules;
 #[cfg(feature = "server")]
 mod services;

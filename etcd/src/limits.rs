@@ -101,11 +101,16 @@ pub struct Limits {
     /// each operation. A transaction can read a key many times:
     /// [`AnswerTooLarge`](crate::RequestError::AnswerTooLarge). Default: 64 MiB.
     pub txn_answer_bytes: usize,
-    /// The same for all answers that are being read, or that clients have not received:
-    /// [`TooManyRequests`](crate::RequestError::TooManyRequests). Answers of up to 20 KiB are always given.
-    /// While an answer is encoded it takes this memory twice. A store whose clients read more than this at a
-    /// time, for example all keys at once, needs a larger limit. Default: 256 MiB.
+    /// The same for all answers that are being read, or that clients have not received. Answers of up to 20 KiB
+    /// are always given, and do not count. While an answer is encoded it takes this memory twice.
+    ///
+    /// A read that does not fit waits for the others. It gets [`TooManyRequests`](crate::RequestError::TooManyRequests)
+    /// if it is too large by itself, or beside the answers whose clients have taken nothing for 5 seconds. A write
+    /// gets that error without a wait. Default: 256 MiB.
     pub answer_bytes_in_total: usize,
+    /// Bytes that one answer at a time may have, if it does not fit
+    /// [`answer_bytes_in_total`](Self::answer_bytes_in_total). They come on top. Default: 0.
+    pub answer_bytes_alone: usize,
     /// Bytes that the store may use. The NOSPACE alarm is raised by the first write whose data exceeds them, or
     /// that finds the store's [disk space](crate::Size::allocated) grown beyond them. Until it is
     /// disarmed, everything that makes the store larger is refused: [`NoSpace`](crate::RequestError::NoSpace).
@@ -134,6 +139,7 @@ impl Default for Limits {
             partial_bytes_in_total: 128 * MIB,
             txn_answer_bytes: 64 * MIB,
             answer_bytes_in_total: 256 * MIB,
+            answer_bytes_alone: 0,
             store_bytes: u64::MAX,
             json_calls_per_address: usize::MAX,
         }

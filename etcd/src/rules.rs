@@ -41,6 +41,6 @@ pub(crate) use self::answer::Reply;
 pub(crate) use self::answer_quota::{AnswerPermit, AnswerQuota};
 pub(crate) use self::key_permission::KeyPermission;
 pub use self::operation::Operation;
-pub(crate) use self::operation::TxnKind;
 pub use self::query::Query;
 pub(crate) use self::spans::Spans;
+pub(crate) use self::txn::only_reads;

@@ -41,6 +41,7 @@ mod maintenance;
 mod member_urls;
 mod partial_requests;
 mod quota;
+mod range_stream;
 mod response_part;
 mod serve;
 mod snapshots;

@@ -10,7 +10,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kvwatch_etcd::{Etcd, Identity, gateway};
+use kvwatch_etcd::{Etcd, gateway};
 use tokio::task;
 use tonic::service::Routes;
 use tower_layer::Layer as _;
@@ -177,15 +177,15 @@ async fn serve_store(
         .add_service(etcd.election())
         .add_service(health_service);
     let bounds = etcd.layer();
-    let version = Identity::default().version;
+    let version = services::VERSION;
     let traffic = Arc::clone(&listener.traffic);
     let hub = store.hub();
-    let metrics = Metrics::new(move || hub.clone(), version.clone(), traffic);
+    let metrics = Metrics::new(move || hub.clone(), version.to_owned(), traffic);
     let metrics = Arc::new(metrics.with_store(Arc::clone(store), quota));
     let grpc = metrics.count(NameUnknownMethods(routes.prepare()));
     let text = move || metrics.text();
     let checked = WithTls(Arc::clone(store) as _, listener.tls.clone());
-    let pages = http::pages(&version, Arc::new(checked), text);
+    let pages = http::pages(version, Arc::new(checked), text);
     let calls = gateway::routes(grpc.clone(), &bounds);
     let service = HttpOrGrpc {
         http: calls.merge(pages),

@@ -17,7 +17,7 @@ has_status() { # PODS
 }
 
 # Nothing connects to the addresses of pods and services: there is no kubelet.
-start_kubernetes() {
+start_apiserver() {
   openssl genrsa -out "$work/accounts.key" 2048 2>"$work/last"
   openssl rsa -in "$work/accounts.key" -pubout -out "$work/accounts.pub" 2>"$work/last"
   echo 'secret,admin,admin,system:masters' >"$work/tokens"
@@ -33,6 +33,10 @@ END
     --token-auth-file "$work/tokens" --authorization-mode RBAC --service-account-issuer https://127.0.0.1 \
     --service-account-key-file "$work/accounts.pub" --service-account-signing-key-file "$work/accounts.key"
   eventually kubectl get --raw /readyz
+}
+
+start_kubernetes() {
+  start_apiserver
   start controllers "$bin/kube-controller-manager" --kubeconfig "$work/kubeconfig" \
     --bind-address 127.0.0.1 --secure-port "$manager" --cert-dir "$work/certificates" \
     --service-account-private-key-file "$work/accounts.key"

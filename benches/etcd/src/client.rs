@@ -128,10 +128,22 @@ impl Connection {
         end: String,
         limit: i64,
     ) -> Result<(), AnyError> {
+        self.range_at(start, end, limit, 0).await
+    }
+
+    /// As [`range`](Self::range), at a revision.
+    pub(crate) async fn range_at(
+        &self,
+        start: String,
+        end: String,
+        limit: i64,
+        revision: i64,
+    ) -> Result<(), AnyError> {
         let request = RangeRequest {
             key: start.into(),
             range_end: end.into(),
             limit,
+            revision,
             ..RangeRequest::default()
         };
         self.call("/etcdserverpb.KV/Range", &request).await

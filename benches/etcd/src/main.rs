@@ -33,6 +33,7 @@ mod error;
 mod kubernetes;
 mod load;
 mod proxy;
+mod reads;
 mod report;
 mod responses;
 mod server;

@@ -105,7 +105,7 @@ async fn scattered_puts(connections: &[Connection]) -> Result<[f64; 3], AnyError
 }
 
 /// Makes a call again and again, some at a time. Returns how many it made a second.
-async fn rate(
+pub(crate) async fn rate(
     connections: &[Connection],
     call: impl AsyncFn(&Connection) -> Result<(), AnyError>,
 ) -> Result<f64, AnyError> {

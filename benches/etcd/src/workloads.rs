@@ -15,6 +15,7 @@ use crate::beside;
 use crate::client::Connection;
 use crate::kubernetes;
 use crate::load::{PACED, connect, key, on_one_thread, percentiles, put_paced, value};
+use crate::reads::reads;
 use crate::server::Server;
 use crate::stored;
 use crate::watches::{Readers, watch};
@@ -58,6 +59,8 @@ pub(crate) enum Workload {
     Replay,
     /// Keep-alives and reads of one key, while four clients replay the log
     Beside,
+    /// 100,000 keys of 1 KiB: reads of one, and lists in pages beside writes
+    Reads,
     /// A million keys: transactions, pages, counts, and a new start
     Million,
     /// The calls of Kubernetes: updates that compare, leases, lists in pages, and 1,000 watches
@@ -84,7 +87,7 @@ pub(crate) struct Row {
 }
 
 impl Workload {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Puts,
         Self::Puts100,
         Self::Puts1000,
@@ -94,6 +97,7 @@ impl Workload {
         Self::Idle,
         Self::Replay,
         Self::Beside,
+        Self::Reads,
         Self::Million,
         Self::Kubernetes,
     ];
@@ -142,6 +146,17 @@ impl Workload {
                 row("  slowest of 500", Unit::Seconds, Some(1.0)),
                 row("  replayed meanwhile", Unit::EventsPerSecond, Some(1.0)),
             ],
+            Self::Reads => vec![
+                row(
+                    "100,000 keys of 1 KiB: reads of one",
+                    Unit::CallsPerSecond,
+                    Some(1.0),
+                ),
+                row("  a list in pages of 500", Unit::Seconds, Some(1.0)),
+                row("  after a put of another key", Unit::Seconds, Some(1.0)),
+                row("  beside 500 puts per second", Unit::Seconds, Some(1.0)),
+                after("  resident after it"),
+            ],
             Self::Million => vec![
                 row(
                     "a million keys: txns of 100 scattered puts",
@@ -185,6 +200,7 @@ impl Workload {
                 }
                 Self::Replay => Ok(vec![stored::replay(server).await?]),
                 Self::Beside => beside::replays(server).await,
+                Self::Reads => reads(server).await,
                 Self::Million => stored::million_keys(server).await,
                 Self::Kubernetes => kubernetes::calls(server).await,
                 Self::Latency => on_one_thread(latency(server)),

@@ -10,6 +10,9 @@ static DESCRIPTORS: &[u8] = include_bytes!("../../proto/descriptors.bin");
 /// What gRPC has before each message: a flag, and the length in four bytes.
 pub(super) const PREFIX: usize = 5;
 
+/// The one call for which etcd has no JSON.
+pub(super) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+
 /// A call with a path of its own.
 #[derive(Debug)]
 pub(super) struct Method {
@@ -127,7 +130,8 @@ mod tests {
         for service in pool.services() {
             for method in service.methods() {
                 let call = format!("/{}/{}", service.full_name(), method.name());
-                assert!(METHODS.iter().any(|known| known.call == call), "{call}");
+                let has_path = METHODS.iter().any(|known| known.call == call);
+                assert_eq!(has_path, call != RANGE_STREAM, "{call}");
             }
         }
     }

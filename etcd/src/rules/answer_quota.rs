@@ -1,7 +1,29 @@
 //! The memory of answers, from the first key that is read until the client has received the last.
+//!
+//! | an answer | counts |
+//! | --- | --- |
+//! | is small | nowhere |
+//! | fits [`Limits::answer_bytes_in_total`] | there |
+//! | has the *turn*, which only one has | against [`Limits::answer_bytes_alone`] |
+//!
+//! Counting never waits. An answer that fits nowhere fails, and returns its bytes. A read may then
+//! [wait](AnswerPermit::wait) and start over, unless stalled clients have what it needs. Waiting reads start over one
+//! at a time, so they cannot fail each other, and they never keep other requests from the free bytes.
 
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::panic::RefUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+use std::{mem, ptr};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 
 use crate::error::RequestError;
 use crate::limits::Limits;
@@ -11,10 +33,94 @@ use crate::wire::mvccpb::KeyValue;
 /// transaction has 17 KiB.
 const ALWAYS_GIVEN: usize = 20 * 1024;
 
+/// A client is stalled once it has taken nothing of its answer for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
+const STALL_CHECK: Duration = Duration::from_millis(250);
+
 /// The bytes of all answers of a server.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct AnswerQuota {
     bytes: AtomicUsize,
+    /// Wakes the first of the line.
+    freed: Notify,
+    /// The reads that wait for bytes. The first one has the permit, until it has read again.
+    line: Arc<Semaphore>,
+    turn: Arc<Semaphore>,
+    sending: Mutex<Sending>,
+}
+
+/// The answers that wait for their clients, each with the time at which its client last took a part.
+#[derive(Debug, Default)]
+struct Sending {
+    /// These have their bytes too, and are known by the address of their permit.
+    counted: HashMap<usize, (Instant, usize)>,
+    with_turn: Option<Instant>,
+}
+
+impl Default for AnswerQuota {
+    fn default() -> Self {
+        Self {
+            bytes: AtomicUsize::new(0),
+            freed: Notify::new(),
+            line: Arc::new(Semaphore::new(1)),
+            turn: Arc::new(Semaphore::new(1)),
+            sending: Mutex::default(),
+        }
+    }
+}
+
+impl AnswerQuota {
+    fn try_take(&self, bytes: usize, limit: usize) -> bool {
+        let add = |total: usize| total.checked_add(bytes).filter(|total| *total <= limit);
+        self.bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
+    }
+
+    fn give_back(&self, bytes: usize) {
+        if bytes > 0 {
+            self.bytes.fetch_sub(bytes, Relaxed);
+            self.freed.notify_one();
+        }
+    }
+
+    fn stalled_bytes(&self) -> usize {
+        let now = Instant::now();
+        let sending = self.sending.lock();
+        let stalled = sending
+            .counted
+            .values()
+            .filter(|(taken, _)| now - *taken >= STALLED_AFTER);
+        stalled.map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Waits until a read that has failed at `needed` bytes can get twice as far. Returns its place in the line.
+    async fn wait_for_bytes(&self, needed: usize, limit: usize) -> Option<OwnedSemaphorePermit> {
+        let attainable =
+            || Some(limit.saturating_sub(self.stalled_bytes())).filter(|bytes| *bytes >= needed);
+        attainable()?;
+        let first = Arc::clone(&self.line).acquire_owned().await.ok()?;
+        while limit.saturating_sub(self.bytes.load(Relaxed))
+            < attainable()?.min(needed.saturating_mul(2))
+        {
+            let _no_change = timeout(STALL_CHECK, self.freed.notified()).await;
+        }
+        Some(first)
+    }
+
+    async fn wait_for_turn(&self) -> Option<OwnedSemaphorePermit> {
+        let is_stalled = || {
+            self.sending
+                .lock()
+                .with_turn
+                .is_some_and(|taken| taken.elapsed() >= STALLED_AFTER)
+        };
+        let mut turn = pin!(Arc::clone(&self.turn).acquire_owned());
+        while !is_stalled() {
+            if let Ok(turn) = timeout(STALL_CHECK, &mut turn).await {
+                return turn.ok();
+            }
+        }
+        None
+    }
 }
 
 /// The bytes of one answer, returned on drop.
@@ -24,7 +130,28 @@ pub(crate) struct AnswerPermit {
     limits: Arc<Limits>,
     /// The most that this answer may have by itself.
     most: usize,
-    bytes: AtomicUsize,
+    held: Mutex<Held>,
+}
+
+// Stores catch the panics of queries and operations. A permit is valid after any of its steps.
+impl RefUnwindSafe for AnswerPermit {}
+
+#[derive(Debug, Default)]
+struct Held {
+    /// The size of the answer so far.
+    used: usize,
+    /// The largest size at which it has failed.
+    needed: usize,
+    share: Share,
+}
+
+/// What an answer has taken from the quota. Returning it wakes other tasks, so it leaves the lock first.
+#[derive(Debug, Default)]
+struct Share {
+    bytes: usize,
+    line: Option<OwnedSemaphorePermit>,
+    turn: Option<OwnedSemaphorePermit>,
+    is_sending: bool,
 }
 
 impl AnswerPermit {
@@ -43,7 +170,7 @@ impl AnswerPermit {
             quota: Arc::clone(quota),
             limits: Arc::clone(limits),
             most,
-            bytes: AtomicUsize::new(0),
+            held: Mutex::default(),
         })
     }
 
@@ -53,28 +180,134 @@ impl AnswerPermit {
     }
 
     pub(crate) fn add_bytes(&self, bytes: usize) -> Result<(), RequestError> {
-        let own = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let total = self.quota.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if own > self.most {
+        let mut held = self.held.lock();
+        held.used += bytes;
+        let used = held.used;
+        if used > self.most {
             return Err(RequestError::AnswerTooLarge);
         }
-        if own > ALWAYS_GIVEN && total > self.limits.answer_bytes_in_total {
-            return Err(RequestError::TooManyRequests);
+        let share = &mut held.share;
+        if used <= ALWAYS_GIVEN.max(share.bytes) {
+            return Ok(());
         }
+        if share.turn.is_none()
+            && self
+                .quota
+                .try_take(used - share.bytes, self.limits.answer_bytes_in_total)
+        {
+            share.bytes = used;
+            return Ok(());
+        }
+        let turn = share.turn.take().or_else(|| self.try_turn(used));
+        if turn.is_some() && used <= self.limits.answer_bytes_alone {
+            let left = mem::replace(
+                share,
+                Share {
+                    turn,
+                    ..Share::default()
+                },
+            );
+            drop(held);
+            self.give_back(left);
+            return Ok(());
+        }
+        // The bytes return at once, so that the reads beside this one do not fail too.
+        let left = Share {
+            turn,
+            ..mem::take(share)
+        };
+        held.needed = held.needed.max(used);
+        drop(held);
+        self.give_back(left);
+        Err(RequestError::TooManyRequests)
+    }
+
+    fn try_turn(&self, used: usize) -> Option<OwnedSemaphorePermit> {
+        if used > self.limits.answer_bytes_alone {
+            return None;
+        }
+        Arc::clone(&self.quota.turn).try_acquire_owned().ok()
+    }
+
+    /// Notes a key that the answer does not return after all.
+    pub(super) fn remove(&self, kv: &KeyValue) {
+        self.held.lock().used -= size(&kv.key, &kv.value);
+    }
+
+    /// Waits until an answer that has failed is worth another read. It holds nothing meanwhile.
+    pub(crate) async fn wait(&self) -> Result<(), RequestError> {
+        self.release();
+        let needed = self.held.lock().needed;
+        let may_exceed = needed <= self.limits.answer_bytes_alone;
+        let (line, turn) = tokio::select! {
+            biased;
+            Some(line) = self.quota.wait_for_bytes(needed, self.limits.answer_bytes_in_total) => (Some(line), None),
+            Some(turn) = self.quota.wait_for_turn(), if may_exceed => (None, Some(turn)),
+            else => return Err(RequestError::TooManyRequests),
+        };
+        self.held.lock().share = Share {
+            line,
+            turn,
+            ..Share::default()
+        };
         Ok(())
     }
 
-    /// Returns what was counted for a key that the answer does not return after all.
-    pub(super) fn remove(&self, kv: &KeyValue) {
-        let bytes = size(&kv.key, &kv.value);
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.quota.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    /// Returns what the complete answer does not need.
+    pub(crate) fn complete(&self) {
+        let mut held = self.held.lock();
+        let bytes = held.share.bytes.saturating_sub(held.used);
+        held.share.bytes -= bytes;
+        held.needed = 0;
+        let line = held.share.line.take();
+        drop(held);
+        self.give_back(Share {
+            bytes,
+            line,
+            ..Share::default()
+        });
+    }
+
+    /// Notes that the answer waits for its client, which has taken all earlier parts.
+    pub(crate) fn note_sending(&self) {
+        let share = &mut self.held.lock().share;
+        if share.turn.is_some() {
+            self.quota.sending.lock().with_turn = Some(Instant::now());
+        } else if share.bytes > 0 {
+            let entry = (Instant::now(), share.bytes);
+            self.quota
+                .sending
+                .lock()
+                .counted
+                .insert(self.address(), entry);
+        } else {
+            return;
+        }
+        share.is_sending = true;
     }
 
     /// Returns what was counted so far, because there is no such answer any more.
     pub(crate) fn release(&self) {
-        let bytes = self.bytes.swap(0, Ordering::Relaxed);
-        self.quota.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let mut held = self.held.lock();
+        held.used = 0;
+        let share = mem::take(&mut held.share);
+        drop(held);
+        self.give_back(share);
+    }
+
+    fn give_back(&self, share: Share) {
+        if share.is_sending {
+            let mut sending = self.quota.sending.lock();
+            sending.counted.remove(&self.address());
+            sending.with_turn.take_if(|_| share.turn.is_some());
+        }
+        // The next of the line must see these bytes.
+        self.quota.give_back(share.bytes);
+        drop(share);
+    }
+
+    fn address(&self) -> usize {
+        ptr::from_ref(self).addr()
     }
 }
 

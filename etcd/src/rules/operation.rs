@@ -11,7 +11,6 @@ use super::answer::{Answer, Reply};
 use super::answer_quota::AnswerPermit;
 use super::check;
 use super::key_permission::KeyPermission;
-use super::query::Query;
 use super::txn;
 use super::write::{OperationTxn, SystemChange};
 use crate::error::{Fault, RequestError, StoreError};
@@ -81,12 +80,6 @@ impl fmt::Debug for System {
     }
 }
 
-/// A transaction: a query if none of its branches can write, an operation otherwise.
-pub(crate) enum TxnKind {
-    Query(Query),
-    Operation(Operation),
-}
-
 impl Operation {
     fn new(kind: OperationKind) -> Self {
         Self {
@@ -134,15 +127,10 @@ impl Operation {
         request: TxnRequest,
         limits: &Limits,
         answer: Arc<AnswerPermit>,
-    ) -> Result<TxnKind, RequestError> {
+    ) -> Result<Self, RequestError> {
         check::txn(&request, limits.txn_operations)?;
         let deadline = Instant::now().checked_add(limits.txn_read_time);
-        Ok(if txn::only_reads(&request) {
-            TxnKind::Query(Query::txn(request, deadline, answer))
-        } else {
-            let operation = Self::new(OperationKind::Txn(request, deadline));
-            TxnKind::Operation(operation.with_answer(Some(answer)))
-        })
+        Ok(Self::new(OperationKind::Txn(request, deadline)).with_answer(Some(answer)))
     }
 
     /// Makes the revisions below this one unreadable, as a client requests it. If it is `physical`, it is
@@ -476,10 +464,7 @@ mod tests {
             ..TxnRequest::default()
         };
         let answer = AnswerPermit::of_txn(&Arc::default(), &Arc::new(limits.clone()));
-        match Operation::txn(request, &limits, answer) {
-            Ok(TxnKind::Operation(operation)) => operation,
-            _ => panic!("it writes"),
-        }
+        Operation::txn(request, &limits, answer).unwrap()
     }
 
     /// The revision and the value of each answer to a range.

@@ -15,6 +15,7 @@ use super::read_only::ReadOnly;
 use super::txn;
 use super::write::OperationTxn;
 use crate::error::{Fault, RequestError, StoreError};
+use crate::limits::Limits;
 use crate::transaction::{ReadTransaction, continue_if};
 use crate::wire::etcdserverpb::{RangeRequest, TxnRequest};
 
@@ -47,6 +48,8 @@ pub struct Query {
 #[derive(Debug)]
 enum QueryKind {
     Range(RangeRequest),
+    /// With the bytes at which it ends.
+    Page(RangeRequest, usize),
     /// With the time until which it may read.
     Txn(TxnRequest, Option<Instant>),
     LeaseKeys(i64),
@@ -65,14 +68,28 @@ impl Query {
         Ok(Self { kind, answer })
     }
 
-    /// A transaction that only reads, with the time until which it may.
-    pub(super) fn txn(
-        request: TxnRequest,
-        deadline: Option<Instant>,
+    /// The first keys of a range. `None` if the request sorts or filters them.
+    pub(crate) fn page(
+        request: RangeRequest,
+        bytes: usize,
         answer: Arc<AnswerPermit>,
-    ) -> Self {
-        let kind = QueryKind::Txn(request, deadline);
-        Self { kind, answer }
+    ) -> Result<Option<Self>, RequestError> {
+        check::range(&request)?;
+        Ok(range::is_in_key_order(&request).then(|| Self {
+            kind: QueryKind::Page(request, bytes),
+            answer,
+        }))
+    }
+
+    /// A transaction that [only reads](txn::only_reads).
+    pub(crate) fn txn(
+        request: TxnRequest,
+        limits: &Limits,
+        answer: Arc<AnswerPermit>,
+    ) -> Result<Self, RequestError> {
+        check::txn(&request, limits.txn_operations)?;
+        let kind = QueryKind::Txn(request, Instant::now().checked_add(limits.txn_read_time));
+        Ok(Self { kind, answer })
     }
 
     pub(crate) fn lease_keys(lease: i64, answer: Arc<AnswerPermit>) -> Self {
@@ -94,7 +111,7 @@ impl Query {
     /// should not block a thread that serves other calls.
     #[must_use]
     pub fn is_small(&self) -> bool {
-        matches!(&self.kind, QueryKind::Range(request) if request.range_end.is_empty())
+        matches!(&self.kind, QueryKind::Range(request) | QueryKind::Page(request, _) if request.range_end.is_empty())
     }
 
     /// Runs the query. For [`Store::read`](crate::Store::read), once per query.
@@ -106,6 +123,9 @@ impl Query {
         let result = match self.kind {
             QueryKind::Range(request) => {
                 range::range(view, view.revision(), &request, answer).map(Reply::Range)
+            }
+            QueryKind::Page(request, bytes) => {
+                range::page(view, &request, bytes, &self.answer).map(Reply::Range)
             }
             QueryKind::Txn(request, deadline) => {
                 let mut view = ReadOnly(view);

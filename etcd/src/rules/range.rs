@@ -3,9 +3,10 @@
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use kvwatch::Revision;
 
-use super::answer_quota::AnswerPermit;
+use super::answer_quota::{AnswerPermit, size};
 use super::spans::Spans;
 use crate::error::{Fault, RequestError};
 use crate::header;
@@ -47,9 +48,7 @@ pub(super) fn range_without(
         response.count = view.count(&keys, revision)?.cast_signed();
         return Ok(response);
     }
-    let limit = usize::try_from(request.limit)
-        .ok()
-        .filter(|limit| *limit > 0);
+    let limit = limit(request);
     // One key beyond the limit shows that there are more.
     let most = limit.map_or(usize::MAX, |limit| limit.saturating_add(1));
     let is_first_enough = returns_the_first(request);
@@ -63,7 +62,7 @@ pub(super) fn range_without(
         read += 1;
         if within_bounds(request, &kv) {
             if !reads_values {
-                kv.value.clear();
+                drop_value(&mut kv);
             }
             counted = answer.map_or(Ok(()), |answer| answer.add(&kv));
             kvs.push(kv);
@@ -83,10 +82,73 @@ pub(super) fn range_without(
     response.more = kvs.len() >= most;
     keep_first(request, &mut kvs, limit.unwrap_or(usize::MAX), answer);
     if request.keys_only {
-        kvs.iter_mut().for_each(|kv| kv.value.clear());
+        kvs.iter_mut().for_each(drop_value);
     }
     response.kvs = kvs;
     Ok(response)
+}
+
+/// Reads the first keys of a range that [has them in order](is_in_key_order), until they have `most_bytes`.
+///
+/// `more` says whether any key follows. The count is that of the page, unless the request's own limit has ended it.
+pub(super) fn page(
+    view: &dyn ReadTransaction,
+    request: &RangeRequest,
+    most_bytes: usize,
+    answer: &AnswerPermit,
+) -> Result<RangeResponse, Fault> {
+    let last = view.revision();
+    let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
+    if keys.is_empty() || request.count_only {
+        return range(view, last, request, Some(answer));
+    }
+    let revision = readable(view, last, request.revision)?;
+    let limit = limit(request);
+    let mut kvs = Vec::new();
+    let mut bytes = 0;
+    let mut more = false;
+    let mut counted = Ok(());
+    view.scan(&keys, revision, &mut |mut kv| {
+        more = Some(kvs.len()) == limit || bytes > most_bytes;
+        if more {
+            return ControlFlow::Break(());
+        }
+        if request.keys_only {
+            drop_value(&mut kv);
+        }
+        bytes += size(&kv.key, &kv.value);
+        counted = answer.add(&kv);
+        kvs.push(kv);
+        continue_if(counted.is_ok())
+    })?;
+    counted?;
+    let count = if more && Some(kvs.len()) == limit {
+        view.count(&keys, revision)?
+    } else {
+        kvs.len() as u64
+    };
+    Ok(RangeResponse {
+        header: header::at_revision(last),
+        kvs,
+        more,
+        count: count.cast_signed(),
+    })
+}
+
+/// Whether the answer has all keys up to its limit, in ascending order.
+pub(super) fn is_in_key_order(request: &RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Key && has_the_first_keys(request)
+}
+
+fn limit(request: &RangeRequest) -> Option<usize> {
+    usize::try_from(request.limit)
+        .ok()
+        .filter(|limit| *limit > 0)
+}
+
+/// A value that is only cleared would keep its memory.
+fn drop_value(kv: &mut KeyValue) {
+    kv.value = Bytes::new();
 }
 
 /// The revision to read if a request names `requested`. 0 and below mean the last one.

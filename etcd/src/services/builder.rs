@@ -253,7 +253,7 @@ impl<S: Store> Etcd<S> {
         }
     }
 
-    /// `etcdserverpb.KV`: Range, Put, DeleteRange, Txn, Compact.
+    /// `etcdserverpb.KV`: Range, RangeStream, Put, DeleteRange, Txn, Compact.
     ///
     /// As every service, it can have an interceptor:
     ///

@@ -11,7 +11,7 @@ use tonic::{Response, Status};
 use super::context::{Bounds, History};
 use super::followed::Followed;
 use super::users::{Caller, Token, Users};
-use crate::error::StoreError;
+use crate::error::{RequestError, StoreError};
 use crate::rules::{Answer, AnswerPermit, Operation, Query, Reply};
 use crate::store::Store;
 use crate::wire::etcdserverpb::ResponseHeader;
@@ -130,6 +130,23 @@ impl<S: Store> Etcd<S> {
         reply(self.store.read(query).await)
     }
 
+    /// Reads, and waits while other answers leave too little for this one.
+    ///
+    /// `query` runs before each attempt, so that it can check a permission that has changed during the wait.
+    pub(crate) async fn read_waiting(
+        &self,
+        answer: &AnswerPermit,
+        query: impl Fn() -> Result<Query, Status>,
+    ) -> Result<Reply, Status> {
+        loop {
+            match self.store.read(query()?).await?.0 {
+                // Boxed, because every read would carry its size.
+                Err(RequestError::TooManyRequests) => Box::pin(answer.wait()).await?,
+                reply => return Ok(reply?),
+            }
+        }
+    }
+
     pub(crate) async fn write(&self, operation: Operation) -> Result<Reply, Status> {
         reply(self.store.write(operation).await)
     }
@@ -154,6 +171,7 @@ impl<S> fmt::Debug for Etcd<S> {
 pub(crate) fn with_permit<T>(answer: T, permit: Option<Arc<AnswerPermit>>) -> Response<T> {
     let mut response = Response::new(answer);
     if let Some(permit) = permit {
+        permit.complete();
         response.extensions_mut().insert(permit);
     }
     response

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use prost::Message;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::authorize::{
@@ -15,14 +16,14 @@ use super::users::Access;
 use crate::error::RequestError;
 use crate::keys::KeyRange;
 use crate::limits::Limits;
-use crate::rules::{AnswerPermit, Operation, Query, Reply, TxnKind};
+use crate::rules::{AnswerPermit, Operation, Query, Reply, only_reads};
 use crate::store::Store;
 use crate::wire::etcdserverpb::kv_server::Kv;
 use crate::wire::etcdserverpb::request_op::Request as RequestedOperation;
 use crate::wire::etcdserverpb::response_op::Response as Answered;
 use crate::wire::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
 use crate::wire::mvccpb::KeyValue;
 
@@ -32,12 +33,14 @@ impl<S: Store> Kv for Etcd<S> {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let caller = self.caller(request.metadata())?;
-        let request = request.into_inner();
         let answer = self.answer_permit();
-        let query = Query::range(request.clone(), Arc::clone(&answer))?;
-        authorize_range(&caller, &request)?;
-        match self.read(query).await? {
+        let read = self.read_waiting(&answer, || {
+            let caller = self.caller(request.metadata())?;
+            let query = Query::range(request.get_ref().clone(), Arc::clone(&answer))?;
+            authorize_range(&caller, request.get_ref())?;
+            Ok(query)
+        });
+        match read.await? {
             Reply::Range(mut response) => {
                 self.fill_header(&mut response.header);
                 let is_large = Weight::default().add_all(&response.kvs);
@@ -45,6 +48,13 @@ impl<S: Store> Kv for Etcd<S> {
             }
             other => Err(unexpected_reply(&other)),
         }
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<BoxStream<RangeStreamResponse>>, Status> {
+        self.answer_range_stream(request).await
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -91,24 +101,29 @@ impl<S: Store> Kv for Etcd<S> {
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let caller = self.caller(request.metadata())?;
         // The layer counts the request for as long as its extensions live.
-        let (_, extensions, request) = request.into_parts();
+        let (metadata, extensions, request) = request.into_parts();
         self.check_size(&request)?;
-        check_operations(&request, &self.bounds.limits)?;
-        let permitted = authorize_txn(&caller, &request);
-        let growth = txn_bytes(&request);
-        let answer = AnswerPermit::of_txn(&self.bounds.quota.answers, &self.bounds.limits);
+        let limits = &self.bounds.limits;
+        check_operations(&request, limits)?;
+        let answer = AnswerPermit::of_txn(&self.bounds.quota.answers, limits);
         // A malformed transaction is refused as such before a missing permission is reported.
-        let planned = Operation::txn(request, &self.bounds.limits, Arc::clone(&answer))?;
-        permitted?;
-        let reply = match planned {
-            TxnKind::Query(query) => self.read(query).await?,
-            TxnKind::Operation(operation) => {
-                // The store bounds the writes that wait.
-                drop(extensions);
-                let operation = operation.with_permission(write_permission(&caller));
-                self.check_alarms(growth).await?;
-                self.write(operation).await?
-            }
+        let reply = if only_reads(&request) {
+            let read = self.read_waiting(&answer, || {
+                let query = Query::txn(request.clone(), limits, Arc::clone(&answer))?;
+                authorize_txn(&self.caller(&metadata)?, &request)?;
+                Ok(query)
+            });
+            read.await?
+        } else {
+            let permitted = authorize_txn(&caller, &request);
+            let growth = txn_bytes(&request);
+            let operation = Operation::txn(request, limits, Arc::clone(&answer))?;
+            permitted?;
+            // The store bounds the writes that wait.
+            drop((metadata, extensions));
+            let operation = operation.with_permission(write_permission(&caller));
+            self.check_alarms(growth).await?;
+            self.write(operation).await?
         };
         match reply {
             Reply::Txn(mut response) => {

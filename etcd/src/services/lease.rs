@@ -105,7 +105,8 @@ impl<S: Store> Lease for Etcd<S> {
         let mut attached = Vec::new();
         let answer = keys.then(|| self.answer_permit());
         if let Some(answer) = &answer {
-            match self.read(Query::lease_keys(id, Arc::clone(answer))).await? {
+            let query = || Ok(Query::lease_keys(id, Arc::clone(answer)));
+            match self.read_waiting(answer, query).await? {
                 Reply::LeaseKeys(keys) => attached = keys,
                 other => return Err(unexpected_reply(&other)),
             }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::process;
 
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Parser};
 
 use super::commands::Command;
@@ -74,8 +75,13 @@ impl CommandLine {
         let command = Self::whole_command();
         let mut matches = command.try_get_matches_from(words)?;
         let listen = addresses(&matches);
+        let is_unset = |flag| matches.value_source(flag) == Some(ValueSource::DefaultValue);
+        let answer_bytes = is_unset("max_answer_bytes");
+        let watches_per_stream = is_unset("max_watches_per_stream");
         let mut line = Self::from_arg_matches_mut(&mut matches)?;
         line.serve.listen = listen;
+        line.serve.unset.answer_bytes = answer_bytes;
+        line.serve.unset.watches_per_stream = watches_per_stream;
         Ok(line)
     }
 }
@@ -157,6 +163,17 @@ mod tests {
         let mut limits = Limits::default();
         limits.json_calls_per_address = limits.streams_per_connection;
         assert_eq!(options.limits(), limits);
+    }
+
+    #[test]
+    fn a_limit_with_its_default_value_is_hard() {
+        let limits = |words| {
+            let limits = read(words).unwrap().limits();
+            (limits.answer_bytes_alone > 0, limits.watches_per_stream)
+        };
+        assert_eq!(limits(&[]), (true, 100_000));
+        assert_eq!(limits(&["--max-answer-bytes=268435456"]), (false, 100_000));
+        assert_eq!(limits(&["--max-watches-per-stream=4096"]), (true, 4096));
     }
 
     #[test]

@@ -46,8 +46,8 @@ pub struct ServerOptions {
     /// The addresses to listen on. If there are none, the server listens on [`Args::listen`].
     #[arg(skip)]
     pub listen: Vec<ListenAddress>,
-    /// The most bytes in all answers that clients have not received yet, up to 2 GiB. Clients cannot read
-    /// more at once. While an answer is encoded, it takes its size twice.
+    /// The most bytes in all answers that clients have not received yet, up to 2 GiB. Further reads wait. While an
+    /// answer is encoded, it takes its size twice. Without this flag, the program allows one more answer of any size.
     #[arg(long, value_name = "BYTES", default_value_t = Limits::default().answer_bytes_in_total, value_parser = up_to::<usize>(MOST_ANSWER_BYTES))]
     pub max_answer_bytes: usize,
     /// The most conditions and operations in a transaction, with all nested ones.
@@ -68,6 +68,15 @@ pub struct ServerOptions {
     /// The options of the page that shows the store.
     #[command(flatten)]
     pub ui: UiOptions,
+    #[arg(skip)]
+    pub(crate) unset: UnsetLimits,
+}
+
+/// The limits for which the program's command line has no flag. They yield to honest load, unlike one that was chosen.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct UnsetLimits {
+    pub(crate) answer_bytes: bool,
+    pub(crate) watches_per_stream: bool,
 }
 
 /// The options of version 0.1. [`ServerOptions`] has all options.
@@ -138,7 +147,8 @@ pub struct Args {
     /// as many.
     #[arg(long, value_name = "STREAMS", default_value_t = 10_000, value_parser = value_parser!(u32).range(1..))]
     pub max_concurrent_streams: u32,
-    /// The most watches on a stream. Clients in Go share one stream for all watches of a context.
+    /// The most watches on a stream. Clients in Go share one stream for all watches of a context. Without this flag,
+    /// the program limits only all watches together, to 100,000.
     #[arg(long, value_name = "WATCHES", default_value_t = Limits::default().watches_per_stream)]
     pub max_watches_per_stream: usize,
     /// The seconds between progress notices to a quiet watch that requests them. 0: the default.
@@ -241,6 +251,14 @@ impl ServerOptions {
         limits.streams_per_connection = args.max_concurrent_streams as usize;
         limits.json_calls_per_address = args.max_concurrent_streams as usize;
         limits.answer_bytes_in_total = self.max_answer_bytes;
+        if self.unset.answer_bytes {
+            limits.answer_bytes_alone = MOST_ANSWER_BYTES;
+        }
+        if self.unset.watches_per_stream {
+            // The limits of the connection remain. They already decide the buffer of each watch.
+            limits.watches_per_stream = limits.watches;
+            limits.waiting_bytes = limits.waiting_bytes_per_connection;
+        }
         if self.upkeep.quota_backend_bytes > 0 {
             limits.store_bytes = self.upkeep.quota_backend_bytes;
         }

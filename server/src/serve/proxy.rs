@@ -9,14 +9,16 @@ use std::time::Duration;
 use kvwatch::Backoff;
 use kvwatch_etcd::proxy::{EtcdProxy, Proxy, ProxyDriver, ProxyError, ProxyService, UpstreamTls};
 use kvwatch_etcd::source::ConnectError;
-use kvwatch_etcd::wire::etcdserverpb::StatusRequest;
+use kvwatch_etcd::wire::etcdserverpb::auth_client::AuthClient;
 use kvwatch_etcd::wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvwatch_etcd::wire::etcdserverpb::{AuthenticateRequest, StatusRequest};
 use kvwatch_etcd::{RequestError, gateway};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
+use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -105,10 +107,33 @@ pub(crate) async fn serve(
 async fn version(proxy: &Proxy) -> String {
     /// The first one that the proxy works with. Later ones may tell theirs to administrators only.
     const LEAST: &str = "3.4.0";
-    let mut client = MaintenanceClient::new(proxy.service());
-    let status = client.status(StatusRequest {}).await;
-    let version = status.map(|status| status.into_inner().version);
-    version.unwrap_or_else(|_| LEAST.to_owned())
+    let mut request = tonic::Request::new(StatusRequest {});
+    if let Some(token) = log_in(proxy).await {
+        request.metadata_mut().insert("token", token);
+    }
+    let status = MaintenanceClient::new(proxy.service())
+        .status(request)
+        .await;
+    status.map_or_else(
+        |error| {
+            tracing::warn!(
+                "etcd does not tell its version, so /version says {LEAST}: {}",
+                error.message()
+            );
+            LEAST.to_owned()
+        },
+        |status| status.into_inner().version,
+    )
+}
+
+/// Returns a token of the proxy's own user, if it has one and etcd has logins.
+async fn log_in(proxy: &Proxy) -> Option<AsciiMetadataValue> {
+    let (name, password) = users::from_environment(VARIABLE).ok()??;
+    let mut client = AuthClient::new(proxy.service());
+    let login = client
+        .authenticate(AuthenticateRequest { name, password })
+        .await;
+    login.ok()?.into_inner().token.parse().ok()
 }
 
 /// Tells clients of `grpc.health.v1` whether the proxy is up to date.

@@ -10,6 +10,9 @@ use crate::net::connection::Serves;
 use crate::net::listener::Listener;
 use crate::store::Store;
 
+/// The release of etcd that the server claims to be. kubeadm refuses one before 3.5.24.
+pub(super) const VERSION: &str = "3.5.33";
+
 /// The services for clients that connect to this listener.
 pub(crate) fn of(
     options: &ServerOptions,
@@ -19,6 +22,7 @@ pub(crate) fn of(
 ) -> Etcd<Store> {
     let args = &options.args;
     let mut identity = Identity::default();
+    VERSION.clone_into(&mut identity.version);
     identity.cluster_id = store.cluster_id();
     identity.name.clone_from(&options.name);
     identity.client_urls.clone_from(&args.advertise_client_urls);

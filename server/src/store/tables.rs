@@ -1,6 +1,7 @@
 //! The tables of the data file, and their records.
 
 pub(crate) mod counts;
+pub(crate) mod past_counts;
 pub(crate) mod row;
 pub(crate) mod scan;
 pub(crate) mod versions;

@@ -6,10 +6,11 @@ use redb5::{ReadOnlyTable, ReadableTable};
 
 use super::data_file::DataFile;
 use super::tables::counts::{COUNTS, count_now};
+use super::tables::past_counts::count_by_log;
 use super::tables::scan::{count_alive, scan_alive};
 use super::tables::versions::Versions;
 use super::tables::{
-    ATTACHED, COMPACTED, LEASES, REVISION, STATE, SYSTEM, failed, number, visit_attached,
+    ATTACHED, COMPACTED, LEASES, LOG, REVISION, STATE, SYSTEM, failed, number, visit_attached,
     visit_system,
 };
 
@@ -69,11 +70,16 @@ impl ReadTransaction for ReadView {
     }
 
     fn count(&self, keys: &KeyRange, revision: Revision) -> Result<u64, StoreError> {
+        let counts = self.redb.open_table(COUNTS).map_err(failed)?;
+        let now = count_now(&counts, &self.versions, keys)?;
         if revision == self.revision {
-            let counts = self.redb.open_table(COUNTS).map_err(failed)?;
-            return count_now(&counts, &self.versions, keys);
+            return Ok(now);
         }
-        count_alive(&self.versions, keys, revision)
+        let log = self.redb.open_table(LOG).map_err(failed)?;
+        match count_by_log(&log, &self.versions, keys, revision, now)? {
+            Some(count) => Ok(count),
+            None => count_alive(&self.versions, keys, revision),
+        }
     }
 
     fn has_lease(&self, lease: i64) -> Result<bool, StoreError> {

@@ -12,7 +12,7 @@ fn run(client: impl Fn(&str) -> Command) {
     let server = ServerProcess::start(program, &[]);
     let etcd = EtcdProcess::start();
     let proxy = ServerProcess::start_proxy(program, &[etcd.url()], &["--exact-start"]);
-    for (server, version) in [(&server, "3.5.13"), (&proxy, "3.4.23")] {
+    for (server, version) in [(&server, "3.5.33"), (&proxy, "3.4.23")] {
         let output = client(server.address()).arg(version).output();
         let output = output.expect("the client: run `make python rust-client`");
         let errors = String::from_utf8_lossy(&output.stderr);

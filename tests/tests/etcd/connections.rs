@@ -28,7 +28,7 @@ fn etcdctl_reaches_the_server_by_url() {
     for url in ["http://{}", "http://{}/"] {
         let etcdctl = Etcdctl::new(&url.replace("{}", server.address()));
         let status = etcdctl.run(&["endpoint", "status", "-w", "json"]);
-        assert!(status.contains(r#""version":"3.5.13""#), "{status}");
+        assert!(status.contains(r#""version":"3.5.33""#), "{status}");
         let hash = etcdctl.run(&["endpoint", "hashkv"]);
         assert!(hash.contains(server.address()), "{hash}");
     }

@@ -272,7 +272,7 @@ fn the_endpoint_reports_health_status_and_members() {
         "{printed}"
     );
     let status = etcdctl.run(&["endpoint", "status", "-w", "json"]);
-    assert!(status.contains(r#""version":"3.5.13""#), "{status}");
+    assert!(status.contains(r#""version":"3.5.33""#), "{status}");
     let members = etcdctl.run(&["member", "list"]);
     assert!(members.contains(server.address()), "{members}");
     assert_eq!(etcdctl.run(&["alarm", "list"]), "");

@@ -323,7 +323,7 @@ fn every_page_answers_curl() {
     assert_eq!(status, 200);
     assert_eq!(
         version,
-        json!({"etcdserver": "3.5.13", "etcdcluster": "3.5.0"})
+        json!({"etcdserver": "3.5.33", "etcdcluster": "3.5.0"})
     );
     assert_eq!(get("/health"), (200, r#"{"health":"true"}"#.to_owned()));
     assert_eq!(get("/livez").0, 200);

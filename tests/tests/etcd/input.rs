@@ -69,7 +69,6 @@ async fn requests_that_crash_etcd_are_refused() {
 }
 
 /// A store keeps one version of a key for each revision, so no transaction may change a key twice.
-/// etcd checks all of these since 3.4.28.
 #[tokio::test]
 async fn transaction_that_may_change_a_key_twice_is_refused_in_every_shape() {
     let (_local, client) = local().await;

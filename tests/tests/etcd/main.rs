@@ -18,6 +18,7 @@ mod headers;
 mod http;
 mod hub_store;
 mod input;
+mod large;
 mod leases;
 mod linearizable;
 mod logins;

@@ -93,7 +93,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "services source",
             "store",
             "rules",
-            "error header identity keys leases limits random record refusal system transaction wire",
+            "error header identity keys leases limits random record refusal refusal_log system transaction wire",
         ],
     ),
     ("http", &["server client", "admission page protocol trust"]),

@@ -58,6 +58,7 @@ impl AnswerBody {
     }
 
     pub(super) fn with_permit(self, permit: Arc<AnswerPermit>) -> Self {
+        permit.note_sending();
         let permit = Some(permit);
         Self { permit, ..self }
     }
@@ -82,6 +83,9 @@ impl http_body::Body for AnswerBody {
                 },
                 end => return Poll::Ready(end),
             }
+        }
+        if let Some(permit) = &self.permit {
+            permit.note_sending();
         }
         let length = self.rest.len().min(PIECE);
         let piece = self.rest.split_to(length);

@@ -151,7 +151,13 @@ impl RequestBody {
                     Taken::TooLong(_) if self.gzip && self.messages.is_compressed() => {
                         return Poll::Ready(Some(Err(RequestError::RequestTooLarge.into())));
                     }
-                    Taken::TooLong(part) => self.ready = part,
+                    Taken::TooLong(part) => {
+                        // The reader refuses it by its length.
+                        if self.kind != Kind::Forwarded {
+                            RequestError::RequestTooLarge.log();
+                        }
+                        self.ready = part;
+                    }
                     Taken::Part => {}
                 }
                 self.count()?;

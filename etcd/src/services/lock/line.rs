@@ -19,7 +19,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::error::RequestError;
 use crate::keys::KeyRange;
-use crate::rules::{AnswerPermit, Operation, TxnKind};
+use crate::rules::{AnswerPermit, Operation};
 use crate::services::claims::Claim;
 use crate::services::etcd::Etcd;
 use crate::services::waiters::Waiter;
@@ -359,7 +359,7 @@ async fn leave<S: Store>(etcd: Etcd<S>, key: Bytes, created: i64) {
     let limits = &etcd.bounds.limits;
     let answer = AnswerPermit::of_txn(&etcd.bounds.quota.answers, limits);
     let delete = if_created(&key, created, delete(&key));
-    if let Ok(TxnKind::Operation(delete)) = Operation::txn(delete, limits, answer)
+    if let Ok(delete) = Operation::txn(delete, limits, answer)
         && let Err(error) = etcd.write(delete).await
     {
         tracing::warn!(%error, "a cancelled call leaves its key until the lease ends");

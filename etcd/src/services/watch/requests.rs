@@ -111,7 +111,10 @@ impl<H: Host> WatchStream<H> {
         };
         match created {
             Err(RequestError::Stopped) => return Err(RequestError::Stopped.into()),
-            Err(error) => self.refuse(error.to_string()),
+            Err(error) => {
+                error.log();
+                self.refuse(error.to_string());
+            }
             Ok(()) => {}
         }
         Ok(())

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 /// Logs why a request was refused, if an older etcd would have served it.
 pub(crate) fn log_hint(path: &str, status: &Status) {
-    static PAUSES: LazyLock<Mutex<[LogPause; 4]>> = LazyLock::new(Mutex::default);
+    static PAUSES: LazyLock<Mutex<[LogPause; 3]>> = LazyLock::new(Mutex::default);
     let is_denied = status.code() == Code::PermissionDenied;
     let (nth, hint) = match path {
         "/etcdserverpb.KV/Compact" if is_denied => (
@@ -30,13 +30,6 @@ pub(crate) fn log_hint(path: &str, status: &Status) {
                 "MemberList was refused: it needs a login. Patroni logs in for it from release 4.1.1 on",
             )
         }
-        // A login has a limit of its own.
-        "/etcdserverpb.Auth/Authenticate" => return,
-        _ if status.message() == RequestError::TooManyRequests.message() => (
-            3,
-            "a request was refused with \"too many requests\": its response would exceed --max-answer-bytes, \
-             alone or with other unread ones, or too many requests wait. Read large ranges in pages, or raise that limit",
-        ),
         _ => return,
     };
     let is_due = PAUSES.lock()[nth].is_over();

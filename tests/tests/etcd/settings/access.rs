@@ -5,9 +5,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use kvwatch_etcd::wire::etcdserverpb::WatchCreateRequest;
 use kvwatch_server::ServerOptions;
 use kvwatch_tests::HANG;
-use kvwatch_tests::etcd::{Certificates, EtcdProcess, Etcdctl, PausedClock, ServerProcess};
+use kvwatch_tests::etcd::{Certificates, Client, EtcdProcess, Etcdctl, PausedClock, ServerProcess};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
@@ -334,4 +335,35 @@ fn log_names_the_limit_on_responses() {
     post("put", &format!(r#"{{"key":"YQ==","value":"{value}"}}"#));
     assert!(post("range", r#"{"key":"YQ=="}"#).contains("too many requests"));
     log.wait_for("--max-answer-bytes");
+}
+
+#[tokio::test]
+async fn log_names_the_limits_on_watches_and_requests() {
+    let (server, log) = Log::of_server(&["--max-watches-per-stream=1", "--max-request-bytes=100"]);
+    let client = Client::connect(server.address()).await;
+    let mut watches = client.watch().await.unwrap();
+    for _ in 0..1000 {
+        watches.create(WatchCreateRequest::default());
+    }
+    for nth in 0..1000 {
+        assert_eq!(watches.next().await.unwrap().canceled, nth > 0);
+    }
+    // So large that it is refused unread.
+    client.put("a", &"v".repeat(600_000)).await.unwrap_err();
+    log.wait_for("--max-request-bytes");
+    let text = std::fs::read_to_string(&log.0).unwrap();
+    assert!(
+        (1..100).contains(&text.matches("--max-watches-per-stream").count()),
+        "{text}"
+    );
+}
+
+#[test]
+fn proxy_reports_the_version_behind_a_login() {
+    let server = ServerProcess::start(PROGRAM, &[]);
+    crate::permissions::add_users(&Etcdctl::new(server.address()));
+    let upstream = format!("http://{}", server.address());
+    let proxy = ServerProcess::start_proxy_as("root:secret", PROGRAM, &upstream, &[]);
+    let version = |address| curl(&format!("http://{address}/version"), &[]).1;
+    assert_eq!(version(proxy.address()), version(server.address()));
 }
