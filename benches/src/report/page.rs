@@ -28,10 +28,10 @@ row with each other, not with another machine's.
   channels and the thread between them, as in any engine with a dispatcher.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
 - On a *busy* runtime, eight pairs of tasks pass messages, and delays are counted in those. These rows need the feature `tokio`.
-- In the *apply loop*, a task publishes a chunk of entries on each tick of the timer. Rows name keys × watchers per key, and *task* means
-  `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
+- In the *apply loop*, a task publishes a chunk of entries on each tick of the timer. The means cover eight shapes, from one watcher to 1,000.
+  *Task* means `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
 
-Each row shows the two best peers and the best bare channel, and the command prints all of them. The best figure,
+Each row shows the two best peers and the best bare channel. The command prints all of them, and each case behind a mean. The best figure,
 without the bare channels, is **bold**. Comparisons with a million watchers run only three rounds.
 ";
 
@@ -72,9 +72,10 @@ pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &st
             continue;
         }
         let body = if *workload == Workload::Sweep {
-            sweep::section(rows)
+            sweep::overview(rows)
         } else {
-            let lines: String = rows.iter().filter(is_its).map(line).collect();
+            let is_shown = |row: &&Row| *workload != Workload::Apply || row.name.starts_with("geometric mean");
+            let lines: String = rows.iter().filter(is_its).filter(is_shown).map(line).collect();
             format!("| | kvwatch | best peers | bare channel |\n| --- | --- | --- | --- |\n{lines}")
         };
         let title = value.get_help().map(ToString::to_string);

@@ -82,9 +82,14 @@ fn beside_goal(ratio: f64, goal: f64) -> String {
     format!("{ratio:.2} (≤ {goal}: {met})")
 }
 
-/// The method, the means, and one line per cell.
+/// The method and the means.
+pub(super) fn overview(rows: &[Row]) -> String {
+    format!("{METHOD}{}", means(rows))
+}
+
+/// The overview, and one line per cell.
 pub(super) fn section(rows: &[Row]) -> String {
-    let mut section = format!("{METHOD}{}", means(rows));
+    let mut section = overview(rows);
     for family in Family::ALL {
         let readings = match family {
             Family::Saturated => "time per write / CPU time",
