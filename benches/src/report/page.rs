@@ -74,8 +74,14 @@ pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &st
         let body = if *workload == Workload::Sweep {
             sweep::overview(rows)
         } else {
-            let is_shown = |row: &&Row| *workload != Workload::Apply || row.name.starts_with("geometric mean");
-            let lines: String = rows.iter().filter(is_its).filter(is_shown).map(line).collect();
+            let is_shown =
+                |row: &&Row| *workload != Workload::Apply || row.name.starts_with("geometric mean");
+            let lines: String = rows
+                .iter()
+                .filter(is_its)
+                .filter(is_shown)
+                .map(line)
+                .collect();
             format!("| | kvwatch | best peers | bare channel |\n| --- | --- | --- | --- |\n{lines}")
         };
         let title = value.get_help().map(ToString::to_string);

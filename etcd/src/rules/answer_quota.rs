@@ -92,18 +92,22 @@ impl AnswerQuota {
         stalled.map(|(_, bytes)| bytes).sum()
     }
 
-    /// Waits until a read that has failed at `needed` bytes can get twice as far. Returns its place in the line.
+    /// Waits until a read that has failed at `needed` bytes can get further. Returns its place in the line.
     async fn wait_for_bytes(&self, needed: usize, limit: usize) -> Option<OwnedSemaphorePermit> {
         let attainable =
             || Some(limit.saturating_sub(self.stalled_bytes())).filter(|bytes| *bytes >= needed);
         attainable()?;
         let first = Arc::clone(&self.line).acquire_owned().await.ok()?;
-        while limit.saturating_sub(self.bytes.load(Relaxed))
-            < attainable()?.min(needed.saturating_mul(2))
-        {
+        let since = Instant::now();
+        loop {
+            // Twice the bytes save attempts, but steady traffic may never leave that many.
+            let factor = if since.elapsed() < STALL_CHECK { 2 } else { 1 };
+            let wanted = attainable()?.min(needed.saturating_mul(factor));
+            if limit.saturating_sub(self.bytes.load(Relaxed)) >= wanted {
+                return Some(first);
+            }
             let _no_change = timeout(STALL_CHECK, self.freed.notified()).await;
         }
-        Some(first)
     }
 
     async fn wait_for_turn(&self) -> Option<OwnedSemaphorePermit> {
@@ -253,8 +257,13 @@ impl AnswerPermit {
         Ok(())
     }
 
-    /// Returns what the complete answer does not need.
-    pub(crate) fn complete(&self) {
+    /// Ends the counting, and returns what the answer does not need.
+    ///
+    /// From here on, the answer stalls unless it moves. That holds even if its caller never comes to fetch it.
+    pub(crate) fn end(&self, is_complete: bool) {
+        if !is_complete {
+            return self.release();
+        }
         let mut held = self.held.lock();
         let bytes = held.share.bytes.saturating_sub(held.used);
         held.share.bytes -= bytes;
@@ -266,6 +275,7 @@ impl AnswerPermit {
             line,
             ..Share::default()
         });
+        self.note_sending();
     }
 
     /// Notes that the answer waits for its client, which has taken all earlier parts.

@@ -359,6 +359,9 @@ impl Operation {
                 operation.change_system(&*change.0).map(|()| Reply::System)
             }
         };
+        if let Some(answer) = answer {
+            answer.end(result.is_ok());
+        }
         Answer::from_result(result)
     }
 }

@@ -139,6 +139,7 @@ impl Query {
                 .check_leases(view, &leases)
                 .map(|()| Reply::LeaseKeys(Vec::new())),
         };
+        self.answer.end(result.is_ok());
         Answer::from_result(result)
     }
 }

@@ -88,7 +88,7 @@ pub(super) fn range_without(
     Ok(response)
 }
 
-/// Reads the first keys of a range that [has them in order](is_in_key_order), until they have `most_bytes`.
+/// Reads the first keys of a range that [has them in order](is_in_key_order), up to `most_bytes`, and at least one.
 ///
 /// `more` says whether any key follows. The count is that of the page, unless the request's own limit has ended it.
 pub(super) fn page(
@@ -109,14 +109,14 @@ pub(super) fn page(
     let mut more = false;
     let mut counted = Ok(());
     view.scan(&keys, revision, &mut |mut kv| {
-        more = Some(kvs.len()) == limit || bytes > most_bytes;
-        if more {
-            return ControlFlow::Break(());
-        }
         if request.keys_only {
             drop_value(&mut kv);
         }
         bytes += size(&kv.key, &kv.value);
+        more = Some(kvs.len()) == limit || (bytes > most_bytes && !kvs.is_empty());
+        if more {
+            return ControlFlow::Break(());
+        }
         counted = answer.add(&kv);
         kvs.push(kv);
         continue_if(counted.is_ok())

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kvwatch::{Revision, Watcher};
+use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
@@ -135,15 +136,36 @@ impl<S: Store> Etcd<S> {
     /// `query` runs before each attempt, so that it can check a permission that has changed during the wait.
     pub(crate) async fn read_waiting(
         &self,
-        answer: &AnswerPermit,
-        query: impl Fn() -> Result<Query, Status>,
+        answer: &Arc<AnswerPermit>,
+        query: impl Fn(&Self, Arc<AnswerPermit>) -> Result<Query, Status> + Send + Sync + 'static,
     ) -> Result<Reply, Status> {
-        loop {
-            match self.store.read(query()?).await?.0 {
-                // Boxed, because every read would carry its size.
-                Err(RequestError::TooManyRequests) => Box::pin(answer.wait()).await?,
-                reply => return Ok(reply?),
-            }
+        if let Some(reply) = self.try_read(query(self, Arc::clone(answer))?).await? {
+            return Ok(reply);
+        }
+        let etcd = self.clone();
+        let answer = Arc::clone(answer);
+        // Others wait behind this read, so it must move even if its stream's client has stalled, and nobody polls it.
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let attempts = async {
+                loop {
+                    answer.wait().await?;
+                    if let Some(reply) = etcd.try_read(query(&etcd, Arc::clone(&answer))?).await? {
+                        return Ok(reply);
+                    }
+                }
+            };
+            attempts.await.inspect_err(|_| answer.release())
+        });
+        let joined = task.join_next().await.and_then(Result::ok);
+        joined.unwrap_or_else(|| Err(Status::internal("kvwatch: the read has failed")))
+    }
+
+    /// Returns `None` if the answer does not fit.
+    async fn try_read(&self, query: Query) -> Result<Option<Reply>, Status> {
+        match self.store.read(query).await?.0 {
+            Err(RequestError::TooManyRequests) => Ok(None),
+            reply => Ok(Some(reply?)),
         }
     }
 
@@ -171,7 +193,6 @@ impl<S> fmt::Debug for Etcd<S> {
 pub(crate) fn with_permit<T>(answer: T, permit: Option<Arc<AnswerPermit>>) -> Response<T> {
     let mut response = Response::new(answer);
     if let Some(permit) = permit {
-        permit.complete();
         response.extensions_mut().insert(permit);
     }
     response

@@ -34,9 +34,9 @@ impl<S: Store> Kv for Etcd<S> {
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
         let answer = self.answer_permit();
-        let read = self.read_waiting(&answer, || {
-            let caller = self.caller(request.metadata())?;
-            let query = Query::range(request.get_ref().clone(), Arc::clone(&answer))?;
+        let read = self.read_waiting(&answer, move |etcd, answer| {
+            let caller = etcd.caller(request.metadata())?;
+            let query = Query::range(request.get_ref().clone(), answer)?;
             authorize_range(&caller, request.get_ref())?;
             Ok(query)
         });
@@ -108,9 +108,9 @@ impl<S: Store> Kv for Etcd<S> {
         let answer = AnswerPermit::of_txn(&self.bounds.quota.answers, limits);
         // A malformed transaction is refused as such before a missing permission is reported.
         let reply = if only_reads(&request) {
-            let read = self.read_waiting(&answer, || {
-                let query = Query::txn(request.clone(), limits, Arc::clone(&answer))?;
-                authorize_txn(&self.caller(&metadata)?, &request)?;
+            let read = self.read_waiting(&answer, move |etcd, answer| {
+                let query = Query::txn(request.clone(), &etcd.bounds.limits, answer)?;
+                authorize_txn(&etcd.caller(&metadata)?, &request)?;
                 Ok(query)
             });
             read.await?

@@ -4,7 +4,6 @@ mod times;
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -105,7 +104,7 @@ impl<S: Store> Lease for Etcd<S> {
         let mut attached = Vec::new();
         let answer = keys.then(|| self.answer_permit());
         if let Some(answer) = &answer {
-            let query = || Ok(Query::lease_keys(id, Arc::clone(answer)));
+            let query = move |_: &Self, answer| Ok(Query::lease_keys(id, answer));
             match self.read_waiting(answer, query).await? {
                 Reply::LeaseKeys(keys) => attached = keys,
                 other => return Err(unexpected_reply(&other)),
@@ -128,14 +127,21 @@ impl<S: Store> Lease for Etcd<S> {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let caller = self.caller(request.metadata())?;
-        let header = self.header();
-        let ids = self.store.leases().ids();
-        if let Some(permitted) = self.authorize_leases(&caller, Access::Read, ids.clone()) {
-            permitted.await?;
-        }
         let answer = self.answer_permit();
-        answer.add_bytes(size_of_val(&ids[..]))?;
+        let (header, ids) = loop {
+            let caller = self.caller(request.metadata())?;
+            let header = self.header();
+            let ids = self.store.leases().ids();
+            if let Some(permitted) = self.authorize_leases(&caller, Access::Read, ids.clone()) {
+                permitted.await?;
+            }
+            if answer.add_bytes(size_of_val(&ids[..])).is_ok() {
+                break (header, ids);
+            }
+            drop(ids);
+            answer.wait().await?;
+        };
+        answer.end(true);
         let response = LeaseLeasesResponse {
             header,
             leases: ids.into_iter().map(|id| LeaseStatus { id }).collect(),

@@ -2,13 +2,13 @@
 //!
 //! The next page is read when the client has taken the last one. In between, a stream holds no view of the store.
 
+use std::future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use futures_core::Stream;
-use tokio::task::JoinSet;
-use tonic::codegen::BoxStream;
+use tonic::codegen::{BoxFuture, BoxStream};
 use tonic::{Extensions, Request, Response, Status};
 
 use super::authorize::authorize_range;
@@ -17,7 +17,7 @@ use crate::rules::{AnswerPermit, Query, Reply};
 use crate::store::Store;
 use crate::wire::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader};
 
-/// A page takes no further key at this size. With the largest value, it stays below the 4 MiB that gRPC clients accept.
+/// Only a page with one key is larger. Most gRPC clients accept 4 MiB.
 const PAGE_BYTES: usize = 1024 * 1024;
 
 impl<S: Store> Etcd<S> {
@@ -27,19 +27,18 @@ impl<S: Store> Etcd<S> {
     ) -> Result<Response<BoxStream<RangeStreamResponse>>, Status> {
         let (metadata, extensions, request) = request.into_parts();
         let answer = self.answer_permit();
-        let first = self.read_waiting(&answer, || {
-            let caller = self.caller(&metadata)?;
-            let query = self.page_query(&request, &answer)?;
-            authorize_range(&caller, &request)?;
+        let whole = request.clone();
+        let first = self.read_waiting(&answer, move |etcd, answer| {
+            let caller = etcd.caller(&metadata)?;
+            let query = etcd.page_query(&whole, answer)?;
+            authorize_range(&caller, &whole)?;
             Ok(query)
         });
-        let first = first.await?;
         let pages = Pages {
+            reading: Some(Box::pin(future::ready(Ok(first.await?)))),
             etcd: self.clone(),
             answer: Arc::clone(&answer),
             rest: Some(request),
-            first: Some(first),
-            reading: JoinSet::new(),
             header: None,
             sent: 0,
             _extensions: extensions,
@@ -50,10 +49,10 @@ impl<S: Store> Etcd<S> {
     fn page_query(
         &self,
         request: &RangeRequest,
-        answer: &Arc<AnswerPermit>,
+        answer: Arc<AnswerPermit>,
     ) -> Result<Query, Status> {
         let bytes = PAGE_BYTES.min(self.bounds.limits.answer_bytes_in_total / 4);
-        let query = Query::page(request.clone(), bytes, Arc::clone(answer))?;
+        let query = Query::page(request.clone(), bytes, answer)?;
         query.ok_or_else(|| {
             Status::unimplemented(
                 "kvwatch: RangeStream can neither sort nor filter by revisions: use Range",
@@ -67,9 +66,7 @@ struct Pages<S> {
     answer: Arc<AnswerPermit>,
     /// The keys that the client lacks. `None` after the last page.
     rest: Option<RangeRequest>,
-    first: Option<Reply>,
-    /// A task, because a read that waits must keep its line moving even if the connection no longer polls this stream.
-    reading: JoinSet<Result<Reply, Status>>,
+    reading: Option<BoxFuture<Reply, Status>>,
     /// That of the first page.
     header: Option<ResponseHeader>,
     sent: i64,
@@ -78,18 +75,12 @@ struct Pages<S> {
 }
 
 impl<S: Store> Pages<S> {
-    fn read_next(&mut self, request: RangeRequest) {
+    fn read_next(&self, request: RangeRequest) -> BoxFuture<Reply, Status> {
         let etcd = self.etcd.clone();
         let answer = Arc::clone(&self.answer);
         answer.release();
-        self.reading.spawn(async move {
-            let reply = etcd
-                .read_waiting(&answer, || etcd.page_query(&request, &answer))
-                .await?;
-            answer.complete();
-            answer.note_sending();
-            Ok(reply)
-        });
+        let query = move |etcd: &Etcd<S>, answer| etcd.page_query(&request, answer);
+        Box::pin(async move { etcd.read_waiting(&answer, query).await })
     }
 
     /// Returns the message for a page, and moves past its keys.
@@ -130,14 +121,13 @@ impl<S: Store> Stream for Pages<S> {
         let Some(rest) = self.rest.clone() else {
             return Poll::Ready(None);
         };
-        let read = if let Some(first) = self.first.take() {
-            Ok(first)
-        } else {
-            if self.reading.is_empty() {
-                self.read_next(rest.clone());
-            }
-            let joined = ready!(self.reading.poll_join_next(cx)).and_then(Result::ok);
-            joined.unwrap_or_else(|| Err(Status::internal("kvwatch: a page could not be read")))
+        let mut reading = self
+            .reading
+            .take()
+            .unwrap_or_else(|| self.read_next(rest.clone()));
+        let Poll::Ready(read) = reading.as_mut().poll(cx) else {
+            self.reading = Some(reading);
+            return Poll::Pending;
         };
         self.rest = None;
         Poll::Ready(Some(match read? {

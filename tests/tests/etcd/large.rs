@@ -1,6 +1,7 @@
 //! The honest load of a large cluster: lists, streams of ranges, and thousands of watches.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -13,8 +14,10 @@ use kvwatch_etcd::wire::etcdserverpb::{
     WatchCreateRequest,
 };
 use kvwatch_etcd::{Etcd, Limits, RequestError};
+use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::{Client, Etcdctl, Local, ServerProcess, put_in_txn};
 use prost::Message as _;
+use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
@@ -97,6 +100,23 @@ async fn reads_wait_for_each_other() {
 }
 
 #[tokio::test]
+async fn a_read_that_nobody_polls_blocks_no_other() {
+    let mut limits = Limits::default();
+    limits.answer_bytes_in_total = 5_000_000;
+    let local = Local::start(1000, |builder| builder).await;
+    fill(&local.client().await, 40, 100_000).await;
+    let etcd = Etcd::builder(local.store.hub(), Arc::clone(&local.store))
+        .limits(limits)
+        .build();
+    let first = etcd.range(Request::new(all())).await.unwrap();
+    let mut forgotten = etcd.range(Request::new(all()));
+    let _pending = timeout(Duration::from_millis(500), &mut forgotten).await;
+    drop(first);
+    // It is served or refused, whichever read comes first.
+    assert!(timeout(HANG, etcd.range(Request::new(all()))).await.is_ok());
+}
+
+#[tokio::test]
 async fn a_stream_adds_up_to_its_range() {
     let local = Local::start(1000, |builder| builder).await;
     let client = local.client().await;
@@ -112,8 +132,8 @@ async fn a_stream_adds_up_to_its_range() {
         let request = RangeRequest {
             key: key(rng.usize(..20)).into(),
             range_end: rng.choice(ends).unwrap().into(),
-            // A page has 11 keys.
-            limit: rng.choice([-1, 0, 0, 1, 10, 11, 12, 22, 59, 60]).unwrap(),
+            // A page has 10 keys.
+            limit: rng.choice([-1, 0, 0, 1, 9, 10, 11, 20, 59, 60]).unwrap(),
             revision: rng.i64(-1..8),
             keys_only: rng.u8(..8) == 0,
             count_only: rng.u8(..8) == 0,
@@ -143,7 +163,8 @@ async fn a_stream_needs_only_a_page_of_budget() {
     limits.answer_bytes_in_total = 300_000;
     let local = Local::start(1000, |builder| builder.limits(limits)).await;
     let client = local.client().await;
-    fill(&client, 60, 100_000).await;
+    fill(&client, 60, 50_000).await;
+    client.put(&key(1), &"v".repeat(280_000)).await.unwrap();
     let streams = join_all((0..5).map(|_| stream(&client, all()))).await;
     assert!(
         streams

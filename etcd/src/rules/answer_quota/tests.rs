@@ -30,8 +30,7 @@ async fn read(permit: &AnswerPermit, size: usize) -> Result<(), RequestError> {
             }
             tokio::task::yield_now().await;
         }
-        permit.complete();
-        permit.note_sending();
+        permit.end(true);
         return Ok(());
     }
 }
@@ -98,4 +97,15 @@ async fn a_waiting_read_keeps_no_bytes_from_others() {
     drop(first);
     assert_eq!(waiting.await, Ok(()));
     assert_eq!(permit().add_bytes(100 * MIB), Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_fits_passes_a_slow_client() {
+    let permit = permits(0);
+    let (slow, brief, waiting) = (permit(), permit(), permit());
+    read(&slow, 30).await.unwrap();
+    read(&brief, 31).await.unwrap();
+    tokio::spawn(send_slowly(slow, 60));
+    tokio::spawn(send_slowly(brief, 1));
+    assert_eq!(timeout(STALLED_AFTER, read(&waiting, 40)).await, Ok(Ok(())));
 }
