@@ -31,7 +31,8 @@ pub(crate) enum Trigger {
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     round: Option<Round>,
-    /// Runs while the stream has a watch that requests progress.
+    /// The number of watches that request progress. The timer runs while there is one.
+    watches: usize,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -65,16 +66,18 @@ impl Progress {
         });
     }
 
-    /// Starts the timer unless it runs.
-    pub(crate) fn start_timer(&mut self, interval: Duration) {
+    pub(crate) fn add_watch(&mut self, interval: Duration) {
+        self.watches += 1;
         if self.timer.is_none() {
             self.timer = Some(Box::pin(sleep(with_jitter(interval))));
         }
     }
 
-    /// Stops the timer.
-    pub(crate) fn stop_timer(&mut self) {
-        self.timer = None;
+    pub(crate) fn remove_watch(&mut self) {
+        self.watches -= 1;
+        if self.watches == 0 {
+            self.timer = None;
+        }
     }
 
     /// Whether the interval has passed. If so, the next interval begins.

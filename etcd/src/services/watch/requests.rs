@@ -170,7 +170,7 @@ impl<H: Host> WatchStream<H> {
                 self.watches.insert(id, watch);
                 if options.progress {
                     let interval = self.host.bounds().progress_interval;
-                    self.progress.start_timer(interval);
+                    self.progress.add_watch(interval);
                 }
                 Ok(())
             }

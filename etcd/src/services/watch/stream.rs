@@ -228,12 +228,12 @@ impl<H: Host> WatchStream<H> {
     }
 
     pub(super) fn remove(&mut self, id: i64) -> bool {
-        if self.watches.remove(&id).is_none() {
+        let Some(watch) = self.watches.remove(&id) else {
             return false;
-        }
+        };
         self.permit.remove_watch();
-        if !self.watches.values().any(Watch::wants_progress) {
-            self.progress.stop_timer();
+        if watch.wants_progress() {
+            self.progress.remove_watch();
         }
         true
     }
