@@ -142,6 +142,12 @@ class RightsTest(SlotTest):
         self.assertEqual(("hidden now" in said, "secret" in said), (True, False))
         self.assertEqual(summary(self.drain()), ["put users/secret"])
 
+    def test_an_unknown_key_merges_no_rows(self):
+        self.execute("ALTER TABLE events REPLICA IDENTITY FULL; INSERT INTO events VALUES(1, 'same'), (2, 'same')")
+        self.execute("ALTER TABLE events DROP CONSTRAINT events_pkey, ADD uid serial PRIMARY KEY")
+        self.assertIn("hidden now", self.refusal("--columns=events=body"))
+        self.assertEqual(summary(self.drain()), ["put events/1,same", "put events/2,same"])
+
     def test_renamed_key_columns_stay_in_keys(self):
         self.execute("CREATE TABLE pairs(a integer, b integer, shown text, secret text, PRIMARY KEY(a, b))")
         self.install("pairs")

@@ -35,7 +35,7 @@ struct Column {
 struct Shape {
     prefix: Vec<u8>,
     key: Vec<usize>,
-    /// Otherwise the table had no key, and `key` has all shown columns.
+    /// Otherwise the key is unknown, and `key` has all columns.
     has_key: bool,
     /// Each with its name in JSON.
     shown: Vec<(usize, String)>,
@@ -263,9 +263,7 @@ impl Relation {
                 "changes of table {} have all columns as their key: a migration has dropped or renamed the key",
                 self.name
             ));
-            // A column that is gone may have been the key.
-            let may_identify = |position: &usize| shown.contains(position) || !access.has_column(names[*position]);
-            (0..names.len()).filter(may_identify).collect()
+            (0..names.len()).collect()
         });
         if let Some(hidden) = key.iter().find(|position| !shown.contains(position)) {
             return Err(Error::Table {
