@@ -105,8 +105,8 @@ pub struct Limits {
     /// are always given, and do not count. While an answer is encoded it takes this memory twice.
     ///
     /// A read that does not fit waits for the others. It gets [`TooManyRequests`](crate::RequestError::TooManyRequests)
-    /// if it is too large by itself, or beside the answers whose clients have taken nothing for 5 seconds. A write
-    /// gets that error without a wait. Default: 256 MiB.
+    /// if it is too large by itself, or beside the answers whose clients have taken less than 64 KiB in 5 seconds.
+    /// A write gets that error without a wait. Default: 256 MiB.
     pub answer_bytes_in_total: usize,
     /// Bytes that one answer at a time may have, if it does not fit
     /// [`answer_bytes_in_total`](Self::answer_bytes_in_total). They come on top. Default: 0.

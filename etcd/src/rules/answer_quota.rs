@@ -22,8 +22,8 @@ use std::time::Duration;
 use std::{mem, ptr};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::RequestError;
 use crate::limits::Limits;
@@ -33,18 +33,17 @@ use crate::wire::mvccpb::KeyValue;
 /// transaction has 17 KiB.
 const ALWAYS_GIVEN: usize = 20 * 1024;
 
-/// A client is stalled once it has taken nothing of its answer for this long.
+/// A client is stalled once it has taken no part of its answer for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
-const STALL_CHECK: Duration = Duration::from_millis(250);
+/// The longest time between two checks of a read that waits.
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// The bytes of all answers of a server.
 #[derive(Debug)]
 pub(crate) struct AnswerQuota {
     bytes: AtomicUsize,
-    /// Wakes the first of the line.
-    freed: Notify,
-    /// The reads that wait for bytes. The first one has the permit, until it has read again.
-    line: Arc<Semaphore>,
+    /// Held by the one read that starts over.
+    retry: Arc<Semaphore>,
     turn: Arc<Semaphore>,
     sending: Mutex<Sending>,
 }
@@ -61,8 +60,7 @@ impl Default for AnswerQuota {
     fn default() -> Self {
         Self {
             bytes: AtomicUsize::new(0),
-            freed: Notify::new(),
-            line: Arc::new(Semaphore::new(1)),
+            retry: Arc::new(Semaphore::new(1)),
             turn: Arc::new(Semaphore::new(1)),
             sending: Mutex::default(),
         }
@@ -75,13 +73,6 @@ impl AnswerQuota {
         self.bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
     }
 
-    fn give_back(&self, bytes: usize) {
-        if bytes > 0 {
-            self.bytes.fetch_sub(bytes, Relaxed);
-            self.freed.notify_one();
-        }
-    }
-
     fn stalled_bytes(&self) -> usize {
         let now = Instant::now();
         let sending = self.sending.lock();
@@ -92,22 +83,19 @@ impl AnswerQuota {
         stalled.map(|(_, bytes)| bytes).sum()
     }
 
-    /// Waits until a read that has failed at `needed` bytes can get further. Returns its place in the line.
+    /// Waits until so many bytes are free, and no other read starts over. `None` if stalled clients have those bytes.
     async fn wait_for_bytes(&self, needed: usize, limit: usize) -> Option<OwnedSemaphorePermit> {
-        let attainable =
-            || Some(limit.saturating_sub(self.stalled_bytes())).filter(|bytes| *bytes >= needed);
-        attainable()?;
-        let first = Arc::clone(&self.line).acquire_owned().await.ok()?;
-        let since = Instant::now();
-        loop {
-            // Twice the bytes save attempts, but steady traffic may never leave that many.
-            let factor = if since.elapsed() < STALL_CHECK { 2 } else { 1 };
-            let wanted = attainable()?.min(needed.saturating_mul(factor));
-            if limit.saturating_sub(self.bytes.load(Relaxed)) >= wanted {
-                return Some(first);
+        let start = Instant::now();
+        while needed <= limit.saturating_sub(self.stalled_bytes()) {
+            let retry = Arc::clone(&self.retry).acquire_owned().await.ok()?;
+            if needed <= limit.saturating_sub(self.bytes.load(Relaxed)) {
+                return Some(retry);
             }
-            let _no_change = timeout(STALL_CHECK, self.freed.notified()).await;
+            // A smaller read may fit.
+            drop(retry);
+            sleep((start.elapsed() / 4).clamp(Duration::from_millis(1), LONGEST_PAUSE)).await;
         }
+        None
     }
 
     async fn wait_for_turn(&self) -> Option<OwnedSemaphorePermit> {
@@ -119,7 +107,7 @@ impl AnswerQuota {
         };
         let mut turn = pin!(Arc::clone(&self.turn).acquire_owned());
         while !is_stalled() {
-            if let Ok(turn) = timeout(STALL_CHECK, &mut turn).await {
+            if let Ok(turn) = timeout(LONGEST_PAUSE, &mut turn).await {
                 return turn.ok();
             }
         }
@@ -153,7 +141,7 @@ struct Held {
 #[derive(Debug, Default)]
 struct Share {
     bytes: usize,
-    line: Option<OwnedSemaphorePermit>,
+    retry: Option<OwnedSemaphorePermit>,
     turn: Option<OwnedSemaphorePermit>,
     is_sending: bool,
 }
@@ -243,14 +231,14 @@ impl AnswerPermit {
         self.release();
         let needed = self.held.lock().needed;
         let may_exceed = needed <= self.limits.answer_bytes_alone;
-        let (line, turn) = tokio::select! {
+        let (retry, turn) = tokio::select! {
             biased;
-            Some(line) = self.quota.wait_for_bytes(needed, self.limits.answer_bytes_in_total) => (Some(line), None),
+            Some(retry) = self.quota.wait_for_bytes(needed, self.limits.answer_bytes_in_total) => (Some(retry), None),
             Some(turn) = self.quota.wait_for_turn(), if may_exceed => (None, Some(turn)),
             else => return Err(RequestError::TooManyRequests),
         };
         self.held.lock().share = Share {
-            line,
+            retry,
             turn,
             ..Share::default()
         };
@@ -268,11 +256,11 @@ impl AnswerPermit {
         let bytes = held.share.bytes.saturating_sub(held.used);
         held.share.bytes -= bytes;
         held.needed = 0;
-        let line = held.share.line.take();
+        let retry = held.share.retry.take();
         drop(held);
         self.give_back(Share {
             bytes,
-            line,
+            retry,
             ..Share::default()
         });
         self.note_sending();
@@ -311,8 +299,10 @@ impl AnswerPermit {
             sending.counted.remove(&self.address());
             sending.with_turn.take_if(|_| share.turn.is_some());
         }
-        // The next of the line must see these bytes.
-        self.quota.give_back(share.bytes);
+        if share.bytes > 0 {
+            self.quota.bytes.fetch_sub(share.bytes, Relaxed);
+        }
+        // The next read that starts over must see these bytes.
         drop(share);
     }
 

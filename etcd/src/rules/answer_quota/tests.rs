@@ -109,3 +109,20 @@ async fn a_read_that_fits_passes_a_slow_client() {
     tokio::spawn(send_slowly(brief, 1));
     assert_eq!(timeout(STALLED_AFTER, read(&waiting, 40)).await, Ok(Ok(())));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_small_read_passes_a_waiting_one() {
+    let permit = permits(0);
+    let (slow, brief, large) = (permit(), permit(), permit());
+    read(&slow, 60).await.unwrap();
+    read(&brief, 30).await.unwrap();
+    tokio::spawn(send_slowly(slow, 60));
+    tokio::spawn(send_slowly(brief, 2));
+    assert_eq!(large.add_bytes(60 * MIB), REFUSED);
+    tokio::spawn(async move { large.wait().await });
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(
+        timeout(STALLED_AFTER, read(&permit(), 20)).await,
+        Ok(Ok(()))
+    );
+}
