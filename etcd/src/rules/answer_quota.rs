@@ -22,8 +22,8 @@ use std::time::Duration;
 use std::{mem, ptr};
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, interval, timeout};
 
 use crate::error::RequestError;
 use crate::limits::Limits;
@@ -35,13 +35,13 @@ const ALWAYS_GIVEN: usize = 20 * 1024;
 
 /// A client is stalled once it has taken no part of its answer for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// The longest time between two checks of a read that waits.
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+const STALL_CHECK: Duration = Duration::from_millis(250);
 
 /// The bytes of all answers of a server.
 #[derive(Debug)]
 pub(crate) struct AnswerQuota {
     bytes: AtomicUsize,
+    freed: Notify,
     /// Held by the one read that starts over.
     retry: Arc<Semaphore>,
     turn: Arc<Semaphore>,
@@ -60,6 +60,7 @@ impl Default for AnswerQuota {
     fn default() -> Self {
         Self {
             bytes: AtomicUsize::new(0),
+            freed: Notify::new(),
             retry: Arc::new(Semaphore::new(1)),
             turn: Arc::new(Semaphore::new(1)),
             sending: Mutex::default(),
@@ -85,17 +86,27 @@ impl AnswerQuota {
 
     /// Waits until so many bytes are free, and no other read starts over. `None` if stalled clients have those bytes.
     async fn wait_for_bytes(&self, needed: usize, limit: usize) -> Option<OwnedSemaphorePermit> {
-        let start = Instant::now();
-        while needed <= limit.saturating_sub(self.stalled_bytes()) {
-            let retry = Arc::clone(&self.retry).acquire_owned().await.ok()?;
-            if needed <= limit.saturating_sub(self.bytes.load(Relaxed)) {
-                return Some(retry);
+        let fits = || needed <= limit.saturating_sub(self.bytes.load(Relaxed));
+        let mut stall_check = interval(STALL_CHECK);
+        loop {
+            // Created before the check, so that it misses no release.
+            let freed = self.freed.notified();
+            if fits() {
+                let retry = Arc::clone(&self.retry).acquire_owned().await.ok()?;
+                if fits() {
+                    return Some(retry);
+                }
             }
-            // A smaller read may fit.
-            drop(retry);
-            sleep((start.elapsed() / 4).clamp(Duration::from_millis(1), LONGEST_PAUSE)).await;
+            tokio::select! {
+                biased;
+                _ = stall_check.tick() => {
+                    if needed > limit.saturating_sub(self.stalled_bytes()) {
+                        return None;
+                    }
+                }
+                () = freed => {}
+            }
         }
-        None
     }
 
     async fn wait_for_turn(&self) -> Option<OwnedSemaphorePermit> {
@@ -107,7 +118,7 @@ impl AnswerQuota {
         };
         let mut turn = pin!(Arc::clone(&self.turn).acquire_owned());
         while !is_stalled() {
-            if let Ok(turn) = timeout(LONGEST_PAUSE, &mut turn).await {
+            if let Ok(turn) = timeout(STALL_CHECK, &mut turn).await {
                 return turn.ok();
             }
         }
@@ -301,6 +312,7 @@ impl AnswerPermit {
         }
         if share.bytes > 0 {
             self.quota.bytes.fetch_sub(share.bytes, Relaxed);
+            self.quota.freed.notify_waiters();
         }
         // The next read that starts over must see these bytes.
         drop(share);

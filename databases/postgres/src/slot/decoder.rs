@@ -309,7 +309,7 @@ impl Shape {
             out.extend((nth > 0).then_some(b','));
             match data[*position] {
                 Datum::Text(text) => convert(columns[*position].kind, text, |cell| {
-                    print_column(cell, out)
+                    print_column(cell, out);
                 })?,
                 Datum::Null | Datum::Unchanged => print_column(CellRef::Null, out),
             }

@@ -126,3 +126,17 @@ async fn a_small_read_passes_a_waiting_one() {
         Ok(Ok(()))
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_read_takes_the_first_gap() {
+    let permit = permits(0);
+    let first = permit();
+    read(&first, 30).await.unwrap();
+    tokio::spawn(async move {
+        sleep(Duration::from_millis(1234)).await;
+        drop(first);
+    });
+    let start = Instant::now();
+    read(&permit(), 90).await.unwrap();
+    assert_eq!(start.elapsed(), Duration::from_millis(1234));
+}
