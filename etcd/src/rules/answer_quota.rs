@@ -15,15 +15,14 @@ mod tests;
 
 use std::collections::HashMap;
 use std::panic::RefUnwindSafe;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use std::{mem, ptr};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, interval, timeout};
+use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep};
 
 use crate::error::RequestError;
 use crate::limits::Limits;
@@ -74,55 +73,46 @@ impl AnswerQuota {
         self.bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
     }
 
-    fn stalled_bytes(&self) -> usize {
-        let now = Instant::now();
-        let sending = self.sending.lock();
-        let stalled = sending
-            .counted
-            .values()
-            .filter(|(taken, _)| now - *taken >= STALLED_AFTER);
-        stalled.map(|(_, bytes)| bytes).sum()
-    }
-
-    /// Waits until so many bytes are free, and no other read starts over. `None` if stalled clients have those bytes.
-    async fn wait_for_bytes(&self, needed: usize, limit: usize) -> Option<OwnedSemaphorePermit> {
+    /// Waits until so many bytes are free, and no other read starts over.
+    async fn wait_for_bytes(
+        &self,
+        needed: usize,
+        limit: usize,
+    ) -> Result<OwnedSemaphorePermit, AcquireError> {
         let fits = || needed <= limit.saturating_sub(self.bytes.load(Relaxed));
-        let mut stall_check = interval(STALL_CHECK);
         loop {
             // Created before the check, so that it misses no release.
             let freed = self.freed.notified();
             if fits() {
-                let retry = Arc::clone(&self.retry).acquire_owned().await.ok()?;
+                let retry = Arc::clone(&self.retry).acquire_owned().await?;
                 if fits() {
-                    return Some(retry);
+                    return Ok(retry);
                 }
             }
-            tokio::select! {
-                biased;
-                _ = stall_check.tick() => {
-                    if needed > limit.saturating_sub(self.stalled_bytes()) {
-                        return None;
-                    }
-                }
-                () = freed => {}
-            }
+            freed.await;
         }
     }
 
-    async fn wait_for_turn(&self) -> Option<OwnedSemaphorePermit> {
-        let is_stalled = || {
-            self.sending
-                .lock()
-                .with_turn
-                .is_some_and(|taken| taken.elapsed() >= STALLED_AFTER)
-        };
-        let mut turn = pin!(Arc::clone(&self.turn).acquire_owned());
-        while !is_stalled() {
-            if let Ok(turn) = timeout(STALL_CHECK, &mut turn).await {
-                return turn.ok();
-            }
+    /// Waits until stalled clients leave no place for so many bytes.
+    async fn wait_for_stall(&self, needed: usize, limits: &Limits) {
+        while self.can_provide(needed, limits) {
+            sleep(STALL_CHECK).await;
         }
-        None
+    }
+
+    fn can_provide(&self, needed: usize, limits: &Limits) -> bool {
+        let now = Instant::now();
+        let is_stalled = |taken: Instant| now - taken >= STALLED_AFTER;
+        let sending = self.sending.lock();
+        if needed <= limits.answer_bytes_alone && !sending.with_turn.is_some_and(is_stalled) {
+            return true;
+        }
+        let stalled = sending
+            .counted
+            .values()
+            .filter(|(taken, _)| is_stalled(*taken));
+        let stalled: usize = stalled.map(|(_, bytes)| bytes).sum();
+        needed <= limits.answer_bytes_in_total.saturating_sub(stalled)
     }
 }
 
@@ -241,12 +231,13 @@ impl AnswerPermit {
     pub(crate) async fn wait(&self) -> Result<(), RequestError> {
         self.release();
         let needed = self.held.lock().needed;
-        let may_exceed = needed <= self.limits.answer_bytes_alone;
+        let limits = &*self.limits;
+        let turn = Arc::clone(&self.quota.turn).acquire_owned();
         let (retry, turn) = tokio::select! {
             biased;
-            Some(retry) = self.quota.wait_for_bytes(needed, self.limits.answer_bytes_in_total) => (Some(retry), None),
-            Some(turn) = self.quota.wait_for_turn(), if may_exceed => (None, Some(turn)),
-            else => return Err(RequestError::TooManyRequests),
+            Ok(retry) = self.quota.wait_for_bytes(needed, limits.answer_bytes_in_total) => (Some(retry), None),
+            Ok(turn) = turn, if needed <= limits.answer_bytes_alone => (None, Some(turn)),
+            () = self.quota.wait_for_stall(needed, limits) => return Err(RequestError::TooManyRequests),
         };
         self.held.lock().share = Share {
             retry,

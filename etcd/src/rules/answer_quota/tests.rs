@@ -1,8 +1,9 @@
 use std::future::poll_fn;
+use std::pin::pin;
 use std::task::Poll;
 
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::*;
 
@@ -139,4 +140,21 @@ async fn a_waiting_read_takes_the_first_gap() {
     let start = Instant::now();
     read(&permit(), 90).await.unwrap();
     assert_eq!(start.elapsed(), Duration::from_millis(1234));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_takes_the_bytes_of_a_closed_client() {
+    let permit = permits(300);
+    let (slow, stalled) = (permit(), permit());
+    read(&slow, 200).await.unwrap();
+    read(&stalled, 90).await.unwrap();
+    tokio::spawn(send_slowly(slow, 60));
+    tokio::spawn(async move {
+        sleep(2 * STALLED_AFTER).await;
+        drop(stalled);
+    });
+    assert_eq!(
+        timeout(3 * STALLED_AFTER, read(&permit(), 30)).await,
+        Ok(Ok(()))
+    );
 }
