@@ -185,6 +185,10 @@ export type Session = {
      */
     handover?: Credential | undefined;
     /**
+     * The time by which the server should have freed the stream that was closed for a handover.
+     */
+    releaseDue: number;
+    /**
      * Why the last connection has ended, if as planned.
      */
     end?: "pause" | "digests" | "clock" | "permission" | "sync" | "wake" | undefined;

@@ -2214,6 +2214,7 @@ class Tokens {
  * @property {Resume} [resume] Only a map has it.
  * @property {Connection} [successor] A request that was sent beside the running connection.
  * @property {Credential} [handover] The credential of a successor, until a request has used it for a stream.
+ * @property {number} releaseDue The time by which the server should have freed the stream that was closed for a handover.
  * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
  * @property {string} [after]
  * @property {string} [keys] The keys that the server has chosen.
@@ -2233,6 +2234,7 @@ function startSession(url, options, resume) {
     failures: 0,
     timeouts: 0,
     crowded: 0,
+    releaseDue: 0,
     mayWait: true,
     roundTrip: Infinity,
     status: new StatusReporter(options),
@@ -2351,6 +2353,9 @@ async function abandoned({ signal }, { resume }) {
 // The loop that connects, pauses and retries.
 
 
+/** A server may still count a stream for this long after the map has closed it, in milliseconds. */
+const RELEASE_DELAY = 5000;
+
 /**
  * Watches keys, and yields every change in order. It reconnects and resumes by itself, and reads only as fast as you do.
  *
@@ -2436,6 +2441,11 @@ async function* attempt(connection, session) {
   const isSuccessor = connection === session.successor;
   session.successor = undefined;
   session.handover = undefined;
+  if (!handover) {
+    session.releaseDue = 0;
+  } else if (session.end) {
+    session.releaseDue = performance.now() + RELEASE_DELAY;
+  }
   /** @type {Session["end"]} */
   let end;
   let isCrowded = false;
@@ -2456,7 +2466,7 @@ async function* attempt(connection, session) {
     isCrowded = findsNoRoom(error, connection);
     hasExpired = Boolean(handover) && isUnauthorized(error) && typeof session.options.token === "function";
     session.tokens.isRefused ||= hasExpired;
-    const isExpected = isCrowded && Boolean(handover && session.end);
+    const isExpected = isCrowded && Boolean(handover) && performance.now() < session.releaseDue;
     end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
   } finally {
     connection.close();

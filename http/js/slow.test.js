@@ -236,12 +236,13 @@ test("a token serves only the calls before it", async (t) => {
 
 for (const [name, full] of Object.entries({ 429: refuse(429, DENIED), 503: refuse(503), "a reset": (response) => response.destroy() })) {
   test(`sync outlasts a late stream after ${name}`, async (t) => {
-    const late = [refuse(429, DENIED), full, stay(synced(1, "e-1"))];
+    const late = [refuse(429, DENIED), full, full, stay(synced(1, "e-1"))];
     const { map, asked, token } = await open(t, stay(EMPTY), ...late, ...late);
+    t.mock.method(performance, "now", () => 0);
     const errors = [];
     map.addEventListener("status", () => errors.push(map.error));
     await map.sync(FOR_EVER);
-    assert.deepEqual([asked().slice(3), token.callCount()], [["true e-1"], 2]);
+    assert.deepEqual([asked().slice(4), token.callCount()], [["true e-1"], 2]);
     await map.sync(FOR_EVER);
     assert.deepEqual(errors.filter(Boolean), []);
   });
@@ -249,7 +250,12 @@ for (const [name, full] of Object.entries({ 429: refuse(429, DENIED), 503: refus
 
 test("sync reports a lasting lack of streams", async (t) => {
   const full = refuse(429, DENIED);
-  const { map } = await open(t, stay(EMPTY), full, full, full, stay(synced(1, "e-1")));
+  const later = (...request) => {
+    const now = performance.now() + 5000;
+    t.mock.method(performance, "now", () => now);
+    full(...request);
+  };
+  const { map } = await open(t, stay(EMPTY), full, full, later, stay(synced(1, "e-1")));
   await Promise.all([map.sync(FOR_EVER), until(map, () => map.error?.status === 429)]);
 });
 

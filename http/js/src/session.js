@@ -24,6 +24,7 @@ import { Tokens } from "./tokens.js";
  * @property {Resume} [resume] Only a map has it.
  * @property {Connection} [successor] A request that was sent beside the running connection.
  * @property {Credential} [handover] The credential of a successor, until a request has used it for a stream.
+ * @property {number} releaseDue The time by which the server should have freed the stream that was closed for a handover.
  * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
  * @property {string} [after]
  * @property {string} [keys] The keys that the server has chosen.
@@ -43,6 +44,7 @@ export function startSession(url, options, resume) {
     failures: 0,
     timeouts: 0,
     crowded: 0,
+    releaseDue: 0,
     mayWait: true,
     roundTrip: Infinity,
     status: new StatusReporter(options),

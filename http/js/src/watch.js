@@ -11,6 +11,9 @@ import { backOff, waitFor } from "./wait.js";
 /** @import { Credential } from "./tokens.js" */
 /** @import { Options, Update } from "./types.js" */
 
+/** A server may still count a stream for this long after the map has closed it, in milliseconds. */
+const RELEASE_DELAY = 5000;
+
 /**
  * Watches keys, and yields every change in order. It reconnects and resumes by itself, and reads only as fast as you do.
  *
@@ -96,6 +99,11 @@ async function* attempt(connection, session) {
   const isSuccessor = connection === session.successor;
   session.successor = undefined;
   session.handover = undefined;
+  if (!handover) {
+    session.releaseDue = 0;
+  } else if (session.end) {
+    session.releaseDue = performance.now() + RELEASE_DELAY;
+  }
   /** @type {Session["end"]} */
   let end;
   let isCrowded = false;
@@ -116,7 +124,7 @@ async function* attempt(connection, session) {
     isCrowded = findsNoRoom(error, connection);
     hasExpired = Boolean(handover) && isUnauthorized(error) && typeof session.options.token === "function";
     session.tokens.isRefused ||= hasExpired;
-    const isExpected = isCrowded && Boolean(handover && session.end);
+    const isExpected = isCrowded && Boolean(handover) && performance.now() < session.releaseDue;
     end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
   } finally {
     connection.close();
