@@ -1,6 +1,6 @@
 //! Limits on what clients may request.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const MIB: usize = 1024 * 1024;
 
@@ -155,6 +155,11 @@ pub(crate) struct WatchNumber {
 }
 
 impl Limits {
+    /// The end of the reads of a transaction that begins now.
+    pub(crate) fn txn_deadline(&self) -> Option<Instant> {
+        Instant::now().checked_add(self.txn_read_time)
+    }
+
     /// The most bytes of a request that tonic decodes. The margin lets requests that are a little too large
     /// fail with etcd's error instead of tonic's.
     pub(crate) fn decoded_bytes(&self) -> usize {

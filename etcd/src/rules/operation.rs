@@ -129,8 +129,8 @@ impl Operation {
         answer: Arc<AnswerPermit>,
     ) -> Result<Self, RequestError> {
         check::txn(&request, limits.txn_operations)?;
-        let deadline = Instant::now().checked_add(limits.txn_read_time);
-        Ok(Self::new(OperationKind::Txn(request, deadline)).with_answer(Some(answer)))
+        let kind = OperationKind::Txn(request, limits.txn_deadline());
+        Ok(Self::new(kind).with_answer(Some(answer)))
     }
 
     /// Makes the revisions below this one unreadable, as a client requests it. If it is `physical`, it is

@@ -88,7 +88,7 @@ impl Query {
         answer: Arc<AnswerPermit>,
     ) -> Result<Self, RequestError> {
         check::txn(&request, limits.txn_operations)?;
-        let kind = QueryKind::Txn(request, Instant::now().checked_add(limits.txn_read_time));
+        let kind = QueryKind::Txn(request, limits.txn_deadline());
         Ok(Self { kind, answer })
     }
 

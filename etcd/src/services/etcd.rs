@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kvwatch::{Revision, Watcher};
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
@@ -141,6 +142,11 @@ impl<S: Store> Etcd<S> {
     ) -> Result<Reply, Status> {
         if let Some(reply) = self.try_read(query(self, Arc::clone(answer))?).await? {
             return Ok(reply);
+        }
+        // A caller in the same process may use another executor, but the wait needs tokio's timers.
+        if Handle::try_current().is_err() {
+            answer.release();
+            return Err(RequestError::TooManyRequests.into());
         }
         let etcd = self.clone();
         let answer = Arc::clone(answer);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::authorize::{
@@ -12,7 +13,7 @@ use super::authorize::{
 use super::etcd::{Etcd, unexpected_reply, with_permit};
 use super::layer::LargeAnswer;
 use super::space::{put_bytes, txn_bytes};
-use super::users::Access;
+use super::users::{Access, Caller};
 use crate::error::RequestError;
 use crate::keys::KeyRange;
 use crate::limits::Limits;
@@ -99,22 +100,21 @@ impl<S: Store> Kv for Etcd<S> {
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let caller = self.caller(request.metadata())?;
         // The layer counts the request for as long as its extensions live.
         let (metadata, extensions, request) = request.into_parts();
-        self.check_size(&request)?;
         let limits = &self.bounds.limits;
-        check_operations(&request, limits)?;
         let answer = AnswerPermit::of_txn(&self.bounds.quota.answers, limits);
         // A malformed transaction is refused as such before a missing permission is reported.
         let reply = if only_reads(&request) {
             let read = self.read_waiting(&answer, move |etcd, answer| {
+                let caller = etcd.admit_txn(&metadata, &request)?;
                 let query = Query::txn(request.clone(), &etcd.bounds.limits, answer)?;
-                authorize_txn(&etcd.caller(&metadata)?, &request)?;
+                authorize_txn(&caller, &request)?;
                 Ok(query)
             });
             read.await?
         } else {
+            let caller = self.admit_txn(&metadata, &request)?;
             let permitted = authorize_txn(&caller, &request);
             let growth = txn_bytes(&request);
             let operation = Operation::txn(request, limits, Arc::clone(&answer))?;
@@ -150,6 +150,14 @@ impl<S: Store> Kv for Etcd<S> {
 }
 
 impl<S: Store> Etcd<S> {
+    /// Returns the caller of a transaction that is within the limits.
+    fn admit_txn(&self, metadata: &MetadataMap, request: &TxnRequest) -> Result<Caller, Status> {
+        let caller = self.caller(metadata)?;
+        self.check_size(request)?;
+        check_operations(request, &self.bounds.limits)?;
+        Ok(caller)
+    }
+
     fn check_size(&self, request: &impl Message) -> Result<(), RequestError> {
         if request.encoded_len() > self.bounds.limits.message_bytes {
             return Err(RequestError::RequestTooLarge);

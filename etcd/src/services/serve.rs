@@ -15,7 +15,7 @@ use tokio::io::{copy, sink};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::service::Routes;
@@ -25,6 +25,7 @@ use tower_layer::Layer;
 use super::any_authority::AnyAuthority;
 use super::etcd::Etcd;
 use super::layer::Bounded;
+use crate::refusal_log::is_due;
 use crate::store::Store;
 
 /// How long clients may take to read the rest of their streams.
@@ -39,8 +40,7 @@ const MAX_REQUESTS: u32 = 10_000;
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// The pause after the system has failed to accept a connection.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
-/// The shortest time between two warnings about refused clients.
-const LOG_PAUSE: Duration = Duration::from_secs(10);
+const NOT_ACCEPTED: &str = "a connection was not accepted";
 
 impl<S: Store> Etcd<S> {
     /// Serves all services over gRPC, without TLS, until the hub ends. It needs a tokio runtime.
@@ -123,7 +123,6 @@ async fn accept(
     stopping: watch::Receiver<()>,
     connections: &mut JoinSet<()>,
 ) -> Infallible {
-    let mut next_warning = Instant::now();
     loop {
         let accepted = listener.accept().await;
         while connections.try_join_next().is_some() {}
@@ -138,9 +137,8 @@ async fn accept(
                 error
             }
         };
-        if Instant::now() >= next_warning {
-            next_warning = Instant::now() + LOG_PAUSE;
-            tracing::warn!(%error, "a connection was not accepted");
+        if is_due(NOT_ACCEPTED) {
+            tracing::warn!(%error, "{NOT_ACCEPTED}");
         }
     }
 }

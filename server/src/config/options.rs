@@ -47,7 +47,7 @@ pub struct ServerOptions {
     #[arg(skip)]
     pub listen: Vec<ListenAddress>,
     /// The most bytes in all answers that clients have not received yet, up to 2 GiB. Further reads wait. While an
-    /// answer is encoded, it takes its size twice. Without this flag, the program allows one more answer of any size.
+    /// answer is encoded, it takes its size twice. Without this flag, the program allows one more answer of up to 2 GiB.
     #[arg(long, value_name = "BYTES", default_value_t = Limits::default().answer_bytes_in_total, value_parser = up_to::<usize>(MOST_ANSWER_BYTES))]
     pub max_answer_bytes: usize,
     /// The most conditions and operations in a transaction, with all nested ones.

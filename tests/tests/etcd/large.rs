@@ -1,9 +1,11 @@
 //! The honest load of a large cluster: lists, streams of ranges, and thousands of watches.
 
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::executor::block_on;
 use futures::future::join_all;
 use kvwatch_etcd::wire::etcdserverpb::kv_client::KvClient;
 use kvwatch_etcd::wire::etcdserverpb::kv_server::Kv as _;
@@ -114,6 +116,24 @@ async fn a_read_that_nobody_polls_blocks_no_other() {
     drop(first);
     // It is served or refused, whichever read comes first.
     assert!(timeout(HANG, etcd.range(Request::new(all()))).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_read_outside_tokio_does_not_wait() {
+    let mut limits = Limits::default();
+    limits.answer_bytes_in_total = 50_000;
+    let local = Local::start(1000, |builder| builder).await;
+    fill(&local.client().await, 1, 100_000).await;
+    let etcd = Etcd::builder(local.store.hub(), Arc::clone(&local.store))
+        .limits(limits)
+        .build();
+    let request = Request::new(RangeRequest {
+        key: key(0).into(),
+        ..RangeRequest::default()
+    });
+    let read = thread::spawn(move || block_on(etcd.range(request)));
+    let refusal = read.join().unwrap().unwrap_err();
+    assert_eq!(refusal.message(), RequestError::TooManyRequests.message());
 }
 
 #[tokio::test]
