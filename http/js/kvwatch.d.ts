@@ -437,6 +437,7 @@ declare class Tokens {
     constructor(options: Options, syncs?: Syncs);
     /** Whether the server has refused the last token. */
     isRefused: boolean;
+    get last(): Credential;
     /** @param {Token} token The server has accepted it. */
     accept(token: Token): void;
     /**
@@ -575,6 +576,8 @@ declare class Syncs extends EventTarget {
     get isPending(): boolean;
     /** A connection first delivers its state or backlog and serves its own calls, so that new calls starve nothing. */
     get needsRequest(): boolean;
+    /** @param {number} last */
+    hasCallUpTo(last: number): boolean;
     /**
      * @param {number} timeout
      * @returns {Promise<void>}

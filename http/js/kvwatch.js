@@ -1370,6 +1370,11 @@ class Syncs extends EventTarget {
     return this.#hasCaughtUp && this.isPending && this.#callsIn("confirmed").length === 0;
   }
 
+  /** @param {number} last */
+  hasCallUpTo(last) {
+    return [...this.#calls].some(({ number }) => number <= last);
+  }
+
   /**
    * @param {number} timeout
    * @returns {Promise<void>}
@@ -2130,6 +2135,10 @@ class Tokens {
     this.#syncs = syncs;
   }
 
+  get last() {
+    return this.#last;
+  }
+
   /** @param {Token} token The server has accepted it. */
   accept(token) {
     this.#accepted = token;
@@ -2269,7 +2278,7 @@ async function prepareSuccessor(running, session, syncs) {
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const isServed = failures === 0 && running.credential?.calls === syncs.count && !running.credential.isFallback;
+    const isServed = failures === 0 && running.credential && syncs.hasCallUpTo(running.credential.calls) && !running.credential.isFallback;
     const credential = isServed ? running.credential : await session.tokens.renew(signal, () => {}).catch(() => undefined);
     if (!credential || signal.aborted || !syncs.isPending) {
       continue;
@@ -2507,8 +2516,12 @@ function isUnauthorized(error) {
   return error instanceof RefusedError && error.status === 401;
 }
 
-/** @type {(session: Session, signal: AbortSignal) => Promise<Credential>} */
-function nextCredential({ end, tokens, status }, signal) {
+/** @type {(session: Session, signal: AbortSignal) => Credential | Promise<Credential>} */
+function nextCredential({ end, tokens, status, resume }, signal) {
+  if (end === "digests" && resume?.syncs.isPending) {
+    // The server has just accepted it.
+    return tokens.last;
+  }
   const report = (/** @type {Error} */ error) => status.report("connecting", error);
   if (!end || end === "pause") {
     return tokens.next(signal, report);

@@ -190,6 +190,33 @@ test("sync needs one token for a changed grant", async (t) => {
   assert.equal(token.callCount(), 2);
 });
 
+test("digests need no token while a sync waits", async (t) => {
+  const running = held(FULL);
+  const { map, token } = await open(t, running, ASK, stay(hello() + state(2)), stay(synced(2, "e-2")));
+  token.mockImplementationOnce(never);
+  const call = map.sync(FOR_EVER);
+  await eventually(() => token.callCount() === 2);
+  running.write(EXPIRED);
+  await call;
+  assert.equal(token.callCount(), 3);
+});
+
+test("a sync waits for no later call's token", async (t) => {
+  const running = held(EMPTY);
+  const next = held("");
+  const { map, token, requests } = await open(t, running, next, stay(synced(2, "e-2")));
+  token.mockImplementation(never);
+  token.mockImplementationOnce(() => "second", 2);
+  const call = map.sync(FOR_EVER);
+  await eventually(() => token.callCount() === 2);
+  running.write(EXPIRED);
+  await eventually(() => requests.length === 2);
+  map.sync(FOR_EVER).catch(() => {});
+  next.write(hello() + state(2));
+  await Promise.race([call, eventually(() => token.callCount() > 3 || map.status === "closed")]);
+  assert.equal(requests[2]?.headers.authorization, "Bearer second");
+});
+
 test("sync needs one token if its stream ends", async (t) => {
   const running = held(EMPTY);
   const { map, token } = await open(t, running, stay(hello() + state(2)), stay(synced(2, "e-2")));

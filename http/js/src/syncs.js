@@ -51,6 +51,11 @@ export class Syncs extends EventTarget {
     return this.#hasCaughtUp && this.isPending && this.#callsIn("confirmed").length === 0;
   }
 
+  /** @param {number} last */
+  hasCallUpTo(last) {
+    return [...this.#calls].some(({ number }) => number <= last);
+  }
+
   /**
    * @param {number} timeout
    * @returns {Promise<void>}

@@ -41,6 +41,10 @@ export class Tokens {
     this.#syncs = syncs;
   }
 
+  get last() {
+    return this.#last;
+  }
+
   /** @param {Token} token The server has accepted it. */
   accept(token) {
     this.#accepted = token;

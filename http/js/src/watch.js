@@ -165,8 +165,12 @@ function isUnauthorized(error) {
   return error instanceof RefusedError && error.status === 401;
 }
 
-/** @type {(session: Session, signal: AbortSignal) => Promise<Credential>} */
-function nextCredential({ end, tokens, status }, signal) {
+/** @type {(session: Session, signal: AbortSignal) => Credential | Promise<Credential>} */
+function nextCredential({ end, tokens, status, resume }, signal) {
+  if (end === "digests" && resume?.syncs.isPending) {
+    // The server has just accepted it.
+    return tokens.last;
+  }
   const report = (/** @type {Error} */ error) => status.report("connecting", error);
   if (!end || end === "pause") {
     return tokens.next(signal, report);
