@@ -52,7 +52,7 @@ pub(crate) trait Output {
     fn has_waiting(&self) -> bool;
 
     /// Notes that the follower is past its start, and watches for changes.
-    fn note_watch(&mut self) {}
+    fn note_watch(&mut self, _: &Origin) {}
 
     fn reset(&mut self, reason: &str) -> Result<(), Error>;
 
@@ -286,7 +286,7 @@ impl Follower<'_> {
                 watcher.start_revision()
             ));
         }
-        self.output.borrow_mut().note_watch();
+        self.output.borrow_mut().note_watch(origin);
         systemd::notify_ready();
         self.advanced = Instant::now();
         Ok(Step::Receive)

@@ -318,6 +318,20 @@ class DifferenceTest(OnceTest):
         values = list(iter(lambda: run.json("row")[0]["value"], "end"))
         self.assertEqual(values[-4:], [0, 1, 2, 3])
 
+    def test_no_trial_deletes_a_parent_early(self):
+        self.sql("CREATE TABLE nodes(id integer PRIMARY KEY, parent integer REFERENCES nodes)")
+        self.sql("INSERT INTO nodes VALUES(1, 2), (2, NULL), (3, NULL)")
+        self.source = [self.file, "--table", "nodes"]
+        self.install()
+        self.incremental()
+        with self.connect() as connection:
+            connection.executescript("BEGIN; UPDATE nodes SET parent = 3 WHERE id = 1; DELETE FROM nodes WHERE id = 2; COMMIT")
+        (self.directory / "down").touch()
+        run = self.accept_unless("[ -e down ] && grep -q put input", "--max-rows=1")
+        run.says("(?s)(failed.*){3}")
+        (self.directory / "down").unlink()
+        self.assertEqual([run.json("type")[0] for _ in range(2)], ["put", "delete"])
+
     def test_postgres_restart_passes_the_difference(self):
         cluster = self.enterContext(Cluster("wal_level = logical"))
         cluster.sql("CREATE TABLE settings(name text PRIMARY KEY); INSERT INTO settings VALUES('a'), ('b')")

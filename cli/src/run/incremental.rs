@@ -64,6 +64,7 @@ pub(super) struct Incremental {
     /// The state whose difference waits.
     state: Option<State>,
     queue: Queue,
+    schema: Option<Schema>,
     max_backlog: usize,
     max_rows: Option<usize>,
     split: Option<Split>,
@@ -83,7 +84,6 @@ struct State {
     /// The view with the changes of the queue.
     newest: View,
     has_rows: bool,
-    schema: Option<Schema>,
     /// Whether the queue has its keys. That waits for the next run, because the current one changes the ledger.
     is_compared: bool,
 }
@@ -147,6 +147,7 @@ impl Incremental {
             reset_reason,
             state: None,
             queue: Queue::default(),
+            schema: None,
             max_backlog: args.max_backlog,
             max_rows: args.max_rows.map(usize::from),
             split: None,
@@ -182,12 +183,7 @@ impl Incremental {
     fn compare(&mut self) -> Result<(), LedgerError> {
         if let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) {
             let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
-            order::deletes_first(
-                &mut keys,
-                &state.view,
-                state.has_rows,
-                state.schema.as_ref(),
-            );
+            order::deletes_first(&mut keys, &state.view, state.has_rows, self.schema.as_ref());
             self.queue.set_difference(keys);
             state.is_compared = true;
         }
@@ -310,7 +306,11 @@ impl Work for Incremental {
             self.lines.reset(self.reset_reason)?;
             attempt.phase = Phase::Loading;
         }
-        if let Some(rows) = self.detour.next_trial(&self.queue, self.largest_limit()) {
+        let max_rows = self.largest_limit();
+        if let Some(rows) = self
+            .detour
+            .next_trial(&self.queue, max_rows, self.schema.as_ref())
+        {
             self.write_trial(rows, &mut attempt)?;
         } else if let Some(state) = &self.state {
             self.write_difference(state.view.revision(), &mut attempt)?;
@@ -357,7 +357,8 @@ impl Output for Incremental {
         self.has_work() || self.attempt.is_some()
     }
 
-    fn note_watch(&mut self) {
+    fn note_watch(&mut self, origin: &Origin) {
+        self.schema.clone_from(&origin.schema);
         self.has_started = true;
     }
 
@@ -371,11 +372,11 @@ impl Output for Incremental {
             say(format_args!("comparing all rows with the ledger: {reason}"));
         }
         self.clear();
+        self.schema.clone_from(&origin.schema);
         self.state = Some(State {
             view: view.clone(),
             newest: view.clone(),
             has_rows: origin.has_rows,
-            schema: origin.schema.clone(),
             is_compared: false,
         });
         self.schedule.note_reset();

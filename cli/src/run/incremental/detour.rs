@@ -9,7 +9,7 @@
 //!    row's newest value.
 //! 3. A step through the table of the first row that is not doomed, within its difference or transaction, if that has
 //!    each key once. A source that compares states gives such rows in the order of their keys, so a delete that
-//!    frees a unique value may be late.
+//!    frees a unique value may be late. In a table that references itself, a transaction's deletes keep their place.
 //!
 //! After a trial has succeeded, the first row runs again:
 //!
@@ -20,7 +20,10 @@
 //!
 //! A row therefore leaves the queue only after the command has handled it, or while a later change of its key waits.
 //!
-//! One harm remains: the second trial can take a unique value that the doomed rows hold between two of their updates.
+//! Two harms remain, both for unique values that move by updates. The second trial can take a value that the doomed rows
+//! hold between two of their updates. And a second outage right after a trial looks like a refusal, so that a row is
+//! skipped on which a later one relies. Repeating a handled row would not be a safer trial: nothing would repair that row
+//! if the run failed halfway.
 
 #[cfg(test)]
 mod tests;
@@ -28,8 +31,9 @@ mod tests;
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
+use kvwatch_rows::schema::Schema;
 
-use super::order::table_prefix;
+use super::order::{references_itself, table_prefix};
 use super::queue::Queue;
 
 /// The rows of the next run.
@@ -70,7 +74,12 @@ pub(super) struct Detour {
 
 impl Detour {
     /// Returns the rows of the next trial, or `None` if the first rows are next.
-    pub(super) fn next_trial(&mut self, queue: &Queue, max_rows: usize) -> Option<Vec<usize>> {
+    pub(super) fn next_trial(
+        &mut self,
+        queue: &Queue,
+        max_rows: usize,
+        schema: Option<&Schema>,
+    ) -> Option<Vec<usize>> {
         let size = if self.is_narrowed {
             1
         } else {
@@ -85,7 +94,7 @@ impl Detour {
                 Turn::NewestOfNext => after_doomed(queue)
                     .filter(|next| !queue.is_deleting_change(*next))
                     .map_or_else(Vec::new, |next| newest_rows(queue, next, 1)),
-                Turn::Walk => self.walk(queue, size),
+                Turn::Walk => self.walk(queue, size, schema),
             };
             if !rows.is_empty() {
                 return Some(rows);
@@ -151,7 +160,7 @@ impl Detour {
         None
     }
 
-    fn walk(&mut self, queue: &Queue, size: usize) -> Vec<usize> {
+    fn walk(&mut self, queue: &Queue, size: usize, schema: Option<&Schema>) -> Vec<usize> {
         let start = after_doomed(queue).unwrap_or(0);
         let group = queue.rest_of_group(start);
         let mut keys = HashSet::new();
@@ -161,11 +170,14 @@ impl Detour {
             return Vec::new();
         }
         let table = table_prefix(queue.key(start));
+        // A database that has not described the table has compared no states of it, so its order is right.
+        let may_cascade = references_itself(schema, table).unwrap_or(schema.is_some());
         let rest = || {
             group
                 .clone()
                 .skip(1)
                 .filter(|index| table_prefix(queue.key(*index)) == table)
+                .filter(|index| !(may_cascade && queue.is_deleting_change(*index)))
         };
         if rest().nth(self.passed).is_none() {
             self.passed = 0;

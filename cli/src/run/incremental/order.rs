@@ -18,7 +18,7 @@ pub(super) fn deletes_first(
 ) {
     for table in keys.chunk_by_mut(|one, next| !has_rows || table_prefix(one) == table_prefix(next))
     {
-        if !schema.is_some_and(|schema| references_itself(schema, table_prefix(&table[0]))) {
+        if references_itself(schema, table_prefix(&table[0])) != Some(true) {
             // The sort is stable.
             table.sort_by_cached_key(|key| view.get(key).is_some());
         }
@@ -31,13 +31,10 @@ pub(super) fn table_prefix(key: &[u8]) -> &[u8] {
         .unwrap_or(key)
 }
 
-fn references_itself(schema: &Schema, prefix: &[u8]) -> bool {
-    let Ok(key) = RowKey::parse(prefix) else {
-        return false;
-    };
-    let columns = schema.get(key.table()).unwrap_or_default();
-    columns
-        .iter()
-        .flat_map(|column| &column.foreign_keys)
-        .any(|foreign| foreign.table.eq_ignore_ascii_case(key.table()))
+/// Returns `None` if the table's columns are unknown.
+pub(super) fn references_itself(schema: Option<&Schema>, prefix: &[u8]) -> Option<bool> {
+    let key = RowKey::parse(prefix).ok()?;
+    let columns = schema?.get(key.table())?;
+    let mut foreign_keys = columns.iter().flat_map(|column| &column.foreign_keys);
+    Some(foreign_keys.any(|foreign| foreign.table.eq_ignore_ascii_case(key.table())))
 }

@@ -61,7 +61,7 @@ fn deliver(rows: &[Row], outage: usize) -> (Table, Vec<Row>, usize) {
         if queue.len() == 0 {
             return (table, handled, run);
         }
-        let trial = detour.next_trial(&queue, usize::MAX);
+        let trial = detour.next_trial(&queue, usize::MAX, None);
         let row = |index: &usize| {
             (
                 queue.key(*index)[2],
@@ -166,7 +166,7 @@ fn nothing_overtakes_an_uncorrected_row() {
     let mut queue = queue(&[(1, Some([BAD, 1, 0])), (2, Some([GOOD, 2, 0])), (2, None)]);
     let mut detour = Detour::default();
     detour.first_failed(&mut queue);
-    assert_eq!(detour.next_trial(&queue, 1), None);
+    assert_eq!(detour.next_trial(&queue, 1, None), None);
 }
 
 #[test]
@@ -216,9 +216,9 @@ fn first_row_returns_between_trials() {
     let mut detour = Detour::default();
     for next in 1..9 {
         detour.first_failed(&mut queue);
-        assert_eq!(detour.next_trial(&queue, 9), Some(vec![next]));
+        assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![next]));
         detour.trial_failed(1);
-        assert_eq!(detour.next_trial(&queue, 9), None);
+        assert_eq!(detour.next_trial(&queue, 9, None), None);
     }
 }
 
@@ -236,11 +236,11 @@ fn wide_trial_stays_within_the_walk() {
     let mut detour = Detour::default();
     for _ in 0..2 {
         detour.first_failed(&mut queue);
-        assert_eq!(detour.next_trial(&queue, 9), Some(vec![1]));
+        assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![1]));
         detour.trial_succeeded(vec![1]);
     }
     detour.first_failed(&mut queue);
-    assert_eq!(detour.next_trial(&queue, 9), None);
+    assert_eq!(detour.next_trial(&queue, 9, None), None);
 }
 
 #[test]
@@ -249,9 +249,9 @@ fn no_delete_overtakes_a_move_to_another_parent() {
     let mut queue = queue(&[(1, Some([GOOD, 1, 0])), moved, (1, None)]);
     let mut detour = Detour::default();
     detour.first_failed(&mut queue);
-    assert_eq!(detour.next_trial(&queue, 9), Some(vec![1]));
+    assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![1]));
     detour.trial_failed(1);
-    assert_eq!(detour.next_trial(&queue, 9), None);
+    assert_eq!(detour.next_trial(&queue, 9, None), None);
 }
 
 #[test]
@@ -267,9 +267,9 @@ fn walk_starts_behind_doomed_rows() {
     }
     let mut detour = Detour::default();
     detour.first_failed(&mut queue);
-    assert_eq!(detour.next_trial(&queue, 9), Some(vec![1]));
+    assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![1]));
     detour.trial_failed(1);
-    assert_eq!(detour.next_trial(&queue, 9), Some(vec![2]));
+    assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![2]));
     detour.trial_succeeded(vec![2]);
     assert_eq!(detour.first_failed(&mut queue), Some(key_of(5)));
     assert_eq!(queue.len(), 3);
