@@ -364,6 +364,10 @@ fn proxy_reports_the_version_behind_a_login() {
     crate::permissions::add_users(&Etcdctl::new(server.address()));
     let upstream = format!("http://{}", server.address());
     let proxy = ServerProcess::start_proxy_as("root:secret", PROGRAM, &upstream, &[]);
-    let version = |address| curl(&format!("http://{address}/version"), &[]).1;
+    // The headers have the time.
+    let version = |address| {
+        let response = curl(&format!("http://{address}/version"), &[]).1;
+        response.split_once("\r\n\r\n").unwrap().1.to_owned()
+    };
     assert_eq!(version(proxy.address()), version(server.address()));
 }
