@@ -440,6 +440,8 @@ declare class Tokens {
     get last(): Credential;
     /** @param {Token} token The server has accepted it. */
     accept(token: Token): void;
+    /** Starts the call for the next token. */
+    prefetch(): void;
     /**
      * Waits for a token, and throws if the function does.
      * @param {AbortSignal} signal

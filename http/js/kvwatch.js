@@ -2125,6 +2125,8 @@ class Tokens {
   #refreshedAt = 0;
   /** @type {{ resolve?: (credential: Credential) => void }} Shared by all calls since the last token. */
   #round = {};
+  /** @type {Promise<Credential> | undefined} It is kept only while a call of `sync` waits, so it cannot grow old. */
+  #prefetched;
 
   /**
    * @param {Options} options
@@ -2133,6 +2135,11 @@ class Tokens {
   constructor(options, syncs) {
     this.#options = options;
     this.#syncs = syncs;
+    syncs?.addEventListener("settle", () => {
+      if (!syncs.isPending) {
+        this.#prefetched = undefined;
+      }
+    });
   }
 
   get last() {
@@ -2143,6 +2150,12 @@ class Tokens {
   accept(token) {
     this.#accepted = token;
     this.#refreshes = 0;
+  }
+
+  /** Starts the call for the next token. */
+  prefetch() {
+    this.#prefetched ??= this.#call();
+    this.#prefetched.catch(() => {});
   }
 
   /**
@@ -2159,7 +2172,10 @@ class Tokens {
       round.resolve = resolve;
       const call = () => {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
-        this.#call().then((credential) => round.resolve?.(credential), reject);
+        // After a refusal, the function must be told of it.
+        const token = (!this.isRefused && this.#prefetched) || this.#call();
+        this.#prefetched = undefined;
+        token.then((credential) => round.resolve?.(credential), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       const overdue = setTimeout(report, TOKEN_OVERDUE);
@@ -2362,7 +2378,7 @@ async function abandoned({ signal }, { resume }) {
 // The loop that connects, pauses and retries.
 
 
-/** A server may still count a stream for this long after the map has closed it, in milliseconds. */
+/** A server may still count a stream that the map has closed. For this many milliseconds, a refusal is no failure. */
 const RELEASE_DELAY = 5000;
 
 /**
@@ -2476,6 +2492,9 @@ async function* attempt(connection, session) {
     hasExpired = Boolean(handover) && isUnauthorized(error) && typeof session.options.token === "function";
     session.tokens.isRefused ||= hasExpired;
     const isExpected = isCrowded && Boolean(handover) && performance.now() < session.releaseDue;
+    if (isExpected) {
+      awaitRelease(session);
+    }
     end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
   } finally {
     connection.close();
@@ -2498,6 +2517,17 @@ async function* attempt(connection, session) {
   // The round trip for digests has no delay, unless the server asks for them again and again.
   const isPrompt = end === "digests" ? connection.offer !== "digests" : end === "sync" || (end && resume?.syncs.hasUnsent);
   return !(isPrompt || connection.interruption || session.successor);
+}
+
+/**
+ * Keeps a call's wait for the closed stream short: retries stay prompt, and later calls get their token meanwhile.
+ * @param {Session} session
+ */
+function awaitRelease(session) {
+  session.failures = Math.min(session.failures, 1);
+  if (session.resume?.syncs.hasUnsent) {
+    session.tokens.prefetch();
+  }
 }
 
 /**

@@ -275,6 +275,36 @@ for (const [name, full] of Object.entries({ 429: refuse(429, DENIED), 503: refus
   });
 }
 
+test("later calls get their token during a handover", async (t) => {
+  const full = refuse(429, DENIED);
+  const freed = held("");
+  const { map, token, requests } = await open(t, stay(EMPTY), full, full, freed, stay(synced(1, "e-1")));
+  t.mock.method(performance, "now", () => 0);
+  let second;
+  token.mockImplementation(() => "second claims");
+  token.mockImplementationOnce(() => {
+    second = map.sync(FOR_EVER);
+    return "first claims";
+  });
+  const first = map.sync(FOR_EVER);
+  await freed.opened;
+  assert.equal(token.callCount(), 3);
+  freed.write(synced(1, "e-1"));
+  await Promise.all([first, second]);
+  assert.deepEqual([requests.at(-1).headers.authorization, token.callCount()], ["Bearer second claims", 3]);
+});
+
+test("retries stay prompt during a handover", async (t) => {
+  const { map, backoff } = await open(t, stay(EMPTY), ...Array(6).fill(refuse(429, DENIED)), stay(synced(1, "e-1")));
+  t.mock.method(performance, "now", () => 0);
+  retime(t, (delay) => delay);
+  // This divides each backoff by 1,024, so that only backoffs are fractions of a millisecond.
+  backoff.mockImplementation(() => 2 / 1024 - 1);
+  await map.sync(FOR_EVER);
+  const backoffs = setTimeout.mock.calls.map(({ arguments: [, delay] }) => delay).filter((delay) => delay < 1);
+  assert.equal(Math.max(...backoffs) * 1024, 500);
+});
+
 test("sync reports a lasting lack of streams", async (t) => {
   const full = refuse(429, DENIED);
   const later = (...request) => {

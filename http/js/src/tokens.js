@@ -31,6 +31,8 @@ export class Tokens {
   #refreshedAt = 0;
   /** @type {{ resolve?: (credential: Credential) => void }} Shared by all calls since the last token. */
   #round = {};
+  /** @type {Promise<Credential> | undefined} It is kept only while a call of `sync` waits, so it cannot grow old. */
+  #prefetched;
 
   /**
    * @param {Options} options
@@ -39,6 +41,11 @@ export class Tokens {
   constructor(options, syncs) {
     this.#options = options;
     this.#syncs = syncs;
+    syncs?.addEventListener("settle", () => {
+      if (!syncs.isPending) {
+        this.#prefetched = undefined;
+      }
+    });
   }
 
   get last() {
@@ -49,6 +56,12 @@ export class Tokens {
   accept(token) {
     this.#accepted = token;
     this.#refreshes = 0;
+  }
+
+  /** Starts the call for the next token. */
+  prefetch() {
+    this.#prefetched ??= this.#call();
+    this.#prefetched.catch(() => {});
   }
 
   /**
@@ -65,7 +78,10 @@ export class Tokens {
       round.resolve = resolve;
       const call = () => {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
-        this.#call().then((credential) => round.resolve?.(credential), reject);
+        // After a refusal, the function must be told of it.
+        const token = (!this.isRefused && this.#prefetched) || this.#call();
+        this.#prefetched = undefined;
+        token.then((credential) => round.resolve?.(credential), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       const overdue = setTimeout(report, TOKEN_OVERDUE);

@@ -11,7 +11,7 @@ import { backOff, waitFor } from "./wait.js";
 /** @import { Credential } from "./tokens.js" */
 /** @import { Options, Update } from "./types.js" */
 
-/** A server may still count a stream for this long after the map has closed it, in milliseconds. */
+/** A server may still count a stream that the map has closed. For this many milliseconds, a refusal is no failure. */
 const RELEASE_DELAY = 5000;
 
 /**
@@ -125,6 +125,9 @@ async function* attempt(connection, session) {
     hasExpired = Boolean(handover) && isUnauthorized(error) && typeof session.options.token === "function";
     session.tokens.isRefused ||= hasExpired;
     const isExpected = isCrowded && Boolean(handover) && performance.now() < session.releaseDue;
+    if (isExpected) {
+      awaitRelease(session);
+    }
     end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
   } finally {
     connection.close();
@@ -147,6 +150,17 @@ async function* attempt(connection, session) {
   // The round trip for digests has no delay, unless the server asks for them again and again.
   const isPrompt = end === "digests" ? connection.offer !== "digests" : end === "sync" || (end && resume?.syncs.hasUnsent);
   return !(isPrompt || connection.interruption || session.successor);
+}
+
+/**
+ * Keeps a call's wait for the closed stream short: retries stay prompt, and later calls get their token meanwhile.
+ * @param {Session} session
+ */
+function awaitRelease(session) {
+  session.failures = Math.min(session.failures, 1);
+  if (session.resume?.syncs.hasUnsent) {
+    session.tokens.prefetch();
+  }
 }
 
 /**
