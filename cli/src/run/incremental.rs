@@ -31,7 +31,7 @@ use kvwatch::mirror::View;
 use kvwatch::{Batch, Revision};
 use kvwatch_rows::schema::Schema;
 
-use self::detour::Detour;
+use self::detour::{Detour, Trial};
 use self::ledger::{Ledger, LedgerError, Phase, Update};
 use self::queue::{Change, Queue};
 use super::backlog::TOO_LARGE;
@@ -98,7 +98,7 @@ struct Split {
 /// The rows of a run.
 enum Rows {
     First(usize),
-    Trial(Vec<usize>),
+    Trial(Trial),
     /// A state has replaced the queue meanwhile.
     Gone,
 }
@@ -221,7 +221,7 @@ impl Incremental {
                 self.state.take_if(|_| self.queue.difference_len() == 0);
                 self.detour.first_left(&self.queue);
             }
-            Rows::Trial(rows) => self.detour.trial_succeeded(rows),
+            Rows::Trial(trial) => self.detour.trial_succeeded(trial, &mut self.queue),
             Rows::Gone => {}
         }
         Ok(())
@@ -230,7 +230,7 @@ impl Incremental {
     fn note_failure(&mut self, attempt: &Attempt) {
         match attempt.rows {
             Rows::First(count) => self.note_failure_of_first(count, attempt),
-            Rows::Trial(ref rows) => self.detour.trial_failed(rows.len()),
+            Rows::Trial(_) => self.detour.trial_failed(attempt.updates.len()),
             Rows::Gone => {}
         }
     }
@@ -307,11 +307,11 @@ impl Work for Incremental {
             attempt.phase = Phase::Loading;
         }
         let max_rows = self.largest_limit();
-        if let Some(rows) = self
+        if let Some(trial) = self
             .detour
             .next_trial(&self.queue, max_rows, self.schema.as_ref())
         {
-            self.write_trial(rows, &mut attempt)?;
+            self.write_trial(trial, &mut attempt)?;
         } else if let Some(state) = &self.state {
             self.write_difference(state.view.revision(), &mut attempt)?;
         } else {

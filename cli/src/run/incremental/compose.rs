@@ -2,6 +2,7 @@
 
 use kvwatch::Revision;
 
+use super::detour::Trial;
 use super::ledger::Phase;
 use super::queue::Change;
 use super::{Attempt, FIRST_ROWS, Incremental, Rows, State};
@@ -39,18 +40,30 @@ impl Incremental {
 
     pub(super) fn write_trial(
         &mut self,
-        mut rows: Vec<usize>,
+        mut trial: Trial,
         attempt: &mut Attempt,
     ) -> Result<(), Error> {
-        self.write_rows(rows.iter().copied(), MAX_BYTES, attempt)?;
-        rows.truncate(attempt.updates.len());
-        let last = rows.last().and_then(|last| self.queue.change(*last));
+        let last = match &mut trial {
+            Trial::Rows(rows) => {
+                self.write_rows(rows.iter().copied(), MAX_BYTES, attempt)?;
+                rows.truncate(attempt.updates.len());
+                rows.last().and_then(|last| self.queue.change(*last))
+            }
+            Trial::Overdue(nth) => {
+                let change = self.queue.overdue().nth(*nth);
+                if let Some(change) = change {
+                    self.lines.repeat(attempt.kind(), &change.line)?;
+                    attempt.updates.push(change.update.clone());
+                }
+                change
+            }
+        };
         match (last, &self.state) {
             (Some(change), _) => self.lines.partial_commit(change.revision)?,
             (None, Some(state)) => self.lines.partial_commit(state.view.revision())?,
             (None, None) => {}
         }
-        attempt.rows = Rows::Trial(rows);
+        attempt.rows = Rows::Trial(trial);
         Ok(())
     }
 

@@ -1,29 +1,30 @@
 //! The way past a first row that fails alone.
 //!
 //! A failure does not tell a refused row from an outage, so nothing is dropped because it fails. Instead, these *trials*
-//! come between two attempts of the first row. They must do no harm after an outage. Above all, an early delete could
-//! cascade to a row that an earlier change moves to another parent.
+//! come between two attempts of the first row. They must do no harm after an outage, so no delete comes
+//! early if it could cascade to a row that lasts.
 //!
-//! 1. The row's newest value. After an outage, the first row undoes it.
-//! 2. Instead, if the row is *doomed*, because a later change deletes it: the next row that is not, and that
+//! 1. A change that was skipped earlier. The first row may rely on it, if a second outage only looked like a refusal.
+//! 2. The row's newest value. After an outage, the first row undoes it.
+//! 3. Instead, if the row is *doomed*, because a later change deletes it: the next row that is not, and that
 //!    row's newest value.
-//! 3. A step through the table of the first row that is not doomed, within its difference or transaction, if that has
-//!    each key once. A source that compares states gives such rows in the order of their keys, so a delete that
-//!    frees a unique value may be late. In a table that references itself, a transaction's deletes keep their place.
+//! 4. A step through the table of the first row that is not doomed, within its difference or transaction, if that has
+//!    each key once. A source that compares states may give such rows in the order of their keys, so a row that
+//!    frees a unique value may be late.
 //!
-//! After a trial has succeeded, the first row runs again:
+//! After one of the last three has succeeded, the first row runs again:
 //!
 //! | the first row | means | the queue |
 //! | --- | --- | --- |
 //! | succeeds | an outage has ended | stays whole, so every change comes in order, and the trial's rows come again |
-//! | fails | the command refuses it | loses the rows that the trial has made needless |
+//! | fails | the command refuses it | skips the rows that the trial has made needless |
 //!
-//! A row therefore leaves the queue only after the command has handled it, or while a later change of its key waits.
+//! A change is therefore forgotten only after the command has handled it, or a later change of its key.
 //!
-//! Two harms remain, both for unique values that move by updates. The second trial can take a value that the doomed rows
-//! hold between two of their updates. And a second outage right after a trial looks like a refusal, so that a row is
-//! skipped on which a later one relies. Repeating a handled row would not be a safer trial: nothing would repair that row
-//! if the run failed halfway.
+//! One harm remains, for a copy with both foreign keys and a unique column. Nothing undoes the third trial, so its row can
+//! take a value or a parent that an earlier change still needs. The copy then blocks until a restart.
+//!
+//! Repeating a handled row would not be a safer trial: nothing would repair that row if the run failed halfway.
 
 #[cfg(test)]
 mod tests;
@@ -33,14 +34,22 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use kvwatch_rows::schema::Schema;
 
-use super::order::{references_itself, table_prefix};
+use super::order::{may_pass, table_prefix};
 use super::queue::Queue;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Trial {
+    Rows(Vec<usize>),
+    /// This one of the [overdue](Queue::overdue) changes.
+    Overdue(usize),
+}
 
 /// The rows of the next run.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Turn {
     #[default]
     First,
+    Overdue,
     Newest,
     Next,
     NewestOfNext,
@@ -50,7 +59,8 @@ enum Turn {
 impl Turn {
     fn next(self) -> Self {
         match self {
-            Self::First => Self::Newest,
+            Self::First => Self::Overdue,
+            Self::Overdue => Self::Newest,
             Self::Newest => Self::Next,
             Self::Next => Self::NewestOfNext,
             Self::NewestOfNext => Self::Walk,
@@ -66,6 +76,8 @@ pub(super) struct Detour {
     accepted: Option<(Turn, Vec<usize>)>,
     /// The number of rows after the first that have failed in this walk.
     passed: usize,
+    /// The number of overdue changes that have failed.
+    retried: usize,
     /// The number of rows that a trial covers, besides its first. It doubles, so that many bad rows take few trials.
     extra: usize,
     /// Whether the current trial has failed with several rows, and is repeated with one.
@@ -73,13 +85,13 @@ pub(super) struct Detour {
 }
 
 impl Detour {
-    /// Returns the rows of the next trial, or `None` if the first rows are next.
+    /// Returns the next trial, or `None` if the first rows are next.
     pub(super) fn next_trial(
         &mut self,
         queue: &Queue,
         max_rows: usize,
         schema: Option<&Schema>,
-    ) -> Option<Vec<usize>> {
+    ) -> Option<Trial> {
         let size = if self.is_narrowed {
             1
         } else {
@@ -88,23 +100,30 @@ impl Detour {
         loop {
             let rows = match self.turn {
                 Turn::First => return None,
+                Turn::Overdue => match self.retried.checked_rem(queue.overdue().count()) {
+                    Some(nth) => return Some(Trial::Overdue(nth)),
+                    None => Vec::new(),
+                },
                 Turn::Newest if after_doomed(queue).is_some() => Vec::new(),
                 Turn::Newest => newest_rows(queue, 0, size),
-                Turn::Next => Vec::from_iter(after_doomed(queue)),
-                Turn::NewestOfNext => after_doomed(queue)
+                Turn::Next => Vec::from_iter(next_row(queue, schema)),
+                Turn::NewestOfNext => next_row(queue, schema)
                     .filter(|next| !queue.is_deleting_change(*next))
                     .map_or_else(Vec::new, |next| newest_rows(queue, next, 1)),
                 Turn::Walk => self.walk(queue, size, schema),
             };
             if !rows.is_empty() {
-                return Some(rows);
+                return Some(Trial::Rows(rows));
             }
             self.turn = self.turn.next();
         }
     }
 
-    pub(super) fn trial_succeeded(&mut self, rows: Vec<usize>) {
-        self.accepted = Some((self.turn, rows));
+    pub(super) fn trial_succeeded(&mut self, trial: Trial, queue: &mut Queue) {
+        match trial {
+            Trial::Rows(rows) => self.accepted = Some((self.turn, rows)),
+            Trial::Overdue(nth) => queue.remove_overdue(nth),
+        }
         // After an outage, the row's own value must undo its newest one, which could conflict with the first row.
         self.turn = if self.turn == Turn::NewestOfNext {
             Turn::Next
@@ -120,6 +139,7 @@ impl Detour {
             return;
         }
         self.passed += usize::from(self.turn == Turn::Walk);
+        self.retried += usize::from(self.turn == Turn::Overdue);
         self.turn = if self.accepted.is_some() {
             Turn::First
         } else {
@@ -138,26 +158,27 @@ impl Detour {
 
     /// Notes that the first row has failed alone. Returns its key if it has now left the queue.
     pub(super) fn first_failed(&mut self, queue: &mut Queue) -> Option<Bytes> {
-        self.turn = Turn::Newest;
+        self.turn = Turn::Overdue;
         let (turn, trial) = self.accepted.take()?;
-        let first = queue.key(0).clone();
-        let mut covered = trial.len();
-        let needless = match (turn, after_doomed(queue)) {
-            (Turn::Newest, _) => replaced_rows(queue, &trial),
+        let (needless, covered) = match (turn, after_doomed(queue)) {
+            (Turn::Newest, _) => (replaced_rows(queue, &trial), trial.len()),
             // The trial has only shown that the command works.
             (_, Some(next)) => {
-                covered = next.min(self.extra + 1);
-                (0..covered).collect()
+                let covered = next.min(self.extra + 1);
+                (Vec::from_iter(0..covered), covered)
             }
-            (_, None) => trial,
+            // A step of the walk is done for good.
+            (_, None) => {
+                self.extra = 2 * trial.len() - 1;
+                queue.remove(&trial);
+                return None;
+            }
         };
+        let first = queue.key(0).clone();
         self.extra = 2 * covered - 1;
-        queue.remove(&needless);
-        if needless.first() == Some(&0) {
-            self.first_left(queue);
-            return Some(first);
-        }
-        None
+        queue.skip(&needless);
+        self.first_left(queue);
+        Some(first)
     }
 
     fn walk(&mut self, queue: &Queue, size: usize, schema: Option<&Schema>) -> Vec<usize> {
@@ -170,14 +191,13 @@ impl Detour {
             return Vec::new();
         }
         let table = table_prefix(queue.key(start));
-        // A database that has not described the table has compared no states of it, so its order is right.
-        let may_cascade = references_itself(schema, table).unwrap_or(schema.is_some());
+        let may_delete = (0..=start).all(|index| may_pass(schema, table, queue.key(index)));
         let rest = || {
             group
                 .clone()
                 .skip(1)
-                .filter(|index| table_prefix(queue.key(*index)) == table)
-                .filter(|index| !(may_cascade && queue.is_deleting_change(*index)))
+                .take_while(|index| table_prefix(queue.key(*index)) == table)
+                .filter(|index| may_delete || !queue.is_deleting_change(*index))
         };
         if rest().nth(self.passed).is_none() {
             self.passed = 0;
@@ -215,20 +235,38 @@ fn newest_rows(queue: &Queue, start: usize, size: usize) -> Vec<usize> {
         .collect()
 }
 
-/// Returns the first row that is no put before a delete of its key, unless that is the very first.
-fn after_doomed(queue: &Queue) -> Option<usize> {
+/// Returns the rows that are no put before a delete of their key.
+fn lasting_rows(queue: &Queue) -> impl Iterator<Item = usize> {
     let deletes =
         (queue.difference_len()..queue.len()).filter(|index| queue.is_deleting_change(*index));
     let last_deletes: HashMap<_, _> = deletes.map(|index| (queue.key(index), index)).collect();
-    let is_doomed = |index: &usize| {
-        !queue.is_deleting_change(*index)
-            && last_deletes
+    (0..queue.len()).filter(move |index| {
+        queue.is_deleting_change(*index)
+            || last_deletes
                 .get(queue.key(*index))
-                .is_some_and(|delete| delete > index)
-    };
-    (0..queue.len())
-        .find(|index| !is_doomed(index))
-        .filter(|index| *index > 0)
+                .is_none_or(|delete| delete < index)
+    })
+}
+
+/// Returns the first row that is not doomed, unless that is the very first.
+fn after_doomed(queue: &Queue) -> Option<usize> {
+    lasting_rows(queue).next().filter(|index| *index > 0)
+}
+
+/// Returns the row that overtakes the doomed ones: the next, unless that is a delete that could cascade to a lasting row.
+fn next_row(queue: &Queue, schema: Option<&Schema>) -> Option<usize> {
+    let next = after_doomed(queue)?;
+    let exposed: HashSet<_> = (0..next)
+        .map(|index| queue.key(index))
+        .filter(|key| !may_pass(schema, queue.key(next), key))
+        .collect();
+    // A descendant of those rows lasts only if a put moves it away before they are deleted.
+    let end = (next..queue.len()).rfind(|index| exposed.contains(queue.key(*index)));
+    let is_put = |index: &usize| !queue.is_deleting_change(*index);
+    if (next..end.unwrap_or(next)).any(|index| is_put(&index)) {
+        return lasting_rows(queue).find(is_put).or(Some(next));
+    }
+    Some(next)
 }
 
 /// Returns the rows that these later values replace.

@@ -1,6 +1,9 @@
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::slice;
 
 use fastrand::Rng;
+use kvwatch_rows::schema::Column;
 
 use super::super::ledger::Update;
 use super::super::queue::Change;
@@ -30,6 +33,16 @@ impl Table {
         self.0.extend(value.map(|value| (key, value)));
         is_valid.then_some(self)
     }
+
+    /// Like [`with`](Self::with), but a delete first removes the row's descendants.
+    fn with_cascade(mut self, row: Row) -> Option<Self> {
+        let mut deleted = Vec::from_iter(row.1.is_none().then_some(row.0));
+        while let Some(parent) = deleted.pop() {
+            let children = self.0.extract_if(.., |_, value| value[2] == parent);
+            deleted.extend(children.map(|(key, _)| key));
+        }
+        self.with(row)
+    }
 }
 
 fn key_of(id: u8) -> Bytes {
@@ -50,37 +63,63 @@ fn queue(rows: &[Row]) -> Queue {
     queue
 }
 
-/// Runs one row or trial at a time, until the queue is empty. The command is down for the first runs.
+/// The schema of a table without foreign keys. Without a schema, any delete may cascade.
+fn flat() -> Schema {
+    let schema = Schema::default();
+    schema.set("t", [Column::default()]);
+    schema
+}
+
+fn rows_of(queue: &Queue, trial: Option<&Trial>) -> Vec<Row> {
+    let row = |change: Option<&Change>| {
+        let change = change.unwrap();
+        (change.update.key[2], change.line[..].try_into().ok())
+    };
+    match trial {
+        None => vec![row(queue.change(0))],
+        Some(Trial::Overdue(nth)) => vec![row(queue.overdue().nth(*nth))],
+        Some(Trial::Rows(rows)) => rows.iter().map(|index| row(queue.change(*index))).collect(),
+    }
+}
+
+fn deliver(rows: &[Row], outages: &[Range<usize>]) -> (Table, Vec<Row>, usize) {
+    deliver_to(Table::with, rows, outages)
+}
+
+/// Runs one row or trial at a time, until the queue is empty. The command is down for the runs in `outages`.
 /// Returns its table, the rows of its successful runs, and the number of all runs.
-fn deliver(rows: &[Row], outage: usize) -> (Table, Vec<Row>, usize) {
+fn deliver_to(
+    apply: fn(Table, Row) -> Option<Table>,
+    rows: &[Row],
+    outages: &[Range<usize>],
+) -> (Table, Vec<Row>, usize) {
+    let has_parents = rows
+        .iter()
+        .any(|(_, value)| value.is_some_and(|value| value[2] > 0));
+    let schema = (!has_parents).then(flat);
     let mut queue = queue(rows);
     let mut detour = Detour::default();
     let mut table = Table::default();
     let mut handled = Vec::new();
-    for run in 0..10_000 {
+    for run in 0..1000 {
         if queue.len() == 0 {
+            assert_eq!(queue.bytes(), 0);
             return (table, handled, run);
         }
-        let trial = detour.next_trial(&queue, usize::MAX, None);
-        let row = |index: &usize| {
-            (
-                queue.key(*index)[2],
-                queue.change(*index).unwrap().line[..].try_into().ok(),
-            )
-        };
-        let input: Vec<Row> = trial.as_deref().unwrap_or(&[0]).iter().map(row).collect();
-        let is_refused = run < outage
+        let trial = detour.next_trial(&queue, usize::MAX, schema.as_ref());
+        let input = rows_of(&queue, trial.as_ref());
+        let is_refused = outages.iter().any(|outage| outage.contains(&run))
             || input
                 .iter()
                 .any(|(_, value)| value.is_some_and(|value| value[0] == BAD));
         let next = input
             .iter()
             .copied()
-            .try_fold(table.clone(), Table::with)
+            .try_fold(table.clone(), apply)
             .filter(|_| !is_refused);
         match (next.is_some(), trial) {
-            (true, Some(trial)) => detour.trial_succeeded(trial),
-            (false, Some(trial)) => detour.trial_failed(trial.len()),
+            (true, Some(trial)) => detour.trial_succeeded(trial, &mut queue),
+            (false, Some(_)) => detour.trial_failed(input.len()),
             (true, None) => {
                 queue.remove_first(1);
                 detour.first_left(&queue);
@@ -92,7 +131,14 @@ fn deliver(rows: &[Row], outage: usize) -> (Table, Vec<Row>, usize) {
             handled.extend(input);
         }
     }
-    panic!("blocked after {handled:?} of {rows:?}, with an outage of {outage}");
+    panic!("blocked after {handled:?} of {rows:?}, with the outages {outages:?}");
+}
+
+/// Returns two outages with a single run between them, which look like a refusal.
+fn outages(rng: &mut Rng) -> [Range<usize>; 2] {
+    let start = rng.usize(..10);
+    let gap = start + rng.usize(1..20);
+    [start..gap, gap + 1..gap + rng.usize(1..8)]
 }
 
 fn source(rows: &[Row]) -> Table {
@@ -146,7 +192,7 @@ fn corrected_parent_comes_before_its_child() {
         (2, Some([GOOD, 2, 1])),
         (1, Some([GOOD, 1, 0])),
     ];
-    assert_eq!(deliver(&rows, 0).1, [rows[2], rows[1], rows[2]]);
+    assert_eq!(deliver(&rows, &[]).1, [rows[2], rows[1], rows[2]]);
 }
 
 #[test]
@@ -158,7 +204,7 @@ fn recreated_row_may_take_a_freed_value() {
         (2, None),
         (1, Some([GOOD, 2, 0])),
     ];
-    assert_eq!(deliver(&rows, 0).0, source(&rows));
+    assert_eq!(deliver(&rows, &[]).0, source(&rows));
 }
 
 #[test]
@@ -173,9 +219,9 @@ fn nothing_overtakes_an_uncorrected_row() {
 fn many_bad_rows_take_few_runs() {
     let all = |quality| (1..=255).map(move |key| (key, Some([quality, key, 0])));
     let rows = Vec::from_iter(all(BAD).chain(all(GOOD)));
-    let (table, _, runs) = deliver(&rows, 0);
+    let (table, _, runs) = deliver(&rows, &[]);
     assert_eq!(table, source(&rows));
-    assert!(runs < 255 + 30, "{runs}");
+    assert!(runs < 255 + 40, "{runs}");
 }
 
 #[test]
@@ -183,7 +229,48 @@ fn outage_ends_equal_to_the_source() {
     let mut rng = Rng::with_seed(1);
     for _ in 0..5000 {
         let rows = history(&mut rng, false);
-        assert_eq!(deliver(&rows, rng.usize(..20)).0, source(&rows), "{rows:?}");
+        let outage = 0..rng.usize(..20);
+        assert_eq!(deliver(&rows, &[outage]).0, source(&rows), "{rows:?}");
+    }
+}
+
+#[test]
+fn second_outage_loses_no_change() {
+    let mut rng = Rng::with_seed(1);
+    for _ in 0..5000 {
+        let rows = history(&mut rng, false);
+        let (table, ..) = deliver_to(Table::with_cascade, &rows, &outages(&mut rng));
+        assert_eq!(table, source(&rows), "{rows:?}");
+    }
+}
+
+#[test]
+fn no_trial_cascades_to_a_lasting_row() {
+    let put = |key, parent| (key, Some([GOOD, key, parent]));
+    let tree = [put(1, 0), put(2, 1), put(3, 2), put(4, 3)];
+    let rows = [tree, [put(2, 0), (1, None), put(3, 0), (2, None)]].concat();
+    for outage in (5..12).map(|end| tree.len()..end) {
+        let (table, ..) = deliver_to(Table::with_cascade, &rows, &[outage]);
+        assert_eq!(table, source(&rows));
+    }
+}
+
+#[test]
+fn retried_row_gets_its_later_changes() {
+    let put = |key, unique, parent| (key, Some([GOOD, unique, parent]));
+    let rows = [
+        put(1, 1, 0),
+        put(2, 2, 1),
+        put(4, 3, 0),
+        put(3, 4, 2),
+        put(2, 2, 0),
+        (1, None),
+        put(4, 5, 0),
+        put(2, 3, 0),
+    ];
+    for gap in 2..9 {
+        let (table, ..) = deliver_to(Table::with_cascade, &rows, &[1..gap, gap + 1..gap + 2]);
+        assert_eq!(table, source(&rows));
     }
 }
 
@@ -195,8 +282,9 @@ fn outage_drops_no_change() {
         (1, Some([GOOD, 3, 0])),
         (2, None),
     ];
-    for outage in 0..10 {
-        assert!(deliver(&rows, outage).1.ends_with(&rows), "{outage}");
+    for outage in (0..10).map(|end| 0..end) {
+        let (_, handled, _) = deliver(&rows, slice::from_ref(&outage));
+        assert!(handled.ends_with(&rows), "{outage:?}");
     }
 }
 
@@ -205,7 +293,7 @@ fn corrected_rows_end_equal_to_the_source() {
     let mut rng = Rng::with_seed(1);
     for _ in 0..5000 {
         let rows = history(&mut rng, true);
-        assert_eq!(deliver(&rows, 0).0, source(&rows), "{rows:?}");
+        assert_eq!(deliver(&rows, &[]).0, source(&rows), "{rows:?}");
     }
 }
 
@@ -216,7 +304,10 @@ fn first_row_returns_between_trials() {
     let mut detour = Detour::default();
     for next in 1..9 {
         detour.first_failed(&mut queue);
-        assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![next]));
+        assert_eq!(
+            detour.next_trial(&queue, 9, None),
+            Some(Trial::Rows(vec![next]))
+        );
         detour.trial_failed(1);
         assert_eq!(detour.next_trial(&queue, 9, None), None);
     }
@@ -236,8 +327,11 @@ fn wide_trial_stays_within_the_walk() {
     let mut detour = Detour::default();
     for _ in 0..2 {
         detour.first_failed(&mut queue);
-        assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![1]));
-        detour.trial_succeeded(vec![1]);
+        assert_eq!(
+            detour.next_trial(&queue, 9, None),
+            Some(Trial::Rows(vec![1]))
+        );
+        detour.trial_succeeded(Trial::Rows(vec![1]), &mut queue);
     }
     detour.first_failed(&mut queue);
     assert_eq!(detour.next_trial(&queue, 9, None), None);
@@ -249,7 +343,10 @@ fn no_delete_overtakes_a_move_to_another_parent() {
     let mut queue = queue(&[(1, Some([GOOD, 1, 0])), moved, (1, None)]);
     let mut detour = Detour::default();
     detour.first_failed(&mut queue);
-    assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![1]));
+    assert_eq!(
+        detour.next_trial(&queue, 9, None),
+        Some(Trial::Rows(vec![1]))
+    );
     detour.trial_failed(1);
     assert_eq!(detour.next_trial(&queue, 9, None), None);
 }
@@ -267,10 +364,16 @@ fn walk_starts_behind_doomed_rows() {
     }
     let mut detour = Detour::default();
     detour.first_failed(&mut queue);
-    assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![1]));
+    assert_eq!(
+        detour.next_trial(&queue, 9, Some(&flat())),
+        Some(Trial::Rows(vec![1]))
+    );
     detour.trial_failed(1);
-    assert_eq!(detour.next_trial(&queue, 9, None), Some(vec![2]));
-    detour.trial_succeeded(vec![2]);
+    assert_eq!(
+        detour.next_trial(&queue, 9, Some(&flat())),
+        Some(Trial::Rows(vec![2]))
+    );
+    detour.trial_succeeded(Trial::Rows(vec![2]), &mut queue);
     assert_eq!(detour.first_failed(&mut queue), Some(key_of(5)));
     assert_eq!(queue.len(), 3);
 }
