@@ -181,9 +181,9 @@ export type Session = {
      */
     successor?: Connection | undefined;
     /**
-     * The credential of a successor, until a request has used it for a stream.
+     * Whether a successor has got a token, and no request has used it for a stream yet.
      */
-    handover?: Credential | undefined;
+    isHandover: boolean;
     /**
      * The time by which the server should have freed the stream that was closed for a handover.
      */
@@ -440,8 +440,8 @@ declare class Tokens {
     get last(): Credential;
     /** @param {Token} token The server has accepted it. */
     accept(token: Token): void;
-    /** Starts the call for the next token. */
-    prefetch(): void;
+    /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
+    prefetch(): Promise<void>;
     /**
      * Waits for a token, and throws if the function does.
      * @param {AbortSignal} signal

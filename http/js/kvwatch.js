@@ -2123,10 +2123,8 @@ class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (credential: Credential) => void }} Shared by all calls since the last token. */
+  /** @type {{ resolve?: (credential: Credential) => void, isPrefetching?: boolean }} Shared by all calls since the last token. */
   #round = {};
-  /** @type {Promise<Credential> | undefined} It is kept only while a call of `sync` waits, so it cannot grow old. */
-  #prefetched;
 
   /**
    * @param {Options} options
@@ -2135,11 +2133,6 @@ class Tokens {
   constructor(options, syncs) {
     this.#options = options;
     this.#syncs = syncs;
-    syncs?.addEventListener("settle", () => {
-      if (!syncs.isPending) {
-        this.#prefetched = undefined;
-      }
-    });
   }
 
   get last() {
@@ -2152,10 +2145,20 @@ class Tokens {
     this.#refreshes = 0;
   }
 
-  /** Starts the call for the next token. */
-  prefetch() {
-    this.#prefetched ??= this.#call();
-    this.#prefetched.catch(() => {});
+  /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
+  async prefetch() {
+    const round = this.#round;
+    if (round.isPrefetching) {
+      return;
+    }
+    round.isPrefetching = true;
+    const credential = await this.#call().catch(() => undefined);
+    round.isPrefetching = false;
+    if (credential && round === this.#round) {
+      this.#last = credential;
+      this.#round = {};
+      round.resolve?.(credential);
+    }
   }
 
   /**
@@ -2172,10 +2175,7 @@ class Tokens {
       round.resolve = resolve;
       const call = () => {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
-        // After a refusal, the function must be told of it.
-        const token = (!this.isRefused && this.#prefetched) || this.#call();
-        this.#prefetched = undefined;
-        token.then((credential) => round.resolve?.(credential), reject);
+        this.#call().then((credential) => round.resolve?.(credential), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       const overdue = setTimeout(report, TOKEN_OVERDUE);
@@ -2238,7 +2238,7 @@ class Tokens {
  * @property {Tokens} tokens
  * @property {Resume} [resume] Only a map has it.
  * @property {Connection} [successor] A request that was sent beside the running connection.
- * @property {Credential} [handover] The credential of a successor, until a request has used it for a stream.
+ * @property {boolean} isHandover Whether a successor has got a token, and no request has used it for a stream yet.
  * @property {number} releaseDue The time by which the server should have freed the stream that was closed for a handover.
  * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
  * @property {string} [after]
@@ -2259,6 +2259,7 @@ function startSession(url, options, resume) {
     failures: 0,
     timeouts: 0,
     crowded: 0,
+    isHandover: false,
     releaseDue: 0,
     mayWait: true,
     roundTrip: Infinity,
@@ -2294,8 +2295,9 @@ async function prepareSuccessor(running, session, syncs) {
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const isServed = failures === 0 && running.credential && syncs.hasCallUpTo(running.credential.calls) && !running.credential.isFallback;
-    const credential = isServed ? running.credential : await session.tokens.renew(signal, () => {}).catch(() => undefined);
+    const { last } = session.tokens;
+    const isServed = failures === 0 && syncs.hasCallUpTo(last.calls) && !last.isFallback;
+    const credential = isServed ? last : await session.tokens.renew(signal, () => {}).catch(() => undefined);
     if (!credential || signal.aborted || !syncs.isPending) {
       continue;
     }
@@ -2448,13 +2450,13 @@ async function* reconnect(url, options, resume) {
 function dropSuccessor(session) {
   session.successor?.close();
   session.successor = undefined;
-  session.handover = undefined;
+  session.isHandover = false;
 }
 
 /**
  * Yields the updates of one connection. Returns whether the next one must wait for the backoff.
  *
- * A call of `sync` may need several requests. They share the successor's token, so that it waits only once for a slow
+ * A call of `sync` may need several requests. They share the newest token, so that it waits only once for a slow
  * provider. If that token has expired meanwhile, or the server has not yet freed the last stream, nothing has failed.
  * @param {Connection} connection
  * @param {Session} session
@@ -2462,11 +2464,11 @@ function dropSuccessor(session) {
  */
 async function* attempt(connection, session) {
   const { resume, status } = session;
-  const handover = resume?.syncs.isPending ? session.handover : undefined;
+  const isHandover = Boolean(resume?.syncs.isPending) && session.isHandover;
   const isSuccessor = connection === session.successor;
   session.successor = undefined;
-  session.handover = undefined;
-  if (!handover) {
+  session.isHandover = false;
+  if (!isHandover) {
     session.releaseDue = 0;
   } else if (session.end) {
     session.releaseDue = performance.now() + RELEASE_DELAY;
@@ -2478,9 +2480,9 @@ async function* attempt(connection, session) {
   try {
     if (!isSuccessor) {
       await resume?.prepare(session.end === "digests", connection.signal);
-      connection.open(handover ?? (await nextCredential(session, connection.signal)));
+      connection.open(isHandover ? session.tokens.last : await nextCredential(session, connection.signal));
     } else if (!(await canTakeOver(connection, session))) {
-      session.handover = connection.credential;
+      session.isHandover = true;
       return false;
     }
     if (resume) {
@@ -2489,12 +2491,9 @@ async function* attempt(connection, session) {
     end = yield* follow(connection, session, isSuccessor ? session.after : undefined);
   } catch (error) {
     isCrowded = findsNoRoom(error, connection);
-    hasExpired = Boolean(handover) && isUnauthorized(error) && typeof session.options.token === "function";
+    hasExpired = isHandover && isUnauthorized(error) && typeof session.options.token === "function";
     session.tokens.isRefused ||= hasExpired;
-    const isExpected = isCrowded && Boolean(handover) && performance.now() < session.releaseDue;
-    if (isExpected) {
-      awaitRelease(session);
-    }
+    const isExpected = isCrowded && isHandover && noteNoRoom(session);
     end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
   } finally {
     connection.close();
@@ -2506,7 +2505,7 @@ async function* attempt(connection, session) {
   }
   // The server may still count the stream that has made room. Such a request has not tried its barrier yet.
   if (end === "digests" || isCrowded) {
-    session.handover = isSuccessor ? connection.credential : handover;
+    session.isHandover = isSuccessor || isHandover;
   } else if (!hasExpired) {
     session.mayWait = end === "sync" || end === "pause";
     session.crowded = end === "sync" ? session.crowded : 0;
@@ -2520,14 +2519,19 @@ async function* attempt(connection, session) {
 }
 
 /**
- * Keeps a call's wait for the closed stream short: retries stay prompt, and later calls get their token meanwhile.
+ * Keeps the wait for a free stream short: retries stay prompt, and later calls get their token meanwhile, so that the same
+ * request can serve them. Returns whether the refusal is expected.
  * @param {Session} session
  */
-function awaitRelease(session) {
-  session.failures = Math.min(session.failures, 1);
+function noteNoRoom(session) {
   if (session.resume?.syncs.hasUnsent) {
     session.tokens.prefetch();
   }
+  const isExpected = performance.now() < session.releaseDue;
+  if (isExpected) {
+    session.failures = Math.min(session.failures, 1);
+  }
+  return isExpected;
 }
 
 /**

@@ -275,23 +275,37 @@ for (const [name, full] of Object.entries({ 429: refuse(429, DENIED), 503: refus
   });
 }
 
-test("later calls get their token during a handover", async (t) => {
+test("one handover serves the calls during it", async (t) => {
   const full = refuse(429, DENIED);
+  const calls = [];
+  const callAgain = (...request) => {
+    calls.push(map.sync(FOR_EVER));
+    full(...request);
+  };
+  const { map, token, requests } = await open(t, stay(EMPTY), full, callAgain, callAgain, stay(synced(1, "e-1")), LAST);
+  token.mockImplementation(() => `claims ${calls.length}`);
+  await map.sync(FOR_EVER);
+  assert.equal(requests[4].headers.authorization, "Bearer claims 2");
+  await Promise.all(calls);
+});
+
+test("a failed early token serves no later call", async (t) => {
+  const full = refuse(429, DENIED);
+  const calls = [];
+  const callAgain = (...request) => {
+    token.mockImplementationOnce(() => Promise.reject(new Error("down")));
+    calls.push(map.sync(FOR_EVER));
+    full(...request);
+  };
   const freed = held("");
-  const { map, token, requests } = await open(t, stay(EMPTY), full, full, freed, stay(synced(1, "e-1")));
-  t.mock.method(performance, "now", () => 0);
-  let second;
-  token.mockImplementation(() => "second claims");
-  token.mockImplementationOnce(() => {
-    second = map.sync(FOR_EVER);
-    return "first claims";
-  });
-  const first = map.sync(FOR_EVER);
+  const { map, token, requests } = await open(t, stay(EMPTY), full, callAgain, freed, stay(synced(1, "e-1")));
+  calls.push(map.sync(FOR_EVER));
   await freed.opened;
-  assert.equal(token.callCount(), 3);
+  token.mockImplementation(() => "new claims");
+  calls.push(map.sync(FOR_EVER));
   freed.write(synced(1, "e-1"));
-  await Promise.all([first, second]);
-  assert.deepEqual([requests.at(-1).headers.authorization, token.callCount()], ["Bearer second claims", 3]);
+  await Promise.all(calls);
+  assert.equal(requests[4].headers.authorization, "Bearer new claims");
 });
 
 test("retries stay prompt during a handover", async (t) => {

@@ -5,7 +5,6 @@ import { StatusReporter } from "./status.js";
 import { Tokens } from "./tokens.js";
 /** @import { Connection } from "./connection.js" */
 /** @import { Resume } from "./resume.js" */
-/** @import { Credential } from "./tokens.js" */
 /** @import { Options } from "./types.js" */
 
 /**
@@ -23,7 +22,7 @@ import { Tokens } from "./tokens.js";
  * @property {Tokens} tokens
  * @property {Resume} [resume] Only a map has it.
  * @property {Connection} [successor] A request that was sent beside the running connection.
- * @property {Credential} [handover] The credential of a successor, until a request has used it for a stream.
+ * @property {boolean} isHandover Whether a successor has got a token, and no request has used it for a stream yet.
  * @property {number} releaseDue The time by which the server should have freed the stream that was closed for a handover.
  * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
  * @property {string} [after]
@@ -44,6 +43,7 @@ export function startSession(url, options, resume) {
     failures: 0,
     timeouts: 0,
     crowded: 0,
+    isHandover: false,
     releaseDue: 0,
     mayWait: true,
     roundTrip: Infinity,

@@ -29,8 +29,9 @@ export async function prepareSuccessor(running, session, syncs) {
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     // This rejects only after an abort.
-    const isServed = failures === 0 && running.credential && syncs.hasCallUpTo(running.credential.calls) && !running.credential.isFallback;
-    const credential = isServed ? running.credential : await session.tokens.renew(signal, () => {}).catch(() => undefined);
+    const { last } = session.tokens;
+    const isServed = failures === 0 && syncs.hasCallUpTo(last.calls) && !last.isFallback;
+    const credential = isServed ? last : await session.tokens.renew(signal, () => {}).catch(() => undefined);
     if (!credential || signal.aborted || !syncs.isPending) {
       continue;
     }

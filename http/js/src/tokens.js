@@ -29,10 +29,8 @@ export class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (credential: Credential) => void }} Shared by all calls since the last token. */
+  /** @type {{ resolve?: (credential: Credential) => void, isPrefetching?: boolean }} Shared by all calls since the last token. */
   #round = {};
-  /** @type {Promise<Credential> | undefined} It is kept only while a call of `sync` waits, so it cannot grow old. */
-  #prefetched;
 
   /**
    * @param {Options} options
@@ -41,11 +39,6 @@ export class Tokens {
   constructor(options, syncs) {
     this.#options = options;
     this.#syncs = syncs;
-    syncs?.addEventListener("settle", () => {
-      if (!syncs.isPending) {
-        this.#prefetched = undefined;
-      }
-    });
   }
 
   get last() {
@@ -58,10 +51,20 @@ export class Tokens {
     this.#refreshes = 0;
   }
 
-  /** Starts the call for the next token. */
-  prefetch() {
-    this.#prefetched ??= this.#call();
-    this.#prefetched.catch(() => {});
+  /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
+  async prefetch() {
+    const round = this.#round;
+    if (round.isPrefetching) {
+      return;
+    }
+    round.isPrefetching = true;
+    const credential = await this.#call().catch(() => undefined);
+    round.isPrefetching = false;
+    if (credential && round === this.#round) {
+      this.#last = credential;
+      this.#round = {};
+      round.resolve?.(credential);
+    }
   }
 
   /**
@@ -78,10 +81,7 @@ export class Tokens {
       round.resolve = resolve;
       const call = () => {
         timers.push(startTimer(Infinity, call, { call: this.#syncs }));
-        // After a refusal, the function must be told of it.
-        const token = (!this.isRefused && this.#prefetched) || this.#call();
-        this.#prefetched = undefined;
-        token.then((credential) => round.resolve?.(credential), reject);
+        this.#call().then((credential) => round.resolve?.(credential), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       const overdue = setTimeout(report, TOKEN_OVERDUE);

@@ -81,13 +81,13 @@ export async function* reconnect(url, options, resume) {
 function dropSuccessor(session) {
   session.successor?.close();
   session.successor = undefined;
-  session.handover = undefined;
+  session.isHandover = false;
 }
 
 /**
  * Yields the updates of one connection. Returns whether the next one must wait for the backoff.
  *
- * A call of `sync` may need several requests. They share the successor's token, so that it waits only once for a slow
+ * A call of `sync` may need several requests. They share the newest token, so that it waits only once for a slow
  * provider. If that token has expired meanwhile, or the server has not yet freed the last stream, nothing has failed.
  * @param {Connection} connection
  * @param {Session} session
@@ -95,11 +95,11 @@ function dropSuccessor(session) {
  */
 async function* attempt(connection, session) {
   const { resume, status } = session;
-  const handover = resume?.syncs.isPending ? session.handover : undefined;
+  const isHandover = Boolean(resume?.syncs.isPending) && session.isHandover;
   const isSuccessor = connection === session.successor;
   session.successor = undefined;
-  session.handover = undefined;
-  if (!handover) {
+  session.isHandover = false;
+  if (!isHandover) {
     session.releaseDue = 0;
   } else if (session.end) {
     session.releaseDue = performance.now() + RELEASE_DELAY;
@@ -111,9 +111,9 @@ async function* attempt(connection, session) {
   try {
     if (!isSuccessor) {
       await resume?.prepare(session.end === "digests", connection.signal);
-      connection.open(handover ?? (await nextCredential(session, connection.signal)));
+      connection.open(isHandover ? session.tokens.last : await nextCredential(session, connection.signal));
     } else if (!(await canTakeOver(connection, session))) {
-      session.handover = connection.credential;
+      session.isHandover = true;
       return false;
     }
     if (resume) {
@@ -122,12 +122,9 @@ async function* attempt(connection, session) {
     end = yield* follow(connection, session, isSuccessor ? session.after : undefined);
   } catch (error) {
     isCrowded = findsNoRoom(error, connection);
-    hasExpired = Boolean(handover) && isUnauthorized(error) && typeof session.options.token === "function";
+    hasExpired = isHandover && isUnauthorized(error) && typeof session.options.token === "function";
     session.tokens.isRefused ||= hasExpired;
-    const isExpected = isCrowded && Boolean(handover) && performance.now() < session.releaseDue;
-    if (isExpected) {
-      awaitRelease(session);
-    }
+    const isExpected = isCrowded && isHandover && noteNoRoom(session);
     end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
   } finally {
     connection.close();
@@ -139,7 +136,7 @@ async function* attempt(connection, session) {
   }
   // The server may still count the stream that has made room. Such a request has not tried its barrier yet.
   if (end === "digests" || isCrowded) {
-    session.handover = isSuccessor ? connection.credential : handover;
+    session.isHandover = isSuccessor || isHandover;
   } else if (!hasExpired) {
     session.mayWait = end === "sync" || end === "pause";
     session.crowded = end === "sync" ? session.crowded : 0;
@@ -153,14 +150,19 @@ async function* attempt(connection, session) {
 }
 
 /**
- * Keeps a call's wait for the closed stream short: retries stay prompt, and later calls get their token meanwhile.
+ * Keeps the wait for a free stream short: retries stay prompt, and later calls get their token meanwhile, so that the same
+ * request can serve them. Returns whether the refusal is expected.
  * @param {Session} session
  */
-function awaitRelease(session) {
-  session.failures = Math.min(session.failures, 1);
+function noteNoRoom(session) {
   if (session.resume?.syncs.hasUnsent) {
     session.tokens.prefetch();
   }
+  const isExpected = performance.now() < session.releaseDue;
+  if (isExpected) {
+    session.failures = Math.min(session.failures, 1);
+  }
+  return isExpected;
 }
 
 /**

@@ -1,8 +1,8 @@
-//! The order of a difference, and the rows that a delete may pass.
+//! The order of a difference.
 //!
 //! Deletes come first, because they may free values that must be unique. However, an early delete could cascade to a row
-//! that has only moved to another parent, and on to its children, which nothing restores. In a difference, no delete
-//! therefore passes a row of another table, or of a table that references itself.
+//! that has only moved to another parent. No delete therefore passes a row of another table, or of a table that
+//! references itself.
 
 use bytes::Bytes;
 use kvwatch::mirror::View;
@@ -18,8 +18,7 @@ pub(super) fn deletes_first(
 ) {
     for table in keys.chunk_by_mut(|one, next| !has_rows || table_prefix(one) == table_prefix(next))
     {
-        let prefix = table_prefix(&table[0]);
-        if cascades(schema, prefix, prefix) != Some(true) {
+        if references_itself(schema, table_prefix(&table[0])) != Some(true) {
             // The sort is stable.
             table.sort_by_cached_key(|key| view.get(key).is_some());
         }
@@ -32,15 +31,10 @@ pub(super) fn table_prefix(key: &[u8]) -> &[u8] {
         .unwrap_or(key)
 }
 
-/// Whether the delete of one key can remove no row of the other. Without a schema, any row may be a child.
-pub(super) fn may_pass(schema: Option<&Schema>, deleted: &[u8], other: &[u8]) -> bool {
-    deleted == other || cascades(schema, table_prefix(deleted), table_prefix(other)) == Some(false)
-}
-
-/// Whether a delete may cascade from one table to another. Returns `None` if the columns of the latter are unknown.
-fn cascades(schema: Option<&Schema>, from: &[u8], to: &[u8]) -> Option<bool> {
-    let key = RowKey::parse(to).ok()?;
+/// Returns `None` if the table's columns are unknown.
+pub(super) fn references_itself(schema: Option<&Schema>, prefix: &[u8]) -> Option<bool> {
+    let key = RowKey::parse(prefix).ok()?;
     let columns = schema?.get(key.table())?;
     let mut foreign_keys = columns.iter().flat_map(|column| &column.foreign_keys);
-    Some(foreign_keys.any(|foreign| from != to || foreign.table.eq_ignore_ascii_case(key.table())))
+    Some(foreign_keys.any(|foreign| foreign.table.eq_ignore_ascii_case(key.table())))
 }
