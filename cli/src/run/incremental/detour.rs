@@ -1,8 +1,8 @@
 //! The way past a first row that fails alone.
 //!
 //! A failure does not tell a refused row from an outage, so nothing is dropped because it fails. Instead, these *trials*
-//! come between two attempts of the first row. They must do no harm after an outage, so no delete comes
-//! early if it could cascade to a row that lasts.
+//! come between two attempts of the first row. They must do no harm after an outage. Above all, an early delete could
+//! cascade to a row that an earlier change moves to another parent.
 //!
 //! 1. A change that was skipped earlier. The first row may rely on it, if a second outage only looked like a refusal.
 //! 2. The row's newest value. After an outage, the first row undoes it.
@@ -10,7 +10,7 @@
 //!    row's newest value.
 //! 4. A step through the table of the first row that is not doomed, within its difference or transaction, if that has
 //!    each key once. A source that compares states may give such rows in the order of their keys, so a row that
-//!    frees a unique value may be late.
+//!    frees a unique value may be late. A transaction's deletes keep their place if the table may reference itself.
 //!
 //! After one of the last three has succeeded, the first row runs again:
 //!
@@ -21,10 +21,12 @@
 //!
 //! A change is therefore forgotten only after the command has handled it, or a later change of its key.
 //!
-//! One harm remains, for a copy with both foreign keys and a unique column. Nothing undoes the third trial, so its row can
-//! take a value or a parent that an earlier change still needs. The copy then blocks until a restart.
+//! Nothing undoes the third trial, so it can harm a copy with foreign keys, which the guide advises against. Its put can
+//! take a unique value that a doomed row needs in between. Its delete can cascade through a doomed row that was about to
+//! move. Two other trials are no better:
 //!
-//! Repeating a handled row would not be a safer trial: nothing would repair that row if the run failed halfway.
+//! - A later put in place of that delete may need a value that the delete frees, and then never succeeds.
+//! - A repeat of a handled row has nothing to repair it if the run fails halfway.
 
 #[cfg(test)]
 mod tests;
@@ -34,7 +36,7 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use kvwatch_rows::schema::Schema;
 
-use super::order::{may_pass, table_prefix};
+use super::order::{references_itself, table_prefix};
 use super::queue::Queue;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -106,8 +108,8 @@ impl Detour {
                 },
                 Turn::Newest if after_doomed(queue).is_some() => Vec::new(),
                 Turn::Newest => newest_rows(queue, 0, size),
-                Turn::Next => Vec::from_iter(next_row(queue, schema)),
-                Turn::NewestOfNext => next_row(queue, schema)
+                Turn::Next => Vec::from_iter(after_doomed(queue)),
+                Turn::NewestOfNext => after_doomed(queue)
                     .filter(|next| !queue.is_deleting_change(*next))
                     .map_or_else(Vec::new, |next| newest_rows(queue, next, 1)),
                 Turn::Walk => self.walk(queue, size, schema),
@@ -191,7 +193,7 @@ impl Detour {
             return Vec::new();
         }
         let table = table_prefix(queue.key(start));
-        let may_delete = (0..=start).all(|index| may_pass(schema, table, queue.key(index)));
+        let may_delete = references_itself(schema, table) == Some(false);
         let rest = || {
             group
                 .clone()
@@ -235,38 +237,20 @@ fn newest_rows(queue: &Queue, start: usize, size: usize) -> Vec<usize> {
         .collect()
 }
 
-/// Returns the rows that are no put before a delete of their key.
-fn lasting_rows(queue: &Queue) -> impl Iterator<Item = usize> {
+/// Returns the first row that is no put before a delete of its key, unless that is the very first.
+fn after_doomed(queue: &Queue) -> Option<usize> {
     let deletes =
         (queue.difference_len()..queue.len()).filter(|index| queue.is_deleting_change(*index));
     let last_deletes: HashMap<_, _> = deletes.map(|index| (queue.key(index), index)).collect();
-    (0..queue.len()).filter(move |index| {
-        queue.is_deleting_change(*index)
-            || last_deletes
+    let is_doomed = |index: &usize| {
+        !queue.is_deleting_change(*index)
+            && last_deletes
                 .get(queue.key(*index))
-                .is_none_or(|delete| delete < index)
-    })
-}
-
-/// Returns the first row that is not doomed, unless that is the very first.
-fn after_doomed(queue: &Queue) -> Option<usize> {
-    lasting_rows(queue).next().filter(|index| *index > 0)
-}
-
-/// Returns the row that overtakes the doomed ones: the next, unless that is a delete that could cascade to a lasting row.
-fn next_row(queue: &Queue, schema: Option<&Schema>) -> Option<usize> {
-    let next = after_doomed(queue)?;
-    let exposed: HashSet<_> = (0..next)
-        .map(|index| queue.key(index))
-        .filter(|key| !may_pass(schema, queue.key(next), key))
-        .collect();
-    // A descendant of those rows lasts only if a put moves it away before they are deleted.
-    let end = (next..queue.len()).rfind(|index| exposed.contains(queue.key(*index)));
-    let is_put = |index: &usize| !queue.is_deleting_change(*index);
-    if (next..end.unwrap_or(next)).any(|index| is_put(&index)) {
-        return lasting_rows(queue).find(is_put).or(Some(next));
-    }
-    Some(next)
+                .is_some_and(|delete| delete > index)
+    };
+    (0..queue.len())
+        .find(|index| !is_doomed(index))
+        .filter(|index| *index > 0)
 }
 
 /// Returns the rows that these later values replace.

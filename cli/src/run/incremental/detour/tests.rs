@@ -63,7 +63,7 @@ fn queue(rows: &[Row]) -> Queue {
     queue
 }
 
-/// The schema of a table without foreign keys. Without a schema, any delete may cascade.
+/// The schema of a table without foreign keys.
 fn flat() -> Schema {
     let schema = Schema::default();
     schema.set("t", [Column::default()]);
@@ -93,10 +93,6 @@ fn deliver_to(
     rows: &[Row],
     outages: &[Range<usize>],
 ) -> (Table, Vec<Row>, usize) {
-    let has_parents = rows
-        .iter()
-        .any(|(_, value)| value.is_some_and(|value| value[2] > 0));
-    let schema = (!has_parents).then(flat);
     let mut queue = queue(rows);
     let mut detour = Detour::default();
     let mut table = Table::default();
@@ -106,7 +102,7 @@ fn deliver_to(
             assert_eq!(queue.bytes(), 0);
             return (table, handled, run);
         }
-        let trial = detour.next_trial(&queue, usize::MAX, schema.as_ref());
+        let trial = detour.next_trial(&queue, usize::MAX, None);
         let input = rows_of(&queue, trial.as_ref());
         let is_refused = outages.iter().any(|outage| outage.contains(&run))
             || input
@@ -245,17 +241,6 @@ fn second_outage_loses_no_change() {
 }
 
 #[test]
-fn no_trial_cascades_to_a_lasting_row() {
-    let put = |key, parent| (key, Some([GOOD, key, parent]));
-    let tree = [put(1, 0), put(2, 1), put(3, 2), put(4, 3)];
-    let rows = [tree, [put(2, 0), (1, None), put(3, 0), (2, None)]].concat();
-    for outage in (5..12).map(|end| tree.len()..end) {
-        let (table, ..) = deliver_to(Table::with_cascade, &rows, &[outage]);
-        assert_eq!(table, source(&rows));
-    }
-}
-
-#[test]
 fn retried_row_gets_its_later_changes() {
     let put = |key, unique, parent| (key, Some([GOOD, unique, parent]));
     let rows = [
@@ -376,4 +361,26 @@ fn walk_starts_behind_doomed_rows() {
     detour.trial_succeeded(Trial::Rows(vec![2]), &mut queue);
     assert_eq!(detour.first_failed(&mut queue), Some(key_of(5)));
     assert_eq!(queue.len(), 3);
+}
+
+#[test]
+fn walk_moves_no_delete_that_may_cascade() {
+    let other_table = Bytes::from_static(b"u/1");
+    for (keys, schema) in [
+        (vec![key_of(1), key_of(2)], None),
+        (vec![key_of(1), other_table, key_of(2)], Some(flat())),
+    ] {
+        let mut queue = Queue::default();
+        for key in keys {
+            let is_delete = key == key_of(2);
+            queue.push(Change {
+                update: Update::for_test(key, is_delete),
+                revision: 1,
+                line: Box::default(),
+            });
+        }
+        let mut detour = Detour::default();
+        detour.first_failed(&mut queue);
+        assert_eq!(detour.next_trial(&queue, 9, schema.as_ref()), None);
+    }
 }
