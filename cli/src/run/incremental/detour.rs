@@ -8,9 +8,10 @@
 //! 2. The row's newest value. After an outage, the first row undoes it.
 //! 3. Instead, if the row is *doomed*, because a later change deletes it: the next row that is not, and that
 //!    row's newest value.
-//! 4. A step through the table of the first row that is not doomed, within its difference or transaction, if that has
-//!    each key once. A source that compares states may give such rows in the order of their keys, so a row that
-//!    frees a unique value may be late. A transaction's deletes keep their place if the table may reference itself.
+//! 4. A step from the first row that is not doomed to the end of its difference or transaction, if that has each key
+//!    once. It stops at a row of another table. A source that compares states may give rows in the order of their
+//!    keys, so a row that frees a unique value may be late. A transaction's deletes keep their place if the table
+//!    references itself, or its columns are unknown.
 //!
 //! After one of the last three has succeeded, the first row runs again:
 //!
