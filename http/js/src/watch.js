@@ -124,7 +124,10 @@ async function* attempt(connection, session) {
     isCrowded = findsNoRoom(error, connection);
     hasExpired = isHandover && isUnauthorized(error) && typeof session.options.token === "function";
     session.tokens.isRefused ||= hasExpired;
-    const isExpected = isCrowded && isHandover && noteNoRoom(session);
+    const isExpected = isCrowded && performance.now() < session.releaseDue;
+    if (isCrowded && isHandover) {
+      hastenHandover(session, isExpected);
+    }
     end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
   } finally {
     connection.close();
@@ -151,18 +154,17 @@ async function* attempt(connection, session) {
 
 /**
  * Keeps the wait for a free stream short: retries stay prompt, and later calls get their token meanwhile, so that the same
- * request can serve them. Returns whether the refusal is expected.
+ * request can serve them.
  * @param {Session} session
+ * @param {boolean} isExpected Whether the server may still count the stream that the map has closed.
  */
-function noteNoRoom(session) {
+function hastenHandover(session, isExpected) {
   if (session.resume?.syncs.hasUnsent) {
     session.tokens.prefetch();
   }
-  const isExpected = performance.now() < session.releaseDue;
   if (isExpected) {
     session.failures = Math.min(session.failures, 1);
   }
-  return isExpected;
 }
 
 /**
