@@ -7,6 +7,7 @@ use super::ledger::Phase;
 use super::queue::Change;
 use super::{Attempt, FIRST_ROWS, Incremental, Rows, State};
 use crate::error::Error;
+use crate::follow::Lines;
 
 /// A run takes no further row or transaction once its input has this size.
 const MAX_BYTES: usize = 16 << 20;
@@ -21,8 +22,7 @@ impl Incremental {
     ) -> Result<(), Error> {
         for index in rows {
             if let Some(change) = self.queue.change(index) {
-                self.lines.repeat(attempt.kind(), &change.line)?;
-                attempt.updates.push(change.update.clone());
+                write_change(&mut self.lines, change, attempt)?;
             } else if let Some(State { view, has_rows, .. }) = &self.state {
                 let key = self.queue.key(index);
                 self.lines.current(attempt.kind(), view, key, *has_rows)?;
@@ -52,8 +52,7 @@ impl Incremental {
             Trial::Overdue(nth) => {
                 let change = self.queue.overdue().nth(*nth);
                 if let Some(change) = change {
-                    self.lines.repeat(attempt.kind(), &change.line)?;
-                    attempt.updates.push(change.update.clone());
+                    write_change(&mut self.lines, change, attempt)?;
                 }
                 change
             }
@@ -123,4 +122,14 @@ impl Incremental {
         attempt.rows = Rows::First(attempt.updates.len());
         Ok(())
     }
+}
+
+fn write_change(
+    lines: &mut Lines<Vec<u8>>,
+    change: &Change,
+    attempt: &mut Attempt,
+) -> Result<(), Error> {
+    lines.repeat(attempt.kind(), &change.line)?;
+    attempt.updates.push(change.update.clone());
+    Ok(())
 }

@@ -23,8 +23,8 @@
 //! A change is therefore forgotten only after the command has handled it, or a later change of its key.
 //!
 //! Nothing undoes the third trial, so it can harm a copy with foreign keys, which the guide advises against. Its put can
-//! take a unique value that a doomed row needs in between. Its delete can cascade through a doomed row that was about to
-//! move. Two other trials are no better:
+//! take a unique value before a doomed row has used and freed it. Its delete can cascade through a doomed row that was
+//! about to move. Two other trials are no better:
 //!
 //! - A later put in place of that delete may need a value that the delete frees, and then never succeeds.
 //! - A repeat of a handled row has nothing to repair it if the run fails halfway.
