@@ -113,10 +113,10 @@ models: ## the engine's schedules under loom and shuttle
 ui-test: export CARGO_INCREMENTAL ?= 0
 ui-test: ## the command and the page; installs Chromium (T=pattern)
 	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver curl etcd-client etcd-server jq nginx-light openssl postgresql python3-venv sqlite3'
-	@$(MAKE) -s ui-python tests/ui/frameworks/node_modules/.package-lock.json
+	@$(MAKE) -s ui-python tests/command/frameworks/node_modules/.package-lock.json
 	$(BUILD_AS_TESTED) --bin kvwatch --bin kvwatch-server
-	cd tests/ui && PROGRAMS=../../target/debug ../../target/ui-python/bin/python -m pytest $(T:%=-k %)
-	$(if $(T),,KVWATCH=target/debug/kvwatch target/ui-python/bin/pytest -c tests/ui/pytest.ini --rootdir . tests/platforms benches/regressions)
+	cd tests/command && PROGRAMS=../../target/debug ../../target/ui-python/bin/python -m pytest $(T:%=-k %)
+	$(if $(T),,KVWATCH=target/debug/kvwatch target/ui-python/bin/pytest -c tests/command/pytest.ini --rootdir . tests/platforms benches/regressions)
 
 ##@ Check and generate
 
@@ -210,12 +210,12 @@ python:
 .PHONY: ui-python
 ui-python:
 	test -x target/ui-python/bin/pip || python3 -m venv --clear target/ui-python
-	target/ui-python/bin/pip install -q -r tests/ui/requirements.txt
+	target/ui-python/bin/pip install -q -r tests/command/requirements.txt
 
 # Without Node, test_frameworks.py fails, but the other tests can run.
-tests/ui/frameworks/node_modules/.package-lock.json: tests/ui/frameworks/package.json tests/ui/frameworks/package-lock.json
+tests/command/frameworks/node_modules/.package-lock.json: tests/command/frameworks/package.json tests/command/frameworks/package-lock.json
 	command -v npm >/dev/null || exec .ci/missing "the frameworks, because Node 20.19 or newer with npm is not installed"; \
-	cd tests/ui/frameworks && npm ci --ignore-scripts --no-audit --no-fund --loglevel error
+	cd tests/command/frameworks && npm ci --ignore-scripts --no-audit --no-fund --loglevel error
 
 # The crate etcd-client needs protoc to be built, so it is in no package of the workspace.
 .PHONY: rust-client

@@ -3,7 +3,7 @@
 ##@ Measure
 
 # The scripts share benches/usage.py, and the servers and clients of the tests.
-bench-% regressions: export PYTHONPATH := $(CURDIR)/benches:$(CURDIR)/tests/ui
+bench-% regressions: export PYTHONPATH := $(CURDIR)/benches:$(CURDIR)/tests/command
 
 .PHONY: regressions
 regressions: ## the command beside the last release; fails if it is worse (W=postgres for some parts; BEFORE and AFTER name commits or binaries); needs Node

@@ -51,7 +51,7 @@ dist-test: ## use the files of `make dist` without Rust: with pip, npx, chroot, 
 	@test -f dist/SHA256SUMS || { echo "there are no packages: run make dist"; exit 1; }
 	@$(MAKE) -s packages DEBIAN_PACKAGES='binutils chromium chromium-driver curl etcd-client python3-venv'
 	@$(MAKE) -s ui-python
-	PYTHONPATH=tests/ui target/ui-python/bin/pytest -c tests/ui/pytest.ini --rootdir . -n 0 packaging $(T:%=-k %)
+	PYTHONPATH=tests/command target/ui-python/bin/pytest -c tests/command/pytest.ini --rootdir . -n 0 packaging $(T:%=-k %)
 
 .PHONY: workflows
 workflows: | target/actionlint ## check the GitHub workflows; installs actionlint and ShellCheck with micromamba

@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/ui"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/command"))
 
 from cluster import Cluster
 from maps import Maps

@@ -3,7 +3,7 @@
     python benches/http/page.py target/release/kvwatch OLD_MODULE.js http/js/kvwatch.js
 
 Seven subscribers each read one table, as the manual's hook does. Nothing is rendered. Needs the packages of
-tests/ui/requirements.txt, Chromium and its driver.
+tests/command/requirements.txt, Chromium and its driver.
 """
 
 import argparse
@@ -19,7 +19,7 @@ import tempfile
 from collections.abc import Iterator
 from typing import Any
 
-UI_TESTS = pathlib.Path(__file__).parents[2] / "tests/ui"
+UI_TESTS = pathlib.Path(__file__).parents[2] / "tests/command"
 TABLES = ["tasks", "labels", "members", "projects", "states", "teams", "users"]
 CHANGES = 15
 OPEN = """

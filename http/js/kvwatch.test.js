@@ -1,4 +1,4 @@
-// The module against a scripted server. tests/ui runs it against the real one.
+// The module against a scripted server. tests/command runs it against the real one.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";

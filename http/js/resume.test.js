@@ -1,4 +1,4 @@
-// The barrier and digests, against a scripted server. tests/ui/test_module.py compares digests with the real one's.
+// The barrier and digests, against a scripted server. tests/command/test_module.py compares digests with the real one's.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";

@@ -1,4 +1,4 @@
-//! The headings and examples of the help. `tests/ui/test_help.py` runs each example.
+//! The headings and examples of the help. `tests/command/test_help.py` runs each example.
 //!
 //! `-h` shows the first paragraph of each flag's comment, which should fit on one line.
 

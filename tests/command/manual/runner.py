@@ -30,7 +30,7 @@ def check_is_tested(block: Block, page: str, text: str) -> None:
         assert text.count(marks["file"].split("/")[-1]) > 1, f"nothing uses {marks['file']}"
     elif not marks.keys() & {"diagram", "output"}:
         is_tested = block.language in ("rust", "sh", "console") and not block.text.startswith("#!/")
-        assert is_tested, f"nothing tests the block at {page}:{block.line}: see tests/ui/manual/README.md"
+        assert is_tested, f"nothing tests the block at {page}:{block.line}: see tests/command/manual/README.md"
 
 
 def check_build_command(command: str) -> None:

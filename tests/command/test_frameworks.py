@@ -13,7 +13,7 @@ from selenium.common import WebDriverException
 from users import SECRET, bearer
 
 PAGE = "docs/frameworks.md"
-PACKAGES = ROOT / "tests/ui/frameworks/node_modules"
+PACKAGES = ROOT / "tests/command/frameworks/node_modules"
 # More than the six connections that a browser allows to a host.
 SAVES = 8
 AUTH = """
@@ -29,7 +29,7 @@ class ViteTest(CommandTest):
     """The page's user is 7, who is a member of the projects 1 and 2."""
 
     def setUp(self):
-        self.assertTrue(PACKAGES.is_dir(), "run `npm ci` in tests/ui/frameworks")
+        self.assertTrue(PACKAGES.is_dir(), "run `npm ci` in tests/command/frameworks")
         super().setUp()
         self.commit("""
             CREATE TABLE members(user_id INTEGER, project_id INTEGER, PRIMARY KEY(user_id, project_id));
