@@ -384,7 +384,15 @@ class UpkeepTest(SlotTest):
     def test_status_shows_a_slot_without_its_publication(self):
         self.install()
         self.execute("DROP PUBLICATION slot_mail_kvwatch")
-        self.assertIn("pg_drop_replication_slot('mail')", self.kvwatch("status", self.url))
+        self.assertRegex(self.kvwatch("status", self.url), "slot mail has no publication.*missed changes")
+
+    def test_nothing_advises_dropping_a_foreign_slot(self):
+        self.execute("SELECT pg_create_logical_replication_slot('mail', 'pgoutput')")
+        install = self.kvwatch("install", self.url, "--slot=mail", "--table=events", status=1)
+        remove = self.kvwatch("remove", self.url, "--slot=mail", status=1)
+        for said in [self.kvwatch("status", self.url), install, remove, self.refusal()]:
+            self.assertRegex(said, "slot mail .* another program")
+            self.assertNotIn("pg_drop_replication_slot", said)
 
     def test_a_lost_slot_reports_missed_changes(self):
         self.install()

@@ -275,8 +275,8 @@ impl State {
                 "slot {name} belongs to another database or program: choose another name"
             ))),
             Some(_) if self.publication.is_none() => Err(Error::invalid(format!(
-                "slot {name} has no publication {}, so it belongs to another program, or has missed changes. Choose another \
-                 name, or run `SELECT pg_drop_replication_slot('{name}')` if it is yours",
+                "slot {name} has no publication {}, so it may belong to another program: leave it alone, and choose another \
+                 name. If kvwatch created it, it has missed changes: see \"Missed changes\" in the manual",
                 name.publication()
             ))),
             _ => Ok(()),
