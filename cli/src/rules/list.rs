@@ -1,6 +1,6 @@
 //! The members of a list in a column.
 
-use kvwatch_rows::encoding::Cell;
+use kvwatch_rows::encoding::{Cell, parse_array};
 use serde_json::Value as Json;
 
 /// A change of a list is published once per member, for the row and for each row that inherits from it.
@@ -35,7 +35,9 @@ impl List {
         let members = match (cell, self) {
             (Cell::Null, _) => Some(Vec::new()),
             (Cell::Text(text), _) if text.is_empty() => Some(Vec::new()),
-            (Cell::Text(text), Self::Array) => parse_array(text),
+            (Cell::Text(text), Self::Array) => {
+                parse_array(text).map(|members| members.into_iter().map(Cell::Text).collect())
+            }
             (Cell::Text(text), Self::Json) => parse_json(text),
             _ => None,
         };
@@ -57,37 +59,6 @@ fn parse_json(text: &[u8]) -> Option<Vec<Cell>> {
             other => other.as_i64().map(Cell::Integer),
         });
     Some(cells.collect())
-}
-
-/// Reads the output of PostgreSQL's `array_out`. As for `ANY`, dimensions do not matter.
-fn parse_array(text: &[u8]) -> Option<Vec<Cell>> {
-    // Bounds such as `[0:1]=` come before the first brace.
-    let start = text.iter().position(|byte| *byte == b'{')?;
-    let mut bytes = text[start..].iter().copied().peekable();
-    let is_separator = |byte: &u8| b"{},".contains(byte);
-    let mut members = Vec::new();
-    while let Some(first) = bytes.find(|byte| !is_separator(byte)) {
-        let mut member = Vec::new();
-        if first == b'"' {
-            loop {
-                match bytes.next()? {
-                    b'"' => break,
-                    b'\\' => member.push(bytes.next()?),
-                    byte => member.push(byte),
-                }
-            }
-        } else {
-            member.push(first);
-            while let Some(byte) = bytes.next_if(|byte| !is_separator(byte)) {
-                member.push(byte);
-            }
-            if member == b"NULL" {
-                continue;
-            }
-        }
-        members.push(Cell::Text(member));
-    }
-    Some(members)
 }
 
 #[cfg(test)]

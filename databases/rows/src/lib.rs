@@ -16,6 +16,7 @@
 
 #![forbid(unsafe_code)]
 
+mod array;
 mod cell;
 mod decode;
 mod error;
@@ -42,6 +43,7 @@ pub mod derived {
 /// The writing side, for the source crates of kvwatch. It is not part of the API, and may change in any release.
 #[doc(hidden)]
 pub mod encoding {
+    pub use crate::array::parse_array;
     pub use crate::cell::{Cell, CellRef, write_cell};
     pub use crate::decode::decode_json;
     pub use crate::key::{print_column, table_prefix};

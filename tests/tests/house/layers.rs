@@ -71,7 +71,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
     ),
     (
         "databases/rows",
-        &["rekey", "key row", "decode schema", "cell error"],
+        &["rekey", "key row", "decode schema", "array cell error"],
     ),
     (
         "databases/sqlite",
