@@ -17,9 +17,15 @@ RULES = "--grant members.user_id=token.sub --grant tasks.project_id=members.proj
 JOIN = "INSERT INTO members(id, user_id, project_id) VALUES(1, 7, 3)"
 # A part of the fingerprint's query.
 FINGERPRINT = "rngmultitypid"
+# A part of the query that describes the columns.
+DESCRIPTION = b"enumsortorder"
 
 
-class CostTest(teams.PostgresTeams):
+def memory(program, field):
+    return int(pathlib.Path(f"/proc/{program.process.pid}/status").read_text().split(field)[1].split()[0])
+
+
+class LinkTest(teams.PostgresTeams):
     def link(self):
         """Leads the command's connections through a link."""
         link = Link(f"127.0.0.1:{self.cluster.port}")
@@ -27,6 +33,8 @@ class CostTest(teams.PostgresTeams):
         self.source = f"postgres://postgres@{link.address}/postgres"
         return link
 
+
+class CostTest(LinkTest):
     def member(self):
         self.serve_with(RULES)
         stream = self.stream(token(sub="7"))
@@ -207,20 +215,17 @@ class CostTest(teams.PostgresTeams):
 
     @unittest.skipUnless(sys.platform == "linux", "reads the memory from /proc")
     def test_new_column_takes_bounded_memory(self):
-        def memory(field):
-            return int(pathlib.Path(f"/proc/{self.server.process.pid}/status").read_text().split(field)[1].split()[0])
-
         # The program's own memory would flatter the ratio.
         self.member()
-        empty = memory("VmRSS:")
+        empty = memory(self.server, "VmRSS:")
         self.server.terminate()
         self.commit(JOIN, "INSERT INTO tasks SELECT id, id, md5(id::text) FROM generate_series(1, 100000) id")
         stream = self.member()
-        before = memory("VmRSS:")
+        before = memory(self.server, "VmRSS:")
         self.commit("ALTER TABLE tasks ADD added integer DEFAULT 1")
         while "added" not in stream.text:
             self.assertNotEqual(stream.next()[0], "end")
-        self.assertLess((memory("VmHWM:") - empty) / (before - empty), 5)
+        self.assertLess((memory(self.server, "VmHWM:") - empty) / (before - empty), 5)
 
     def test_unique_index_stands_in_for_a_key(self):
         self.commit("CREATE TABLE pairs(a int NOT NULL, b int NOT NULL)", "CREATE UNIQUE INDEX ab ON pairs(a, b)")
@@ -247,6 +252,151 @@ class CostTest(teams.PostgresTeams):
     def test_omitted_unique_column_names_no_row(self):
         self.commit("CREATE TABLE logins(secret text NOT NULL UNIQUE, name text)")
         self.assertIn('column "secret"', self.kvwatch("tail", self.source, "--table=logins", "--columns=logins=name", status=1))
+
+
+class ReloadTest(LinkTest):
+    def fill(self, table, rows):
+        """Each row has 1 kB."""
+        return f"INSERT INTO {table} SELECT id, repeat('x', 1000) FROM generate_series(1, {rows}) id"
+
+    def follow(self, is_installed=True, **rows):
+        for table, count in rows.items():
+            self.commit(f"CREATE TABLE {table}(id integer PRIMARY KEY, v text)", self.fill(table, count))
+            if is_installed:
+                self.install(table)
+        link = self.link()
+        tail = self.tail(self.source, "--table=clock", *(f"--table={table}" for table in rows))
+        link.requests.clear()
+        link.received = 0
+        return link, tail
+
+    def backlog(self, link, tail, *transactions):
+        """Commits faster than the link, and then to another table. Returns the rows that arrive, by key."""
+        link.flowing.clear()
+        for transaction in [*transactions, "INSERT INTO clock VALUES(1)"]:
+            self.commit(transaction)
+        link.rate = 4e6
+        link.flowing.set()
+        rows = {}
+        for nth in [1, 2]:
+            while f"clock/{nth}" not in rows:
+                rows.update([tail.json("key", "row")])
+            # This one follows the whole difference.
+            self.commit(f"INSERT INTO clock VALUES({nth + 1})")
+        return rows
+
+    def backfill(self, passes):
+        updates = [f"UPDATE large SET n = {nth // 10 + 1} WHERE id % 10 = {nth % 10}" for nth in range(10 * passes)]
+        return ["ALTER TABLE large ADD n integer", *updates]
+
+    def test_backfill_costs_about_one_reload(self):
+        link, tail = self.follow(large=4000)
+        rows = self.backlog(link, tail, *self.backfill(8))
+        self.assertEqual({rows[f"large/{nth}"]["n"] for nth in range(1, 4001)}, {8})
+        self.assertLess(link.received, 16e6)
+
+    def test_backfill_spares_a_larger_table(self):
+        link, tail = self.follow(large=1000, larger=8000)
+        self.assertEqual(self.backlog(link, tail, *self.backfill(4))["large/1"]["n"], 4)
+        self.assertNotRegex(b"".join(link.requests), b"START_REPLICATION|DECLARE[^;]*larger")
+
+    def test_backfill_waits_for_no_open_writer(self):
+        link, tail = self.follow(large=1000)
+        with psycopg.connect(self.cluster.url()) as writer:
+            writer.execute("INSERT INTO tasks VALUES(1)")
+            self.assertEqual(self.backlog(link, tail, *self.backfill(6))["large/1"]["n"], 6)
+        self.assertNotIn(b"IDENTIFY_SYSTEM", b"".join(link.requests))
+
+    def test_slow_refill_reads_no_other_table(self):
+        link, tail = self.follow(large=1)
+        self.assertIn("large/8000", self.backlog(link, tail, f"TRUNCATE large; {self.fill('large', 8000)}"))
+        self.assertNotRegex(b"".join(link.requests), b"START_REPLICATION|DECLARE[^;]*\"clock")
+
+    def test_repeated_refills_are_skipped(self):
+        link, tail = self.follow(large=2000)
+        self.backlog(link, tail, *[f"TRUNCATE large; {self.fill('large', 2000)}"] * 20)
+        self.assertLess(link.received, 20e6)
+
+    def test_refill_of_all_tables_comes_once(self):
+        link, tail = self.follow(large=30000)
+        self.commit("TRUNCATE large, clock", self.fill("large", 30001))
+        self.assertEqual([tail.json("type", "key") for _ in range(2)], [("reset", None), ("put", "large/30001")])
+        self.assertLess(link.received, 45e6)
+
+    @unittest.skipUnless(sys.platform == "linux", "reads the memory from /proc")
+    def test_refill_keeps_no_second_copy(self):
+        _, tail = self.follow(large=40000)
+        before = memory(tail, "VmHWM:")
+        self.commit("TRUNCATE large", self.fill("large", 40001))
+        self.assertEqual([tail.json("type", "key") for _ in range(2)], [("reset", None), ("put", "large/40001")])
+        self.assertLess(memory(tail, "VmHWM:") - before, 20_000)
+
+    def test_migration_describes_the_tables_once(self):
+        link, tail = self.follow(small=1)
+        self.commit("ALTER TABLE small ADD n integer")
+        self.assertEqual([tail.json("type") for _ in range(2)], [("reset",), ("put",)])
+        self.assertEqual(b"".join(link.requests).count(DESCRIPTION), 1)
+
+    def test_polling_fetches_only_the_migrated_table(self):
+        link, tail = self.follow(is_installed=False, small=1, large=2000)
+        for statement, lines in [
+            ("TRUNCATE small; INSERT INTO small VALUES(1, '2')", [("small/1", {"id": 1, "v": "2"})]),
+            ("ALTER TABLE small RENAME v TO w", [("small/1", {"id": 1, "w": "2"})]),
+            ("ALTER TABLE small ALTER w TYPE integer USING 2", [("small/1", {"id": 1, "w": 2})]),
+            ("ALTER TABLE small DROP CONSTRAINT small_pkey, ADD PRIMARY KEY(w)", [("small/1", None), ("small/2", {"id": 1, "w": 2})]),
+            ("DROP TABLE small; CREATE TABLE small(id integer PRIMARY KEY)", [("small/2", None)]),
+        ]:
+            self.commit(statement)
+            self.assertEqual([tail.json("key", "row") for _ in lines], lines)
+        self.assertLess(link.received, 1e6)
+
+
+class EnumTest(LinkTest):
+    def follow(self, kind):
+        self.commit(
+            "CREATE TYPE mood AS ENUM('ok'); CREATE DOMAIN temper AS mood; CREATE TYPE pair AS (m mood)",
+            f"CREATE TABLE moods(id integer PRIMARY KEY, v {kind})",
+        )
+        self.install("moods")
+        link = self.link()
+        tail = self.tail(self.source, "--table=moods", "--table=clock")
+        link.requests.clear()
+        return link, tail
+
+    def check_new_labels(self, kind, form):
+        link, tail = self.follow(kind)
+        for nth, label in enumerate(["a b", "é,{"]):
+            self.commit(f"ALTER TYPE mood ADD VALUE '{label}' BEFORE 'ok'")
+            self.commit(f"INSERT INTO moods VALUES({nth}, '{form % label}')")
+            self.assertEqual(tail.json("type", "row"), ("put", {"id": nth, "v": form % label}))
+        self.assertNotIn(b"FETCH", b"".join(link.requests))
+        self.commit("ALTER TYPE mood RENAME VALUE 'a b' TO 'c d'")
+        self.assertEqual([tail.json("type", "row") for _ in range(2)], [("reset", None), ("put", {"id": 0, "v": form % "c d"})])
+
+    def test_only_a_renamed_label_causes_a_reset(self):
+        self.check_new_labels("mood", "%s")
+
+    def test_arrays_of_domains_take_new_labels(self):
+        self.check_new_labels("temper[]", '{ok,NULL,"%s"}')
+
+    def check_unseen_rename(self, kind, form, *later):
+        link, tail = self.follow(kind)
+        link.flowing.clear()
+        add = "ALTER TYPE mood ADD VALUE 'a'"
+        for statement in [add, f"INSERT INTO moods VALUES(1, '{form % 'a'}')", "ALTER TYPE mood RENAME VALUE 'a' TO 'b'", *later]:
+            self.commit(statement)
+        link.flowing.set()
+        while tail.json("row") != ({"id": 1, "v": form % "b"},):
+            pass
+
+    def test_label_renamed_between_checks_is_corrected(self):
+        self.check_unseen_rename("mood[]", "{%s}")
+
+    def test_reused_label_is_corrected(self):
+        self.check_unseen_rename("mood", "%s", "ALTER TYPE mood ADD VALUE 'a'")
+
+    def test_label_within_a_composite_is_corrected(self):
+        self.check_unseen_rename("pair", "(%s)")
 
 
 class SendersTest(CommandTest):

@@ -5,6 +5,7 @@ mod blocks;
 mod check;
 mod decoder;
 mod description;
+mod enums;
 mod fetch;
 pub(crate) mod follower;
 mod hashes;

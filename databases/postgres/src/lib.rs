@@ -45,7 +45,7 @@
 //!    position, the source's age counts from that time.
 //!
 //! After a migration of only some tables, it keeps the slot, and repeats steps 1, 4 and 5 for those. The stream brings
-//! the other tables to the same snapshot.
+//! the other tables to the same snapshot, unless its backlog costs more than reading them.
 //!
 //! Any other doubt ends the round, and the next one starts from nothing. That one recovery covers crashes, restores,
 //! failovers and lost slots. Polling repeats steps 1 and 4 for the rows whose hashes have changed. Where it is

@@ -50,13 +50,15 @@ impl Parts {
     }
 
     /// The part that concerns all tables: the role, the publications, and types, whose edits wait for no writer.
+    ///
+    /// It has the labels of an enum only if another type than an array contains that enum.
     pub(crate) fn shared(&self) -> Option<&str> {
         self.get(0)
     }
 }
 
 /// An item for `FROM`, with each `fact` and the `oid` that it concerns. Partitions have the columns, the key and the
-/// rights of their table.
+/// rights of their table. The oid is 0 for [shared](Parts::shared) facts, and 1 for the labels of enums.
 fn facts<'a>(names: impl Iterator<Item = &'a Name>, edits: Edits) -> String {
     let roots = Vec::from_iter(names.map(Name::oid)).join(", ");
     let (of_table, of_column) = match edits {
@@ -67,7 +69,8 @@ fn facts<'a>(names: impl Iterator<Item = &'a Name>, edits: Edits) -> String {
             "attname, atttypid, attgenerated",
         ),
     };
-    // Oids from 16384 on belong to users' objects.
+    // Oids from 16384 on belong to users' objects. A type's depth is 0 in a column, 1 in its array, and more in anything
+    // that the follower does not parse.
     format!(
         "(WITH RECURSIVE tables(roots) AS MATERIALIZED (SELECT ARRAY[{roots}]
         ), tree(oid, link) AS (
@@ -76,23 +79,25 @@ fn facts<'a>(names: impl Iterator<Item = &'a Name>, edits: Edits) -> String {
         ), primary_keys AS (SELECT oid, conrelid FROM pg_constraint, tables WHERE conrelid = ANY(roots) AND contype = 'p'
         ), others(keyless) AS MATERIALIZED (
             SELECT ARRAY(SELECT unnest(roots) FROM tables EXCEPT SELECT conrelid FROM primary_keys)
-        ), used(oid) AS (
-            SELECT atttypid FROM pg_attribute, tables WHERE attrelid = ANY(roots) AND attnum > 0 AND atttypid >= 16384
-            UNION SELECT part FROM used, LATERAL (SELECT * FROM pg_type WHERE oid = used.oid OFFSET 0) t, unnest(
+        ), used(oid, depth) AS (
+            SELECT atttypid, 0 FROM pg_attribute, tables WHERE attrelid = ANY(roots) AND attnum > 0 AND atttypid >= 16384
+            UNION SELECT part, least(2, depth + CASE part WHEN typbasetype THEN 0 WHEN typelem THEN 1 ELSE 2 END)
+            FROM used, LATERAL (SELECT * FROM pg_type WHERE oid = used.oid OFFSET 0) t, unnest(
                 ARRAY[typbasetype, typelem]
                 || ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0)
                 || ARRAY(SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid))
             ) part WHERE part >= 16384
-        ), types(type_oids) AS (SELECT ARRAY(SELECT oid FROM used))
+        ), types(type_oids, nested) AS (SELECT ARRAY(SELECT oid FROM used), ARRAY(SELECT oid FROM used WHERE depth = 2))
         SELECT 0::oid, ({IS_SYNCHRONOUS}, {MAY_LOG_IN}, roots,
             (SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = session_user),
             ARRAY(SELECT row_security_active(unnest(roots))),
             ARRAY(SELECT xmin FROM pg_attribute WHERE attnum > 0
                 AND attrelid = ANY(ARRAY(SELECT typrelid FROM pg_type WHERE oid = ANY(type_oids)))
                 ORDER BY attrelid, attnum),
-            ARRAY(SELECT xmin FROM pg_enum WHERE enumtypid = ANY(type_oids) ORDER BY oid),
+            ARRAY(SELECT xmin FROM pg_enum WHERE enumtypid = ANY(nested) ORDER BY oid),
             ARRAY(SELECT (r.oid, p.xmin) FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid
                 WHERE prrelid = ANY(roots) AND starts_with(pubname, '{PREFIX}') ORDER BY r.oid))::text FROM tables, types
+        UNION ALL SELECT 1, (oid, xmin)::text FROM pg_enum, types WHERE enumtypid = ANY(type_oids)
         UNION ALL SELECT oid, (link, (SELECT ROW({of_table}) FROM pg_class c WHERE c.oid = tree.oid))::text
             FROM tree WHERE oid IS NOT NULL
         UNION ALL SELECT attrelid, (attnum, {of_column}, has_column_privilege(attrelid, attnum, 'SELECT'),

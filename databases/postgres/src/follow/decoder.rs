@@ -3,19 +3,26 @@
 //! A small transaction arrives whole, after its commit. A large one is streamed: it arrives in blocks while it runs,
 //! so that the server need not spill it to disk. Other transactions arrive between the blocks.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::mem;
 
-use super::transaction::{Layout, Layouts, Open, Transaction, Write, exceeds_limit};
+use super::enums::{Enums, NewLabel};
+use super::transaction::{Layout, Layouts, Open, Transaction, Write, exceeds_limit, truncated};
 use crate::catalog::table::Table;
 use crate::connection::fields::Fields;
 use crate::encode::{Datum, Encoder, tuple};
 use crate::error::Error;
 
+/// The headers around a message's content.
+const ENVELOPE_BYTES: usize = 31;
+
 /// Turns tuples into rows, by one description of the tables.
 pub(super) struct Encoders<'t> {
     tables: &'t [Table],
     each: Vec<Encoder<'t>>,
+    enums: &'t Enums,
+    /// By table, the positions of the columns that have labels.
+    enum_columns: Vec<Vec<usize>>,
     generation: u64,
 }
 
@@ -30,6 +37,8 @@ pub(super) struct Decoder {
     paused_bytes: usize,
     /// The most bytes in all open transactions.
     limit: usize,
+    /// See [`take_received`](Self::take_received).
+    received: usize,
 }
 
 impl Decoder {
@@ -41,11 +50,22 @@ impl Decoder {
             paused: HashMap::new(),
             paused_bytes: 0,
             limit,
+            received: 0,
         }
     }
 
+    /// Returns the bytes of changes since the last call, committed or not, apart from [refills](Transaction::refill_bytes).
+    pub(super) fn take_received(&mut self) -> usize {
+        mem::take(&mut self.received)
+    }
+
     /// Switches to a description of the tables. The server may have described them before, and does not repeat that.
-    pub(super) fn describe<'t>(&mut self, tables: &'t [Table], generation: u64) -> Encoders<'t> {
+    pub(super) fn describe<'t>(
+        &mut self,
+        tables: &'t [Table],
+        enums: &'t Enums,
+        generation: u64,
+    ) -> Encoders<'t> {
         let paused = self.paused.values_mut().map(|open| &mut open.layouts);
         for (table, layout) in paused
             .chain([&mut self.open.layouts, &mut self.layouts])
@@ -57,6 +77,8 @@ impl Decoder {
         Encoders {
             tables,
             each,
+            enums,
+            enum_columns: tables.iter().map(|table| enums.columns_of(table)).collect(),
             generation,
         }
     }
@@ -128,7 +150,9 @@ impl Decoder {
         kind: u8,
         mut message: Fields<'_>,
     ) -> Result<(), Error> {
+        let bytes = ENVELOPE_BYTES + message.0.len();
         if self.open.is_discarded {
+            self.received += bytes;
             return Ok(());
         }
         if self.is_in_block {
@@ -137,31 +161,18 @@ impl Decoder {
         self.open.generation.get_or_insert(encoders.generation);
         match kind {
             b'R' => self.relation(encoders, message)?,
-            b'T' => {
-                let count = message.u32()?;
-                let _options = message.u8()?;
-                for _ in 0..count {
-                    self.open
-                        .push(Write::unknown(encoders.find(message.u32()?)?));
-                }
-            }
+            b'T' => self.truncate(encoders, message)?,
             _ => {
                 let table = encoders.find(message.u32()?)?;
-                let layout = self
-                    .open
-                    .layouts
-                    .get(&table)
-                    .or_else(|| self.layouts.get(&table));
-                let write = match encoders.write(
-                    table,
-                    layout.ok_or_else(Error::malformed)?,
-                    kind,
-                    message,
-                ) {
-                    Err(Error::Reloading { .. }) => Write::unknown(table),
-                    write => write?,
-                };
-                self.open.push(write);
+                let is_truncated = self.open.has_truncated(table);
+                if is_truncated && kind == b'I' {
+                    self.open.refill_bytes += bytes;
+                } else {
+                    self.received += bytes;
+                }
+                if !is_truncated {
+                    self.write(encoders, table, kind, message)?;
+                }
             }
         }
         self.keep_limit();
@@ -169,6 +180,38 @@ impl Decoder {
         if self.open.is_discarded && !self.is_in_block {
             return Err(exceeds_limit());
         }
+        Ok(())
+    }
+
+    fn truncate(&mut self, encoders: &Encoders<'_>, mut message: Fields<'_>) -> Result<(), Error> {
+        let count = message.u32()?;
+        let _options = message.u8()?;
+        for _ in 0..count {
+            self.open.truncate(encoders.find(message.u32()?)?);
+        }
+        // A read of all tables takes a new slot, so the rest of a committed transaction need not arrive.
+        let has_all = (0..encoders.tables.len()).all(|table| self.open.has_truncated(table));
+        if has_all && !self.is_in_block {
+            return Err(truncated());
+        }
+        Ok(())
+    }
+
+    fn write(
+        &mut self,
+        encoders: &mut Encoders<'_>,
+        table: usize,
+        kind: u8,
+        message: Fields<'_>,
+    ) -> Result<(), Error> {
+        let own = self.open.layouts.get(&table);
+        let layout = own.or_else(|| self.layouts.get(&table));
+        let layout = layout.ok_or_else(Error::malformed)?;
+        let write = match encoders.write(table, layout, kind, message, &mut self.open.new_labels) {
+            Err(Error::Reloading { .. }) => Write::unknown(table),
+            write => write?,
+        };
+        self.open.push(write);
         Ok(())
     }
 
@@ -245,6 +288,7 @@ impl Encoders<'_> {
         layout: &Layout,
         kind: u8,
         mut message: Fields<'_>,
+        new_labels: &mut BTreeSet<NewLabel>,
     ) -> Result<Write, Error> {
         let encoder = &mut self.each[table];
         let positions = layout
@@ -260,6 +304,14 @@ impl Encoders<'_> {
                 &mut old
             };
             *place = Some(tuple(&mut message, width)?);
+        }
+        for nth in &self.enum_columns[table] {
+            let column = &self.tables[table].columns[*nth];
+            for tuple in old.iter().chain(&new) {
+                if let Datum::Text(value) = tuple[positions[*nth]] {
+                    self.enums.find_new(table, column, value, new_labels)?;
+                }
+            }
         }
         // The old tuple is complete only in the key, which it has whenever that has changed or is stored apart.
         let key = &self.tables[table].key;
@@ -291,7 +343,8 @@ mod tests {
 
     fn push(decoder: &mut Decoder, message: &[u8]) -> Result<Option<Transaction>, Error> {
         let tables = [Table::example()];
-        let mut encoders = decoder.describe(&tables, 0);
+        let enums = Enums::default();
+        let mut encoders = decoder.describe(&tables, &enums, 0);
         decoder.push(&mut encoders, Fields(message))
     }
 
@@ -333,6 +386,27 @@ mod tests {
     fn commit(decoder: &mut Decoder, xid: u32) -> Result<Transaction, Error> {
         let message = [&b"c"[..], &xid.to_be_bytes(), &[0; 25]].concat();
         push(decoder, &message).map(Option::unwrap)
+    }
+
+    #[test]
+    fn undone_truncation_keeps_later_rows() {
+        let mut decoder = Decoder::new(10_000);
+        for message in [
+            &b"S\0\0\0\x01\0"[..],
+            b"T\0\0\0\x02\0\0\0\x01\0\0\0\0\0",
+            b"E",
+        ] {
+            push(&mut decoder, message).unwrap();
+        }
+        // Keeping this row would exceed the limit.
+        insert(&mut decoder, 1, 2, 20_000);
+        abort(&mut decoder, 1, 2);
+        insert(&mut decoder, 1, 1, 10);
+        let writes = commit(&mut decoder, 1).unwrap().writes;
+        assert_eq!(
+            Vec::from_iter(writes.iter().map(Write::is_unknown)),
+            [false]
+        );
     }
 
     #[test]

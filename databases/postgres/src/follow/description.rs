@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use super::enums::Enums;
 use super::round::Round;
 use super::transaction::Transaction;
 use super::visibility::Visible;
@@ -12,6 +13,7 @@ pub(super) type TableSet = BTreeSet<usize>;
 
 pub(super) struct Description {
     pub(super) round: Arc<Round>,
+    pub(super) enums: Enums,
     /// The number of earlier descriptions.
     pub(super) generation: u64,
     /// For each table, the first generation that encodes its rows as this one does.
@@ -21,8 +23,9 @@ pub(super) struct Description {
 }
 
 impl Description {
-    pub(super) fn new(round: Arc<Round>) -> Self {
+    pub(super) fn new(round: Arc<Round>, enums: Enums) -> Self {
         Self {
+            enums,
             generation: 0,
             encoded_since: vec![0; round.tables.len()],
             adopted: HashMap::new(),
@@ -43,6 +46,7 @@ impl Description {
     pub(super) fn followed_by(
         &self,
         next: Round,
+        enums: Enums,
         empty: HashMap<u32, Visible>,
     ) -> (Self, TableSet) {
         let generation = self.generation + 1;
@@ -66,6 +70,7 @@ impl Description {
         (
             Self {
                 round,
+                enums,
                 generation,
                 encoded_since,
                 adopted,
@@ -84,6 +89,11 @@ impl Description {
                 self.round.parts.get(*oid).is_none()
                     || empty_at.is_some_and(|then| then.sees(now.widen(transaction.xid)))
             });
+            for label in &transaction.new_labels {
+                if !self.enums.is_current(label, now.widen(transaction.xid)) {
+                    doubts.insert(label.table);
+                }
+            }
             for write in transaction.writes.iter() {
                 if has_vanished
                     || write.is_unknown()

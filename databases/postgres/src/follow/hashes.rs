@@ -42,29 +42,68 @@ pub(super) struct Fetched {
     pub(super) digest: Option<i64>,
 }
 
+/// The parts of a table's description that decide how a row with given values prints.
+#[derive(Default, PartialEq)]
+struct Format {
+    /// Each name, with its type.
+    columns: Vec<(String, u32)>,
+    key: Vec<usize>,
+}
+
 /// The published rows of one table.
 #[derive(Default)]
 pub(super) struct Hashes {
     rows: Vec<HashedRow>,
-    pub(super) digest: i64,
+    digest: i64,
     pub(super) bytes: usize,
     /// The number of buckets for the next comparison, minus one.
     mask: usize,
+    format: Format,
+    /// Whether the rows were published in another format. The next fetch then replaces all of them.
+    is_outdated: bool,
 }
 
 impl Hashes {
-    pub(super) fn len(&self) -> usize {
-        self.rows.len()
+    pub(super) fn new(table: &Table) -> Self {
+        let mut hashes = Self::default();
+        hashes.describe(table);
+        hashes
+    }
+
+    /// Notes the table's current description.
+    pub(super) fn describe(&mut self, table: &Table) {
+        let columns = table.columns.iter();
+        let format = Format {
+            columns: columns
+                .map(|column| (column.name.clone(), column.kind))
+                .collect(),
+            key: table.key.clone(),
+        };
+        self.is_outdated |= format != self.format;
+        self.format = format;
+    }
+
+    /// The digest of a table that needs no fetch. `None` if it needs one in any case.
+    pub(super) fn digest(&self) -> Option<i64> {
+        (!self.is_outdated).then_some(self.digest)
+    }
+
+    /// The number of rows that a fetch may skip.
+    pub(super) fn reusable_rows(&self) -> usize {
+        if self.is_outdated { 0 } else { self.rows.len() }
     }
 
     /// The rows that a fetch replaces.
     pub(super) fn outdated(&self, fetched: &Fetched) -> impl Iterator<Item = &HashedRow> {
         self.rows
             .iter()
-            .filter(|row| fetched.replaces(row, self.mask))
+            .filter(|row| self.is_outdated || fetched.replaces(row, self.mask))
     }
 
     pub(super) fn apply(&mut self, fetched: Fetched) {
+        if std::mem::take(&mut self.is_outdated) {
+            self.rows.clear();
+        }
         self.rows.retain(|row| !fetched.replaces(row, self.mask));
         self.rows.extend(fetched.rows);
         let of_rows = || self.rows.iter().fold(0, |digest, row| digest ^ row.hash);
@@ -92,7 +131,7 @@ impl Hashes {
     pub(super) fn select_changed(&self, nth: usize, table: &Table, hash: &str) -> String {
         let columns = table.column_list();
         let rows = table.rows();
-        if self.rows.is_empty() {
+        if self.reusable_rows() == 0 {
             return format!("SELECT {columns}, {hash}, NULL FROM {rows}");
         }
         let digests = format!("current_setting('kvwatch.digests{nth}')::int8[]");

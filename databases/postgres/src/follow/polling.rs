@@ -33,8 +33,8 @@ pub(super) struct Poller {
     due: Instant,
     /// The key of the digests.
     secret: String,
-    /// The [layout](Round::layout) of the published rows, and their hashes by table.
-    known: Option<(String, Vec<Hashes>)>,
+    /// The hashes of the published rows, by table.
+    known: Option<Vec<Hashes>>,
     /// The server's snapshot from before the last comparison of this round.
     compared_at: Option<String>,
 }
@@ -123,15 +123,16 @@ impl Poller {
         obstacle: &Obstacle,
         state: &mut State,
     ) -> Result<bool, Error> {
-        self.known
-            .take_if(|(layout, _)| *layout != round.layout() || state.is_revoked);
-        let known = self.known.as_ref().map(|(_, hashes)| &hashes[..]);
+        self.known.take_if(|_| state.is_revoked);
+        for (hashes, table) in self.known.iter_mut().flatten().zip(&round.tables) {
+            hashes.describe(table);
+        }
+        let known = self.known.as_deref();
+        let digests: Option<Vec<_>> =
+            known.and_then(|known| known.iter().map(Hashes::digest).collect());
         let mut reader = Reader::new(db, round, state, self.limit);
-        let has_changed = match known {
-            Some(known) => known
-                .iter()
-                .map(|table| table.digest)
-                .ne(reader.digests(&self.secret).await?),
+        let has_changed = match digests {
+            Some(digests) => digests != reader.digests(&self.secret).await?,
             None => true,
         };
         let comparing = std::mem::take(&mut reader.work);
@@ -145,13 +146,15 @@ impl Poller {
                 return Ok(false);
             }
             state.replace(rows, &round.tables, Some(obstacle))?;
-            let (_, known) = self
+            let known = self
                 .known
-                .get_or_insert_with(|| (round.layout(), Vec::new()));
-            known.resize_with(fetched.len(), Hashes::default);
+                .get_or_insert_with(|| round.tables.iter().map(Hashes::new).collect());
             for (hashes, fetched) in known.iter_mut().zip(fetched) {
                 hashes.apply(fetched);
             }
+        } else {
+            // A migration may have changed the description and no row.
+            state.describe(&round.tables);
         }
         self.due = Instant::now() + self.pace.record(comparing, fetching);
         Ok(true)

@@ -18,8 +18,8 @@ use super::hashes::{Fetched, Hashes, row_hash, set_secret};
 use super::round::{REPORT_AFTER, Round};
 use super::state::{Read, State};
 use super::visibility::Visible;
-use crate::catalog::set_local;
 use crate::catalog::table::{Table, number};
+use crate::catalog::{PREAMBLE, set_local};
 use crate::connection::wire::Connection;
 use crate::encode::SETTINGS;
 use crate::error::Error;
@@ -42,6 +42,30 @@ pub(super) struct Seen {
     pub(super) end_of_log: u64,
 }
 
+impl Seen {
+    /// The transactions that a read would contain now. Every later read contains them too.
+    pub(super) async fn now(db: &mut Connection) -> Result<Self, Error> {
+        let values = db
+            .query::<1>(&format!("{PREAMBLE} {}", Self::sql()))
+            .await?;
+        Self::parse(values.as_flattened())
+    }
+
+    fn sql() -> String {
+        format!("SELECT pg_current_snapshot(); SELECT {END_OF_LOG};")
+    }
+
+    fn parse(values: &[String]) -> Result<Self, Error> {
+        let [snapshot, end_of_log] = values else {
+            return Err(Error::malformed());
+        };
+        Ok(Self {
+            snapshot: Visible::parse(snapshot)?,
+            end_of_log: number(end_of_log)?,
+        })
+    }
+}
+
 /// One attempt to read the tables of a round.
 pub(super) struct Reader<'a> {
     db: &'a mut Connection,
@@ -53,7 +77,7 @@ pub(super) struct Reader<'a> {
     /// An estimate of the tables' size.
     bytes: usize,
     /// The number of rows in each table, when they were measured.
-    counts: Vec<usize>,
+    pub(super) counts: Vec<usize>,
     /// A lower bound of each table's size.
     sizes: Vec<usize>,
     /// The time that the server has spent scanning, without waits for locks or for the network.
@@ -124,14 +148,7 @@ impl<'a> Reader<'a> {
         let select =
             |table: &Table| format!("SELECT {} FROM {}", table.column_list(), table.rows());
         let queries = self.tables.iter().copied().map(select).collect();
-        let before = format!("SELECT pg_current_snapshot(); SELECT {END_OF_LOG};");
-        let [snapshot, end_of_log] = &self.copy(&before, queries).await?[..] else {
-            return Err(Error::malformed());
-        };
-        let seen = Seen {
-            snapshot: Visible::parse(snapshot)?,
-            end_of_log: number(end_of_log)?,
-        };
+        let seen = Seen::parse(&self.copy(&Seen::sql(), queries).await?)?;
         Ok((self.fetch(None).await?.0, seen))
     }
 
@@ -146,7 +163,7 @@ impl<'a> Reader<'a> {
         let mut queries = Vec::new();
         for (nth, table) in self.tables.iter().enumerate() {
             let hashes = known.map_or(&empty, |known| &known[nth]);
-            self.counts[nth] = self.counts[nth].saturating_sub(hashes.len());
+            self.counts[nth] = self.counts[nth].saturating_sub(hashes.reusable_rows());
             settings += &hashes.set_digests(nth);
             queries.push(hashes.select_changed(nth, table, &row_hash(table, self.db.encoding)));
         }

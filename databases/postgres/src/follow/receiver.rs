@@ -17,7 +17,7 @@ use super::transaction::{MAX_BYTES, Transaction};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 
-const QUEUE_BYTES: usize = 1 << 20;
+pub(super) const QUEUE_BYTES: usize = 1 << 20;
 const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -25,6 +25,9 @@ pub(super) struct Batch {
     pub(super) transactions: Vec<Transaction>,
     /// Every commit up to this position in the log is in this batch or an earlier one.
     pub(super) passed: u64,
+    /// The stream's [traffic](Decoder::take_received) since the last batch.
+    pub(super) received: usize,
+    /// The memory of the transactions.
     bytes: usize,
 }
 
@@ -58,11 +61,24 @@ impl Queue {
         self.batch.lock().passed
     }
 
-    /// Waits for a transaction, or until the stream has passed `position`. Cancel safe.
+    /// Waits for a transaction or a queue's worth of traffic, or until the stream has passed `position`. Cancel safe.
     pub(super) async fn ready(&self, position: u64) {
-        let is_ready = |batch: &Batch| !batch.transactions.is_empty() || batch.passed >= position;
+        let is_ready = |batch: &Batch| {
+            !batch.transactions.is_empty()
+                || batch.received >= QUEUE_BYTES
+                || batch.passed >= position
+        };
         while !is_ready(&self.batch.lock()) {
             self.advanced.notified().await;
+        }
+    }
+
+    fn count_received(&self, bytes: usize) {
+        let mut batch = self.batch.lock();
+        batch.received += bytes;
+        if batch.received >= QUEUE_BYTES {
+            drop(batch);
+            self.advanced.notify_one();
         }
     }
 
@@ -85,7 +101,11 @@ pub(super) async fn receive(
     let mut decoder = Decoder::new(MAX_BYTES);
     loop {
         let description = Arc::clone(&descriptions.borrow_and_update());
-        let encoders = decoder.describe(&description.round.tables, description.generation);
+        let encoders = decoder.describe(
+            &description.round.tables,
+            &description.enums,
+            description.generation,
+        );
         receive_until_described(&mut stream, &mut decoder, encoders, &descriptions, queue).await?;
     }
 }
@@ -128,6 +148,7 @@ async fn receive_until_described(
                 _ => {}
             }
         }
+        queue.count_received(decoder.take_received());
         let is_full = queue.batch.lock().bytes >= QUEUE_BYTES;
         tokio::select! {
             biased;

@@ -109,12 +109,6 @@ impl Round {
         Ok(checked.fingerprint == "t")
     }
 
-    /// A text that changes whenever a row with the same values may print differently. Partitions play no part in it.
-    pub(super) fn layout(&self) -> String {
-        let tables = self.tables.iter().map(|table| self.parts.get(table.oid));
-        tables.chain([self.parts.shared()]).flatten().collect()
-    }
-
     /// Reports why the round waits. A wait has no deadline, so each one must keep checking.
     pub(super) async fn waits(
         &self,

@@ -187,11 +187,7 @@ impl State {
         let is_lag = !(self.set_polling(polling) && polling.is_some());
         self.bytes = read.bytes;
         self.exceeds_polling = None;
-        for table in tables {
-            let name = table.name.in_keys();
-            self.schema.set_generated(&name, table.generated.clone());
-            self.schema.set(&name, published_columns(table));
-        }
+        self.describe(tables);
         match read.content {
             Content::All(rows) if self.is_revoked => self.restart(rows)?,
             Content::All(rows) => self.rows.set(rows),
@@ -209,8 +205,17 @@ impl State {
                 })?;
             }
         }
-        self.shown = tables.iter().map(Shown::of).collect();
         Ok(())
+    }
+
+    /// Notes the columns of the published rows.
+    pub(super) fn describe(&mut self, tables: &[Table]) {
+        for table in tables {
+            let name = table.name.in_keys();
+            self.schema.set_generated(&name, table.generated.clone());
+            self.schema.set(&name, published_columns(table));
+        }
+        self.shown = tables.iter().map(Shown::of).collect();
     }
 
     /// Sets the status of the published rows. The first call completes the start.

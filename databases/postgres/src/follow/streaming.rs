@@ -1,6 +1,7 @@
 //! Following each commit through a slot.
 
 mod migration;
+mod reload;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -14,6 +15,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::check::Check;
 use super::description::Description;
+use super::enums::Enums;
 use super::pace::CheckPace;
 use super::read::{END_OF_LOG, Reader};
 use super::receiver::{Queue, receive};
@@ -45,7 +47,8 @@ pub(super) async fn stream(
     let queue = Queue::default();
     let relevant = fingerprint(plan.tables.iter().map(|table| &table.name), Edits::Relevant);
     let check = Check::prepared(&relevant, &round.slot);
-    let (description, descriptions) = watch::channel(Arc::new(Description::new(round)));
+    let enums = Enums::read(waiting.db, &round.tables).await?;
+    let (description, descriptions) = watch::channel(Arc::new(Description::new(round, enums)));
     let publishing = async {
         // A commit from before the slot's start is not in the stream, and may still be invisible, for example while it
         // waits for a synchronous standby.

@@ -1,10 +1,11 @@
 //! A transaction of the stream, before and after its commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::blocks::Blocks;
+use super::enums::NewLabel;
 use crate::encode::Encoded;
 use crate::error::Error;
 
@@ -13,6 +14,10 @@ pub(super) const MAX_BYTES: usize = 256 << 20;
 
 pub(super) fn exceeds_limit() -> Error {
     Error::reloading("the changes of open transactions exceed 256 MiB")
+}
+
+pub(super) fn truncated() -> Error {
+    Error::reloading("a table was truncated, or its schema has changed")
 }
 
 /// The change of one row.
@@ -56,6 +61,9 @@ pub(super) struct Transaction {
     pub(super) has_relation: bool,
     /// The partitions that the server has described, as it does before its first change of each.
     pub(super) partitions: Vec<u32>,
+    pub(super) new_labels: BTreeSet<NewLabel>,
+    /// The size in the stream of its inserts into tables that it had truncated.
+    pub(super) refill_bytes: usize,
     /// The [generation](super::description::Description::generation) with which its decoding has begun.
     pub(super) generation: u64,
     /// The subtransactions that were streamed, and for which no abort has arrived.
@@ -91,11 +99,15 @@ pub(super) struct Open {
     pub(super) layouts: Layouts,
     pub(super) has_relation: bool,
     pub(super) partitions: Vec<u32>,
+    pub(super) new_labels: BTreeSet<NewLabel>,
+    pub(super) refill_bytes: usize,
     /// That of its first message.
     pub(super) generation: Option<u64>,
     /// Whether its changes were dropped, and later messages are too.
     pub(super) is_discarded: bool,
     writes: Blocks<Write>,
+    /// For each table that it has truncated, the position of that write.
+    truncations: BTreeMap<usize, usize>,
     marks: Vec<Mark>,
     bytes: usize,
 }
@@ -129,6 +141,16 @@ impl Open {
         self.writes.push(write);
     }
 
+    pub(super) fn truncate(&mut self, table: usize) {
+        self.truncations.entry(table).or_insert(self.writes.len());
+        self.push(Write::unknown(table));
+    }
+
+    /// A truncated table gets read, so its later changes need not be kept.
+    pub(super) fn has_truncated(&self, table: usize) -> bool {
+        self.truncations.contains_key(&table)
+    }
+
     /// Undoes a subtransaction and those within it. Only they can have later ids.
     pub(super) fn roll_back(&mut self, xid: u32) {
         let is_within = |mark: &mut Mark| mark.xid.wrapping_sub(xid).cast_signed() >= 0;
@@ -136,6 +158,8 @@ impl Open {
             self.writes.truncate(mark.writes);
             self.bytes = mark.bytes;
         }
+        self.truncations
+            .retain(|_, position| *position < self.writes.len());
         // The server describes the tables again after each abort.
         self.layouts.clear();
     }
@@ -157,6 +181,8 @@ impl Open {
             end,
             has_relation: self.has_relation,
             partitions: self.partitions,
+            new_labels: self.new_labels,
+            refill_bytes: self.refill_bytes,
             generation: self.generation.unwrap_or_default(),
             subtransactions: marked.filter(|xid| *xid != self.xid).collect(),
             writes: self.writes,
