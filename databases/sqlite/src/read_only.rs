@@ -25,6 +25,7 @@ use self::tables::Tables;
 use crate::capture::choices::Choices;
 use crate::capture::schema::Table;
 use crate::error::Error;
+use crate::file::headers::Sweeper;
 use crate::file::version::{Evidence, Version};
 use crate::follow::latest::{Latest, State};
 use crate::follow::reader::TableReader;
@@ -194,6 +195,8 @@ impl ReadOnly {
             schedule: Schedule::new(first_read, age.unwrap_or_default(), noted.stale_after()),
             proven: (first_read.evidence == Some(Evidence::Counter)).then(|| (version.clone(), 0)),
             version: Some(version),
+            last_search: None,
+            sweeper: Sweeper::default(),
         };
         let mut sink = Sink::new(publisher).reader(reader.clone());
         poller.report(&mut sink, noted);

@@ -3,10 +3,45 @@
 //! On Unix, closing any descriptor of a file drops all POSIX locks of the process on that file. The process may be the
 //! application, in the middle of a transaction. It therefore keeps one descriptor per file, until the file is deleted.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 #[cfg(unix)]
-pub(crate) use self::unix::{close_deleted, read};
+pub(crate) use self::unix::{close_deleted, is_locked_by_another_process, read};
 #[cfg(windows)]
-pub(crate) use self::windows::{close_deleted, open, read};
+pub(crate) use self::windows::{close_deleted, is_locked_by_another_process, open, read};
+
+static SWEEPS: AtomicUsize = AtomicUsize::new(0);
+
+/// One poller's part in closing the deleted files of the whole process.
+///
+/// A file may be deleted under a name that nobody polls, so a sweep checks every descriptor. The pollers share their
+/// sweeps, or the cost would be quadratic.
+#[derive(Debug, Default)]
+pub(crate) struct Sweeper {
+    seen: usize,
+}
+
+impl Sweeper {
+    /// Closes the deleted files, unless another sweeper has done so since the last call.
+    pub(crate) fn sweep(&mut self) {
+        if self.take_turn(&SWEEPS) {
+            close_deleted();
+        }
+    }
+
+    fn take_turn(&mut self, sweeps: &AtomicUsize) -> bool {
+        let next = self.seen.wrapping_add(1);
+        let turn = sweeps.compare_exchange(self.seen, next, Ordering::Relaxed, Ordering::Relaxed);
+        self.seen = turn.err().unwrap_or(next);
+        turn.is_ok()
+    }
+}
+
+impl Drop for Sweeper {
+    fn drop(&mut self) {
+        close_deleted();
+    }
+}
 
 #[cfg(unix)]
 mod unix {
@@ -19,7 +54,7 @@ mod unix {
     use std::sync::Arc;
 
     use parking_lot::Mutex;
-    use rustix::process::{Resource, getrlimit};
+    use rustix::process::{Flock, FlockType, Resource, fcntl_getlk, getrlimit};
 
     /// By device and inode. An open file keeps its inode from being used again.
     static KEPT: Mutex<BTreeMap<(u64, u64), Arc<File>>> = Mutex::new(BTreeMap::new());
@@ -31,6 +66,16 @@ mod unix {
         let mut header = [0; N];
         open(path)?.read_exact_at(&mut header, 0)?;
         Ok(header)
+    }
+
+    /// Tests the lock on one byte without taking it. `false` if the system does not tell.
+    pub(crate) fn is_locked_by_another_process(path: &Path, offset: u64) -> bool {
+        let lock = Flock {
+            start: offset,
+            length: 1,
+            ..FlockType::WriteLock.into()
+        };
+        open(path).is_ok_and(|file| matches!(fcntl_getlk(&*file, &lock), Ok(Some(_))))
     }
 
     fn open(path: &Path) -> io::Result<Arc<File>> {
@@ -90,5 +135,26 @@ mod windows {
         options.open(path)
     }
 
+    /// Windows cannot test a lock without taking it.
+    pub(crate) fn is_locked_by_another_process(_: &Path, _: u64) -> bool {
+        false
+    }
+
     pub(crate) fn close_deleted() {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pollers_share_one_sweep_per_round() {
+        let sweeps = AtomicUsize::new(0);
+        let mut sweepers: [Sweeper; 100] = std::array::from_fn(|_| Sweeper::default());
+        for stopped in [0, 0, 1, 1, 99, 99] {
+            let running = sweepers[stopped..].iter_mut();
+            let turns = running.map(|sweeper| usize::from(sweeper.take_turn(&sweeps)));
+            assert_eq!(turns.sum::<usize>(), 1);
+        }
+    }
 }

@@ -24,6 +24,8 @@ const READ_VERSION: usize = 19;
 const COMMITS: usize = 8;
 const IS_INITIALIZED: usize = 12;
 const FRAMES: usize = 16;
+/// Each process with a connection to the WAL locks this byte of `-shm`. SQLite calls it the dead-man switch.
+const CONNECTED_LOCK: u64 = 128;
 
 /// What it tells that a version has stayed the same since before a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,15 +60,11 @@ impl Version {
         })
     }
 
+    /// The result holds unless SQLite recovers an [unindexed commit](Self::may_have_unindexed_commit).
     pub(crate) fn evidence(&self) -> Evidence {
         if self.stamp.has_wal() {
             return match self.index_field(FRAMES) {
                 None => Evidence::Nothing,
-                Some(frames)
-                    if wal::may_commit_after(&beside(&self.stamp.path, "-wal"), frames) =>
-                {
-                    Evidence::Nothing
-                }
                 // Each first connection starts with this header, whatever was committed before.
                 Some(0) => Evidence::Time,
                 Some(_) => Evidence::Counter,
@@ -77,6 +75,24 @@ impl Version {
             Some(2) => Evidence::Time,
             _ => Evidence::Nothing,
         }
+    }
+
+    /// Whether a connection that opens now may rebuild the index from the frames of the WAL.
+    ///
+    /// Only the first connection does so. Later ones trust an intact index, even if a writer has died.
+    pub(crate) fn may_recover(&self) -> bool {
+        !self.stamp.is_wal_empty()
+            && !headers::is_locked_by_another_process(
+                &beside(&self.stamp.path, "-shm"),
+                CONNECTED_LOCK,
+            )
+    }
+
+    /// Searches the WAL for a commit that this version's index lacks.
+    pub(crate) fn may_have_unindexed_commit(&self) -> bool {
+        let wal = beside(&self.stamp.path, "-wal");
+        self.index_field(FRAMES)
+            .is_none_or(|frames| wal::may_commit_after(&wal, frames))
     }
 
     /// Whether the two are equal, apart from the empty WAL that any reader creates and removes.
@@ -148,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_beyond_the_index_proves_nothing() {
+    fn finds_a_whole_commit_beyond_the_index() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("app.db");
         let writer = Connection::open(&path).unwrap();
@@ -156,15 +172,32 @@ mod tests {
             BEGIN; INSERT INTO t VALUES(randomblob(1000000))";
         writer.execute_batch(spill).unwrap();
         let unindexed = Version::read(&path).unwrap();
-        assert_eq!(unindexed.evidence(), Evidence::Counter);
+        assert!(!unindexed.may_have_unindexed_commit());
         writer.execute_batch("COMMIT").unwrap();
-        assert_eq!(unindexed.evidence(), Evidence::Nothing);
+        assert!(unindexed.may_have_unindexed_commit());
         let wal = std::fs::File::options()
             .write(true)
             .open(beside(&path, "-wal"))
             .unwrap();
         wal.set_len(wal.metadata().unwrap().len() - 1).unwrap();
-        assert_eq!(unindexed.evidence(), Evidence::Counter);
+        assert!(!unindexed.may_have_unindexed_commit());
+    }
+
+    #[test]
+    fn finds_the_first_commit_of_a_wal() {
+        for page_bytes in [512, 65_536] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("app.db");
+            let writer = Connection::open(&path).unwrap();
+            let open = format!(
+                "PRAGMA page_size = {page_bytes}; PRAGMA journal_mode = WAL; PRAGMA schema_version"
+            );
+            writer.execute_batch(&open).unwrap();
+            let empty = Version::read(&path).unwrap();
+            assert!(!empty.may_have_unindexed_commit());
+            writer.execute_batch("CREATE TABLE t(v)").unwrap();
+            assert!(empty.may_have_unindexed_commit());
+        }
     }
 
     #[test]

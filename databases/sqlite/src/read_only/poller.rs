@@ -10,8 +10,9 @@ use kvwatch::source::{Freshness, Sink, Update};
 use super::schedule::{Read, Schedule};
 use super::tables::Tables;
 use crate::error::{Error, LostTable};
+use crate::file::headers::Sweeper;
+use crate::file::is_locked;
 use crate::file::version::{Evidence, Version};
-use crate::file::{headers, is_locked};
 use crate::follow::latest::Latest;
 use crate::follow::running::{give_up, reset};
 use crate::row::key::tables;
@@ -32,6 +33,14 @@ pub(super) struct Poller {
     /// The last version whose counter has proved a revision current.
     pub(super) proven: Option<(Version, Revision)>,
     pub(super) wants_proof: Arc<AtomicBool>,
+    pub(super) last_search: Option<Search>,
+    pub(super) sweeper: Sweeper,
+}
+
+/// The result of searching a WAL for a commit that its index lacks.
+pub(super) struct Search {
+    version: Version,
+    has_commit: bool,
 }
 
 impl Poller {
@@ -40,9 +49,10 @@ impl Poller {
         let mut locked_since = None;
         while !sink.wait(self.interval) {
             let noted = Freshness::now();
+            self.sweeper.sweep();
             let result = if self.is_read_due() {
                 self.read(&mut sink)
-            } else if self.schedule.is_current() {
+            } else if self.confirm_current() {
                 Ok(())
             } else {
                 continue;
@@ -75,9 +85,6 @@ impl Poller {
             (Some(new), Some(old)) => !new.has_commits_of(old),
             (new, old) => new != old,
         };
-        if version != self.version {
-            headers::close_deleted();
-        }
         self.version = version;
         // Each reader rebuilds the index of a killed writer's WAL. Its return must not look like a commit, or two
         // followers would keep each other reading.
@@ -93,6 +100,51 @@ impl Poller {
             self.schedule.hasten(now);
         }
         self.schedule.is_due(now, has_changed, has_wal)
+    }
+
+    /// Returns whether the last read has every commit. Schedules a read if a killed writer may have left another.
+    ///
+    /// Searching the WAL of a large transaction is slow. A search cannot resume either, because after a rollback, a
+    /// commit may replace any frame. It therefore comes last, and runs once per version.
+    fn confirm_current(&mut self) -> bool {
+        if !self.schedule.is_current() {
+            return false;
+        }
+        // The death of a writer changes no file, so each poll asks again.
+        if let Some(version) = &self.version
+            && self.current_search().is_none()
+            && version.may_recover()
+        {
+            let start = Instant::now();
+            let has_commit = version.may_have_unindexed_commit();
+            self.schedule.note_search(start.elapsed(), has_commit);
+            self.last_search = Some(Search {
+                version: version.clone(),
+                has_commit,
+            });
+            if has_commit {
+                self.proven = None;
+                return false;
+            }
+        }
+        true
+    }
+
+    fn current_search(&self) -> Option<&Search> {
+        let search = self.last_search.as_ref()?;
+        (self.version.as_ref() == Some(&search.version)).then_some(search)
+    }
+
+    fn evidence(&self) -> Evidence {
+        if self
+            .current_search()
+            .is_some_and(|search| search.has_commit)
+        {
+            return Evidence::Nothing;
+        }
+        self.version
+            .as_ref()
+            .map_or(Evidence::Nothing, Version::evidence)
     }
 
     /// Reports that every commit before the time `noted` is published, or else the first missing table.
@@ -111,10 +163,7 @@ impl Poller {
     fn read(&mut self, sink: &mut Sink) -> Result<(), Error> {
         let start = Instant::now();
         let result = self.publish_changes(sink);
-        let evidence = self
-            .version
-            .as_ref()
-            .map_or(Evidence::Nothing, Version::evidence);
+        let evidence = self.evidence();
         if result.is_ok() && evidence == Evidence::Counter {
             self.proven = self.version.clone().zip(Some(self.latest.get().0));
         }
@@ -150,11 +199,5 @@ impl Poller {
             None => sink.apply(Update::Transactions(vec![(revision, changes)])),
         };
         published.map_err(|_| Error::Stopped)
-    }
-}
-
-impl Drop for Poller {
-    fn drop(&mut self) {
-        headers::close_deleted();
     }
 }

@@ -102,6 +102,16 @@ impl Schedule {
         self.repeat = self.repeat_after(read);
     }
 
+    /// Counts a search of the WAL as part of the last read. A commit that it has found makes another read due.
+    pub(super) fn note_search(&mut self, duration: Duration, has_commit: bool) {
+        let usual = self.usual_duration();
+        self.durations[1] += duration;
+        self.rested += self.usual_duration().saturating_sub(usual) * (1 + REST);
+        if has_commit {
+            self.repeat = Some(self.rested);
+        }
+    }
+
     fn repeat_after(&self, read: Read) -> Option<Instant> {
         let age = read.start - self.changed;
         let pause = match read.evidence {
