@@ -2,10 +2,11 @@
 
 import json
 import subprocess
+from typing import Any
 
 import psycopg
 from cluster import Cluster
-from processes import KVWATCH, LIMIT, CommandTest, eventually
+from processes import KVWATCH, LIMIT, CommandTest, Process, eventually
 
 LIMITED = "max_slot_wal_keep_size = '10GB'"
 
@@ -13,27 +14,27 @@ LIMITED = "max_slot_wal_keep_size = '10GB'"
 class SlotTest(CommandTest):
     settings = (LIMITED,)
 
-    def setUp(self):
+    def setUp(self) -> None:
         super().setUp()
         self.cluster = self.enterContext(Cluster("wal_level = logical", *self.settings))
         self.url = self.cluster.url()
         self.execute("CREATE TABLE events(id integer PRIMARY KEY, body text)")
 
-    def execute(self, statements):
+    def execute(self, statements: str) -> Any:
         """Runs statements in one transaction, and returns the first value of their result."""
         with psycopg.connect(self.url, autocommit=True) as connection:
             cursor = connection.execute(statements)
             return cursor.description and (cursor.fetchone() or [None])[0]
 
-    def configure(self, setting, value):
+    def configure(self, setting: str, value: str) -> None:
         self.execute(f"ALTER SYSTEM SET {setting} = '{value}'")
         self.execute("SELECT pg_reload_conf()")
         eventually(lambda: self.execute(f"SHOW {setting}") == value)
 
-    def install(self, *tables, status=0):
+    def install(self, *tables: str, status: int = 0) -> str:
         return self.kvwatch("install", self.url, "--slot=mail", *(f"--table={table}" for table in tables or ["events"]), status=status)
 
-    def drain(self, *flags, url=None):
+    def drain(self, *flags: str, url: str | None = None) -> list[dict[str, Any]]:
         """Consumes the backlog, and returns its lines."""
         line = [KVWATCH, "tail", url or self.url, "--slot=mail", "--once", *flags]
         done = subprocess.run(line, capture_output=True, text=True, timeout=LIMIT, check=False)
@@ -41,12 +42,12 @@ class SlotTest(CommandTest):
         self.messages = done.stderr
         return [json.loads(line) for line in done.stdout.splitlines()[1:]]
 
-    def refusal(self, *flags, url=None):
+    def refusal(self, *flags: str, url: str | None = None) -> str:
         return self.kvwatch("tail", url or self.url, "--slot=mail", "--once", *flags, status=1)
 
-    def consume(self, script, *flags):
+    def consume(self, script: str, *flags: str) -> Process:
         """Starts `run` with a script, whose `$0` is the test's directory."""
         return self.start(KVWATCH, "run", self.url, "--slot=mail", *flags, "--", "sh", "-c", script, self.directory)
 
-    def slot(self, column):
+    def slot(self, column: str) -> Any:
         return self.execute(f"SELECT {column} FROM pg_replication_slots WHERE slot_name = 'mail'")
