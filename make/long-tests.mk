@@ -6,6 +6,12 @@
 test-full: ## the workspace's tests, with five times as many steps in the longest random ones
 	KVWATCH_FULL=1 IMAGES=500 KVWATCH_TEST_LIMIT=600 $(MAKE) test-workspace
 
+# `--tests` leaves out the doc tests, where `ignore` marks code that does not compile.
+.PHONY: test-ignored
+test-ignored: export CARGO_INCREMENTAL ?= 0
+test-ignored: packages ## every test of the workspace with the attribute `ignore`, one at a time; needs a quiet machine
+	KVWATCH_TEST_LIMIT=600 RUST_TEST_THREADS=1 $(TEST) $(LIMITED) --no-fail-fast --tests -- --ignored
+
 .PHONY: soak
 soak: ## ten minutes of random rounds on real threads, judged (MINUTES=n for more); and ten times the models
 	$(MAKE) models KVWATCH_SCHEDULES=$(or $(SCHEDULES),5000)
