@@ -27,3 +27,8 @@ mod release_6f0d603b;
 #[path = "../118482cb/api.rs"]
 #[rustfmt::skip]
 mod release_118482cb;
+
+#[allow(warnings, clippy::all, clippy::pedantic, clippy::restriction)]
+#[path = "../5e8d4c98/api.rs"]
+#[rustfmt::skip]
+mod release_5e8d4c98;

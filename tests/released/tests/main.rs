@@ -53,6 +53,11 @@ const SIXTH: Release = Release {
     binary: env!("CARGO_BIN_EXE_released-118482cb"),
 };
 
+const SEVENTH: Release = Release {
+    directory: "5e8d4c98",
+    binary: env!("CARGO_BIN_EXE_released-5e8d4c98"),
+};
+
 /// The frozen programs and data of a release.
 struct Release {
     directory: &'static str,

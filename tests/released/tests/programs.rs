@@ -1,7 +1,7 @@
 //! Programs that end by themselves. What they print is in the folder `output`.
 
 use crate::cluster::Cluster;
-use crate::{FIFTH, FIRST, FOURTH, Release, SECOND, SIXTH, THIRD};
+use crate::{FIFTH, FIRST, FOURTH, Release, SECOND, SEVENTH, SIXTH, THIRD};
 
 /// Compares what a program prints with what it printed at its release. There, `*` at the end of a line
 /// stands for a message to people, which may change.
@@ -57,6 +57,10 @@ prints_the_same! {
     SIXTH: view_ranges store_revisions
 }
 
+prints_the_same! {
+    SEVENTH: visible_and_served range_stream
+}
+
 #[test]
 fn added_column() {
     let data = SIXTH.data();
@@ -65,15 +69,25 @@ fn added_column() {
     assert_eq!(out, SIXTH.output("added_column"));
 }
 
-#[test]
-fn postgres() {
+/// Checks a program that takes `psql` and the URL of an empty database.
+fn check_with_cluster(release: &Release, name: &str) {
     let cluster = Cluster::new("");
     let psql = cluster.program("psql");
-    let out = FOURTH.run(
-        "postgres",
+    let out = release.run(
+        name,
         &[psql.get_program().to_str().unwrap(), &cluster.url()],
     );
-    assert_eq!(out, FOURTH.output("postgres"));
+    assert_eq!(out, release.output(name));
+}
+
+#[test]
+fn postgres() {
+    check_with_cluster(&FOURTH, "postgres");
+}
+
+#[test]
+fn permanent_slot() {
+    check_with_cluster(&SEVENTH, "permanent_slot");
 }
 
 /// Its workers share the jobs as they like.
