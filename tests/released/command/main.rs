@@ -13,9 +13,12 @@ mod run;
 #[path = "../tests/support.rs"]
 mod support;
 mod tail;
+mod users;
 
 #[path = "../118482cb/command/main.rs"]
 mod release_118482cb;
+#[path = "../5e8d4c98/command/main.rs"]
+mod release_5e8d4c98;
 #[path = "../6944def/command/main.rs"]
 mod release_6944def;
 #[path = "../6f0d603b/command/main.rs"]
