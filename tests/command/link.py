@@ -29,6 +29,9 @@ class Link:
         self.request_delay = 0.0
         # Further latency of PostgreSQL's replication stream, which leaves its queries quick.
         self.stream_delay = 0.0
+        # Like `flowing`, for that stream alone.
+        self.stream_flowing = threading.Event()
+        self.stream_flowing.set()
         self.streams: weakref.WeakSet[socket.socket] = weakref.WeakSet()
         # The server's bytes per second, on each connection.
         self.rate = math.inf
@@ -83,6 +86,7 @@ class Link:
                     time.sleep(len(data) / self.rate)
                 delay = self.request_delay if is_request else self.delay
                 if source in self.streams:
+                    self.stream_flowing.wait()
                     delay += self.stream_delay
                 chunks.put((time.monotonic() + delay, data))
                 if not delay:
@@ -104,6 +108,7 @@ class Link:
     def stop(self) -> None:
         self.cut()
         self.flowing.set()
+        self.stream_flowing.set()
         shut_down(self.listener)
         self.listener.close()
 

@@ -10,7 +10,7 @@ import psycopg
 import teams
 from cluster import Cluster
 from link import Link
-from processes import CommandTest
+from processes import CommandTest, eventually
 from teams import token
 
 RULES = "--grant members.user_id=token.sub --grant tasks.project_id=members.project_id"
@@ -312,6 +312,24 @@ class ReloadTest(LinkTest):
         self.assertIn("large/8000", self.backlog(link, tail, f"TRUNCATE large; {self.fill('large', 8000)}"))
         self.assertNotRegex(b"".join(link.requests), b"START_REPLICATION|DECLARE[^;]*\"clock")
 
+    def test_refill_in_batches_reads_no_other_table(self):
+        link, tail = self.follow(large=1)
+        batches = [f"{self.fill('large', 4000)} WHERE id % 8 = {nth}" for nth in range(8)]
+        self.assertIn("large/4000", self.backlog(link, tail, "TRUNCATE large", *batches))
+        self.assertNotIn(b"START_REPLICATION", b"".join(link.requests))
+
+    def test_later_steps_join_the_same_read(self):
+        link, tail = self.follow(small=1, other=1, large=1000)
+        link.stream_flowing.clear()
+        self.commit("ALTER TABLE small ADD n integer", "UPDATE other SET v = 'a'")
+        # The follower asks for the end of its backlog.
+        eventually(lambda: b"pg_current_wal_insert_lsn" in b"".join(link.requests))
+        self.commit("ALTER TABLE other RENAME v TO w")
+        link.stream_flowing.set()
+        self.assertEqual([tail.json("type", "row") for _ in range(2)], [("reset", None), ("put", {"id": 1, "w": "a"})])
+        self.assertEqual(tail.json("key"), ("small/1",))
+        self.assertNotIn(b"START_REPLICATION", b"".join(link.requests))
+
     def test_repeated_refills_are_skipped(self):
         link, tail = self.follow(large=2000)
         self.backlog(link, tail, *[f"TRUNCATE large; {self.fill('large', 2000)}"] * 20)
@@ -388,12 +406,32 @@ class EnumTest(LinkTest):
         link.flowing.set()
         while tail.json("row") != ({"id": 1, "v": form % "b"},):
             pass
+        # The old WAL sender may have cached the old label.
+        eventually(lambda: b"START_REPLICATION" in b"".join(link.requests))
 
     def test_label_renamed_between_checks_is_corrected(self):
         self.check_unseen_rename("mood[]", "{%s}")
 
     def test_reused_label_is_corrected(self):
         self.check_unseen_rename("mood", "%s", "ALTER TYPE mood ADD VALUE 'a'")
+
+    def test_labels_need_not_be_utf8(self):
+        self.cluster.sql("CREATE DATABASE raw ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0")
+        url = self.source.rpartition("/")[0] + "/raw"
+        raw = self.enterContext(psycopg.connect(url, autocommit=True))
+        raw.execute(r"CREATE TYPE e AS ENUM(E'\xe4', E'\xed'); CREATE TABLE t(id int PRIMARY KEY, v e); INSERT INTO t VALUES(1, E'\xe4')")
+        self.kvwatch("install", url, "--table=t")
+        tail = self.tail(url, "--table=t")
+        raw.execute(r"INSERT INTO t VALUES(2, E'\xed')")
+        self.assertEqual(tail.json("key"), ("t/2",))
+        raw.execute(r"ALTER TYPE e RENAME VALUE E'\xe4' TO 'yes'")
+        self.assertEqual([tail.json("row") for _ in range(2)], [(None,), ({"id": 1, "v": "yes"},)])
+
+    def test_column_of_another_enum_keeps_the_slot(self):
+        link, tail = self.follow("text")
+        self.commit("ALTER TABLE moods ADD m mood", "INSERT INTO moods VALUES(1, '', 'ok')")
+        self.assertEqual([tail.json("type") for _ in range(2)], [("reset",), ("put",)])
+        self.assertNotIn(b"START_REPLICATION", b"".join(link.requests))
 
     def test_label_within_a_composite_is_corrected(self):
         self.check_unseen_rename("pair", "(%s)")

@@ -208,7 +208,8 @@ pub(crate) fn convert(
     Ok(())
 }
 
-fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
+/// Parses the text of a `bytea`.
+pub(crate) fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16).map(|it| it as u8);
     let (pairs, _) = text.strip_prefix(b"\\x")?.as_chunks();
     pairs

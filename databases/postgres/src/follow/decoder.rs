@@ -7,14 +7,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::mem;
 
 use super::enums::{Enums, NewLabel};
+use super::traffic::Traffic;
 use super::transaction::{Layout, Layouts, Open, Transaction, Write, exceeds_limit, truncated};
 use crate::catalog::table::Table;
 use crate::connection::fields::Fields;
 use crate::encode::{Datum, Encoder, tuple};
 use crate::error::Error;
-
-/// The headers around a message's content.
-const ENVELOPE_BYTES: usize = 31;
 
 /// Turns tuples into rows, by one description of the tables.
 pub(super) struct Encoders<'t> {
@@ -37,8 +35,8 @@ pub(super) struct Decoder {
     paused_bytes: usize,
     /// The most bytes in all open transactions.
     limit: usize,
-    /// See [`take_received`](Self::take_received).
-    received: usize,
+    /// Since the last description.
+    pub(super) traffic: Traffic,
 }
 
 impl Decoder {
@@ -50,13 +48,8 @@ impl Decoder {
             paused: HashMap::new(),
             paused_bytes: 0,
             limit,
-            received: 0,
+            traffic: Traffic::default(),
         }
-    }
-
-    /// Returns the bytes of changes since the last call, committed or not, apart from [refills](Transaction::refill_bytes).
-    pub(super) fn take_received(&mut self) -> usize {
-        mem::take(&mut self.received)
     }
 
     /// Switches to a description of the tables. The server may have described them before, and does not repeat that.
@@ -66,6 +59,7 @@ impl Decoder {
         enums: &'t Enums,
         generation: u64,
     ) -> Encoders<'t> {
+        self.traffic = Traffic::default();
         let paused = self.paused.values_mut().map(|open| &mut open.layouts);
         for (table, layout) in paused
             .chain([&mut self.open.layouts, &mut self.layouts])
@@ -150,9 +144,7 @@ impl Decoder {
         kind: u8,
         mut message: Fields<'_>,
     ) -> Result<(), Error> {
-        let bytes = ENVELOPE_BYTES + message.0.len();
         if self.open.is_discarded {
-            self.received += bytes;
             return Ok(());
         }
         if self.is_in_block {
@@ -164,13 +156,8 @@ impl Decoder {
             b'T' => self.truncate(encoders, message)?,
             _ => {
                 let table = encoders.find(message.u32()?)?;
-                let is_truncated = self.open.has_truncated(table);
-                if is_truncated && kind == b'I' {
-                    self.open.refill_bytes += bytes;
-                } else {
-                    self.received += bytes;
-                }
-                if !is_truncated {
+                self.traffic.count_write(table, kind, message.0.len());
+                if !self.open.has_truncated(table) {
                     self.write(encoders, table, kind, message)?;
                 }
             }
@@ -187,7 +174,9 @@ impl Decoder {
         let count = message.u32()?;
         let _options = message.u8()?;
         for _ in 0..count {
-            self.open.truncate(encoders.find(message.u32()?)?);
+            let table = encoders.find(message.u32()?)?;
+            self.traffic.count_truncation(table);
+            self.open.truncate(table);
         }
         // A read of all tables takes a new slot, so the rest of a committed transaction need not arrive.
         let has_all = (0..encoders.tables.len()).all(|table| self.open.has_truncated(table));
@@ -309,7 +298,7 @@ impl Encoders<'_> {
             let column = &self.tables[table].columns[*nth];
             for tuple in old.iter().chain(&new) {
                 if let Datum::Text(value) = tuple[positions[*nth]] {
-                    self.enums.find_new(table, column, value, new_labels)?;
+                    self.enums.find_new(column, value, new_labels)?;
                 }
             }
         }

@@ -80,7 +80,11 @@ impl Description {
     }
 
     /// The tables to which these transactions cannot be applied. `now` is any recent snapshot.
-    pub(super) fn doubts(&self, transactions: &[Transaction], now: &Visible) -> TableSet {
+    pub(super) fn doubts<'a>(
+        &self,
+        transactions: impl IntoIterator<Item = &'a Transaction>,
+        now: &Visible,
+    ) -> TableSet {
         let mut doubts = TableSet::new();
         for transaction in transactions {
             // Rows vanish without a message if their partition is dropped or truncated before a check sees it.
@@ -91,7 +95,8 @@ impl Description {
             });
             for label in &transaction.new_labels {
                 if !self.enums.is_current(label, now.widen(transaction.xid)) {
-                    doubts.insert(label.table);
+                    // The WAL sender may have cached the old text, so only a new slot helps.
+                    return (0..self.round.tables.len()).collect();
                 }
             }
             for write in transaction.writes.iter() {

@@ -11,6 +11,7 @@ use kvwatch_rows::encoding::parse_array;
 use crate::catalog::PREAMBLE;
 use crate::catalog::table::{Column, Table, number};
 use crate::connection::wire::Connection;
+use crate::encode::from_hex;
 use crate::error::Error;
 
 /// The oids below this one belong to built-in objects, among which is no enum.
@@ -18,7 +19,7 @@ const FIRST_USER_OID: u32 = 16384;
 
 /// The labels by their text, for each enum by its oid.
 #[derive(Default)]
-pub(super) struct Enums(BTreeMap<u32, BTreeMap<String, Label>>);
+pub(super) struct Enums(BTreeMap<u32, BTreeMap<Vec<u8>, Label>>);
 
 struct Label {
     /// Its oid and `xmin`, which change with any rename.
@@ -30,10 +31,8 @@ struct Label {
 /// A label in a written row that the slot's first description lacks.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NewLabel {
-    /// The table's position among the watched ones.
-    pub(super) table: usize,
     enum_oid: u32,
-    text: String,
+    text: Vec<u8>,
 }
 
 impl Enums {
@@ -46,14 +45,16 @@ impl Enums {
         if oids.is_empty() {
             return Ok(enums);
         }
+        // In an `SQL_ASCII` database, a label need not be UTF-8.
         let sql = format!(
-            "{PREAMBLE} SELECT t.oid, enumlabel, e.oid || ' ' || e.xmin
+            "{PREAMBLE} SET LOCAL bytea_output = hex; SELECT t.oid, textsend(enumlabel), e.oid || ' ' || e.xmin
             FROM pg_type t LEFT JOIN pg_enum e ON enumtypid = t.oid WHERE t.oid = ANY('{{{oids}}}') AND typtype = 'e'"
         );
-        for [oid, text, version] in db.query(&sql).await? {
+        for [oid, hex, version] in db.query(&sql).await? {
             let labels = enums.0.entry(number(&oid)?).or_default();
             // An enum may have no label yet.
             if !version.is_empty() {
+                let text = from_hex(hex.as_bytes()).ok_or_else(Error::malformed)?;
                 let known_since = None;
                 labels.insert(
                     text,
@@ -74,13 +75,11 @@ impl Enums {
         tables: &[Table],
     ) -> Result<Self, Error> {
         let mut next = Self::read(db, tables).await?;
-        // An open transaction may have written a label of a newly watched enum under an earlier name.
-        if next.0.keys().any(|oid| !self.0.contains_key(oid)) {
-            return Err(Error::schema_changed());
-        }
+        let none = BTreeMap::new();
         let mut added = Vec::new();
         for (oid, labels) in &mut next.0 {
-            let known = &self.0[oid];
+            // All labels of a newly watched enum are new.
+            let known = self.0.get(oid).unwrap_or(&none);
             for (text, old) in known {
                 let same = labels
                     .get_mut(text)
@@ -114,7 +113,6 @@ impl Enums {
     /// Adds the new labels in a value of [such a column](Self::columns_of) to `found`.
     pub(super) fn find_new(
         &self,
-        table: usize,
         column: &Column,
         value: &[u8],
         found: &mut BTreeSet<NewLabel>,
@@ -122,17 +120,12 @@ impl Enums {
         let enum_oid = member_type(column);
         let labels = &self.0[&enum_oid];
         let mut check = |text: &[u8]| {
-            let text = String::from_utf8_lossy(text);
             if labels
-                .get(&*text)
+                .get(text)
                 .is_none_or(|label| label.known_since.is_some())
             {
-                let text = text.into_owned();
-                found.insert(NewLabel {
-                    table,
-                    enum_oid,
-                    text,
-                });
+                let text = text.to_vec();
+                found.insert(NewLabel { enum_oid, text });
             }
         };
         if column.element.is_none() {

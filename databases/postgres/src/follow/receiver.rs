@@ -25,8 +25,8 @@ pub(super) struct Batch {
     pub(super) transactions: Vec<Transaction>,
     /// Every commit up to this position in the log is in this batch or an earlier one.
     pub(super) passed: u64,
-    /// The stream's [traffic](Decoder::take_received) since the last batch.
-    pub(super) received: usize,
+    /// The stream's [churn](super::traffic) since the last batch.
+    pub(super) churn_bytes: usize,
     /// The memory of the transactions.
     bytes: usize,
 }
@@ -61,11 +61,11 @@ impl Queue {
         self.batch.lock().passed
     }
 
-    /// Waits for a transaction or a queue's worth of traffic, or until the stream has passed `position`. Cancel safe.
+    /// Waits for a transaction or a queue's worth of churn, or until the stream has passed `position`. Cancel safe.
     pub(super) async fn ready(&self, position: u64) {
         let is_ready = |batch: &Batch| {
             !batch.transactions.is_empty()
-                || batch.received >= QUEUE_BYTES
+                || batch.churn_bytes >= QUEUE_BYTES
                 || batch.passed >= position
         };
         while !is_ready(&self.batch.lock()) {
@@ -73,10 +73,10 @@ impl Queue {
         }
     }
 
-    fn count_received(&self, bytes: usize) {
+    fn count_churn(&self, bytes: usize) {
         let mut batch = self.batch.lock();
-        batch.received += bytes;
-        if batch.received >= QUEUE_BYTES {
+        batch.churn_bytes += bytes;
+        if batch.churn_bytes >= QUEUE_BYTES {
             drop(batch);
             self.advanced.notify_one();
         }
@@ -148,7 +148,7 @@ async fn receive_until_described(
                 _ => {}
             }
         }
-        queue.count_received(decoder.take_received());
+        queue.count_churn(decoder.traffic.take_churn());
         let is_full = queue.batch.lock().bytes >= QUEUE_BYTES;
         tokio::select! {
             biased;

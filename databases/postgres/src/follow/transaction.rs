@@ -62,8 +62,6 @@ pub(super) struct Transaction {
     /// The partitions that the server has described, as it does before its first change of each.
     pub(super) partitions: Vec<u32>,
     pub(super) new_labels: BTreeSet<NewLabel>,
-    /// The size in the stream of its inserts into tables that it had truncated.
-    pub(super) refill_bytes: usize,
     /// The [generation](super::description::Description::generation) with which its decoding has begun.
     pub(super) generation: u64,
     /// The subtransactions that were streamed, and for which no abort has arrived.
@@ -100,7 +98,6 @@ pub(super) struct Open {
     pub(super) has_relation: bool,
     pub(super) partitions: Vec<u32>,
     pub(super) new_labels: BTreeSet<NewLabel>,
-    pub(super) refill_bytes: usize,
     /// That of its first message.
     pub(super) generation: Option<u64>,
     /// Whether its changes were dropped, and later messages are too.
@@ -182,7 +179,6 @@ impl Open {
             has_relation: self.has_relation,
             partitions: self.partitions,
             new_labels: self.new_labels,
-            refill_bytes: self.refill_bytes,
             generation: self.generation.unwrap_or_default(),
             subtransactions: marked.filter(|xid| *xid != self.xid).collect(),
             writes: self.writes,

@@ -21,10 +21,18 @@ impl Writers {
     pub(crate) async fn refresh(&mut self, db: &mut Connection) -> Result<(), Error> {
         if !self.0.is_empty() {
             let now = Self::now(db).await?;
-            self.0
-                .retain(|[xid, _]| now.0.iter().any(|it| it[0] == *xid));
+            self.0.retain(|[xid, _]| now.contains(xid));
         }
         Ok(())
+    }
+
+    /// Whether any transaction is in both.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.0.iter().any(|[xid, _]| other.contains(xid))
+    }
+
+    fn contains(&self, xid: &str) -> bool {
+        self.0.iter().any(|[own, _]| own == xid)
     }
 
     /// The process of the oldest transaction.

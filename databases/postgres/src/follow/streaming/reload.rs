@@ -7,7 +7,6 @@
 //! as many bytes as that would add. It then pays at most twice the cheaper way.
 
 use std::collections::BTreeSet;
-use std::mem;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -29,25 +28,46 @@ use crate::follow::state::{Content, Proof, Read};
 use crate::follow::transaction::Transaction;
 use crate::follow::writers::Writers;
 
+/// The progress of one reload.
+pub(super) struct Reload {
+    /// The transactions that have arrived, and are not applied.
+    pub(super) pending: Vec<Transaction>,
+    pub(super) others: OtherTables,
+    backlog: Backlog,
+}
+
+impl Reload {
+    pub(super) fn new(published: Applied, pending: Vec<Transaction>) -> Self {
+        Self {
+            pending,
+            others: OtherTables {
+                chosen: TableSet::new(),
+                chosen_bytes: 0,
+                applied: published,
+                written_keys: BTreeSet::new(),
+            },
+            backlog: Backlog::default(),
+        }
+    }
+}
+
 impl Streaming<'_> {
-    /// Publishes a read of some tables, and returns the transactions that it has not seen.
-    pub(super) async fn reload(
+    /// Publishes a read of the chosen tables, and returns the transactions that it has not seen.
+    pub(super) async fn read_chosen(
         &mut self,
-        chosen: &TableSet,
-        transactions: Vec<Transaction>,
+        mut reload: Reload,
     ) -> Result<Vec<Transaction>, Error> {
         let round = &self.description().round;
-        let mut others = OtherTables::new(self.state.applied(), &round.tables, chosen);
-        let mut backlog = Backlog::default();
-        // The backlog comes first. A new slot would waste the read, and the transactions would share the memory with it.
-        let committed = Seen::now(self.db).await?;
-        let later = self
-            .catch_up(&committed, transactions, &mut others, &mut backlog)
-            .await?;
-
+        let Reload {
+            others, backlog, ..
+        } = &mut reload;
         let limit = self.plan.limit(false).saturating_sub(others.applied.bytes);
         let mut reader = Reader::new(self.db, round, self.state, limit);
-        reader.tables = chosen.iter().map(|nth| &round.tables[*nth]).collect();
+        reader.tables = others
+            .chosen
+            .iter()
+            .map(|nth| &round.tables[*nth])
+            .collect();
         reader.measure().await?;
         let noted = Freshness::now();
         let (Read { content, bytes }, seen) = reader.rows().await?;
@@ -58,56 +78,65 @@ impl Streaming<'_> {
         // A table that was rewritten after the snapshot has looked empty.
         round.check(self.db).await?;
         others.chosen_bytes = bytes;
-        let later = self
-            .catch_up(&seen, later, &mut others, &mut backlog)
-            .await?;
-
-        let read = others.into_read(changed, &self.state.applied().rows);
+        if !self.catch_up(&seen, &mut reload).await? {
+            return Err(Error::schema_changed());
+        }
+        let read = reload.others.into_read(changed, &self.state.applied().rows);
         self.state.replace(read, &round.tables, None)?;
         self.state.prove(Proof::Fresh(noted, FULL_CHECK));
-        Ok(later)
+        Ok(reload.pending)
     }
 
-    /// Applies each transaction that is `seen`, starting with those of `batch`. Returns the others that have arrived.
-    async fn catch_up(
+    /// Applies each transaction that is `seen`. Returns `false` if another migration interrupts that.
+    pub(super) async fn catch_up(
         &mut self,
         seen: &Seen,
-        mut batch: Vec<Transaction>,
-        others: &mut OtherTables<'_>,
-        backlog: &mut Backlog,
-    ) -> Result<Vec<Transaction>, Error> {
+        reload: &mut Reload,
+    ) -> Result<bool, Error> {
+        let Reload {
+            pending,
+            others,
+            backlog,
+        } = reload;
         let description = self.description();
+        let tables = &description.round.tables;
         let read = &seen.snapshot;
         let end = seen.end_of_log;
         if self.queue.passed() < end {
             flush_log(self.db, true).await?;
         }
-        let mut later = Vec::new();
+        let is_seen = |transaction: &Transaction| read.sees_streamed(transaction.xid);
         let mut checked = Instant::now();
         loop {
             let next = self.queue.take();
-            batch.extend(next.transactions);
-            self.drop_loaded(&mut batch, read);
-            later.extend(batch.extract_if(.., |transaction| !read.sees_streamed(transaction.xid)));
-            if !description.doubts(&batch, read).is_subset(others.chosen) {
-                return Err(Error::schema_changed());
+            backlog.churn_bytes += next.churn_bytes;
+            pending.extend(next.transactions);
+            self.drop_loaded(pending, read);
+            let doubts = description.doubts(
+                pending.iter().filter(|transaction| is_seen(transaction)),
+                read,
+            );
+            if !doubts.is_subset(&others.chosen) {
+                return Ok(false);
             }
+            let batch = Vec::from_iter(pending.extract_if(.., |transaction| is_seen(transaction)));
             self.check_subtransactions(&batch, read).await?;
-            backlog.count(next.received, &batch);
-            for transaction in batch.drain(..) {
-                others.apply(transaction, self.plan.limit(false))?;
+            for transaction in batch {
+                others.apply(transaction, tables, self.plan.limit(false))?;
             }
             if next.passed >= end {
-                return Ok(later);
+                return Ok(true);
             }
-            if backlog.exceeds_reload(others) && backlog.allows_new_slot(self.db).await? {
+            if backlog.exceeds_reload(others, tables) && backlog.allows_new_slot(self.db).await? {
                 return Err(Error::reloading(
                     "the changes after a migration are larger than the tables",
                 ));
             }
             _ = timeout(FULL_CHECK, self.queue.ready(end)).await;
             if checked.elapsed() >= FULL_CHECK {
-                description.round.check(self.db).await?;
+                if !description.round.passes_check(self.db).await? {
+                    return Ok(false);
+                }
                 checked = Instant::now();
             }
         }
@@ -115,10 +144,9 @@ impl Streaming<'_> {
 }
 
 /// The tables that are not read, with the transactions so far applied.
-struct OtherTables<'a> {
-    all: &'a [Table],
+pub(super) struct OtherTables {
     /// The tables that are read.
-    chosen: &'a TableSet,
+    chosen: TableSet,
     /// Their size, once they were read.
     chosen_bytes: usize,
     /// It keeps the old rows of the chosen tables, but does not count them.
@@ -126,33 +154,32 @@ struct OtherTables<'a> {
     written_keys: BTreeSet<Bytes>,
 }
 
-impl<'a> OtherTables<'a> {
-    fn new(mut applied: Applied, all: &'a [Table], chosen: &'a TableSet) -> Self {
-        let view = applied.rows.clone().into_view();
-        for nth in chosen {
-            for (key, value) in view.prefix(&prefix(&all[*nth])) {
-                applied.bytes -= size_of_row(key, value);
+impl OtherTables {
+    /// Chooses more of `all` tables for the read.
+    pub(super) fn exclude(&mut self, tables: &TableSet, all: &[Table]) {
+        let view = self.applied.rows.clone().into_view();
+        for nth in tables.difference(&self.chosen) {
+            let prefix = prefix(&all[*nth]);
+            for (key, value) in view.prefix(&prefix) {
+                self.applied.bytes -= size_of_row(key, value);
             }
+            self.written_keys.retain(|key| !key.starts_with(&prefix));
         }
-        Self {
-            all,
-            chosen,
-            chosen_bytes: 0,
-            applied,
-            written_keys: BTreeSet::new(),
-        }
+        self.chosen.extend(tables);
     }
 
     /// `limit` is the one for all tables.
-    fn apply(&mut self, mut transaction: Transaction, limit: usize) -> Result<(), Error> {
+    fn apply(
+        &mut self,
+        mut transaction: Transaction,
+        all: &[Table],
+        limit: usize,
+    ) -> Result<(), Error> {
         transaction
             .writes
             .retain(|write| !self.chosen.contains(&write.table));
-        self.applied.push(
-            transaction,
-            self.all,
-            limit.saturating_sub(self.chosen_bytes),
-        )?;
+        self.applied
+            .push(transaction, all, limit.saturating_sub(self.chosen_bytes))?;
         for (_, changes) in self.applied.revisions.drain(..) {
             self.written_keys
                 .extend(changes.iter().map(|change| change.key().clone()));
@@ -161,14 +188,10 @@ impl<'a> OtherTables<'a> {
     }
 
     /// Estimates the traffic of reading them. It visits each row.
-    fn transfer_size(&self) -> usize {
+    fn transfer_size(&self, all: &[Table]) -> usize {
         let view = self.applied.rows.clone().into_view();
-        let tables = self
-            .all
-            .iter()
-            .enumerate()
-            .filter(|(nth, _)| !self.chosen.contains(nth));
-        let counts = tables.map(|(_, table)| (table, view.prefix(&prefix(table)).count()));
+        let others = (0..all.len()).filter(|nth| !self.chosen.contains(nth));
+        let counts = others.map(|nth| (&all[nth], view.prefix(&prefix(&all[nth])).count()));
         transfer_size(self.applied.bytes, counts)
     }
 
@@ -188,50 +211,46 @@ impl<'a> OtherTables<'a> {
     }
 }
 
-/// The stream's traffic during one reload, beside the traffic that a new slot would add. All sizes are in bytes.
+/// The stream's [churn](crate::follow::traffic) during one reload, beside the bytes that a new slot would add.
 #[derive(Default)]
 struct Backlog {
-    received: usize,
-    /// The newest refill of a truncated table. It belongs to the migration, and counts only once another one follows.
-    refill: usize,
+    churn_bytes: usize,
     /// Zero until the chosen tables were read, because both ways need that read.
     cost_of_chosen: usize,
     cost_of_others: Option<usize>,
-    /// The transactions that have been open since the backlog exceeded a reload.
+    /// The open transactions at the last check.
     writers: Option<Writers>,
+    /// Whether all of them had begun since the check before it.
+    are_writers_new: bool,
 }
 
 impl Backlog {
-    fn count(&mut self, received: usize, transactions: &[Transaction]) {
-        self.received += received;
-        for transaction in transactions {
-            if transaction.refill_bytes > 0 {
-                self.received += mem::replace(&mut self.refill, transaction.refill_bytes);
-            }
-        }
-    }
-
-    fn exceeds_reload(&mut self, others: &OtherTables<'_>) -> bool {
+    fn exceeds_reload(&mut self, others: &OtherTables, all: &[Table]) -> bool {
         // Traffic that fits into the queue is no backlog, however small the tables are.
-        if self.received < QUEUE_BYTES {
+        if self.churn_bytes < QUEUE_BYTES {
             return false;
         }
         let cost_of_others = *self
             .cost_of_others
-            .get_or_insert_with(|| others.transfer_size());
-        self.received > self.cost_of_chosen + cost_of_others
+            .get_or_insert_with(|| others.transfer_size(all));
+        self.churn_bytes > self.cost_of_chosen + cost_of_others
     }
 
-    /// A new slot would wait for a long transaction, while this one makes progress.
+    /// Whether the server has no open writers, or only short ones. A new slot would wait for a long one.
     async fn allows_new_slot(&mut self, db: &mut Connection) -> Result<bool, Error> {
-        let writers = match &mut self.writers {
-            Some(writers) => {
-                writers.refresh(db).await?;
-                writers
-            }
-            None => self.writers.insert(Writers::now(db).await?),
-        };
-        Ok(writers.oldest().is_none())
+        let now = Writers::now(db).await?;
+        if now.oldest().is_none() {
+            return Ok(true);
+        }
+        let have_ended = self
+            .writers
+            .as_ref()
+            .is_some_and(|last| !last.overlaps(&now));
+        // Long transactions end too, and the next one may have begun already.
+        let were_short = self.are_writers_new && have_ended;
+        self.are_writers_new = have_ended;
+        self.writers = Some(now);
+        Ok(were_short)
     }
 }
 
