@@ -19,6 +19,7 @@ JOIN = "INSERT INTO members(id, user_id, project_id) VALUES(1, 7, 3)"
 FINGERPRINT = "rngmultitypid"
 # A part of the query that describes the columns.
 DESCRIPTION = b"enumsortorder"
+FLUSH_STATISTICS = "SELECT pg_stat_force_next_flush()"
 
 
 def memory(program, field):
@@ -376,6 +377,8 @@ class EnumTest(LinkTest):
             f"CREATE TABLE moods(id integer PRIMARY KEY, v {kind})",
         )
         self.install("moods")
+        # A late report of this test's renames would reset the next test.
+        self.addCleanup(self.commit, FLUSH_STATISTICS)
         link = self.link()
         tail = self.tail(self.source, "--table=moods", "--table=clock")
         link.requests.clear()
@@ -384,7 +387,7 @@ class EnumTest(LinkTest):
     def check_new_labels(self, kind, form):
         link, tail = self.follow(kind)
         for nth, label in enumerate(["a b", "é,{"]):
-            self.commit(f"ALTER TYPE mood ADD VALUE '{label}' BEFORE 'ok'")
+            self.commit(f"ALTER TYPE mood ADD VALUE '{label}' BEFORE 'ok'", f"ALTER TYPE mood ADD VALUE '{nth}'")
             self.commit(f"INSERT INTO moods VALUES({nth}, '{form % label}')")
             self.assertEqual(tail.json("type", "row"), ("put", {"id": nth, "v": form % label}))
         self.assertNotIn(b"FETCH", b"".join(link.requests))
@@ -413,7 +416,7 @@ class EnumTest(LinkTest):
         self.check_unseen_rename("mood[]", "{%s}")
 
     def test_reused_label_is_corrected(self):
-        self.check_unseen_rename("mood", "%s", "ALTER TYPE mood ADD VALUE 'a'")
+        self.check_unseen_rename("mood", "%s", "ALTER TYPE mood ADD VALUE 'a'", FLUSH_STATISTICS)
 
     def test_labels_need_not_be_utf8(self):
         self.cluster.sql("CREATE DATABASE raw ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0")

@@ -94,7 +94,7 @@ impl Description {
                     || empty_at.is_some_and(|then| then.sees(now.widen(transaction.xid)))
             });
             for label in &transaction.new_labels {
-                if !self.enums.is_current(label, now.widen(transaction.xid)) {
+                if !self.enums.contains(label) {
                     // The WAL sender may have cached the old text, so only a new slot helps.
                     return (0..self.round.tables.len()).collect();
                 }

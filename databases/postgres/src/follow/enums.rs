@@ -1,8 +1,9 @@
 //! The labels of the enums in watched columns, while one slot lasts.
 //!
 //! A renamed label changes rows without a message, and a new label changes none. But a label may be added, used and
-//! renamed between two checks, and the catalog then shows only a new one. The decoder therefore notes each use of a
-//! label that is newer than the slot, and the transaction is published only if that text still means the same label.
+//! renamed between two checks, and the catalog then shows only a new one. So once there is a new label, any update of
+//! `pg_enum` in the server's [statistics](RENAMES) ends the round. They can be seconds late, so a transaction is also
+//! held back if it has a label that does not exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +18,20 @@ use crate::error::Error;
 /// The oids below this one belong to built-in objects, among which is no enum.
 const FIRST_USER_OID: u32 = 16384;
 
-/// The labels by their text, for each enum by its oid.
-#[derive(Default)]
-pub(super) struct Enums(BTreeMap<u32, BTreeMap<Vec<u8>, Label>>);
+/// An expression that counts the renames of all labels in the database. It is NULL if the server does not count.
+pub(super) const RENAMES: &str = "CASE WHEN current_setting('track_counts')::bool THEN pg_stat_get_tuples_updated('pg_enum'::regclass) END";
 
-struct Label {
-    /// Its oid and `xmin`, which change with any rename.
-    version: String,
-    /// For a label that is newer than the slot: transactions from this id on have seen no earlier name of it.
-    known_since: Option<u64>,
+#[derive(Default)]
+pub(super) struct Enums {
+    by_oid: BTreeMap<u32, Labels>,
+    /// Whether any label is newer than the slot.
+    pub(super) has_new_labels: bool,
 }
 
-/// A label in a written row that the slot's first description lacks.
+/// The oid and `xmin` of each label, by its text.
+type Labels = BTreeMap<Vec<u8>, String>;
+
+/// A label in a written row that the decoder's description lacks.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NewLabel {
     enum_oid: u32,
@@ -51,18 +54,11 @@ impl Enums {
             FROM pg_type t LEFT JOIN pg_enum e ON enumtypid = t.oid WHERE t.oid = ANY('{{{oids}}}') AND typtype = 'e'"
         );
         for [oid, hex, version] in db.query(&sql).await? {
-            let labels = enums.0.entry(number(&oid)?).or_default();
+            let labels = enums.by_oid.entry(number(&oid)?).or_default();
             // An enum may have no label yet.
             if !version.is_empty() {
                 let text = from_hex(hex.as_bytes()).ok_or_else(Error::malformed)?;
-                let known_since = None;
-                labels.insert(
-                    text,
-                    Label {
-                        version,
-                        known_since,
-                    },
-                );
+                labels.insert(text, version);
             }
         }
         Ok(enums)
@@ -75,38 +71,22 @@ impl Enums {
         tables: &[Table],
     ) -> Result<Self, Error> {
         let mut next = Self::read(db, tables).await?;
-        let none = BTreeMap::new();
-        let mut added = Vec::new();
-        for (oid, labels) in &mut next.0 {
-            // All labels of a newly watched enum are new.
-            let known = self.0.get(oid).unwrap_or(&none);
-            for (text, old) in known {
-                let same = labels
-                    .get_mut(text)
-                    .filter(|new| new.version == old.version);
-                same.ok_or_else(Error::schema_changed)?.known_since = old.known_since;
-            }
-            added.extend(
-                labels
-                    .iter_mut()
-                    .filter(|(text, _)| !known.contains_key(*text)),
-            );
-        }
-        if !added.is_empty() {
-            // A snapshot would not do, because running transactions may have ids beyond its end.
-            let [xid] = db
-                .query_one("SELECT pg_catalog.pg_current_xact_id()")
-                .await?;
-            for (_, label) in added {
-                label.known_since = Some(number(&xid)?);
+        for (oid, old) in &self.by_oid {
+            if let Some(new) = next.by_oid.get(oid)
+                && old
+                    .iter()
+                    .any(|(text, version)| new.get(text) != Some(version))
+            {
+                return Err(Error::schema_changed());
             }
         }
+        next.has_new_labels = self.has_new_labels || next.by_oid != self.by_oid;
         Ok(next)
     }
 
     /// The positions of a table's columns that hold an enum, or an array of one.
     pub(super) fn columns_of(&self, table: &Table) -> Vec<usize> {
-        let has_enum = |nth: &usize| self.0.contains_key(&member_type(&table.columns[*nth]));
+        let has_enum = |nth: &usize| self.by_oid.contains_key(&member_type(&table.columns[*nth]));
         (0..table.columns.len()).filter(has_enum).collect()
     }
 
@@ -118,12 +98,9 @@ impl Enums {
         found: &mut BTreeSet<NewLabel>,
     ) -> Result<(), Error> {
         let enum_oid = member_type(column);
-        let labels = &self.0[&enum_oid];
+        let labels = &self.by_oid[&enum_oid];
         let mut check = |text: &[u8]| {
-            if labels
-                .get(text)
-                .is_none_or(|label| label.known_since.is_some())
-            {
+            if !labels.contains_key(text) {
                 let text = text.to_vec();
                 found.insert(NewLabel { enum_oid, text });
             }
@@ -138,20 +115,9 @@ impl Enums {
         Ok(())
     }
 
-    /// Whether the label that transaction `xid` has written is sure to have the same text now.
-    pub(super) fn is_current(&self, written: &NewLabel, xid: u64) -> bool {
-        let Some(labels) = self.0.get(&written.enum_oid) else {
-            return false;
-        };
-        let may_be_renamed = |label: &&Label| label.known_since.is_some_and(|since| xid < since);
-        match labels.get(&written.text) {
-            None => false,
-            // The text may have passed to this label from another new one.
-            Some(label) if may_be_renamed(&label) => {
-                labels.values().filter(may_be_renamed).count() == 1
-            }
-            Some(_) => true,
-        }
+    pub(super) fn contains(&self, label: &NewLabel) -> bool {
+        let labels = self.by_oid.get(&label.enum_oid);
+        labels.is_some_and(|labels| labels.contains_key(&label.text))
     }
 }
 
