@@ -117,11 +117,14 @@ fn describe_slots(connection: &str, lead: &str) -> Result<(), Error> {
         } else {
             ", without a limit"
         };
+        let tables = if slot.tables.is_empty() {
+            String::new()
+        } else {
+            format!(". Its tables: {}", slot.tables.join(", "))
+        };
         print(&format!(
-            "{lead}slot {}: has {consumer}, and retains {} bytes of WAL{limit}. Its tables: {}",
-            slot.name,
-            slot.retained_bytes,
-            slot.tables.join(", ")
+            "{lead}slot {}: has {consumer}, and retains {} bytes of WAL{limit}{tables}",
+            slot.name, slot.retained_bytes
         ))?;
         if let Some(error) = slot.error {
             print(&format!("  {error}"))?;

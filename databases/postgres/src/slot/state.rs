@@ -275,8 +275,8 @@ impl State {
                 "slot {name} belongs to another database or program: choose another name"
             ))),
             Some(_) if self.publication.is_none() => Err(Error::invalid(format!(
-                "slot {name} has no publication {}, so it may belong to another program: leave it alone, and choose another \
-                 name. If kvwatch created it, it has missed changes: see \"Missed changes\" in the manual",
+                "slot {name} has no publication {}, so it may belong to another program: leave it alone, and give kvwatch's \
+                 slots other names. If kvwatch created it, it has missed changes: see reference/postgres-slots.md in the manual",
                 name.publication()
             ))),
             _ => Ok(()),
