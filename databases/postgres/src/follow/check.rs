@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::enums::RENAMES;
 use crate::catalog::table::number;
 use crate::catalog::{PREAMBLE, PREPARED_PREAMBLE};
 use crate::connection::wire::{Connection, Prepared};
@@ -21,8 +20,6 @@ pub(super) struct Check {
 pub(super) struct Checked {
     pub(super) snapshot: String,
     pub(super) fingerprint: String,
-    /// See [`RENAMES`].
-    pub(super) renames: Option<u64>,
     /// The position in the log after all durable commits. `None` if the server does not have the slot.
     pub(super) flushed: Option<u64>,
     /// The time that the server has spent on the check.
@@ -32,7 +29,7 @@ pub(super) struct Checked {
 impl Check {
     pub(super) fn new(fingerprint: &str, slot: &str) -> Self {
         let sql = format!(
-            "SELECT pg_current_snapshot(), {fingerprint}, {RENAMES}, slot.*, extract(epoch FROM clock_timestamp() - now())
+            "SELECT pg_current_snapshot(), {fingerprint}, slot.*, extract(epoch FROM clock_timestamp() - now())
             FROM (SELECT) always LEFT JOIN (
                 SELECT pg_current_wal_lsn() - restart_lsn > {MAX_LOG}, pg_current_wal_flush_lsn() - '0/0'
                 FROM pg_replication_slots WHERE slot_name = '{slot}') slot ON true"
@@ -52,14 +49,7 @@ impl Check {
 
     /// Ends the round if the slot holds back too much log.
     pub(super) async fn run(&mut self, db: &mut Connection) -> Result<Checked, Error> {
-        let [
-            snapshot,
-            fingerprint,
-            renames,
-            is_excessive,
-            flushed,
-            seconds,
-        ] = self.query(db).await?;
+        let [snapshot, fingerprint, is_excessive, flushed, seconds] = self.query(db).await?;
         if is_excessive == "t" {
             return Err(Error::reloading(
                 "the slot has held back too much of the server's log",
@@ -68,7 +58,6 @@ impl Check {
         Ok(Checked {
             snapshot,
             fingerprint,
-            renames: renames.parse().ok(),
             flushed: (!flushed.is_empty())
                 .then(|| number(&flushed))
                 .transpose()?,
@@ -77,7 +66,7 @@ impl Check {
         })
     }
 
-    async fn query(&mut self, db: &mut Connection) -> Result<[String; 6], Error> {
+    async fn query(&mut self, db: &mut Connection) -> Result<[String; 5], Error> {
         if let Some(prepared) = &mut self.prepared {
             match db.query_prepared(prepared).await {
                 // A pooler may pass replication through, and still change the session of this connection.

@@ -94,8 +94,8 @@ impl Description {
                     || empty_at.is_some_and(|then| then.sees(now.widen(transaction.xid)))
             });
             for label in &transaction.new_labels {
-                if !self.enums.contains(label) {
-                    // The WAL sender may have cached the old text, so only a new slot helps.
+                if !self.enums.trusts(label) {
+                    // A doubt about all tables takes a new slot.
                     return (0..self.round.tables.len()).collect();
                 }
             }

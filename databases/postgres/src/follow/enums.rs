@@ -1,9 +1,16 @@
-//! The labels of the enums in watched columns, while one slot lasts.
+//! The labels of the enums in watched tables, while one slot lasts.
 //!
 //! A renamed label changes rows without a message, and a new label changes none. But a label may be added, used and
-//! renamed between two checks, and the catalog then shows only a new one. So once there is a new label, any update of
-//! `pg_enum` in the server's [statistics](RENAMES) ends the round. They can be seconds late, so a transaction is also
-//! held back if it has a label that does not exist.
+//! renamed between two checks, and the catalog then shows only a new one. The stream may bring the old text at any later
+//! time, because some servers cache it. So a text is *trusted* only if no other label can have had it:
+//!
+//! | label | trusted |
+//! | --- | --- |
+//! | older than the slot | yes, because a check notices its rename |
+//! | the first new one of its enum, if it comes alone | yes, because it has had its text since before any other new one |
+//! | any other | no: its text may be the earlier one of another new label |
+//!
+//! A row with an untrusted text ends the round. The next slot trusts all labels again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,20 +25,37 @@ use crate::error::Error;
 /// The oids below this one belong to built-in objects, among which is no enum.
 const FIRST_USER_OID: u32 = 16384;
 
-/// An expression that counts the renames of all labels in the database. It is NULL if the server does not count.
-pub(super) const RENAMES: &str = "CASE WHEN current_setting('track_counts')::bool THEN pg_stat_get_tuples_updated('pg_enum'::regclass) END";
-
 #[derive(Default)]
 pub(super) struct Enums {
     by_oid: BTreeMap<u32, Labels>,
-    /// Whether any label is newer than the slot.
-    pub(super) has_new_labels: bool,
 }
 
-/// The oid and `xmin` of each label, by its text.
-type Labels = BTreeMap<Vec<u8>, String>;
+/// The labels of one enum, by their text.
+#[derive(Default)]
+struct Labels {
+    /// The oid and `xmin` of each.
+    versions: BTreeMap<Vec<u8>, String>,
+    trusted: BTreeSet<Vec<u8>>,
+    /// The number of labels that are newer than the slot.
+    added: usize,
+}
 
-/// A label in a written row that the decoder's description lacks.
+impl Labels {
+    fn follow(&mut self, old: &Self) -> Result<(), Error> {
+        let is_kept =
+            |(text, version): (&Vec<u8>, &String)| self.versions.get(text) == Some(version);
+        if !old.versions.iter().all(is_kept) {
+            return Err(Error::schema_changed());
+        }
+        self.added = old.added + self.versions.len() - old.versions.len();
+        if self.added > 1 {
+            self.trusted.clone_from(&old.trusted);
+        }
+        Ok(())
+    }
+}
+
+/// A label in a written row that the decoder's description does not trust.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NewLabel {
     enum_oid: u32,
@@ -41,8 +65,8 @@ pub(super) struct NewLabel {
 impl Enums {
     /// Reads the labels. The round's next check proves that they belong to its fingerprint.
     pub(super) async fn read(db: &mut Connection, tables: &[Table]) -> Result<Self, Error> {
-        let columns = tables.iter().flat_map(|table| &table.columns);
-        let types = BTreeSet::from_iter(columns.map(member_type));
+        let columns = tables.iter().flat_map(|table| &table.streamed);
+        let types = BTreeSet::from_iter(columns.map(|(_, declared)| *declared));
         let oids = Vec::from_iter(types.range(FIRST_USER_OID..).map(u32::to_string)).join(",");
         let mut enums = Self::default();
         if oids.is_empty() {
@@ -50,15 +74,19 @@ impl Enums {
         }
         // In an `SQL_ASCII` database, a label need not be UTF-8.
         let sql = format!(
-            "{PREAMBLE} SET LOCAL bytea_output = hex; SELECT t.oid, textsend(enumlabel), e.oid || ' ' || e.xmin
-            FROM pg_type t LEFT JOIN pg_enum e ON enumtypid = t.oid WHERE t.oid = ANY('{{{oids}}}') AND typtype = 'e'"
+            "{PREAMBLE} SET LOCAL bytea_output = hex; WITH RECURSIVE used(oid) AS (
+                SELECT unnest('{{{oids}}}'::oid[])
+                UNION SELECT unnest(ARRAY[typbasetype, typelem]) FROM pg_type JOIN used USING (oid)
+            ) SELECT t.oid, textsend(enumlabel), e.oid || ' ' || e.xmin FROM pg_type t LEFT JOIN pg_enum e ON enumtypid = t.oid
+            WHERE t.oid = ANY(ARRAY(SELECT oid FROM used)) AND typtype = 'e'"
         );
         for [oid, hex, version] in db.query(&sql).await? {
             let labels = enums.by_oid.entry(number(&oid)?).or_default();
             // An enum may have no label yet.
             if !version.is_empty() {
                 let text = from_hex(hex.as_bytes()).ok_or_else(Error::malformed)?;
-                labels.insert(text, version);
+                labels.trusted.insert(text.clone());
+                labels.versions.insert(text, version);
             }
         }
         Ok(enums)
@@ -71,16 +99,10 @@ impl Enums {
         tables: &[Table],
     ) -> Result<Self, Error> {
         let mut next = Self::read(db, tables).await?;
-        for (oid, old) in &self.by_oid {
-            if let Some(new) = next.by_oid.get(oid)
-                && old
-                    .iter()
-                    .any(|(text, version)| new.get(text) != Some(version))
-            {
-                return Err(Error::schema_changed());
-            }
+        for (oid, labels) in &mut next.by_oid {
+            // No check has covered the past of a newly watched enum.
+            labels.follow(self.by_oid.get(oid).ok_or_else(Error::schema_changed)?)?;
         }
-        next.has_new_labels = self.has_new_labels || next.by_oid != self.by_oid;
         Ok(next)
     }
 
@@ -100,7 +122,7 @@ impl Enums {
         let enum_oid = member_type(column);
         let labels = &self.by_oid[&enum_oid];
         let mut check = |text: &[u8]| {
-            if !labels.contains_key(text) {
+            if !labels.trusted.contains(text) {
                 let text = text.to_vec();
                 found.insert(NewLabel { enum_oid, text });
             }
@@ -115,9 +137,9 @@ impl Enums {
         Ok(())
     }
 
-    pub(super) fn contains(&self, label: &NewLabel) -> bool {
+    pub(super) fn trusts(&self, label: &NewLabel) -> bool {
         let labels = self.by_oid.get(&label.enum_oid);
-        labels.is_some_and(|labels| labels.contains_key(&label.text))
+        labels.is_some_and(|labels| labels.trusted.contains(&label.text))
     }
 }
 

@@ -66,7 +66,6 @@ pub(super) async fn stream(
             checked: Instant::now(),
             probes: Probes::default(),
             flushed: 0,
-            renames: None,
         };
         streaming.run().await
     };
@@ -93,8 +92,6 @@ struct Streaming<'a> {
     probes: Probes<u64>,
     /// The position of the newest probe.
     flushed: u64,
-    /// The server's count of [renamed labels](super::enums) at that probe.
-    renames: Option<u64>,
 }
 
 /// A call of `sync` that waits until the stream has passed a position.
@@ -284,11 +281,6 @@ impl Streaming<'_> {
         if checked.fingerprint != self.description().round.relevant {
             return Ok(None);
         }
-        let may_have_rename = checked.renames.is_none() || checked.renames != self.renames;
-        if may_have_rename && self.description().enums.has_new_labels {
-            return Err(Error::schema_changed());
-        }
-        self.renames = checked.renames;
         self.probes.push(self.flushed, noted);
         self.checked = Instant::now();
         self.pace.record(checked.work, self.checked);
