@@ -40,8 +40,12 @@ def schema(rows: int, partitions: int = 0) -> Iterator[str]:
         yield f"CREATE TABLE tasks_{nth} PARTITION OF tasks FOR VALUES {bounds}"
     yield f"INSERT INTO members SELECT id, id / 2, id FROM {numbers(TEAMS)}"
     yield f"INSERT INTO projects SELECT id, id % {TEAMS} FROM {numbers(PROJECTS)}"
+    yield fill_tasks(rows)
+
+
+def fill_tasks(rows: int) -> str:
     project = f"CASE id % 2 WHEN 0 THEN id / 2 % {PROJECTS} ELSE {LARGE_PROJECT} END"
-    yield f"INSERT INTO tasks SELECT id, {project}, 0, '{'Review the invoice. ' * 3}' || id FROM {numbers(rows)}"
+    return f"INSERT INTO tasks SELECT id, {project}, 0, '{'Review the invoice. ' * 3}' || id FROM {numbers(rows)}"
 
 
 class Application:

@@ -5,7 +5,14 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from application import FIRST_TASK, LARGE_PROJECT, PROJECTS, SECOND_TASK, TEAMS
+from application import (
+    FIRST_TASK,
+    LARGE_PROJECT,
+    PROJECTS,
+    SECOND_TASK,
+    TEAMS,
+    fill_tasks,
+)
 from command import StepError
 from consumers import Consumer, Serve
 from figures import (
@@ -27,6 +34,7 @@ IDLE_SECONDS = 12
 # For this long, the read-only mode may read a file again in case it has missed a commit. That is no idle work.
 REREAD_SECONDS = 10
 LATE_SECONDS = 6
+SLOW_BYTES_PER_SECOND = 2e6
 # A process, or a consumer's input, counts as quiet after this time.
 QUIET_SECONDS = 0.2
 
@@ -175,3 +183,34 @@ class Day:
         figures[WAIT] = self.application.longest_wait
         figures[FAILED] = self.application.failed_commits
         return Measurement(figures, failure)
+
+
+class Backfill(Day):
+    """A new column, and then updates that outrun a slow link."""
+
+    def steps(self) -> dict[str, Callable[[], None]]:
+        return {"start": self.start, "backfill": self.backfill}
+
+    def backfill(self) -> None:
+        assert isinstance(self.source, Postgres)
+        link = self.source.link
+        link.rate = SLOW_BYTES_PER_SECOND
+        with self.delivered():
+            # Otherwise, chance would decide how many of the updates precede the command's read.
+            link.flowing.clear()
+            self.source.migrate("ALTER TABLE tasks ADD COLUMN done integer")
+            for first in [*range(0, self.rows, 2000)] * 6:
+                self.update(f"id >= {first} AND id < {first + 2000}")
+            self.application.commit(f"INSERT INTO projects VALUES({PROJECTS}, 0)")
+            link.flowing.set()
+
+
+class Refill(Day):
+    """An import that replaces a table in one transaction. No earlier step has raised the command's memory."""
+
+    def steps(self) -> dict[str, Callable[[], None]]:
+        return {"start": self.start, "refill": self.refill}
+
+    def refill(self) -> None:
+        with self.delivered():
+            self.application.commit("TRUNCATE tasks", fill_tasks(self.rows + 1))

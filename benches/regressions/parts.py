@@ -11,7 +11,7 @@ from pathlib import Path
 from builds import Build
 from command import Command
 from consumers import Consumer, Incremental, Run, Serve, Tail
-from day import Day
+from day import Backfill, Day, Refill
 from figures import Measurements
 from sources import Postgres, Source, Sqlite
 
@@ -25,6 +25,7 @@ class Part:
     source: Callable[[ExitStack, Command, int], Source]
     consumer: Callable[[ExitStack, Source], Consumer]
     rows: int
+    day: type[Day] = Day
 
     def is_supported_by(self, build: Build) -> bool:
         return self.consumer is not Incremental or build.has_flag("run", "--incremental")
@@ -38,7 +39,7 @@ class Part:
             stack.enter_context(closing(command))
             # Otherwise the command's first sync would write the whole new database.
             os.sync()
-            day = Day(self.consumer(stack, source), self.rows)
+            day = self.day(self.consumer(stack, source), self.rows)
             return {step: day.measure(step) for step in steps or day.steps()}
 
 
@@ -49,4 +50,6 @@ PARTS = [
     Part("sqlite-triggers-wal-serve", partial(Sqlite, journal="wal", is_installed=True), Serve, LARGE),
     Part("postgres-polling-tail", partial(Postgres, is_installed=False), Tail, SMALL),
     Part("postgres-slot-serve", partial(Postgres, partitions=365, is_installed=True), Serve, LARGE),
+    Part("postgres-slot-backfill", partial(Postgres, is_installed=True), Tail, 40_000, Backfill),
+    Part("postgres-slot-refill", partial(Postgres, is_installed=True), Tail, 150_000, Refill),
 ]
