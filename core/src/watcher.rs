@@ -29,6 +29,16 @@ pub use iter::{Iter, TryIter};
 ///
 /// Blocking, async, polling and batch receives, iterators and the stream can be mixed freely.
 ///
+/// | section | start with |
+/// | --- | --- |
+/// | [Receiving events](#receiving-events) | [`recv`](Self::recv), [`try_recv`](Self::try_recv) |
+/// | [Receiving in a task](#receiving-in-a-task) | [`recv_async`](Self::recv_async) |
+/// | [Receiving batches](#receiving-batches) | [`recv_batch`](Self::recv_batch) |
+/// | [Polling](#polling) | [`poll_recv`](Self::poll_recv) |
+/// | [Iterating](#iterating) | [`iter`](Self::iter) |
+/// | [Position, state and options](#position-state-and-options) | [`bookmark`](Self::bookmark) |
+/// | [Ending a watch](#ending-a-watch) | [`drain`](Self::drain), [`close`](Self::close) |
+///
 /// - **Lagging:** a slow watcher delays nobody. Its queue holds up to [`capacity`](Self::capacity)
 ///   events. Beyond that it catches up from the history at its own pace, without gaps or duplicates,
 ///   and then returns to live events. If the history no longer has the next event, the watcher gets
@@ -65,6 +75,7 @@ pub struct Watcher {
     pub(crate) receiver: Receiver,
 }
 
+/// # Receiving events
 impl Watcher {
     pub(crate) fn new(receiver: Receiver) -> Self {
         Self { receiver }
@@ -96,10 +107,7 @@ impl Watcher {
         Ok(self.receiver.pop())
     }
 
-    /// Returns the next event, unless the watcher has received every event that was published before this call.
-    ///
-    /// It may read the history, dispatch events, or wait for a dispatch that is under way. It never waits for a
-    /// publish, a handler or a timer.
+    /// Returns the next event without waiting for a publish. After `publish` returns, `try_recv` finds the event.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, TryRecvError};
@@ -110,6 +118,12 @@ impl Watcher {
     /// assert_eq!(watcher.try_recv()?.value().unwrap(), "1");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    ///
+    /// # Cost
+    /// Before it reports `Empty`, this call dispatches the events that were published before it: at most one full
+    /// [ingress](crate::Builder::ingress_capacity). While another thread dispatches, it spins briefly and then sleeps
+    /// 50 µs at a time. It returns once any thread has dispatched those events, so a dispatching thread that loses its
+    /// core delays it. A watcher that is behind also reads the history. The call never waits for a handler.
     ///
     /// # Errors
     /// [`Empty`](TryRecvError::Empty) if no event is due, and the errors of [`recv`](Self::recv). `Empty` may also
@@ -167,7 +181,10 @@ impl Watcher {
         self.wait(Some(deadline))?;
         Ok(self.receiver.pop())
     }
+}
 
+/// # Receiving batches
+impl Watcher {
     /// Waits for events, and takes all available ones as a batch of whole transactions. The events are
     /// borrowed, so there is no per-event cost. They all count as delivered, whether you read them or
     /// not.
@@ -248,9 +265,13 @@ impl Watcher {
         self.wait(Instant::now().checked_add(timeout))?;
         Ok(self.pop_all())
     }
+}
 
+/// # Polling
+impl Watcher {
     /// Polls for the next event. If none is available, the waker from the most recent call is woken
-    /// when one arrives. A blocking receive in between replaces that waker.
+    /// when one arrives. A blocking receive in between replaces that waker. Unlike [`try_recv`](Self::try_recv), a poll
+    /// may find nothing although an event is already published.
     ///
     /// Cancel safe: only the call that returns an event consumes it. A watcher that is behind reads a
     /// bounded part of the history per call, and wakes itself if that part had no matching event. It may also wake
@@ -321,7 +342,10 @@ impl Watcher {
     ) -> Poll<Result<(), RecvError>> {
         self.receiver.poll_fill(cx, Some(spawn))
     }
+}
 
+/// # Iterating
+impl Watcher {
     /// Returns a blocking iterator over the events. A lag is an `Err` item in place of the missed
     /// events, and an abnormal end is a final `Err` item. After a shutdown or a close, the iterator
     /// simply ends.
@@ -360,7 +384,10 @@ impl Watcher {
             ended: false,
         }
     }
+}
 
+/// # Position, state and options
+impl Watcher {
     /// The watcher's ID, which is unique within its engine.
     #[must_use]
     pub fn id(&self) -> WatcherId {
@@ -506,7 +533,8 @@ impl Watcher {
         self.receiver.len()
     }
 
-    /// Whether no event is available without reading the history.
+    /// Whether no event is available without reading the history. A published event counts only once it is
+    /// dispatched, so use [`try_recv`](Self::try_recv) to learn whether any event is due.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.receiver.is_empty()
@@ -567,7 +595,10 @@ impl Watcher {
             .capacity(queue.capacity as usize)
             .capacity_bytes(queue.capacity_bytes)
     }
+}
 
+/// # Ending a watch
+impl Watcher {
     /// Ends this watcher after exactly the events that were published before this call, without waiting for them. It
     /// stops counting as registered immediately, and receives continue until they return [`EndReason::Closed`].
     ///

@@ -17,6 +17,7 @@ use crate::event::Event;
 /// timers of a runtime. It is a few microseconds of receiving.
 const EVENTS_IN_A_ROW: u16 = 256;
 
+/// # Receiving in a task
 impl Watcher {
     /// Waits for the next event without blocking the thread. It works on any executor and needs no
     /// runtime.
