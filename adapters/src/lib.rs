@@ -101,8 +101,8 @@ mod work_queue;
 
 #[doc(inline)]
 pub use kvwatch_core::{
-    BStr, Batch, Bookmark, Builder, Bytes, Change, Dispatcher, Event, EventKind, Hub, Publisher,
-    Revision, Selector, WatchOptions, Watcher,
+    BStr, Batch, Bookmark, Builder, Bytes, Change, Dispatcher, Draft, Event, EventKind, Hub,
+    Publisher, Revision, Selector, WatchOptions, Watcher,
 };
 
 pub use backoff::Backoff;

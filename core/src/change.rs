@@ -107,7 +107,7 @@ impl Change {
     /// shared. If they are slices of a larger buffer, use [`detached`](Self::detached).
     ///
     /// A key or value can be anything that converts to [`Bytes`] without a copy: a `String`, a
-    /// `Vec<u8>` or a literal. Call `to_owned` on borrowed data:
+    /// `Vec<u8>` or a literal. Publish borrowed data through a [`Draft`](crate::Draft), or call `to_owned` on it:
     ///
     /// ```
     /// # use kvwatch_core::{Bytes, Change};

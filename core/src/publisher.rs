@@ -4,6 +4,8 @@
 mod publish;
 mod tasks;
 
+mod draft;
+
 mod close;
 mod lossy;
 mod permit;
@@ -23,6 +25,7 @@ use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::sender::Sender;
 pub use by::PublisherBy;
+pub use draft::Draft;
 pub use lossy::Lossy;
 pub use permit::{Permit, ReserveError};
 use turn::Turn;
@@ -36,6 +39,7 @@ use turn::Turn;
 /// | one change | [`publish`](Self::publish) | [`publish_async`](Self::publish_async) |
 /// | several changes atomically | [`publish_transaction`](Self::publish_transaction) | [`publish_transaction_async`](Self::publish_transaction_async) |
 /// | transactions that the store numbers itself | [`publish_transactions`](Self::publish_transactions) | [`publish_transactions_async`](Self::publish_transactions_async) |
+/// | any of these from borrowed keys and values | [`draft`](Self::draft) | [`draft`](Self::draft) |
 ///
 /// ```
 /// # use kvwatch_core as kvwatch;

@@ -2,7 +2,7 @@
 
 use foldhash::HashSet;
 
-use crate::change::{Change, MAX_REVISION, Revision};
+use crate::change::{Change, MAX_REVISION, PrevValue, Revision};
 use crate::error::{Entries, PublishErrorKind};
 use crate::log::history::STEP_BYTES;
 use crate::log::records::Records;
@@ -39,22 +39,40 @@ impl Chunk {
         // Not a `for` loop, which moves each change twice more.
         entries.into_iter().for_each(|(revision, changes)| {
             let (before, nth) = (self.records.len(), self.entries.len());
-            self.entries.push((revision, 0));
+            self.begin(revision);
             let push = |change| self.records.push(revision, &change);
             changes.into_iter().for_each(push);
             self.entries[nth].1 = self.records.len() - before;
         });
     }
 
+    /// Begins an entry without changes.
+    #[inline]
+    pub(crate) fn begin(&mut self, revision: Revision) {
+        self.entries.push((revision, 0));
+    }
+
+    /// Adds a copy of a change to the last entry.
+    #[inline]
+    pub(crate) fn push_borrowed(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        prev: PrevValue<&[u8]>,
+    ) {
+        let (revision, changes) = self.entries.last_mut().expect("an entry has begun");
+        self.records.push_borrowed(*revision, key, value, prev);
+        *changes += 1;
+    }
+
     /// Empties the chunk and keeps its memory for the next one, unless it is large.
-    pub(crate) fn emptied(mut self) -> Self {
+    pub(crate) fn clear(&mut self) {
         let entries = self.entries.capacity().max(self.records.capacity());
         if entries > SEGMENT_EVENTS || self.records.total_bytes() > STEP_BYTES {
-            return Self::default();
+            *self = Self::default();
         }
         self.records.clear();
         self.entries.clear();
-        self
     }
 
     /// The number of transactions.

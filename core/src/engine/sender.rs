@@ -95,6 +95,13 @@ impl Sender {
         mem::take(&mut self.spare)
     }
 
+    /// Takes back the memory of such a chunk.
+    #[inline]
+    pub(crate) fn recycle(&mut self, chunk: &mut Chunk) {
+        chunk.clear();
+        self.spare = mem::take(chunk);
+    }
+
     pub(crate) fn engine(&self) -> &Arc<Engine> {
         &self.engine
     }
@@ -144,18 +151,41 @@ impl Sender {
         mut chunk: Chunk,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Chunk>> {
+        let sent = self.send_chunk(&mut chunk, wait);
+        self.keep_or_return(chunk, sent)
+    }
+
+    /// Keeps the memory of a chunk that was sent, and returns one that was refused.
+    #[inline]
+    fn keep_or_return(
+        &mut self,
+        chunk: Chunk,
+        sent: Result<Revision, PublishErrorKind>,
+    ) -> Result<Revision, PublishError<Chunk>> {
+        match sent {
+            Ok(last) => {
+                self.spare = chunk;
+                Ok(last)
+            }
+            Err(kind) => Err(PublishError::new(kind, chunk)),
+        }
+    }
+
+    /// Like [`publish_chunk`](Self::publish_chunk), but empties the chunk in place. A refused chunk stays as it is.
+    pub(crate) fn send_chunk(
+        &mut self,
+        chunk: &mut Chunk,
+        wait: WaitPolicy,
+    ) -> Result<Revision, PublishErrorKind> {
         if chunk.len() == 0 {
             return match self.stopped() {
-                Some(reason) => Err(PublishError::new(PublishErrorKind::Closed(reason), chunk)),
+                Some(reason) => Err(PublishErrorKind::Closed(reason)),
                 None => Ok(self.last),
             };
         }
-        let last = match self.reserve_for(&chunk, wait) {
-            Ok(last) => last,
-            Err(kind) => return Err(PublishError::new(kind, chunk)),
-        };
+        let last = self.reserve_for(chunk, wait)?;
         if !self.unpublished.is_empty() {
-            self.report_passed_over(&chunk);
+            self.report_passed_over(chunk);
         }
         if !self.writers.is_empty() {
             self.attribute(chunk.revisions());
@@ -171,7 +201,7 @@ impl Sender {
         }
         self.submitted(last, events, transactions);
         self.have_dispatched(wanted, events, closed > 0, wait);
-        self.spare = chunk.emptied();
+        chunk.clear();
         Ok(last)
     }
 

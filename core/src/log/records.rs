@@ -148,13 +148,44 @@ impl Records {
     // Inlined for the reason given at `Sender::publish_one`.
     #[inline(always)]
     pub(crate) fn push(&mut self, revision: Revision, change: &Change) {
-        let key = self.store(&change.key);
-        let value = match &change.value {
-            Some(value) => self.store(value),
+        self.push_with(
+            revision,
+            &change.key,
+            change.value.as_ref(),
+            &change.prev,
+            Self::store,
+        );
+    }
+
+    /// Appends a copy of a change.
+    #[inline]
+    pub(crate) fn push_borrowed(
+        &mut self,
+        revision: Revision,
+        key: &[u8],
+        value: Option<&[u8]>,
+        prev: PrevValue<&[u8]>,
+    ) {
+        let copy = |records: &mut Self, bytes: &&[u8]| records.copy(bytes);
+        self.push_with(revision, &key, value.as_ref(), &prev, copy);
+    }
+
+    #[inline(always)]
+    fn push_with<B>(
+        &mut self,
+        revision: Revision,
+        key: &B,
+        value: Option<&B>,
+        prev: &PrevValue<B>,
+        store: impl Fn(&mut Self, &B) -> Slice,
+    ) {
+        let key = store(self, key);
+        let value = match value {
+            Some(value) => store(self, value),
             None => Slice::without_bytes(ABSENT),
         };
-        let prev = match &change.prev {
-            PrevValue::Value(value) => self.store(value),
+        let prev = match prev {
+            PrevValue::Value(value) => store(self, value),
             PrevValue::Absent => Slice::without_bytes(ABSENT),
             PrevValue::Unavailable => Slice::without_bytes(UNAVAILABLE),
         };
@@ -170,6 +201,13 @@ impl Records {
         match self.push_bytes(bytes) {
             Some(slice) => slice,
             None => self.push_shared(bytes.clone()),
+        }
+    }
+
+    fn copy(&mut self, bytes: &[u8]) -> Slice {
+        match self.push_bytes(bytes) {
+            Some(slice) => slice,
+            None => self.push_shared(Bytes::copy_from_slice(bytes)),
         }
     }
 
@@ -222,10 +260,7 @@ impl Records {
         match slice.length {
             SHARED => self.push_shared(other.shared.0[slice.start as usize].clone()),
             _ => match other.get(slice) {
-                Some(bytes) => match self.push_bytes(bytes) {
-                    Some(slice) => slice,
-                    None => self.push_shared(Bytes::copy_from_slice(bytes)),
-                },
+                Some(bytes) => self.copy(bytes),
                 None => slice,
             },
         }

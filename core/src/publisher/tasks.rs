@@ -53,7 +53,7 @@ impl Publisher {
 
     /// Yields if that is due, and waits for room. If there will be none, a publish says why, and returns its
     /// changes.
-    async fn room(&mut self) -> Result<(), EndReason> {
+    pub(super) async fn room(&mut self) -> Result<(), EndReason> {
         self.turn.yield_if_due(self.sender.engine()).await;
         poll_fn(|cx| self.poll_reserve(cx)).await
     }

@@ -142,24 +142,32 @@ impl Sender {
         self.submitted(revision, events, 1);
         self.forget_unpublished(revision);
         self.have_dispatched(true, events, true, WaitPolicy::Block);
-        self.spare = chunk.emptied();
+        self.recycle(&mut chunk);
         revision
     }
 
     /// Publishes transactions under the store's own revisions, and notes them if they are refused.
     pub(crate) fn publish_entries(
         &mut self,
-        chunk: Chunk,
+        mut chunk: Chunk,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Chunk>> {
-        let published = match self.check_passed_over(&chunk) {
-            Ok(()) => self.publish_chunk(chunk, wait),
-            Err(kind) => Err(PublishError::new(kind, chunk)),
-        };
-        if let Err(refused) = &published {
-            self.note_unpublished(refused.input().revisions());
+        let sent = self.send_entries(&mut chunk, wait);
+        self.keep_or_return(chunk, sent)
+    }
+
+    /// Like [`publish_entries`](Self::publish_entries), but [in place](Self::send_chunk).
+    pub(crate) fn send_entries(
+        &mut self,
+        chunk: &mut Chunk,
+        wait: WaitPolicy,
+    ) -> Result<Revision, PublishErrorKind> {
+        let checked = self.check_passed_over(chunk);
+        let sent = checked.and_then(|()| self.send_chunk(chunk, wait));
+        if sent.is_err() {
+            self.note_unpublished(chunk.revisions());
         }
-        published
+        sent
     }
 
     /// Collects entries that have the store's revisions. A store may catch a panic of its iterator and continue, so

@@ -1,0 +1,165 @@
+//! Publishing borrowed keys and values.
+
+use std::{fmt, mem};
+
+use super::Publisher;
+use crate::change::{PrevValue, Revision};
+use crate::engine::chunk::Chunk;
+use crate::engine::sender::WaitPolicy;
+use crate::error::{Entries, PublishError};
+
+/// Changes that are copied from borrowed keys and values, and then published together. Returned by [`Publisher::draft`].
+///
+/// The changes form one transaction under the next revision. A store with its own revisions calls [`at`](Self::at)
+/// before each transaction. Keys and values of up to 512 bytes go into a reused buffer, and longer ones take one
+/// allocation each.
+///
+/// ```
+/// # use kvwatch_core::Builder;
+/// # let (mut publisher, hub) = Builder::new().spawn()?;
+/// # let mut watcher = hub.watch("b")?;
+/// let log = String::from("a=1 b=2");
+/// let mut draft = publisher.draft();
+/// for (index, entry) in (41..).zip(log.split(' ')) {
+///     let (key, value) = entry.split_once('=').unwrap();
+///     draft.at(index).put(key, value);
+/// }
+/// draft.publish()?;
+/// assert_eq!(watcher.recv()?.revision(), 42);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// Dropping a draft discards its unpublished changes. If they had revisions from `at`, and the store skips those, the
+/// next publish reports them as [lost](Publisher::lost).
+#[must_use = "a draft publishes nothing until you call `publish`"]
+pub struct Draft<'a> {
+    publisher: &'a mut Publisher,
+    chunk: Chunk,
+    /// Only the store's own revisions can be skipped. The engine gives its own to the next publish.
+    has_store_revisions: bool,
+}
+
+/// # Publishing borrowed keys and values
+impl Publisher {
+    /// Starts a [`Draft`], which takes keys and values as slices.
+    ///
+    /// ```
+    /// # use kvwatch_core::Builder;
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// # let mut watcher = hub.watch("port")?;
+    /// let page = b"port80".to_vec();
+    /// publisher.draft().put(&page[..4], &page[4..]).delete("host").publish()?;
+    /// assert_eq!(watcher.recv()?.value().unwrap(), "80");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline]
+    pub fn draft(&mut self) -> Draft<'_> {
+        Draft {
+            chunk: self.sender.empty_chunk(),
+            publisher: self,
+            has_store_revisions: false,
+        }
+    }
+}
+
+impl Draft<'_> {
+    /// Begins a transaction under the store's own revision. Revisions must increase and may skip numbers, and a
+    /// transaction may stay empty.
+    pub fn at(&mut self, revision: Revision) -> &mut Self {
+        self.has_store_revisions = true;
+        self.chunk.begin(revision);
+        self
+    }
+
+    /// Adds a put to the current transaction.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Self {
+        self.push(key.as_ref(), Some(value.as_ref()), PrevValue::Unavailable)
+    }
+
+    /// Adds a delete to the current transaction.
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
+        self.push(key.as_ref(), None, PrevValue::Unavailable)
+    }
+
+    /// Adds a change with the value that the key held before. It is a delete if `value` is `None`.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, PrevValue, WatchOptions};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let mut watcher = hub.watch_with("port", WatchOptions::new().prev_value(true))?;
+    /// publisher.draft().push(b"port", Some(b"81"), PrevValue::Value(b"80")).publish()?;
+    /// assert_eq!(watcher.recv()?.prev_value(), PrevValue::Value("80".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline]
+    pub fn push(&mut self, key: &[u8], value: Option<&[u8]>, prev: PrevValue<&[u8]>) -> &mut Self {
+        if self.chunk.len() == 0 {
+            self.chunk.begin(self.publisher.revision() + 1);
+        }
+        self.chunk.push_borrowed(key, value, prev);
+        self
+    }
+
+    /// Publishes the transactions, and returns the last published revision. The draft is then empty, and can take
+    /// further changes. An empty draft publishes nothing, and uses no revision.
+    ///
+    /// It waits for capacity like [`Publisher::publish`], unless you have [reserved](Publisher::try_reserve) some
+    /// and dropped the permit.
+    ///
+    /// # Errors
+    /// As [`Publisher::publish_transactions`]. Nothing is published, and the transactions move into the error.
+    pub fn publish(&mut self) -> Result<Revision, PublishError<Entries>> {
+        self.send(WaitPolicy::Block)
+    }
+
+    /// The async version of [`publish`](Self::publish).
+    ///
+    /// Cancel safe: if the future is dropped before it completes, nothing is published, and the draft keeps its changes.
+    ///
+    /// ```
+    /// # use kvwatch_core::Builder;
+    /// # futures::executor::block_on(async {
+    /// # let (mut publisher, _hub) = Builder::new().spawn()?;
+    /// assert_eq!(publisher.draft().at(7).put("a", "1").publish_async().await?, 7);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn publish_async(&mut self) -> Result<Revision, PublishError<Entries>> {
+        // If the engine has stopped, the send reports that, and returns the changes.
+        let _ = self.publisher.room().await;
+        self.send(WaitPolicy::Awaited)
+    }
+
+    fn send(&mut self, wait: WaitPolicy) -> Result<Revision, PublishError<Entries>> {
+        let sender = &mut self.publisher.sender;
+        let sent = if mem::take(&mut self.has_store_revisions) {
+            sender.send_entries(&mut self.chunk, wait)
+        } else {
+            sender.send_chunk(&mut self.chunk, wait)
+        };
+        sent.map_err(|kind| PublishError::new(kind, mem::take(&mut self.chunk).into_entries()))
+    }
+}
+
+impl Drop for Draft<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        let sender = &mut self.publisher.sender;
+        if self.has_store_revisions {
+            sender.note_unpublished(self.chunk.revisions());
+        }
+        sender.recycle(&mut self.chunk);
+    }
+}
+
+impl fmt::Debug for Draft<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Draft")
+            .field("transactions", &self.chunk.len())
+            .field("changes", &self.chunk.records.len())
+            .finish_non_exhaustive()
+    }
+}
