@@ -56,7 +56,7 @@ impl Dispatcher {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn run(self) {
-        self.engine.run_dispatcher();
+        self.engine.scheduler.run_dispatcher();
     }
 
     /// Like [`run`](Self::run), but as a future, for programs that want no extra thread. It needs no
@@ -93,14 +93,14 @@ impl Dispatcher {
     /// # }).unwrap();
     /// ```
     pub async fn run_async(self) {
-        poll_fn(|cx| self.engine.poll_dispatcher(cx)).await;
+        poll_fn(|cx| self.engine.scheduler.poll_dispatcher(cx)).await;
     }
 }
 
 impl Drop for Dispatcher {
     fn drop(&mut self) {
-        if self.engine.ended().is_none() {
-            self.engine.abandon();
+        if self.engine.pipeline().ended().is_none() {
+            self.engine.scheduler.abandon();
         }
     }
 }

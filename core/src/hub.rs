@@ -108,45 +108,49 @@ impl Hub {
             self.check_start(requested)?;
         }
         let queue = Arc::new(Queue::new(
-            engine.next_watcher(),
+            engine.pipeline().next_watcher(),
             options.filter,
             options.prev_value,
             options.overflow,
             capacity,
             capacity_bytes,
         ));
-        let mut registry = engine.registry.write();
+        let mut registry = engine.pipeline().registry.write();
         if let Err(refused) = registry.admit() {
             drop(registry);
             return Err(refused);
         }
-        let slot = engine.register(&mut registry, &queue, &selector);
+        let slot = engine.scheduler.register(&mut registry, &queue, &selector);
         // Read after the interest was raised: the publisher sees it for every later claim. And
         // while the registry is locked: every later step finds the start of this watcher set.
-        let claimed = engine.revisions.claimed();
+        let claimed = engine.pipeline().revisions.claimed();
         let start = wanted.unwrap_or(claimed + 1);
         let behind = start <= claimed;
         queue.start_at(start, behind);
         if behind {
-            engine.revisions.note_late_watch(claimed);
+            engine.pipeline().revisions.note_late_watch(claimed);
         }
         let mut cursor = HistoryCursor::default();
-        if behind && !engine.config.keeps_history() {
+        if behind && !engine.pipeline().config.keeps_history() {
             // Events that no watcher wanted were not even sent: only the store has them, dispatched
             // or not.
             let oldest = claimed + 1;
-            if !engine.config.replay.is_open() {
+            if !engine.pipeline().config.replay.is_open() {
                 drop(registry);
                 let mut wakes = Wakes::default();
-                drop(engine.unregister(slot, queue.id, &mut wakes));
-                engine.wake(&mut wakes);
+                drop(engine.scheduler.unregister(slot, queue.id, &mut wakes));
+                engine.scheduler.wake(&mut wakes);
                 return Err(WatchError::Compacted {
                     requested: start,
                     oldest,
                 });
             }
             cursor = HistoryCursor::new(claimed);
-            engine.history.write().compact(oldest, &mut Vec::new());
+            engine
+                .pipeline()
+                .history
+                .write()
+                .compact(oldest, &mut Vec::new());
         }
         drop(registry);
         let handle = QueueHandle {
@@ -161,7 +165,7 @@ impl Hub {
 
     /// The capacities of a watcher's queue, in events and in bytes.
     fn capacities(&self, options: &WatchOptions) -> Result<(usize, usize), WatchError> {
-        let config = &self.engine.config;
+        let config = &self.engine.pipeline().config;
         let events = options.capacity.unwrap_or(config.queue_capacity);
         let bytes = options.capacity_bytes.unwrap_or(config.queue_bytes);
         let what = match (events, bytes) {
@@ -180,6 +184,7 @@ impl Hub {
         let revision = options.start.map_or(0, |start| start.saturating_sub(1));
         let accepted = self
             .engine
+            .pipeline()
             .config
             .epochs
             .accept(Bookmark { epoch, revision });
@@ -207,7 +212,7 @@ impl Hub {
     #[doc(hidden)]
     #[must_use]
     pub fn followed_keys(&self) -> &Selector {
-        &self.engine.config.keys
+        &self.engine.pipeline().config.keys
     }
 
     /// Wakes tasks. Where the caller's own task could hold them back, the dispatcher's thread calls the
@@ -218,17 +223,17 @@ impl Hub {
         for task in tasks {
             wakes.push(Some(Waiter::Task(task)));
         }
-        self.engine.wake(&mut wakes);
+        self.engine.scheduler.wake(&mut wakes);
     }
 
     /// Checks that the history, or the store's own log, reaches back to `requested`.
     fn check_start(&self, requested: Revision) -> Result<(), WatchError> {
         let engine = &self.engine;
-        let (mut oldest, replayable) = if engine.config.keeps_history() {
-            engine.history.read().oldest_start(requested)
+        let (mut oldest, replayable) = if engine.pipeline().config.keeps_history() {
+            engine.pipeline().history.read().oldest_start(requested)
         } else {
             // Only the store has what was published, dispatched or not.
-            (engine.revisions.claimed() + 1, true)
+            (engine.pipeline().revisions.claimed() + 1, true)
         };
         if requested < oldest
             && replayable
@@ -262,7 +267,7 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn revision(&self) -> Revision {
-        self.engine.revisions.claimed()
+        self.engine.pipeline().revisions.claimed()
     }
 
     /// A bookmark after everything published so far: the [`revision`](Self::revision) with the
@@ -293,7 +298,7 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.engine.config.epochs.current()
+        self.engine.pipeline().config.epochs.current()
     }
 
     /// The store's epochs, including the current one. A store that is not replicated persists this for
@@ -308,7 +313,7 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn lineage(&self) -> Lineage {
-        self.engine.config.epochs.lineage()
+        self.engine.pipeline().config.epochs.lineage()
     }
 
     /// The revision that covers everything that the store still has up to a bookmark. `None` while the hub cannot
@@ -316,7 +321,7 @@ impl Hub {
     #[doc(hidden)]
     #[must_use]
     pub fn catch_up_target(&self, bookmark: Bookmark) -> Option<Revision> {
-        self.engine.config.epochs.target(bookmark)
+        self.engine.pipeline().config.epochs.target(bookmark)
     }
 
     /// The revision up to which all events are in the queues of the matching watchers.
@@ -332,7 +337,7 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn dispatched(&self) -> Revision {
-        self.engine.revisions.dispatched()
+        self.engine.pipeline().revisions.dispatched()
     }
 
     /// Waits until all events up to `revision` are in the queues of the matching watchers. The revision
@@ -382,7 +387,7 @@ impl Hub {
     /// Why the engine has ended, or `None` while it runs. Once it has ended, so has every watcher.
     #[must_use]
     pub fn end_reason(&self) -> Option<EndReason> {
-        self.engine.waiters.ended()
+        self.engine.pipeline().waiters.ended()
     }
 
     /// Waits until the engine has ended, and returns the reason.
@@ -447,7 +452,7 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn wants_prev_value(&self) -> bool {
-        self.engine.wants_prev_value()
+        self.engine.pipeline().wants_prev_value()
     }
 
     /// Returns the engine's counters and gauges. Briefly locks the registry and the history.
@@ -463,13 +468,13 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let counters = &self.engine.counters;
+        let counters = &self.engine.pipeline().counters;
         let (watchers, keys_watched) = {
-            let registry = self.engine.registry.read();
+            let registry = self.engine.pipeline().registry.read();
             (registry.counts(), registry.keys())
         };
         let history = {
-            let history = self.engine.history.read();
+            let history = self.engine.pipeline().history.read();
             HistoryStats {
                 oldest: history.floor(),
                 newest: history.head(),
@@ -492,8 +497,8 @@ impl Hub {
             watchers,
             keys_watched,
             history,
-            ingress_depth: self.engine.ingress.len(),
-            ingress_capacity: self.engine.ingress.capacity(),
+            ingress_depth: self.engine.pipeline().ingress.len(),
+            ingress_capacity: self.engine.pipeline().ingress.capacity(),
         }
     }
 
@@ -520,8 +525,8 @@ impl Hub {
     /// ```
     #[must_use]
     pub fn watchers(&self) -> Vec<WatcherStats> {
-        let dispatched = self.engine.revisions.dispatched();
-        let registry = self.engine.registry.read();
+        let dispatched = self.engine.pipeline().revisions.dispatched();
+        let registry = self.engine.pipeline().registry.read();
         let watchers = registry
             .watchers()
             .filter(|(slot, _)| !registry.is_draining(*slot));

@@ -108,8 +108,8 @@ impl Publisher {
 impl Drop for Publisher {
     fn drop(&mut self) {
         let engine = self.sender.engine();
-        if engine.ended().is_none() && engine.closing().is_none() {
-            engine.close(if thread::panicking() {
+        if engine.pipeline().ended().is_none() && engine.pipeline().closing().is_none() {
+            engine.scheduler.close(if thread::panicking() {
                 EndReason::PublisherPanicked
             } else {
                 EndReason::ShutDown

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::change::Revision;
 use crate::engine::Engine;
-use crate::engine::blocking::Awaited;
+use crate::engine::scheduler::blocking::Awaited;
 use crate::error::WaitError;
 use crate::sync::wait::Waiter;
 
@@ -38,7 +38,7 @@ pub struct Reached {
 impl Reached {
     pub(crate) fn new(engine: Arc<Engine>, revision: Revision) -> Self {
         Self {
-            ticket: engine.waiters.ticket(),
+            ticket: engine.pipeline().waiters.ticket(),
             engine,
             revision,
         }
@@ -46,8 +46,8 @@ impl Reached {
 
     fn outcome(&self) -> Option<Result<(), WaitError>> {
         // The end is read first: a revision that was dispatched before the end stays dispatched.
-        let ended = self.engine.waiters.ended();
-        if self.engine.revisions.dispatched() >= self.revision {
+        let ended = self.engine.pipeline().waiters.ended();
+        if self.engine.pipeline().revisions.dispatched() >= self.revision {
             Some(Ok(()))
         } else {
             let wanted = self.revision;
@@ -61,11 +61,17 @@ impl Reached {
             return Some(outcome);
         }
         let engine = &self.engine;
-        engine.wake_one(engine.waiters.wait(self.revision, self.ticket, waiter()));
+        engine.scheduler.wake_one(engine.pipeline().waiters.wait(
+            self.revision,
+            self.ticket,
+            waiter(),
+        ));
         // The publisher sees the waiter when it claims a later revision. Waking the dispatcher for that one would
         // never end if both futures are in one task.
-        if self.revision <= engine.revisions.claimed() || engine.is_callers_job() {
-            engine.wake_dispatcher();
+        if self.revision <= engine.pipeline().revisions.claimed()
+            || engine.scheduler.is_callers_job()
+        {
+            engine.scheduler.wake_dispatcher();
         }
         self.outcome()
     }
@@ -75,6 +81,7 @@ impl Reached {
         // The waiter stays registered until there is an outcome.
         let wait = || {
             self.engine
+                .scheduler
                 .block(Awaited::Dispatch, Some(deadline), || self.outcome())
         };
         let (wanted, outcome) = (self.revision, self.check(Waiter::this_thread).or_else(wait));
@@ -95,7 +102,10 @@ impl Future for Reached {
 
 impl Drop for Reached {
     fn drop(&mut self) {
-        self.engine.waiters.forget(self.revision, self.ticket);
+        self.engine
+            .pipeline()
+            .waiters
+            .forget(self.revision, self.ticket);
     }
 }
 

@@ -35,7 +35,7 @@ pub struct Unwatched {
 impl Unwatched {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
         Self {
-            ticket: engine.waiters.ticket(),
+            ticket: engine.pipeline().waiters.ticket(),
             engine,
         }
     }
@@ -46,7 +46,7 @@ impl Future for Unwatched {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let waiter = Waiter::Task(cx.waker().clone());
-        let mut registry = self.engine.registry.write();
+        let mut registry = self.engine.pipeline().registry.write();
         let old = registry.forget_waiter(self.ticket);
         let unused = registry.wait_until_empty(self.ticket, waiter);
         drop(registry);
@@ -60,7 +60,12 @@ impl Future for Unwatched {
 
 impl Drop for Unwatched {
     fn drop(&mut self) {
-        let old = self.engine.registry.write().forget_waiter(self.ticket);
+        let old = self
+            .engine
+            .pipeline()
+            .registry
+            .write()
+            .forget_waiter(self.ticket);
         drop(old);
     }
 }
@@ -90,7 +95,13 @@ mod tests {
         }
         drop(other);
         let engine = Arc::clone(&unwatched.engine);
-        let waiting = || engine.registry.write().forget_waiter(unwatched.ticket);
+        let waiting = || {
+            engine
+                .pipeline()
+                .registry
+                .write()
+                .forget_waiter(unwatched.ticket)
+        };
         assert!(waiting().is_some() && waiting().is_none());
         assert!(unwatched.poll_unpin(&mut cx).is_pending());
         drop(one);

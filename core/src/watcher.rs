@@ -244,7 +244,7 @@ impl Watcher {
     #[must_use]
     pub fn advance_drain(&self) -> bool {
         let handle = &self.receiver.handle;
-        handle.engine.advance_drain(&handle.queue)
+        handle.engine.scheduler.advance_drain(&handle.queue)
     }
 
     /// Like [`recv_batch`](Self::recv_batch), but waits at most `timeout`.
@@ -494,7 +494,14 @@ impl Watcher {
     #[must_use]
     pub fn bookmark(&self) -> Bookmark {
         let revision = self.receiver.bookmark();
-        let epoch = self.receiver.handle.engine.config.epochs.current();
+        let epoch = self
+            .receiver
+            .handle
+            .engine
+            .pipeline()
+            .config
+            .epochs
+            .current();
         Bookmark { epoch, revision }
     }
 

@@ -139,7 +139,7 @@ impl HistoryCursor {
             selector,
             ..
         } = reading;
-        let step = engine.history.read().read(next, &mut self.entry);
+        let step = engine.pipeline().history.read().read(next, &mut self.entry);
         if !matches!(step, Step::Lagged(_)) {
             self.leave_log();
         }
@@ -170,15 +170,23 @@ impl HistoryCursor {
         } else {
             self.unsent_up_to
         };
-        let appended = || engine.revisions.appended_before_return(next).max(unread);
+        let appended = || {
+            engine
+                .pipeline()
+                .revisions
+                .appended_before_return(next)
+                .max(unread)
+        };
         let Advanced { went_live, last } = queue.advance(next, appended);
         if went_live {
             self.leave_log();
-            engine.counters.caught_up.add(1);
+            engine.pipeline().counters.caught_up.add(1);
             emit!(debug, watcher = %queue.id, revision = covered.upto, "watcher caught up");
             // Events published before this watcher registered may still wait, or may be sent late:
             // the publisher has checked the interest without it.
-            engine.request_dispatch(engine.revisions.claimed());
+            engine
+                .scheduler
+                .request_dispatch(engine.pipeline().revisions.claimed());
         }
         if last < covered.upto {
             ready.truncate(last);
@@ -263,7 +271,7 @@ impl HistoryCursor {
                 return upto;
             }
             let mut entry = self.entry;
-            let step = engine.history.read().read(upto + 1, &mut entry);
+            let step = engine.pipeline().history.read().read(upto + 1, &mut entry);
             // A gap must follow the delivery of these events, so the next call reads it again.
             let Step::Segments(next, first) = step else {
                 return upto;
@@ -286,7 +294,7 @@ impl HistoryCursor {
         if heals {
             self.rare.get_or_insert_default().healing = Some(lagged);
         }
-        engine.counters.lagged.add(1);
+        engine.pipeline().counters.lagged.add(1);
         emit!(warn, watcher = %queue.id, first, last, %reason, "watcher lagged");
         lagged
     }

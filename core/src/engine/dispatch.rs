@@ -1,39 +1,73 @@
 //! Dispatching: from the ingress into the history and the queues.
 //!
-//! One step dispatches one segment or one gap, under the dispatch lock. Any thread may take it: the
-//! publisher, at its [`pace`](crate::engine::pace); a [watcher](crate::engine::holder); the
-//! [dispatcher](crate::engine::scheduling); and, if no thread runs the dispatcher, any thread
-//! that waits for the result ([`Engine::wake_dispatcher`]).
+//! One *step* moves one segment or one gap. The [scheduler](super::scheduler) holds the dispatch lock meanwhile.
 
-mod gaps;
-
-use std::mem;
+use std::sync::Arc;
 use std::time::Instant;
 
 use crate::change::Revision;
-use crate::end::EndReason;
-use crate::engine::Engine;
 use crate::engine::deferred::{Deferred, TraceEvent};
 use crate::engine::message_batch::{MessageBatch, Sealed};
-use crate::engine::parker::Mode;
+use crate::engine::pipeline::Pipeline;
 use crate::engine::scratch::DispatchState;
+use crate::lagged::Lagged;
+use crate::log::entry::Resync;
 use crate::log::segment::{Run, Segment};
 use crate::options::Overflow;
 use crate::registry::Registry;
-use crate::sync::trace::emit;
+use crate::registry::queue::Queue;
+use crate::registry::queue::gaps::Gap;
+use crate::registry::slab::Slot;
+use crate::sync::RwLockReadGuard;
 
-/// The outcome of one step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StepOutcome {
-    /// There was nothing to dispatch.
-    Idle,
-    /// More may wait.
-    More,
-    /// Everything that waited was dispatched.
-    Last,
+/// The outcome of a step. [`DispatchState::cancelled`] has the watchers whose queues it has overflowed for good.
+pub(super) struct Queued<'a> {
+    /// Everything up to this revision is in the queues.
+    pub(super) last: Revision,
+    pub(super) recipient: Option<Recipient<'a>>,
 }
 
-impl Engine {
+/// The watcher that got events, and is the likeliest to ask for more soon.
+pub(super) struct Recipient<'a> {
+    pub(super) slot: Slot,
+    /// Keeps the watcher registered.
+    _registry: RwLockReadGuard<'a, Registry>,
+}
+
+impl Pipeline {
+    /// Moves the next segment or gap into the history and the queues. `None` if nothing waits.
+    #[inline(always)]
+    pub(super) fn dispatch_next(
+        &self,
+        state: &mut DispatchState,
+        deferred: &mut Deferred,
+    ) -> Option<Queued<'_>> {
+        debug_assert!(state.matched.is_empty() && state.cancelled.is_empty());
+        match self.next_few(state) {
+            Some(few) => Some(self.dispatch_segment(state, few, deferred)),
+            None => self.dispatch_batch(state, deferred),
+        }
+    }
+
+    #[inline(never)]
+    fn dispatch_batch(
+        &self,
+        state: &mut DispatchState,
+        deferred: &mut Deferred,
+    ) -> Option<Queued<'_>> {
+        let batch = self.next_batch(state)?;
+        let Some(gap) = batch.gap else {
+            let sealed = batch.seal(self.config.epochs.current());
+            return Some(self.dispatch_segment(state, sealed, deferred));
+        };
+        state.more_waits = true;
+        if gap.heals {
+            Some(self.dispatch_resync(state, gap, batch, deferred))
+        } else {
+            Some(self.dispatch_gap(state, gap, deferred))
+        }
+    }
+
     /// Takes what waits, if that is only a few events.
     #[inline(always)]
     fn next_few(&self, state: &mut DispatchState) -> Option<Sealed> {
@@ -97,13 +131,17 @@ impl Engine {
     }
 
     /// Queues a segment for the watchers that it concerns.
-    fn match_segment(&self, state: &mut DispatchState, segment: &Segment, deferred: &mut Deferred) {
+    fn match_segment(
+        &self,
+        state: &mut DispatchState,
+        segment: &Segment,
+        deferred: &mut Deferred,
+    ) -> Option<Recipient<'_>> {
         let registry = self.registry.read();
         self.find_matches(state, &registry, segment);
         let mut queued = 0;
         let mut last_served = None;
         let mut last_woken = None;
-        let mut cancelled = Vec::new();
         // Beyond the size of the segment, sharing it takes less memory than further copies.
         let mut copies = segment.bytes();
         for (watcher, picking) in state.matched.drain(..) {
@@ -124,63 +162,28 @@ impl Engine {
             } else if queue.overflow == Overflow::Cancel
                 && let Some(reminders) = &mut deferred.reminders
             {
+                // Another thread may have taken this watcher's waker, and lost its core before the wake.
                 reminders.push(queue.take_reminder());
             }
             if let Some(revision) = enqueued.overflowed {
                 if enqueued.is_cancelled {
                     let trace = TraceEvent::Cancelled(queue.id, revision);
                     deferred.traces.push(trace);
-                    cancelled.push((watcher, queue.id));
+                    self.counters.cancelled.add_unshared(1);
+                    state.cancelled.push((watcher, queue.id));
                 } else {
                     self.counters.fell_behind.add_unshared(1);
                     deferred.traces.push(TraceEvent::Behind(queue.id, revision));
                 }
             }
         }
-        // A watcher that has waited for events, or has at least taken its last ones, is the likeliest to return soon.
-        if let Some(holder) = last_woken.or(last_served)
-            && self.parker.mode() == Mode::Thread
-        {
-            self.baton.pass_to(holder);
-        }
-        drop(registry);
         self.counters.queued_events.add_unshared(queued);
-        self.counters.cancelled.add_unshared(cancelled.len());
-        for (watcher, id) in cancelled {
-            let removed = self.unregister(watcher, id, &mut deferred.wakes);
-            deferred.unregistered.extend(removed);
-        }
-    }
-
-    /// Dispatches one segment or one gap.
-    fn step(&self, state: &mut DispatchState, deferred: &mut Deferred) -> StepOutcome {
-        if state.unfinished || self.ended().is_some() {
-            return StepOutcome::Idle;
-        }
-        state.unfinished = true;
-        let outcome = match self.next_few(state) {
-            Some(few) => self.dispatch_segment(state, few, deferred),
-            None => self.dispatch_batch(state, deferred),
-        };
-        state.unfinished = false;
-        outcome
-    }
-
-    #[inline(never)]
-    fn dispatch_batch(&self, state: &mut DispatchState, deferred: &mut Deferred) -> StepOutcome {
-        let Some(batch) = self.next_batch(state) else {
-            return StepOutcome::Idle;
-        };
-        let Some(gap) = batch.gap else {
-            let sealed = batch.seal(self.config.epochs.current());
-            return self.dispatch_segment(state, sealed, deferred);
-        };
-        if gap.heals {
-            self.dispatch_resync(state, gap, batch, deferred);
-        } else {
-            self.dispatch_gap(state, gap, deferred);
-        }
-        StepOutcome::More
+        // A watcher that has waited for events, or has at least taken its last ones, is the likeliest to return soon.
+        let slot = last_woken.or(last_served)?;
+        Some(Recipient {
+            slot,
+            _registry: registry,
+        })
     }
 
     #[inline(always)]
@@ -189,251 +192,144 @@ impl Engine {
         state: &mut DispatchState,
         sealed: Sealed,
         deferred: &mut Deferred,
-    ) -> StepOutcome {
+    ) -> Queued<'_> {
         let Sealed {
             segment,
-            last: upto,
+            last,
             wanted,
         } = sealed;
-        let events = segment.as_ref().map_or(0, |segment| segment.records.len());
         deferred.wakes.push(self.ingress.room_made());
         let age = self.config.history_age.map(|max| (Instant::now(), max));
         let mut history = self.history.write();
-        history.append(segment.as_ref(), upto, &mut deferred.retired);
+        history.append(segment.as_ref(), last, &mut deferred.retired);
         if let Some((now, max_age)) = age {
             history.expire(now, max_age, &mut deferred.retired);
         }
         drop(history);
-        self.revisions.mark_appended(upto);
+        // Races with `Queue::advance`: a watcher that is behind either sees this revision and stays behind, or is live
+        // when the match below reaches its queue.
+        self.revisions.mark_appended(last);
+        let mut recipient = None;
         if let Some(segment) = segment {
-            self.counters.dispatched_events.add_unshared(events);
+            debug_assert!(segment.last() <= last);
+            self.counters
+                .dispatched_events
+                .add_unshared(segment.records.len());
+            // Races with `Hub::watch_with`: a watch from the past may want events that the publisher found unwanted.
             if wanted || self.revisions.must_match(segment.first()) {
-                self.match_segment(state, &segment, deferred);
+                recipient = self.match_segment(state, &segment, deferred);
             }
             // Without a history this may be the last reference.
             deferred.retired.push(segment);
         }
-        #[cfg(test)]
-        tests::fault();
-        self.mark_dispatched(upto, deferred);
-        // A thread may wait for a revision that is not published yet: see `wait_for_claimed`.
-        let is_waited_for = self.waiters.any_up_to(self.revisions.claimed());
-        if state.more_waits || state.rest.is_some() || is_waited_for {
-            StepOutcome::More
+        Queued { last, recipient }
+    }
+}
+
+/// Revisions that never came in go into the history, and into [every live queue](crate::registry::queue::gaps).
+impl Pipeline {
+    fn dispatch_gap(
+        &self,
+        state: &mut DispatchState,
+        gap: Lagged,
+        deferred: &mut Deferred,
+    ) -> Queued<'_> {
+        self.history.write().append_gap(gap);
+        self.revisions.mark_appended(gap.last);
+        self.queue_gap(state, self.replayable(gap), None, deferred);
+        Queued {
+            last: gap.last,
+            recipient: None,
+        }
+    }
+
+    fn dispatch_resync(
+        &self,
+        state: &mut DispatchState,
+        gap: Lagged,
+        mut batch: MessageBatch,
+        deferred: &mut Deferred,
+    ) -> Queued<'_> {
+        if batch.lost_keys.is_some() {
+            batch.records.find_spans();
+        }
+        let resync = Resync {
+            gap,
+            difference: Segment::non_empty(self.config.epochs.current(), batch.records),
+            lost_keys: batch.lost_keys,
+        };
+        let events = resync.difference.as_ref().map(|it| it.records.len());
+        self.counters
+            .dispatched_events
+            .add_unshared(events.unwrap_or(0));
+        deferred.wakes.push(self.ingress.room_made());
+        self.history
+            .write()
+            .append_resync(resync.clone(), &mut deferred.retired);
+        self.revisions.mark_appended(resync.revision());
+        // Live watchers get what the history would give them. Without one, the difference is part of the gap.
+        let mut gap = self.replayable(resync.unhealed(0));
+        gap.may_be_filled &= !self.config.keeps_history();
+        let mut recipient = None;
+        if let Some(keys) = &resync.lost_keys {
+            self.queue_lag(self.registry.read().overlapping(keys), gap, deferred);
+            if let Some(segment) = &resync.difference {
+                recipient = self.match_segment(state, segment, deferred);
+            }
+        } else if self.config.keeps_history() {
+            gap.lag = resync.gap;
+            self.queue_gap(state, gap, resync.difference.as_ref(), deferred);
         } else {
-            StepOutcome::Last
+            self.queue_gap(state, gap, None, deferred);
         }
+        let last = resync.revision();
+        // Without a history this may be the last reference.
+        deferred.retired.extend(resync.difference);
+        Queued { last, recipient }
     }
 
-    #[inline(always)]
-    fn mark_dispatched(&self, upto: Revision, deferred: &mut Deferred) {
-        self.revisions.mark_dispatched(upto);
-        if self.waiters.any_up_to(upto) {
-            self.waiters.reached(upto, &mut deferred.wakes);
-            self.end_drains(upto, deferred);
-        }
+    /// A gap for which watchers ask the store's log, if there is one.
+    fn replayable(&self, lag: Lagged) -> Gap {
+        let may_be_filled = self.config.replay.is_open();
+        Gap { lag, may_be_filled }
     }
 
-    /// Takes one step under the dispatch lock. The caller runs `deferred`.
-    pub(crate) fn locked_step(&self, deferred: &mut Deferred) -> StepOutcome {
-        let guard = FailOnPanic(self, deferred);
-        let outcome = self.step(&mut self.dispatch.lock(), guard.1);
-        mem::forget(guard);
-        outcome
-    }
-
-    /// Like [`locked_step`](Self::locked_step), but [waits](Self::wait_for_claimed) for an awaited publish.
-    pub(crate) fn step_for_waiters(&self, deferred: &mut Deferred) -> StepOutcome {
-        loop {
-            let outcome = self.locked_step(deferred);
-            if outcome != StepOutcome::Idle || !self.wait_for_claimed() {
-                return outcome;
+    /// Queues a gap for every live watcher, with its part of the difference.
+    fn queue_gap(
+        &self,
+        state: &mut DispatchState,
+        gap: Gap,
+        difference: Option<&Segment>,
+        deferred: &mut Deferred,
+    ) {
+        let registry = self.registry.read();
+        if let Some(segment) = difference {
+            self.find_matches(state, &registry, segment);
+            let mut copies = segment.bytes();
+            for (watcher, picking) in state.matched.drain(..) {
+                state.slot_marks[watcher as usize] = 0;
+                let run = Some(Run::new(segment, picking));
+                let queue = registry.queue(watcher);
+                if queue.enqueue_gap(gap, run, &mut copies, &mut deferred.wakes) {
+                    self.counters.fell_behind.add_unshared(1);
+                }
             }
         }
+        // The queues above have moved past the gap, and ignore it now.
+        self.queue_lag(registry.watchers().map(|(_, queue)| queue), gap, deferred);
+        deferred.traces.push(TraceEvent::Gap(gap.lag));
     }
 
-    /// Takes one step if the dispatch lock is free; `None` if another thread dispatches.
-    pub(crate) fn try_step(&self, deferred: &mut Deferred) -> Option<StepOutcome> {
-        let guard = FailOnPanic(self, deferred);
-        let outcome = self
-            .dispatch
-            .try_lock()
-            .map(|mut state| self.step(&mut state, guard.1));
-        mem::forget(guard);
-        outcome
-    }
-
-    /// Dispatches everything that waits, on this thread.
-    pub(crate) fn drain(&self) {
-        let mut deferred = Deferred::default();
-        while self.step_for_waiters(&mut deferred) != StepOutcome::Idle {
-            deferred.run(&self.ingress);
-        }
-    }
-
-    /// Ensures that everything that waits gets dispatched soon.
-    pub(crate) fn wake_dispatcher(&self) {
-        if self.is_callers_job() {
-            self.drain();
-        }
-        self.parker.notify();
-    }
-
-    /// Requests that everything up to `revision` is dispatched soon.
-    pub(crate) fn request_dispatch(&self, revision: Revision) {
-        if self.revisions.dispatched() < revision && self.ended().is_none() {
-            self.waiters.request(revision);
-            self.wake_dispatcher();
-        }
-    }
-
-    /// Dispatches everything that was published, then ends the engine, unless the store's log is still
-    /// read before a reset. Called once the publisher is gone, and again once that read has ended.
-    pub(crate) fn finish(&self, reason: EndReason) {
-        let mut deferred = Deferred::default();
-        loop {
-            let guard = FailOnPanic(self, &mut deferred);
-            let mut state = self.dispatch.lock();
-            let more = self.step(&mut state, guard.1) != StepOutcome::Idle;
-            if !more && (reason != EndReason::SourceReset || self.config.replay.is_idle()) {
-                self.end(&state, reason, guard.1);
-            }
-            drop(state);
-            mem::forget(guard);
-            deferred.run(&self.ingress);
-            if !more {
-                return;
+    fn queue_lag<'a>(
+        &self,
+        queues: impl Iterator<Item = &'a Arc<Queue>>,
+        gap: Gap,
+        deferred: &mut Deferred,
+    ) {
+        for queue in queues {
+            if queue.enqueue_gap(gap, None, &mut 0, &mut deferred.wakes) {
+                self.counters.fell_behind.add_unshared(1);
             }
         }
-    }
-
-    /// Ends the engine because dispatching cannot go on.
-    pub(crate) fn fail(&self) {
-        let mut deferred = Deferred::default();
-        self.end(&self.dispatch.lock(), EndReason::Failed, &mut deferred);
-        // The dispatcher may sleep, and the publisher does not close an engine that has ended.
-        self.parker.notify();
-        deferred.run(&self.ingress);
-    }
-}
-
-/// Dropped only by a panic while dispatching, after every other guard: a bug of ours must not
-/// leave a thread waiting for ever.
-struct FailOnPanic<'a>(&'a Engine, &'a mut Deferred);
-
-impl Drop for FailOnPanic<'_> {
-    fn drop(&mut self) {
-        emit!(error, "dispatching panicked; every watcher ends");
-        self.0.fail();
-        // The step took these waiters out of their queues, and its `Deferred` may outlive the panic.
-        self.1.wakes.wake_all();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-    use std::sync::Arc;
-    use std::task::{Context, Waker};
-    use std::time::Duration;
-
-    use crate::woken::Woken;
-    use crate::{Builder, Change, EndReason, PublishErrorKind, RecvError};
-
-    thread_local! {
-        static FAULT: Cell<bool> = const { Cell::new(false) };
-    }
-
-    /// Simulates a bug of ours.
-    pub(super) fn fault() {
-        assert!(!FAULT.get(), "a fault on purpose");
-    }
-
-    #[test]
-    fn dispatcher_stops_after_a_panic_on_another_thread() {
-        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
-        let _watcher = hub.watch("k").unwrap();
-        let woken = Arc::new(Woken::default());
-        let waker = Waker::from(Arc::clone(&woken));
-        let cx = Context::from_waker(&waker);
-        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
-        FAULT.set(true);
-        let publish = AssertUnwindSafe(|| drop(publisher.publish(Change::put("k", "1"))));
-        assert!(catch_unwind(publish).is_err());
-        FAULT.set(false);
-        drop(publisher);
-        assert!(woken.is_set());
-        assert!(hub.engine.poll_dispatcher(&cx).is_ready());
-    }
-
-    /// A publisher that the store keeps under a lock outlives a panic.
-    #[test]
-    fn panic_in_a_publish_wakes_waiting_tasks() {
-        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
-        let mut watcher = hub.watch("k").unwrap();
-        let woken = Arc::new(Woken::default());
-        let waker = Waker::from(Arc::clone(&woken));
-        let mut cx = Context::from_waker(&waker);
-        assert!(watcher.poll_recv(&mut cx).is_pending());
-        FAULT.set(true);
-        let publish = AssertUnwindSafe(|| drop(publisher.publish(Change::put("k", "1"))));
-        assert!(catch_unwind(publish).is_err());
-        FAULT.set(false);
-        assert!(woken.is_set());
-        assert_eq!(watcher.recv().unwrap().revision(), 1);
-        assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
-    }
-
-    #[test]
-    fn clean_a_waiting_task_is_woken_when_the_dispatcher_panics_before_it_wakes_anybody() {
-        let (mut publisher, hub, dispatcher) =
-            Builder::new().inline_dispatch(false).build().unwrap();
-        let mut watcher = hub.watch("k").unwrap();
-        let woken = Arc::new(Woken::default());
-        let waker = Waker::from(Arc::clone(&woken));
-        let mut cx = Context::from_waker(&waker);
-        assert!(watcher.poll_recv(&mut cx).is_pending());
-        publisher.publish(Change::put("k", "1")).unwrap();
-        let thread = std::thread::spawn(move || {
-            FAULT.set(true);
-            dispatcher.run();
-        });
-        assert!(thread.join().is_err());
-        assert!(woken.is_set());
-        assert_eq!(watcher.recv().unwrap().revision(), 1);
-        assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
-    }
-
-    /// The publisher's thread may dispatch between a panic on another thread and what follows it.
-    #[test]
-    fn reliable_nothing_is_dispatched_behind_a_step_that_panicked() {
-        let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
-        let mut watcher = hub.watch("k").unwrap();
-        hub.engine.dispatch.lock().unfinished = true;
-        publisher.publish(Change::put("k", "1")).unwrap();
-        drop(publisher);
-        assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
-        assert_eq!(watcher.progress(), 0);
-    }
-
-    #[test]
-    fn clean_every_watcher_ends_when_the_dispatcher_panics() {
-        let (mut publisher, hub, dispatcher) =
-            Builder::new().inline_dispatch(false).build().unwrap();
-        let mut watcher = hub.watch("k").unwrap();
-        publisher.publish(Change::put("k", "1")).unwrap();
-        let thread = std::thread::spawn(move || {
-            FAULT.set(true);
-            dispatcher.run();
-        });
-        assert_eq!(watcher.recv().unwrap().revision(), 1);
-        assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
-        assert!(thread.join().is_err());
-        assert!(hub.wait_for(1, Duration::from_secs(60)).is_err());
-        let refused = publisher.publish(Change::put("k", "2")).unwrap_err();
-        assert_eq!(refused.kind(), PublishErrorKind::Closed(EndReason::Failed));
-        assert!(hub.watch("k").is_err());
-        assert_eq!(hub.stats().watchers.total, 0);
     }
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use crate::engine::message_batch::MessageBatch;
 use crate::engine::stragglers::{BEHIND, Stragglers};
+use crate::id::WatcherId;
 use crate::log::records::Records;
 use crate::log::segment::{Picking, SEGMENT_EVENTS};
 use crate::registry::key_hash::KeyHasher;
@@ -33,6 +34,8 @@ pub(crate) struct DispatchState {
     spans: Vec<Range<u32>>,
     /// The watchers that the segment concerns, with the records that they match.
     pub(crate) matched: Vec<(Slot, Picking)>,
+    /// The watchers that an overflow has ended in this step. They are still registered.
+    pub(crate) cancelled: Vec<(Slot, WatcherId)>,
 }
 
 /// Scratch is kept for four times the number of slots in use, or this number if that is larger.
@@ -51,6 +54,7 @@ impl DispatchState {
             lookup: LookupBuffers::default(),
             spans: Vec::new(),
             matched: Vec::new(),
+            cancelled: Vec::new(),
         }
     }
 

@@ -14,11 +14,13 @@ use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::chunk::Chunk;
 use crate::engine::deferred::Deferred;
-use crate::engine::dispatch::StepOutcome;
 use crate::engine::ingress::Room;
-use crate::engine::pace::Pace;
-use crate::engine::parker::Mode;
-use crate::engine::tuning::FEW_EVENTS;
+use crate::engine::pipeline::Pipeline;
+use crate::engine::scheduler::Scheduler;
+use crate::engine::scheduler::StepOutcome;
+use crate::engine::scheduler::pace::Pace;
+use crate::engine::scheduler::parker::Mode;
+use crate::engine::scheduler::tuning::FEW_EVENTS;
 use crate::error::{PublishError, PublishErrorKind};
 use crate::options::Writer;
 use crate::replay::Replay;
@@ -73,7 +75,7 @@ impl Sender {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
         let keeps_every_change = engine.call_replay(Replay::keeps_every_change);
         Self {
-            last: engine.revisions.claimed(),
+            last: engine.pipeline().revisions.claimed(),
             keeps_every_change: keeps_every_change.unwrap_or(true),
             unpublished: BTreeSet::new(),
             engine,
@@ -134,7 +136,7 @@ impl Sender {
         let wanted = self.claim(revision) || self.is_wanted(&change.key);
         let mut closed = 0;
         if self.is_sent(wanted) {
-            let ingress = &self.engine.ingress;
+            let ingress = &self.engine.pipeline().ingress;
             closed = ingress.send(1, wanted, |batch| batch.push(revision, &change));
             self.take_room(closed);
         }
@@ -195,7 +197,7 @@ impl Sender {
         let mut closed = 0;
         if self.is_sent(wanted) {
             let records = &mut chunk.records;
-            let ingress = &self.engine.ingress;
+            let ingress = &self.engine.pipeline().ingress;
             closed = ingress.send(events, wanted, |batch| batch.append(records, last));
             self.take_room(closed);
         }
@@ -211,7 +213,7 @@ impl Sender {
     fn attribute(&self, revisions: impl IntoIterator<Item = Revision>) {
         for revision in revisions {
             for writer in &self.writers {
-                writer.add(self.engine.config.epochs.current(), revision);
+                writer.add(self.engine.pipeline().config.epochs.current(), revision);
             }
         }
     }
@@ -226,12 +228,15 @@ impl Sender {
     }
 
     fn is_wanted(&self, key: &[u8]) -> bool {
-        self.engine.interest.wants(&self.engine.hasher, key)
+        self.engine
+            .pipeline()
+            .interest
+            .wants(&self.engine.pipeline().hasher, key)
     }
 
     /// Without a history, an event that no watcher wants is not sent.
     fn is_sent(&self, wanted: bool) -> bool {
-        wanted || self.engine.config.keeps_history()
+        wanted || self.engine.pipeline().config.keeps_history()
     }
 
     /// Claims everything up to `revision`. The interest may be checked only after that. Returns
@@ -239,9 +244,9 @@ impl Sender {
     fn claim(&self, revision: Revision) -> bool {
         let skips_interest = self.skips_interest;
         if skips_interest {
-            self.engine.revisions.claim_unordered(revision);
+            self.engine.pipeline().revisions.claim_unordered(revision);
         } else {
-            self.engine.revisions.claim(revision);
+            self.engine.pipeline().revisions.claim(revision);
         }
         skips_interest
     }
@@ -259,14 +264,17 @@ impl Sender {
 
     /// The reason for which nothing can be published any more, if so.
     fn stopped(&self) -> Option<EndReason> {
-        self.engine.ended().or_else(|| self.engine.closing())
+        self.engine
+            .pipeline()
+            .ended()
+            .or_else(|| self.engine.pipeline().closing())
     }
 
     /// Ends the engine after everything published. From now on every publish fails.
     pub(crate) fn close(&mut self, reason: EndReason) {
         self.room = Room::default();
         if self.stopped().is_none() {
-            self.engine.close(reason);
+            self.engine.scheduler.close(reason);
         }
     }
 
@@ -284,10 +292,10 @@ impl Sender {
     fn submitted(&mut self, last: Revision, events: usize, transactions: usize) {
         debug_assert!(self.last < last);
         self.last = last;
-        let counters = &self.engine.counters;
+        let counters = &self.engine.pipeline().counters;
         counters.published_events.add_unshared(events);
         counters.published_transactions.add_unshared(transactions);
-        self.engine.revisions.mark_published(last);
+        self.engine.pipeline().revisions.mark_published(last);
     }
 
     /// Ensures that a published message gets dispatched, by this thread or by another one.
@@ -305,15 +313,15 @@ impl Sender {
         if wanted {
             self.left = self.left.saturating_add(events);
         }
-        if self.engine.waiters.any_up_to(self.last) {
+        if self.engine.pipeline().waiters.any_up_to(self.last) {
             self.dispatch_now();
         } else if wanted
             && self.has_holder(events, closes_batch)
             && !self.pace.count_and_check_sparse()
         {
             // The interest is checked once per poll of the dispatcher, so unwanted events keep no stream going.
-            self.skips_interest =
-                self.engine.parker.is_asked() && self.engine.config.keeps_history();
+            self.skips_interest = self.engine.scheduler.parker.is_asked()
+                && self.engine.pipeline().config.keeps_history();
             self.leave();
         } else if wanted || closes_batch || self.room.is_empty() {
             self.dispatch_or_rest(events, closes_batch, wait);
@@ -323,13 +331,10 @@ impl Sender {
     /// Whether the holder of the baton may be left to dispatch the latest message.
     #[inline(always)]
     fn has_holder(&self, events: usize, closes_batch: bool) -> bool {
-        let Engine {
-            baton,
-            parker,
-            ingress,
-            config,
-            ..
-        } = &*self.engine;
+        let Scheduler { baton, parker, .. } = &self.engine.scheduler;
+        let Pipeline {
+            ingress, config, ..
+        } = self.engine.pipeline();
         if !baton.is_stream() || !baton.is_out() || parker.is_parked() {
             return false;
         }
@@ -341,28 +346,28 @@ impl Sender {
     /// Whether a longer backlog could cost a fast watcher its events, once it is dispatched.
     #[inline(always)]
     fn may_overflow(&self, closes_batch: bool) -> bool {
-        let allowance = self.engine.baton.allowance();
+        let allowance = self.engine.scheduler.baton.allowance();
         // Large values close a batch early, and could fill the bytes of a queue.
         allowance.is_some_and(|allowance| self.left >= allowance || closes_batch)
     }
 
     #[inline(never)]
     fn dispatch_or_rest(&mut self, events: usize, closes_batch: bool, wait: WaitPolicy) {
-        if self.engine.leaves_all_to_task() {
+        if self.engine.scheduler.leaves_all_to_task() {
             // A publish only wakes the task, which needs no rest.
             return match wait {
-                WaitPolicy::Awaited => self.engine.parker.run_task_next(),
-                _ => self.engine.parker.notify(),
+                WaitPolicy::Awaited => self.engine.scheduler.parker.run_task_next(),
+                _ => self.engine.scheduler.parker.notify(),
             };
         }
-        if self.engine.parker.is_parked() {
-            self.engine.baton.end_stream();
+        if self.engine.scheduler.parker.is_parked() {
+            self.engine.scheduler.baton.end_stream();
         }
         // Unwanted events need no rest: they wake nobody, and cost least while they are in this thread's cache.
-        if self.left == 0 || self.engine.parker.mode() == Mode::Absent {
+        if self.left == 0 || self.engine.scheduler.parker.mode() == Mode::Absent {
             return self.dispatch_now();
         }
-        if self.engine.may_dispatch() && self.may_overflow(closes_batch) {
+        if self.engine.scheduler.may_dispatch() && self.may_overflow(closes_batch) {
             return self.dispatch_now();
         }
         let start = sync::now();
@@ -376,8 +381,8 @@ impl Sender {
     /// Starts a stream. If events pile up and no watcher is awake, the dispatcher's thread takes the baton.
     fn rest(&self) {
         let engine = &*self.engine;
-        if self.left > FEW_EVENTS && engine.parker.mode() == Mode::Thread {
-            engine.baton.pass_to_dispatcher();
+        if self.left > FEW_EVENTS && engine.scheduler.parker.mode() == Mode::Thread {
+            engine.scheduler.baton.pass_to_dispatcher();
         }
         self.leave();
     }
@@ -385,45 +390,47 @@ impl Sender {
     /// Leaves the events to a receiver or the dispatcher, whichever comes first.
     #[inline(always)]
     fn leave(&self) {
-        self.engine.baton.mark_left();
-        self.engine.parker.ask();
+        self.engine.scheduler.baton.mark_left();
+        self.engine.scheduler.parker.ask();
     }
 
     /// Dispatches everything that waits, or makes the dispatcher do so at once.
     #[inline(never)]
     fn dispatch_now(&mut self) {
         self.left = 0;
-        if self.engine.baton.is_stream() {
+        if self.engine.scheduler.baton.is_stream() {
             // A publishing task may have changed threads.
-            self.engine.baton.mark_left();
+            self.engine.scheduler.baton.mark_left();
         }
-        if self.engine.may_dispatch() {
+        if self.engine.scheduler.may_dispatch() {
             self.dispatch_all();
         } else {
-            self.engine.parker.notify();
+            self.engine.scheduler.parker.notify();
         }
     }
 
     fn dispatch_all(&mut self) {
         let engine = &*self.engine;
         loop {
-            let outcome = if engine.baton.allowance().is_some() {
+            let outcome = if engine.scheduler.baton.allowance().is_some() {
                 // Events would pile up behind a thread that has the lock and no core.
-                Some(engine.locked_step(&mut self.deferred))
+                Some(engine.scheduler.locked_step(&mut self.deferred))
             } else {
-                engine.try_step(&mut self.deferred)
+                engine.scheduler.try_step(&mut self.deferred)
             };
             if let Some(reminders) = &mut self.deferred.reminders {
-                engine.wake(reminders);
+                engine.scheduler.wake(reminders);
             }
-            engine.wake_a_few(&mut self.deferred.wakes);
-            self.deferred.run(&engine.ingress);
+            engine.scheduler.wake_a_few(&mut self.deferred.wakes);
+            self.deferred.run(&engine.pipeline().ingress);
             match outcome {
                 Some(StepOutcome::More) => {}
                 Some(_) => return,
                 // Another thread dispatches, and may have checked the ingress before the message came.
-                None if engine.is_callers_job() || engine.waiters.any_up_to(self.last) => {
-                    return engine.wake_dispatcher();
+                None if engine.scheduler.is_callers_job()
+                    || engine.pipeline().waiters.any_up_to(self.last) =>
+                {
+                    return engine.scheduler.wake_dispatcher();
                 }
                 None => return self.leave(),
             }

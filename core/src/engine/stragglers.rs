@@ -48,10 +48,10 @@ mod tests {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         let mut publish = || {
             let revision = publisher.publish(Change::put("k", "v")).unwrap();
-            hub.engine.drain();
+            hub.engine.scheduler.drain();
             revision
         };
-        let passed_over = || hub.engine.dispatch.lock().stragglers.slots.len();
+        let passed_over = || hub.engine.pipeline().dispatch.lock().stragglers.slots.len();
         let watch = || {
             hub.watch_with("k", WatchOptions::new().capacity(1))
                 .unwrap()

@@ -9,7 +9,7 @@ use ::loom::thread;
 use crate::change::{Change, Revision};
 use crate::end::EndReason;
 use crate::engine::ingress::Ingress;
-use crate::engine::parker::DispatcherParker;
+use crate::engine::scheduler::parker::DispatcherParker;
 use crate::id::WatcherId;
 use crate::log::history::{History, Step};
 use crate::log::runs::Runs;

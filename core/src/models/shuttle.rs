@@ -409,7 +409,7 @@ fn visible_no_empty_queue_precedes_a_published_event() {
         let receiver = thread::spawn(move || {
             let mut received = 0;
             for _ in 0..3 {
-                let published = hub.engine.revisions.published();
+                let published = hub.engine.pipeline().revisions.published();
                 received += watcher.try_iter().count() as u64;
                 assert!(received >= published);
             }

@@ -165,17 +165,22 @@ impl Publisher {
     #[doc(hidden)]
     #[must_use]
     pub fn adopt_lineage(&mut self, lineage: Lineage) -> bool {
-        let epochs = &self.sender.engine().config.epochs;
+        let epochs = &self.sender.engine().pipeline().config.epochs;
         epochs.adopt(lineage, self.sender.last())
     }
 
     /// Notes that the remote store may restart unseen, until the next [`adopt_lineage`](Self::adopt_lineage).
     #[doc(hidden)]
     pub fn await_lineage(&mut self) {
-        self.sender.engine().config.epochs.await_lineage();
+        self.sender
+            .engine()
+            .pipeline()
+            .config
+            .epochs
+            .await_lineage();
     }
 
     pub(super) fn close_replay(&self) {
-        self.sender.engine().config.replay.close();
+        self.sender.engine().pipeline().config.replay.close();
     }
 }

@@ -35,7 +35,7 @@ impl Publisher {
     #[doc(hidden)]
     pub fn start_reset(self) {
         self.close_replay();
-        self.sender.engine().close(EndReason::SourceReset);
+        self.sender.engine().scheduler.close(EndReason::SourceReset);
     }
 
     /// Like [`publish`](Self::publish) but never waits for capacity.

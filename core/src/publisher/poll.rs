@@ -64,8 +64,8 @@ impl Publisher {
     ) -> Poll<Result<Revision, EndReason>> {
         let engine = self.sender.engine();
         let publisher = Waiter::Task(cx.waker().clone());
-        let wanted = engine.waiters.lowest_above(above, publisher);
-        match (engine.ended(), wanted) {
+        let wanted = engine.pipeline().waiters.lowest_above(above, publisher);
+        match (engine.pipeline().ended(), wanted) {
             (Some(reason), _) => Poll::Ready(Err(reason)),
             (None, Some(revision)) => Poll::Ready(Ok(revision)),
             (None, None) => Poll::Pending,

@@ -151,6 +151,7 @@ impl Publisher {
         let mut retired = Vec::new();
         self.sender
             .engine()
+            .pipeline()
             .history
             .write()
             .compact(revision, &mut retired);

@@ -5,7 +5,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use crate::engine::Engine;
-use crate::engine::tuning::STALL;
+use crate::engine::scheduler::tuning::STALL;
 use crate::sync;
 use crate::sync::worker::Worker;
 
@@ -32,7 +32,7 @@ pub(super) struct Turn {
 impl Turn {
     /// Lets other tasks run if the publishing task has held its thread for too long.
     pub(super) async fn yield_if_due(&mut self, engine: &Engine) {
-        let events = engine.counters.published_events.get();
+        let events = engine.pipeline().counters.published_events.get();
         if self.worker.as_ref().is_some_and(Worker::has_moved_on) {
             // The task has waited for something else, which is as good as a yield.
             *self = Self {
@@ -45,7 +45,7 @@ impl Turn {
         if self.must_pause(now) && is_in_a_task().await {
             if !self.have_woken_tasks_run(engine) {
                 pause(engine).await;
-                if engine.leaves_all_to_task() {
+                if engine.scheduler.leaves_all_to_task() {
                     // The dispatcher may be a part of this task, and have left a watcher with this worker.
                     Worker::clear_lifo_slot();
                 }
@@ -59,15 +59,15 @@ impl Turn {
         }
         if has_resumed {
             self.worker = Worker::current();
-            self.queued_before = engine.counters.queued_events.get();
+            self.queued_before = engine.pipeline().counters.queued_events.get();
         }
     }
 
     /// Whether this turn has woken watchers, and all of them wait again. That shows nothing if another worker may
     /// have stolen them.
     fn have_woken_tasks_run(&self, engine: &Engine) -> bool {
-        let has_woken = engine.counters.queued_events.get() > self.queued_before;
-        has_woken && !Worker::has_siblings() && engine.are_all_tasks_waiting()
+        let has_woken = engine.pipeline().counters.queued_events.get() > self.queued_before;
+        has_woken && !Worker::has_siblings() && engine.scheduler.are_all_tasks_waiting()
     }
 
     /// Counts a call, given the number of events published so far. Returns whether the task must yield
@@ -117,7 +117,7 @@ async fn pause(engine: &Engine) {
             yield_once(Waker::wake_by_ref).await;
         }
     }
-    yield_once(|task| engine.wake_behind_others(task)).await;
+    yield_once(|task| engine.scheduler.wake_behind_others(task)).await;
 }
 
 /// False for a poll with a waker that does nothing, as in `now_or_never`: no executor would run other tasks.

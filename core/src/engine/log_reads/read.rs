@@ -25,8 +25,8 @@ pub(super) fn read(reads: &LogReads, engine: &Engine, wanted: &Wanted) -> Answer
     let mut attempt = 0;
     loop {
         let read = engine.call_replay(|source| {
-            engine.counters.replay_reads.add(1);
-            Step::read(source, &engine.config, wanted, &keys, to)
+            engine.pipeline().counters.replay_reads.add(1);
+            Step::read(source, &engine.pipeline().config, wanted, &keys, to)
         });
         let Some(read) = read else {
             return Answer::Lost(wanted.missing);
@@ -36,7 +36,7 @@ pub(super) fn read(reads: &LogReads, engine: &Engine, wanted: &Wanted) -> Answer
         match read {
             Ok(step) => return Answer::Step(reads.keep(wanted, step, to)),
             Err(ReplayError::Unavailable(error)) => {
-                engine.counters.replay_failures.add(1);
+                engine.pipeline().counters.replay_failures.add(1);
                 if !was_unavailable {
                     emit!(warn, %error, "replay source is unavailable; watchers wait");
                 }
@@ -52,7 +52,7 @@ pub(super) fn read(reads: &LogReads, engine: &Engine, wanted: &Wanted) -> Answer
             }
             Err(ReplayError::Failed(error)) => {
                 attempt += 1;
-                engine.counters.replay_failures.add(1);
+                engine.pipeline().counters.replay_failures.add(1);
                 emit!(error, %error, first, last, attempt, "replay source failed");
                 if attempt == ATTEMPTS {
                     return Answer::failed(wanted.missing);

@@ -86,7 +86,7 @@ impl LogReader {
         }
         let now = sync::now();
         let outage = self.outage.get_or_insert_with(|| Outage::new(now));
-        if outage.count(now, engine.ended().is_some()) {
+        if outage.count(now, engine.pipeline().ended().is_some()) {
             self.end_wait();
             return Poll::Ready(Answer::failed(missing));
         }

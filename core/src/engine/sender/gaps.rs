@@ -26,7 +26,7 @@ impl Sender {
         if !matches!(refused.kind(), PublishErrorKind::Full { .. }) {
             return Err(refused);
         }
-        let counters = &self.engine.counters;
+        let counters = &self.engine.pipeline().counters;
         counters.published_events.add_unshared(events);
         counters.published_transactions.add_unshared(transactions);
         counters.dropped_events.add_unshared(events);
@@ -47,14 +47,17 @@ impl Sender {
         if skips_unpublished {
             revisions.first = next;
         }
-        self.engine.revisions.claim(revisions.last);
+        self.engine.pipeline().revisions.claim(revisions.last);
         if had_events || skips_unpublished {
-            self.engine.ingress.record_gap(revisions);
+            self.engine.pipeline().ingress.record_gap(revisions);
         }
         self.last = revisions.last;
-        self.engine.revisions.mark_published(revisions.last);
+        self.engine
+            .pipeline()
+            .revisions
+            .mark_published(revisions.last);
         self.forget_unpublished(revisions.last);
-        self.engine.wake_dispatcher();
+        self.engine.scheduler.wake_dispatcher();
     }
 
     /// The revisions after the last published one, up to `last`, as a gap.
@@ -135,8 +138,8 @@ impl Sender {
         mut chunk: Chunk,
     ) -> Revision {
         let (revision, events) = (gap.last + 1, chunk.records.len());
-        self.engine.revisions.claim(revision);
-        let ingress = &self.engine.ingress;
+        self.engine.pipeline().revisions.claim(revision);
+        let ingress = &self.engine.pipeline().ingress;
         let closed = ingress.send_resync(gap, lost_keys, &mut chunk.records);
         self.take_room(closed);
         self.submitted(revision, events, 1);
@@ -260,7 +263,7 @@ mod tests {
         }
         sender.lose(2).unwrap();
         assert_eq!(sender.unpublished.len(), 1);
-        engine.fail();
+        engine.scheduler.fail();
         let closed = sender.publish_entries(chunk(4..9), WaitPolicy::Try);
         assert!(closed.is_err());
         assert_eq!(sender.unpublished.len(), 1);

@@ -5,8 +5,8 @@ use std::task::{Context, Poll};
 
 use super::{Sender, WaitPolicy};
 use crate::end::EndReason;
-use crate::engine::blocking::Awaited;
-use crate::engine::tuning::CREDIT;
+use crate::engine::scheduler::blocking::Awaited;
+use crate::engine::scheduler::tuning::CREDIT;
 use crate::error::PublishErrorKind;
 use crate::sync;
 use crate::sync::wait::{Waiter, Wakes};
@@ -15,7 +15,7 @@ impl Sender {
     /// Makes sure that there is room for one message.
     #[inline(always)]
     pub(crate) fn reserve(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
-        if let Some(reason) = self.engine.ended() {
+        if let Some(reason) = self.engine.pipeline().ended() {
             return Err(PublishErrorKind::Closed(reason));
         }
         if self.room.is_empty() {
@@ -33,7 +33,7 @@ impl Sender {
         if let Some(reason) = self.stopped() {
             return Err(PublishErrorKind::Closed(reason));
         }
-        self.room = self.engine.ingress.room();
+        self.room = self.engine.pipeline().ingress.room();
         if !self.room.is_empty() {
             self.wake_pending_poll();
         }
@@ -44,30 +44,30 @@ impl Sender {
     /// waker. The task could otherwise sleep for ever.
     fn wake_pending_poll(&self) {
         let engine = &*self.engine;
-        let Some(task @ Waiter::Task(_)) = engine.ingress.take_waiter() else {
+        let Some(task @ Waiter::Task(_)) = engine.pipeline().ingress.take_waiter() else {
             return;
         };
         let mut wakes = Wakes::default();
         wakes.push(Some(task));
-        if !engine.may_dispatch() {
-            engine.hand_over(&mut wakes);
+        if !engine.scheduler.may_dispatch() {
+            engine.scheduler.hand_over(&mut wakes);
         }
-        engine.wake(&mut wakes);
+        engine.scheduler.wake(&mut wakes);
     }
 
     #[cold]
     fn make_room(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
         let full = PublishErrorKind::Full {
-            capacity: self.engine.ingress.capacity(),
-            capacity_bytes: self.engine.ingress.capacity_bytes(),
+            capacity: self.engine.pipeline().ingress.capacity(),
+            capacity_bytes: self.engine.pipeline().ingress.capacity_bytes(),
         };
         let deadline = match wait {
             WaitPolicy::Try | WaitPolicy::Awaited => {
                 // A stuck holder must not make this call fail.
-                if self.engine.baton.is_stream() {
+                if self.engine.scheduler.baton.is_stream() {
                     self.dispatch_or_rest(0, false, wait);
                 }
-                self.engine.wake_dispatcher();
+                self.engine.scheduler.wake_dispatcher();
                 self.refill()?;
                 return if self.room.is_empty() {
                     Err(full)
@@ -80,7 +80,7 @@ impl Sender {
         };
         self.wake_pending_poll();
         let engine = Arc::clone(&self.engine);
-        let may_dispatch = engine.may_dispatch();
+        let may_dispatch = engine.scheduler.may_dispatch();
         if may_dispatch {
             if self.has_holder(0, false) && self.spin_for_room() {
                 return self.refill();
@@ -88,14 +88,14 @@ impl Sender {
             self.dispatch_now();
         }
         // Only this thread could make room, once it has returned to the dispatcher.
-        let is_stuck = !may_dispatch && engine.parker.is_this_thread();
+        let is_stuck = !may_dispatch && engine.scheduler.parker.is_this_thread();
         let check = || match self.check_room(Waiter::this_thread) {
             Ok(true) => Some(Ok(())),
             Ok(false) => is_stuck.then_some(Err(PublishErrorKind::OnDispatcher)),
             Err(reason) => Some(Err(PublishErrorKind::Closed(reason))),
         };
-        let outcome = engine.block(Awaited::Dispatch, deadline, check);
-        engine.ingress.stop_waiting();
+        let outcome = engine.scheduler.block(Awaited::Dispatch, deadline, check);
+        engine.pipeline().ingress.stop_waiting();
         outcome.unwrap_or(Err(full))
     }
 
@@ -104,9 +104,9 @@ impl Sender {
     /// In a stream, a receiver dispatches and has the queues in its cache. A dispatch by the publisher would
     /// move them to another core.
     fn spin_for_room(&self) -> bool {
-        let has_room = || !self.engine.ingress.room().is_empty();
+        let has_room = || !self.engine.pipeline().ingress.room().is_empty();
         let spin = |_turn| sync::spin_until(sync::now() + CREDIT, has_room);
-        self.engine.spinners.begin().is_some_and(spin)
+        self.engine.scheduler.spinners.begin().is_some_and(spin)
     }
 
     /// Checks for room, registers a waiter, and checks again.
@@ -115,13 +115,13 @@ impl Sender {
         if let Some(reason) = self.stopped() {
             return Err(reason);
         }
-        let ingress = &self.engine.ingress;
+        let ingress = &self.engine.pipeline().ingress;
         if self.room.is_empty() {
             self.room = ingress.room();
         }
         if self.room.is_empty() {
             ingress.wait_for_room(waiter());
-            self.engine.wake_dispatcher();
+            self.engine.scheduler.wake_dispatcher();
             self.room = ingress.room();
         }
         match self.stopped() {
@@ -157,9 +157,9 @@ mod tests {
         let (mut publisher, hub, _dispatcher) = Builder::new().ingress_capacity(4).build().unwrap();
         let _watcher = hub.watch("k").unwrap();
         let cx = Context::from_waker(Waker::noop());
-        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        assert!(hub.engine.scheduler.poll_dispatcher(&cx).is_pending());
         // Another thread is at the end of a step.
-        let dispatching = hub.engine.dispatch.lock();
+        let dispatching = hub.engine.pipeline().dispatch.lock();
         while publisher.try_publish(Change::put("k", "v")).is_ok() {}
         thread::scope(|scope| {
             let publishing = scope.spawn(|| publisher.publish(Change::put("k", "v")));
@@ -180,11 +180,11 @@ mod tests {
         let polled = publisher.poll_reserve(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
         // A step has taken the batch, and has not yet checked for a waiter.
-        hub.engine.ingress.receive().unwrap();
+        hub.engine.pipeline().ingress.receive().unwrap();
         publisher.try_publish(Change::put("k", "v")).unwrap();
         assert!(!woken.is_set(), "inline dispatch is off");
         let cx = Context::from_waker(Waker::noop());
-        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        assert!(hub.engine.scheduler.poll_dispatcher(&cx).is_pending());
         assert!(woken.is_set());
     }
 
@@ -194,7 +194,7 @@ mod tests {
         let builder = Builder::new().ingress_capacity(64);
         let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
         let _watcher = hub.watch("k").unwrap();
-        thread::scope(|scope| drop(scope.spawn(|| hub.engine.parker.adopt())));
+        thread::scope(|scope| drop(scope.spawn(|| hub.engine.scheduler.parker.adopt())));
         for _ in 0..10_000 {
             let published =
                 publisher.publish_timeout(Change::put("k", "v"), Duration::from_secs(60));

@@ -12,7 +12,7 @@ use tokio::task;
 
 use super::*;
 use crate::engine::deferred::Deferred;
-use crate::engine::parker::Mode;
+use crate::engine::scheduler::parker::Mode;
 use crate::sync::virtual_time;
 use crate::woken::Woken;
 use crate::{Builder, Change, Dispatcher, Hub, Publisher};
@@ -34,7 +34,9 @@ fn in_task(runtime: Runtime, task: impl Future<Output = ()> + Send + 'static) {
 
 /// Runs one step of the dispatcher on another thread, and waits for it.
 fn step_dispatcher(engine: &Engine) {
-    thread::scope(|scope| drop(scope.spawn(|| engine.dispatcher_step(&mut Deferred::default()))));
+    thread::scope(|scope| {
+        drop(scope.spawn(|| engine.scheduler.dispatcher_step(&mut Deferred::default())))
+    });
 }
 
 struct Store {
@@ -47,7 +49,7 @@ impl Store {
     fn new() -> Self {
         virtual_time::freeze();
         let (publisher, hub, _dispatcher) = Builder::new().build().unwrap();
-        hub.engine.parker.set_mode(Mode::Thread);
+        hub.engine.scheduler.parker.set_mode(Mode::Thread);
         Self {
             publisher,
             hub,
@@ -71,7 +73,7 @@ impl Store {
                 task::yield_now().await;
             }
         }
-        let dispatching = self.hub.engine.dispatch.lock();
+        let dispatching = self.hub.engine.pipeline().dispatch.lock();
         self.publisher.publish(Change::put("k", "v")).unwrap();
         drop(dispatching);
         step_dispatcher(&self.hub.engine);
@@ -93,7 +95,7 @@ impl Store {
         let mut commit = pin!(self.commit());
         poll_fn(|cx| {
             let polled = commit.as_mut().poll(cx);
-            if !engine.handed_over.lock().is_empty() {
+            if !engine.scheduler.handed_over.lock().is_empty() {
                 // tokio would treat a wake during this poll as the task's own.
                 let engine = Arc::clone(&engine);
                 task::spawn(async move { step_dispatcher(&engine) });

@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
-use crate::engine::Engine;
+use super::Scheduler;
 use crate::engine::deferred::Deferred;
-use crate::engine::dispatch::StepOutcome;
-use crate::engine::parker::Mode;
-use crate::engine::tuning::STALL;
+use crate::engine::scheduler::StepOutcome;
+use crate::engine::scheduler::parker::Mode;
+use crate::engine::scheduler::tuning::STALL;
 use crate::sync;
 use crate::sync::worker::Worker;
 
@@ -19,7 +19,7 @@ pub(crate) enum Awaited {
     Dispatch,
 }
 
-impl Engine {
+impl Scheduler {
     /// Blocks until `check` has an outcome. `None` once the deadline has passed. A `check` without an outcome
     /// must leave this thread registered as a waiter.
     ///

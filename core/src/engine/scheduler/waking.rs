@@ -5,14 +5,14 @@
 
 use std::task::Waker;
 
-use crate::engine::Engine;
-use crate::engine::parker::Mode;
-use crate::engine::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS, STALL};
+use super::Scheduler;
+use crate::engine::scheduler::parker::Mode;
+use crate::engine::scheduler::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS, STALL};
 use crate::sync;
 use crate::sync::wait::{Waiter, Wakes};
 use crate::sync::worker::{self, Worker};
 
-impl Engine {
+impl Scheduler {
     /// Wakes these waiters, or hands them over if this thread could hold back a task among them. No guard may
     /// be held.
     pub(crate) fn wake(&self, wakes: &mut Wakes) {
@@ -83,7 +83,7 @@ impl Engine {
         if self.parker.mode() == Mode::Task && !self.parker.is_parked() {
             return false;
         }
-        let registry = self.registry.read();
+        let registry = self.pipeline.registry.read();
         registry.slots() <= FEW_WAITERS
             && registry
                 .watchers()
@@ -114,7 +114,7 @@ impl Engine {
         }
         self.handed_over.lock().append(wakes);
         self.parker.notify();
-        if self.ended().is_some() {
+        if self.pipeline.ended().is_some() {
             // The dispatcher may be gone.
             wakes.append(&mut self.handed_over.lock());
         }
@@ -129,6 +129,7 @@ mod tests {
     use std::thread;
 
     use super::*;
+    use crate::engine::Engine;
     use crate::engine::config::Config;
     use crate::sync::virtual_time;
 
@@ -136,11 +137,11 @@ mod tests {
     fn handed_over(mode: Mode, count: usize, waiter: impl Fn() -> Waiter) -> usize {
         virtual_time::freeze();
         let engine = Engine::new(Config::default());
-        engine.parker.set_mode(mode);
+        engine.scheduler.parker.set_mode(mode);
         let mut wakes = Wakes::default();
         (0..count).for_each(|_| wakes.push(Some(waiter())));
-        engine.wake_a_few(&mut wakes);
-        engine.handed_over.lock().len()
+        engine.scheduler.wake_a_few(&mut wakes);
+        engine.scheduler.handed_over.lock().len()
     }
 
     fn task() -> Waiter {
@@ -151,12 +152,14 @@ mod tests {
     fn dispatcher_hands_no_yield_to_itself() {
         let (engine, mut wakes) = (Engine::new(Config::default()), Wakes::default());
         wakes.push(Some(task()));
-        engine.parker.note_wakes(&wakes);
-        engine.parker.adopt();
-        engine.wake_behind_others(Waker::noop());
-        assert!(engine.handed_over.lock().is_empty());
-        thread::scope(|scope| drop(scope.spawn(|| engine.wake_behind_others(Waker::noop()))));
-        assert_eq!(engine.handed_over.lock().len(), 1);
+        engine.scheduler.parker.note_wakes(&wakes);
+        engine.scheduler.parker.adopt();
+        engine.scheduler.wake_behind_others(Waker::noop());
+        assert!(engine.scheduler.handed_over.lock().is_empty());
+        thread::scope(|scope| {
+            drop(scope.spawn(|| engine.scheduler.wake_behind_others(Waker::noop())))
+        });
+        assert_eq!(engine.scheduler.handed_over.lock().len(), 1);
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(crate) enum Request {
 ///
 /// A thread makes its work visible, and then asks or notifies. The dispatcher goes to `RUNNING`, and then
 /// looks for work. No work is missed, because messages become visible, and are looked for, under the open
-/// batch's lock. A revision without a message matters only to a waiter: see `Engine::wait_for_claimed`.
+/// batch's lock. A revision without a message matters only to a waiter: see `Scheduler::wait_for_claimed`.
 #[derive(Debug)]
 pub(crate) struct DispatcherParker {
     mode: AtomicU8,

@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
+use super::Scheduler;
 use crate::change::Revision;
-use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
-use crate::engine::dispatch::StepOutcome;
-use crate::engine::parker::Mode;
-use crate::engine::tuning::{GATHER, WAKE, gather_after};
+use crate::engine::scheduler::StepOutcome;
+use crate::engine::scheduler::parker::Mode;
+use crate::engine::scheduler::tuning::{GATHER, WAKE, gather_after};
 use crate::registry::queue::Queue;
 use crate::registry::slab::Slot;
 use crate::sync;
 
-impl Engine {
+impl Scheduler {
     /// Dispatches one segment for any watcher that has run out of events, if that stalls no publisher: a full batch,
     /// or what this thread has published. Returns whether it did.
     pub(crate) fn dispatch_for_receiver(&self) -> bool {
@@ -20,7 +20,7 @@ impl Engine {
             return false;
         }
         // Beside a dispatcher's task, no thread could take over the wakes.
-        let may_help = || self.parker.mode() == Mode::Thread && self.ingress.has_batch();
+        let may_help = || self.parker.mode() == Mode::Thread && self.pipeline.ingress.has_batch();
         if self.baton.is_stream_of_this_thread() || may_help() {
             return self.dispatch_left(None);
         }
@@ -37,15 +37,27 @@ impl Engine {
 
     /// Takes one step for a watcher that needs this published revision to be dispatched. Returns whether it did.
     pub(crate) fn step_towards(&self, revision: Revision) -> bool {
-        if self.revisions.dispatched() >= revision {
+        if self.pipeline.revisions.dispatched() >= revision {
             return false;
         }
         let mut deferred = Deferred::default();
         let outcome = self.locked_step(&mut deferred);
         self.wake_from_receiver(&mut deferred.wakes, false);
-        deferred.run(&self.ingress);
+        deferred.run(&self.pipeline.ingress);
         // A step is idle if another thread was faster, or if the engine has ended.
         outcome != StepOutcome::Idle
+    }
+
+    /// Takes one step for a draining watcher whose thread has registered as its waiter. Returns whether it did.
+    ///
+    /// Only a dispatcher with a thread of its own is sure to run while another thread blocks.
+    pub(crate) fn advance_drain(&self, queue: &Queue) -> bool {
+        if self.parker.mode() == Mode::Thread && !self.parker.is_this_thread() {
+            return false;
+        }
+        queue
+            .draining_up_to()
+            .is_some_and(|last| self.step_towards(last))
     }
 
     /// Fetches the next events for the holder, or else gives up its baton. Returns whether its queue has news.
@@ -86,10 +98,10 @@ impl Engine {
         loop {
             // Each check of the revision takes a cache line from the publisher.
             let check = end.min(sync::now() + GATHER);
-            if sync::spin_until(check, || self.ingress.has_batch()) || check == end {
+            if sync::spin_until(check, || self.pipeline.ingress.has_batch()) || check == end {
                 return;
             }
-            let published = self.revisions.published();
+            let published = self.pipeline.revisions.published();
             if published == seen {
                 return;
             }
@@ -102,14 +114,14 @@ impl Engine {
         loop {
             self.dispatch_left(Some(queue));
             // Read before the queue, which then has everything up to this revision.
-            let dispatched = self.revisions.dispatched();
+            let dispatched = self.pipeline.revisions.dispatched();
             if !queue.is_idle() {
                 return true;
             }
             if !self.baton.is_held_by(watcher) {
                 return false;
             }
-            if !sync::spin_until(end, || self.revisions.published() > dispatched) {
+            if !sync::spin_until(end, || self.pipeline.revisions.published() > dispatched) {
                 return false;
             }
         }
@@ -118,7 +130,7 @@ impl Engine {
     /// Dispatches one segment of what the publisher has left, unless another thread dispatches. Returns
     /// whether it did. A caller that passes its queue will wait if that stays idle.
     fn dispatch_left(&self, awaited: Option<&Queue>) -> bool {
-        if self.revisions.published() <= self.revisions.dispatched() {
+        if self.pipeline.revisions.published() <= self.pipeline.revisions.dispatched() {
             return false;
         }
         if !self.may_dispatch() {
@@ -126,19 +138,19 @@ impl Engine {
             return false;
         }
         let mut deferred = Deferred::default();
-        let before = self.counters.dispatched_events.get();
+        let before = self.pipeline.counters.dispatched_events.get();
         let outcome = self.try_step(&mut deferred);
         if outcome.is_none_or(|outcome| outcome == StepOutcome::Idle) {
             return false;
         }
-        let events = self.counters.dispatched_events.get() - before;
+        let events = self.pipeline.counters.dispatched_events.get() - before;
         self.baton
             .set_next_fetch(sync::now() + gather_after(events as usize));
         if !deferred.wakes.is_empty() {
             let will_wait = awaited.is_some_and(Queue::is_idle);
             self.wake_from_receiver(&mut deferred.wakes, will_wait);
         }
-        deferred.run(&self.ingress);
+        deferred.run(&self.pipeline.ingress);
         true
     }
 }
@@ -153,7 +165,7 @@ mod tests {
     use std::{iter, thread};
 
     use super::*;
-    use crate::engine::tuning::CREDIT;
+    use crate::engine::scheduler::tuning::CREDIT;
     use crate::sync::virtual_time;
     use crate::woken::Woken;
     use crate::{Builder, Change, Dispatcher, Hub, Overflow, Publisher, WatchOptions, Watcher};
@@ -168,7 +180,7 @@ mod tests {
         fn new(builder: Builder, mode: Mode) -> Self {
             virtual_time::freeze();
             let (publisher, hub, _dispatcher) = builder.build().unwrap();
-            hub.engine.parker.set_mode(mode);
+            hub.engine.scheduler.parker.set_mode(mode);
             Self {
                 publisher,
                 hub,
@@ -185,7 +197,7 @@ mod tests {
 
         fn start_stream(&mut self) -> Watcher {
             let mut holder = self.hub.watch("k").unwrap();
-            self.hub.engine.baton.mark_left();
+            self.hub.engine.scheduler.baton.mark_left();
             assert!(self.dispatches("k"));
             holder.try_recv().unwrap();
             self.move_publisher();
@@ -194,7 +206,9 @@ mod tests {
 
         /// Lets the stream come from another thread.
         fn move_publisher(&self) {
-            thread::scope(|scope| drop(scope.spawn(|| self.hub.engine.baton.mark_left())));
+            thread::scope(|scope| {
+                drop(scope.spawn(|| self.hub.engine.scheduler.baton.mark_left()))
+            });
         }
 
         /// Publishes with time to spare. Returns whether the publisher has dispatched.
@@ -205,7 +219,7 @@ mod tests {
 
         fn dispatches_in_burst(&mut self, key: &'static str) -> bool {
             let revision = self.publisher.publish(Change::put(key, "v")).unwrap();
-            self.hub.engine.revisions.dispatched() == revision
+            self.hub.engine.pipeline().revisions.dispatched() == revision
         }
     }
 
@@ -254,7 +268,7 @@ mod tests {
         assert!(polled.is_pending() && !store.dispatches_in_burst("other"));
         // The dispatcher takes the waker, and loses its core.
         let mut late = Deferred::default();
-        store.hub.engine.locked_step(&mut late);
+        store.hub.engine.scheduler.locked_step(&mut late);
         for _ in 0..100 {
             store.dispatches_in_burst("other");
         }
@@ -269,7 +283,7 @@ mod tests {
             virtual_time::advance(WAKE);
             let changes = (0..100).map(|_| Change::put("k", "v"));
             store.publisher.publish_transaction(changes).unwrap();
-            assert!(store.hub.engine.ingress.len() * 100 < 4096);
+            assert!(store.hub.engine.pipeline().ingress.len() * 100 < 4096);
         }
     }
 
@@ -285,14 +299,15 @@ mod tests {
     #[test]
     fn task_never_spins_on_the_publishers_thread() {
         let (store, mut holder) = Store::streaming();
-        store.hub.engine.baton.mark_left();
+        store.hub.engine.scheduler.baton.mark_left();
         assert_eq!(poll_idle(&mut holder), (false, Duration::ZERO));
     }
 
     #[test]
     fn task_never_spins_without_a_spare_core() {
         let (store, mut holder) = Store::streaming();
-        let _turns: Vec<_> = iter::from_fn(|| store.hub.engine.spinners.begin()).collect();
+        let _turns: Vec<_> =
+            iter::from_fn(|| store.hub.engine.scheduler.spinners.begin()).collect();
         assert_eq!(poll_idle(&mut holder), (true, Duration::ZERO));
         assert_eq!(poll_idle(&mut holder), (false, Duration::ZERO));
     }
@@ -309,7 +324,7 @@ mod tests {
     fn gathering_ends_when_the_publisher_pauses() {
         let (store, _holder) = Store::streaming();
         let start = sync::now();
-        store.hub.engine.gather_until(start + CREDIT);
+        store.hub.engine.scheduler.gather_until(start + CREDIT);
         assert_eq!(sync::now() - start, 2 * GATHER);
     }
 
@@ -327,10 +342,14 @@ mod tests {
         let mut other = store.hub.watch("k").unwrap();
         let _also_stuck = store.hub.watch("k").unwrap();
         assert!(!store.dispatches("k"));
-        assert!(store.hub.engine.parker.is_asked());
+        assert!(store.hub.engine.scheduler.parker.is_asked());
         store.move_publisher();
         poll_idle(&mut other);
-        store.hub.engine.dispatcher_step(&mut Deferred::default());
+        store
+            .hub
+            .engine
+            .scheduler
+            .dispatcher_step(&mut Deferred::default());
         for _ in 0..10 {
             assert_eq!(other.try_iter().count(), 1);
             assert!(store.dispatches("k"));
@@ -351,7 +370,7 @@ mod tests {
     #[test]
     fn parked_dispatcher_ends_the_stream() {
         let (mut store, mut holder) = Store::streaming();
-        assert!(store.hub.engine.parker.try_park());
+        assert!(store.hub.engine.scheduler.parker.try_park());
         assert_eq!(poll_idle(&mut holder), (false, Duration::ZERO));
         assert!((0..10).all(|_| store.dispatches("k")));
         assert_eq!(holder.try_iter().take(10).count(), 10);
@@ -391,7 +410,7 @@ mod tests {
         let mut store = Store::new(Builder::new(), Mode::Absent);
         let _watcher = store.hub.watch("k").unwrap();
         assert!((0..1_000).all(|_| store.dispatches_in_burst("k")));
-        store.hub.engine.parker.set_mode(Mode::Thread);
+        store.hub.engine.scheduler.parker.set_mode(Mode::Thread);
         assert!(store.dispatches_in_burst("k"));
     }
 
@@ -460,7 +479,7 @@ mod tests {
                 assert!(!store.dispatches("k"));
                 store.move_publisher();
                 holder.try_recv().unwrap();
-                store.hub.engine.handed_over.lock().len()
+                store.hub.engine.scheduler.handed_over.lock().len()
             });
             assert_eq!(runtime.block_on(task).unwrap(), handed_over);
         }

@@ -3,11 +3,11 @@
 use std::mem;
 use std::task::{Context, Poll};
 
-use crate::engine::Engine;
+use super::Scheduler;
 use crate::engine::deferred::Deferred;
-use crate::engine::dispatch::StepOutcome;
-use crate::engine::parker::{Mode, Request};
-use crate::engine::tuning::POLL_INTERVAL;
+use crate::engine::scheduler::StepOutcome;
+use crate::engine::scheduler::parker::Request;
+use crate::engine::scheduler::tuning::POLL_INTERVAL;
 use crate::sync::trace::emit;
 
 /// The result of one step of the dispatcher.
@@ -16,23 +16,7 @@ pub(crate) struct Stepped {
     pub(crate) has_woken: bool,
 }
 
-impl Engine {
-    /// Whether threads other than the dispatcher's may dispatch.
-    pub(crate) fn may_dispatch(&self) -> bool {
-        self.config.inline_dispatch
-    }
-
-    /// Whether only the dispatcher dispatches, and runs as a task. Any task that blocks can hold it back, so this setup
-    /// does not pay for protection from one.
-    pub(crate) fn leaves_all_to_task(&self) -> bool {
-        !self.may_dispatch() && self.parker.mode() == Mode::Task
-    }
-
-    /// Whether each caller must do the dispatcher's work, because no dispatcher runs.
-    pub(crate) fn is_callers_job(&self) -> bool {
-        self.may_dispatch() && self.parker.mode() == Mode::Absent
-    }
-
+impl Scheduler {
     /// Dispatches until the publisher is gone and everything published is in the queues, then ends
     /// the watchers. Runs on the dispatcher's thread.
     pub(crate) fn run_dispatcher(&self) {
@@ -46,20 +30,20 @@ impl Engine {
             let is_asked = request == Some(Request::AtNextPoll);
             // An urgent request hides whether the publisher still leaves events.
             is_polling = is_asked || (is_polling && request.is_some());
-            let before = mem::replace(&mut dispatched, self.revisions.dispatched());
+            let before = mem::replace(&mut dispatched, self.pipeline.revisions.dispatched());
             if is_asked && dispatched > before {
                 // Other threads dispatch. With few cores, this one would take their time.
-                if self.ingress.has_batch() {
+                if self.pipeline.ingress.has_batch() {
                     self.parker.ask();
                 }
                 self.parker.poll_sleep(POLL_INTERVAL);
                 continue;
             }
             let leaves_some = self.dispatch_for_a_turn(&mut deferred);
-            if self.ended().is_some() {
+            if self.pipeline.ended().is_some() {
                 break;
             }
-            dispatched = self.revisions.dispatched();
+            dispatched = self.pipeline.revisions.dispatched();
             if is_polling || leaves_some {
                 // More is likely to be left, and waking this thread for it takes the publisher's time.
                 self.parker.poll_sleep(POLL_INTERVAL);
@@ -80,7 +64,11 @@ impl Engine {
             if outcome != StepOutcome::More {
                 return false;
             }
-            let is_waited_for = || self.waiters.any_up_to(self.revisions.published());
+            let is_waited_for = || {
+                self.pipeline
+                    .waiters
+                    .any_up_to(self.pipeline.revisions.published())
+            };
             if has_woken && self.may_dispatch() && !is_waited_for() {
                 return true;
             }
@@ -93,7 +81,7 @@ impl Engine {
         self.parker.adopt_task(cx.waker());
         self.parker.begin();
         let outcome = self.dispatcher_step(&mut Deferred::default()).outcome;
-        if self.ended().is_some() {
+        if self.pipeline.ended().is_some() {
             return Poll::Ready(());
         }
         if outcome == StepOutcome::More || !self.parker.try_park() {
@@ -104,7 +92,7 @@ impl Engine {
 
     /// One step of the dispatcher's work. Ends the engine if the publisher was gone before.
     pub(crate) fn dispatcher_step(&self, deferred: &mut Deferred) -> Stepped {
-        let closing = self.closing();
+        let closing = self.pipeline.closing();
         deferred.wakes.append(&mut self.handed_over.lock());
         let outcome = self.step_for_waiters(deferred);
         let has_woken = !deferred.wakes.is_empty();
@@ -112,7 +100,7 @@ impl Engine {
         if self.leaves_all_to_task() {
             deferred.wakes.wake_before_yield();
         }
-        deferred.run(&self.ingress);
+        deferred.run(&self.pipeline.ingress);
         if let Some(reason) = closing {
             self.finish(reason);
         }
@@ -132,6 +120,8 @@ mod tests {
     use futures::executor::block_on;
 
     use super::*;
+    use crate::engine::Engine;
+    use crate::engine::scheduler::parker::Mode;
     use crate::woken::Woken;
     use crate::{Builder, Change, EndReason, Hub, Publisher, Revision, WaitError, Watcher};
 
@@ -147,10 +137,10 @@ mod tests {
 
     /// Leaves this many events to a dispatcher that never looks for them.
     fn leave(engine: &Engine, publisher: &mut Publisher, key: &'static str, events: usize) {
-        if engine.parker.mode() == Mode::Absent {
-            engine.parker.adopt();
+        if engine.scheduler.parker.mode() == Mode::Absent {
+            engine.scheduler.parker.adopt();
         }
-        let _dispatching = engine.dispatch.lock();
+        let _dispatching = engine.pipeline().dispatch.lock();
         for _ in 0..events {
             publisher.publish(Change::put(key, "v")).unwrap();
         }
@@ -161,12 +151,12 @@ mod tests {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         let _crowd: Vec<_> = (0..300).map(|_| waiting(&hub)).collect();
         let cx = Context::from_waker(Waker::noop());
-        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        assert!(hub.engine.scheduler.poll_dispatcher(&cx).is_pending());
         // The end of a scoped thread would wake this one.
         let has_waited = Barrier::new(2);
         thread::scope(|scope| {
             scope.spawn(|| {
-                while !hub.engine.waiters.any_up_to(1) {
+                while !hub.engine.pipeline().waiters.any_up_to(1) {
                     thread::yield_now();
                 }
                 // By now the other thread has most likely parked.
@@ -190,11 +180,11 @@ mod tests {
         let (mut publisher, hub, dispatcher) = Builder::new().ingress_capacity(4).build().unwrap();
         let _watcher = hub.watch("k").unwrap();
         let cx = Context::from_waker(Waker::noop());
-        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        assert!(hub.engine.scheduler.poll_dispatcher(&cx).is_pending());
         let has_waited = Barrier::new(2);
         let (waited, took) = thread::scope(|scope| {
             scope.spawn(|| {
-                while !hub.engine.waiters.any_up_to(revision) {
+                while !hub.engine.pipeline().waiters.any_up_to(revision) {
                     thread::yield_now();
                 }
                 // By now the other thread has most likely parked.
@@ -264,7 +254,7 @@ mod tests {
     fn dispatchers_blocked_thread_dispatches_left_events() {
         let act = |publisher: &mut Publisher, hub: &Hub| {
             reply(publisher, hub, |publisher| {
-                let _dispatching = hub.engine.dispatch.lock();
+                let _dispatching = hub.engine.pipeline().dispatch.lock();
                 publisher.publish(Change::put("k", "v")).unwrap();
             });
         };
@@ -300,7 +290,7 @@ mod tests {
         let other = hub.clone();
         let _watcher = acting(&hub, move || {
             // Meanwhile another thread dispatches the awaited revision.
-            thread::scope(|scope| drop(scope.spawn(|| other.engine.drain())));
+            thread::scope(|scope| drop(scope.spawn(|| other.engine.scheduler.drain())));
             thread::park_timeout(Duration::ZERO);
         });
         leave(&hub.engine, &mut publisher, "k", 600);
@@ -311,7 +301,7 @@ mod tests {
     fn blocked_thread_sees_a_close_by_a_waker() {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         let cx = Context::from_waker(Waker::noop());
-        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        assert!(hub.engine.scheduler.poll_dispatcher(&cx).is_pending());
         let shared = Arc::new(Mutex::new(None));
         let owner = Arc::clone(&shared);
         let _watcher = acting(&hub, move || drop(owner.lock().unwrap().take()));
@@ -329,7 +319,11 @@ mod tests {
         let _watcher = hub.watch("k").unwrap();
         leave(&hub.engine, &mut publisher, "k", 1_000);
         let engine = &hub.engine;
-        let poll = || engine.poll_dispatcher(&Context::from_waker(Waker::noop()));
+        let poll = || {
+            engine
+                .scheduler
+                .poll_dispatcher(&Context::from_waker(Waker::noop()))
+        };
         assert!(thread::scope(|scope| scope.spawn(poll).join().unwrap()).is_pending());
         before_timeout(|timeout| publisher.flush(timeout)).unwrap();
         before_timeout(|timeout| publisher.close(timeout)).unwrap();
@@ -341,12 +335,13 @@ mod tests {
         let (engine, _watcher) = (&hub.engine, hub.watch("k").unwrap());
         assert!(
             engine
+                .scheduler
                 .poll_dispatcher(&Context::from_waker(Waker::noop()))
                 .is_pending()
         );
         thread::scope(|scope| {
             let waiting = scope.spawn(|| before_timeout(|timeout| hub.wait_for(1, timeout)));
-            while !engine.waiters.any_up_to(1) {
+            while !engine.pipeline().waiters.any_up_to(1) {
                 thread::yield_now();
             }
             // By now the other thread has most likely parked.
@@ -364,7 +359,10 @@ mod tests {
             let _watcher = hub.watch("k").unwrap();
             leave(&hub.engine, &mut publisher, "k", 1_000);
             assert_eq!(hub.wait_for(revision, timeout).is_ok(), revision == 1);
-            assert!(hub.engine.ingress.has_batch(), "it has dispatched all");
+            assert!(
+                hub.engine.pipeline().ingress.has_batch(),
+                "it has dispatched all"
+            );
         }
     }
 
@@ -375,9 +373,11 @@ mod tests {
             let _watcher = waiting(&hub);
             leave(&hub.engine, &mut publisher, "k", 600);
             if is_waited_for {
-                hub.engine.request_dispatch(600);
+                hub.engine.scheduler.request_dispatch(600);
             }
-            hub.engine.dispatch_for_a_turn(&mut Deferred::default())
+            hub.engine
+                .scheduler
+                .dispatch_for_a_turn(&mut Deferred::default())
         };
         assert!(left_after_a_wake(false));
         assert!(!left_after_a_wake(true));
@@ -388,10 +388,10 @@ mod tests {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         let (mut receiver, cx) = (hub.watch("k").unwrap(), Context::from_waker(Waker::noop()));
         let _other = waiting(&hub);
-        assert!(hub.engine.poll_dispatcher(&cx).is_pending());
+        assert!(hub.engine.scheduler.poll_dispatcher(&cx).is_pending());
         leave(&hub.engine, &mut publisher, "k", 1);
         receiver.try_recv().unwrap();
-        assert!(hub.engine.handed_over.lock().is_empty());
+        assert!(hub.engine.scheduler.handed_over.lock().is_empty());
     }
 
     #[test]
@@ -408,7 +408,9 @@ mod tests {
         leave(&hub.engine, &mut publisher, "k", 1);
         let polled = receiver.poll_recv(&mut Context::from_waker(Waker::noop()));
         assert!(polled.is_ready() && !woken.is_set());
-        hub.engine.dispatcher_step(&mut Deferred::default());
+        hub.engine
+            .scheduler
+            .dispatcher_step(&mut Deferred::default());
         assert!(woken.is_set());
     }
 
@@ -425,6 +427,9 @@ mod tests {
         }
         leave(&hub.engine, &mut publisher, "other", 1_000);
         assert!(watcher.recv_timeout(Duration::ZERO).is_err());
-        assert!(hub.engine.ingress.has_batch(), "it has dispatched two");
+        assert!(
+            hub.engine.pipeline().ingress.has_batch(),
+            "it has dispatched two"
+        );
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use crate::engine::tuning::{CREDIT, gather_after};
+use crate::engine::scheduler::tuning::{CREDIT, gather_after};
 use crate::sync;
 
 /// The most messages between two readings of the clock in a stream. A reading takes a third of a publish.

@@ -1,0 +1,398 @@
+//! The choice of the thread that dispatches, wakes, spins or sleeps.
+
+pub(crate) mod baton;
+pub(crate) mod blocking;
+pub(crate) mod dispatcher;
+pub(crate) mod pace;
+pub(crate) mod parker;
+pub(crate) mod receiving;
+pub(crate) mod spinners;
+pub(crate) mod tuning;
+pub(crate) mod waking;
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
+
+use self::baton::Baton;
+use self::parker::{DispatcherParker, Mode};
+use self::spinners::Spinners;
+use self::tuning::CLAIM_TIMEOUT;
+use crate::change::Revision;
+use crate::end::EndReason;
+use crate::engine::deferred::Deferred;
+use crate::engine::dispatch::Queued;
+use crate::engine::pipeline::Pipeline;
+use crate::engine::scratch::DispatchState;
+use crate::id::WatcherId;
+use crate::registry::Registry;
+use crate::registry::queue::Queue;
+use crate::registry::slab::Slot;
+use crate::selector::Selector;
+use crate::sync::trace::emit;
+use crate::sync::wait::Wakes;
+use crate::sync::{self, AtomicBool, Mutex, OwnLines};
+
+/// Drives one pipeline, on the threads that call it.
+pub(crate) struct Scheduler {
+    pipeline: Pipeline,
+    pub(crate) parker: OwnLines<DispatcherParker>,
+    pub(crate) spinners: OwnLines<Spinners>,
+    pub(crate) baton: Baton,
+    /// Wakes that other threads leave to the dispatcher.
+    pub(crate) handed_over: Mutex<Wakes>,
+    /// Whether the dispatcher was dropped.
+    abandoned: AtomicBool,
+}
+
+/// Whether another step has work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StepOutcome {
+    /// There was nothing to dispatch.
+    Idle,
+    /// More may wait.
+    More,
+    /// Everything that waited was dispatched.
+    Last,
+}
+
+/// # The setup
+impl Scheduler {
+    pub(super) fn new(pipeline: Pipeline) -> Self {
+        Self {
+            pipeline,
+            parker: OwnLines(DispatcherParker::new()),
+            spinners: OwnLines(Spinners::new()),
+            baton: Baton::new(),
+            handed_over: Mutex::default(),
+            abandoned: AtomicBool::new(false),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn pipeline(&self) -> &Pipeline {
+        &self.pipeline
+    }
+
+    /// Whether threads other than the dispatcher's may dispatch.
+    pub(crate) fn may_dispatch(&self) -> bool {
+        self.pipeline.config.inline_dispatch
+    }
+
+    /// Whether only the dispatcher dispatches, and runs as a task. Any task that blocks can hold it back, so this setup
+    /// does not pay for protection from one.
+    pub(crate) fn leaves_all_to_task(&self) -> bool {
+        !self.may_dispatch() && self.parker.mode() == Mode::Task
+    }
+
+    /// Whether each caller must do the dispatcher's work, because no dispatcher runs.
+    pub(crate) fn is_callers_job(&self) -> bool {
+        self.may_dispatch() && self.parker.mode() == Mode::Absent
+    }
+}
+
+/// # Steps
+impl Scheduler {
+    /// Dispatches one segment or one gap, and applies the outcome. `state` proves that the dispatch lock is held.
+    fn step(&self, state: &mut DispatchState, deferred: &mut Deferred) -> StepOutcome {
+        // Races with `FailOnPanic`: this thread may get the lock between a panic and the end that follows it.
+        if state.unfinished || self.pipeline.ended().is_some() {
+            return StepOutcome::Idle;
+        }
+        state.unfinished = true;
+        let outcome = match self.pipeline.dispatch_next(state, deferred) {
+            Some(queued) => self.apply(queued, state, deferred),
+            None => StepOutcome::Idle,
+        };
+        state.unfinished = false;
+        outcome
+    }
+
+    #[inline(always)]
+    fn apply(
+        &self,
+        queued: Queued<'_>,
+        state: &mut DispatchState,
+        deferred: &mut Deferred,
+    ) -> StepOutcome {
+        let Pipeline {
+            revisions, waiters, ..
+        } = &self.pipeline;
+        let Queued { last, recipient } = queued;
+        // Races with `unregister`. The recipient holds the registry's lock, so no dropped watcher gets the baton.
+        if let Some(recipient) = &recipient
+            && self.parker.mode() == Mode::Thread
+        {
+            self.baton.pass_to(recipient.slot);
+        }
+        drop(recipient);
+        if !state.cancelled.is_empty() {
+            self.remove_cancelled(state, deferred);
+        }
+        #[cfg(test)]
+        tests::fault();
+        // Races with `Reached::check` and `Engine::drain_watcher`, which register and then read this revision.
+        revisions.mark_dispatched(last);
+        if waiters.any_up_to(last) {
+            waiters.reached(last, &mut deferred.wakes);
+            self.end_drains(last, deferred);
+        }
+        // A thread may wait for a revision that is not published yet: see `wait_for_claimed`.
+        let is_awaited = waiters.any_up_to(revisions.claimed());
+        if state.more_waits || state.rest.is_some() || is_awaited {
+            StepOutcome::More
+        } else {
+            StepOutcome::Last
+        }
+    }
+
+    /// Waits for the dispatch lock, and takes one step. The caller runs `deferred`.
+    pub(crate) fn locked_step(&self, deferred: &mut Deferred) -> StepOutcome {
+        let guard = FailOnPanic {
+            scheduler: self,
+            deferred,
+        };
+        let outcome = self.step(&mut self.pipeline.dispatch.lock(), guard.deferred);
+        mem::forget(guard);
+        outcome
+    }
+
+    /// Takes one step if the dispatch lock is free; `None` if another thread dispatches.
+    pub(crate) fn try_step(&self, deferred: &mut Deferred) -> Option<StepOutcome> {
+        let guard = FailOnPanic {
+            scheduler: self,
+            deferred,
+        };
+        let state = self.pipeline.dispatch.try_lock();
+        let outcome = state.map(|mut state| self.step(&mut state, guard.deferred));
+        mem::forget(guard);
+        outcome
+    }
+
+    /// Like [`locked_step`](Self::locked_step), but [waits](Self::wait_for_claimed) for an awaited publish.
+    fn step_for_waiters(&self, deferred: &mut Deferred) -> StepOutcome {
+        loop {
+            let outcome = self.locked_step(deferred);
+            if outcome != StepOutcome::Idle || !self.wait_for_claimed() {
+                return outcome;
+            }
+        }
+    }
+
+    /// Waits until a claimed revision is published, if a thread waits for it and it was not
+    /// dispatched. Returns whether it is published, so that the caller looks for it again. Called,
+    /// without a lock, by a thread that has found nothing to dispatch.
+    ///
+    /// The publisher checks for waiters after it has published, without a fence in between: the
+    /// fence would be a large part of a publish that no watcher wants. So the publisher may miss a
+    /// thread that starts to wait at that moment. The claim comes before, with a fence. So the
+    /// thread that dispatches for the missed waiter sees the claim, and waits here for the publish.
+    fn wait_for_claimed(&self) -> bool {
+        let claimed = self.pipeline.revisions.claimed();
+        if !self.pipeline.waiters.any_up_to(claimed)
+            || self.pipeline.revisions.dispatched() >= claimed
+        {
+            return false;
+        }
+        // A wait may start just after the end, when no step dispatches its revision any more.
+        if self.pipeline.ended().is_some() {
+            return false;
+        }
+        let is_published = || self.pipeline.revisions.published() >= claimed;
+        let end = Instant::now() + CLAIM_TIMEOUT;
+        sync::wait_while(|| {
+            !is_published() && self.pipeline.closing().is_none() && Instant::now() < end
+        });
+        is_published()
+    }
+
+    /// Dispatches everything that waits, on this thread.
+    pub(crate) fn drain(&self) {
+        let mut deferred = Deferred::default();
+        while self.step_for_waiters(&mut deferred) != StepOutcome::Idle {
+            deferred.run(&self.pipeline.ingress);
+        }
+    }
+
+    /// Ensures that everything that waits gets dispatched soon.
+    pub(crate) fn wake_dispatcher(&self) {
+        if self.is_callers_job() {
+            self.drain();
+        }
+        self.parker.notify();
+    }
+
+    /// Ensures that everything up to `revision` gets dispatched soon.
+    pub(crate) fn request_dispatch(&self, revision: Revision) {
+        if self.pipeline.revisions.dispatched() < revision && self.pipeline.ended().is_none() {
+            self.pipeline.waiters.request(revision);
+            self.wake_dispatcher();
+        }
+    }
+}
+
+/// # Watchers
+///
+/// The baton depends on the registered watchers, so both change under the registry's lock.
+impl Scheduler {
+    pub(crate) fn register(
+        &self,
+        registry: &mut Registry,
+        queue: &Arc<Queue>,
+        selector: &Selector,
+    ) -> Slot {
+        let slot = self.pipeline.insert_watcher(registry, queue, selector);
+        self.baton.set_allowance(registry.max_burst());
+        slot
+    }
+
+    /// Removes a watcher, unless it is gone. Returns its queue, which must be dropped without any lock.
+    pub(crate) fn unregister(
+        &self,
+        slot: Slot,
+        id: WatcherId,
+        wakes: &mut Wakes,
+    ) -> Option<Arc<Queue>> {
+        let mut registry = self.pipeline.registry.write();
+        let removed = self
+            .pipeline
+            .remove_watcher(&mut registry, slot, id, wakes)?;
+        self.baton.release(slot);
+        self.baton.set_allowance(registry.max_burst());
+        Some(removed)
+    }
+
+    #[cold]
+    fn remove_cancelled(&self, state: &mut DispatchState, deferred: &mut Deferred) {
+        for (slot, id) in mem::take(&mut state.cancelled) {
+            let removed = self.unregister(slot, id, &mut deferred.wakes);
+            deferred.unregistered.extend(removed);
+        }
+    }
+
+    /// Removes the drained watchers that want nothing after this dispatched revision.
+    fn end_drains(&self, dispatched: Revision, deferred: &mut Deferred) {
+        let drained = self.pipeline.registry.read().drained(dispatched);
+        for (slot, queue) in drained {
+            self.end_drain(slot, &queue, deferred);
+            // The watcher may be gone, and this reference the last one.
+            deferred.unregistered.push(queue);
+        }
+    }
+
+    pub(super) fn end_drain(&self, slot: Slot, queue: &Queue, deferred: &mut Deferred) {
+        deferred.wakes.push(queue.end_drain());
+        let removed = self.unregister(slot, queue.id, &mut deferred.wakes);
+        deferred.unregistered.extend(removed);
+    }
+}
+
+/// # The end
+impl Scheduler {
+    /// Ends the engine once everything published is dispatched. The publisher calls it, and publishes nothing more.
+    pub(crate) fn close(&self, reason: EndReason) {
+        // Races with `abandon`. Each sets its flag and then reads the other's, so at least one ends the engine.
+        self.pipeline.mark_closing(reason);
+        self.finish_soon();
+    }
+
+    /// Ends the engine because its dispatcher is dropped: behind everything published if the publisher
+    /// is gone, and otherwise at once.
+    ///
+    /// It does not wait for a reset, because a read of the store's log may be under way on this very thread.
+    /// The end of that read finishes the engine.
+    pub(crate) fn abandon(&self) {
+        self.abandoned.store(true, SeqCst);
+        if self.pipeline.closing().is_some() {
+            self.finish_soon();
+        } else {
+            emit!(
+                error,
+                "the dispatcher was dropped before the publisher; every watcher ends"
+            );
+            self.fail();
+        }
+    }
+
+    /// Asks the dispatcher to [finish](Self::finish) a closing engine. Without a dispatcher, this thread does it.
+    pub(super) fn finish_soon(&self) {
+        if let Some(reason) = self.pipeline.closing()
+            && (self.is_callers_job() || self.abandoned.load(SeqCst))
+        {
+            self.finish(reason);
+        }
+        self.parker.notify();
+    }
+
+    /// Dispatches everything that was published, and then ends the engine. The publisher must be gone.
+    fn finish(&self, reason: EndReason) {
+        let mut deferred = Deferred::default();
+        loop {
+            let guard = FailOnPanic {
+                scheduler: self,
+                deferred: &mut deferred,
+            };
+            let mut state = self.pipeline.dispatch.lock();
+            let more = self.step(&mut state, guard.deferred) != StepOutcome::Idle;
+            // A reset waits for the reads of the store's log. Races with the last `ReplayCall`, which then finishes again.
+            if !more && (reason != EndReason::SourceReset || self.pipeline.config.replay.is_idle())
+            {
+                self.end(&state, reason, guard.deferred);
+            }
+            drop(state);
+            mem::forget(guard);
+            deferred.run(&self.pipeline.ingress);
+            if !more {
+                return;
+            }
+        }
+    }
+
+    /// Ends the engine because dispatching cannot continue.
+    pub(super) fn fail(&self) {
+        let mut deferred = Deferred::default();
+        self.end(
+            &self.pipeline.dispatch.lock(),
+            EndReason::Failed,
+            &mut deferred,
+        );
+        // The dispatcher may sleep, and the publisher does not close an engine that has ended.
+        self.parker.notify();
+        deferred.run(&self.pipeline.ingress);
+    }
+
+    fn end(&self, state: &DispatchState, reason: EndReason, deferred: &mut Deferred) {
+        if self.pipeline.ended().is_some() {
+            return;
+        }
+        let reason = if state.unfinished {
+            EndReason::Failed
+        } else {
+            reason
+        };
+        self.pipeline.mark_ended(reason);
+        // The dispatcher may be gone. Races with `hand_over`, which appends and then checks for the end.
+        deferred.wakes.append(&mut self.handed_over.lock());
+        self.pipeline.end_watchers(reason, deferred);
+    }
+}
+
+/// Dropped only by a panic while dispatching, after every other guard: a bug of ours must not
+/// leave a thread waiting for ever.
+struct FailOnPanic<'a> {
+    scheduler: &'a Scheduler,
+    deferred: &'a mut Deferred,
+}
+
+impl Drop for FailOnPanic<'_> {
+    fn drop(&mut self) {
+        emit!(error, "dispatching panicked; every watcher ends");
+        self.scheduler.fail();
+        // The step took these waiters out of their queues, and its `Deferred` may outlive the panic.
+        self.deferred.wakes.wake_all();
+    }
+}
+
+#[cfg(test)]
+mod tests;
