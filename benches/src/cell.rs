@@ -86,14 +86,6 @@ impl Family {
         }
     }
 
-    /// The highest geometric mean that the cells' ratios may have.
-    pub(crate) fn mean_goal(self) -> f64 {
-        match self {
-            Self::Saturated => 0.75,
-            Self::FixedRate | Self::Bursts => 1.0,
-        }
-    }
-
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Saturated => "time per write of a saturated store",

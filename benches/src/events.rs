@@ -30,6 +30,15 @@ impl Event {
             value: Bytes::from(vec![seq as u8; VALUE_BYTES]),
         }
     }
+
+    #[inline]
+    pub(crate) fn from_slices(seq: u64, key: &[u8], value: &[u8]) -> Self {
+        Self {
+            seq,
+            key: Bytes::copy_from_slice(key),
+            value: Bytes::copy_from_slice(value),
+        }
+    }
 }
 
 /// An event for each key, numbered from `first` on. Each value is allocated separately.

@@ -3,6 +3,9 @@
 
 mod apply;
 mod behind;
+mod blocking_handler;
+mod borrowed;
+mod busy_runtime;
 mod churn;
 mod fan_out;
 mod in_step;
@@ -10,16 +13,22 @@ mod latency;
 mod many_keys;
 mod memory;
 mod publish;
+mod quiet_key;
 mod receivers;
+mod same_events;
 mod sweep;
 mod tasks;
 mod throughput;
 mod turns;
+mod wake_all;
 
 use bytes::Bytes;
 
 pub(crate) use apply::{Apply, Shape};
 pub(crate) use behind::Behind;
+pub(crate) use blocking_handler::BlockingHandler;
+pub(crate) use borrowed::{Borrowed, Passing};
+pub(crate) use busy_runtime::BusyRuntime;
 pub(crate) use churn::Churn;
 pub(crate) use fan_out::{FanOut, Receiving};
 pub(crate) use in_step::InStep;
@@ -27,11 +36,14 @@ pub(crate) use latency::{Latency, Pace};
 pub(crate) use many_keys::ManyKeys;
 pub(crate) use memory::Memory;
 pub(crate) use publish::{Load, Publish, TimedUntil};
+pub(crate) use quiet_key::QuietKey;
 pub(crate) use receivers::{ReceiverKind, WatchKind};
+pub(crate) use same_events::SameEvents;
 pub(crate) use sweep::Sweep;
 pub(crate) use tasks::Tasks;
 pub(crate) use throughput::{Allocation, Throughput};
 pub(crate) use turns::Turns;
+pub(crate) use wake_all::WakeAll;
 
 use crate::events;
 use crate::peer::{Peer, Setup};
@@ -51,6 +63,12 @@ pub(crate) enum Job {
     Sweep(Sweep),
     Churn(Churn),
     Behind(Behind),
+    BlockingHandler(BlockingHandler),
+    Borrowed(Borrowed),
+    BusyRuntime(BusyRuntime),
+    QuietKey(QuietKey),
+    SameEvents(SameEvents),
+    WakeAll(WakeAll),
     Memory(Memory),
     /// Readings: ns per look-up among this many prefixes; none from peers without an index.
     Lookup {
@@ -74,6 +92,12 @@ impl Job {
             Self::Sweep(job) => job.run(peer),
             Self::Churn(job) => job.run(peer, setup),
             Self::Behind(job) => job.run(peer, setup),
+            Self::BlockingHandler(job) => job.run(peer, setup),
+            Self::Borrowed(job) => job.run(peer, setup),
+            Self::BusyRuntime(job) => job.run(peer, setup),
+            Self::QuietKey(job) => job.run(peer, setup),
+            Self::SameEvents(job) => job.run(peer, setup),
+            Self::WakeAll(job) => job.run(peer, setup),
             Self::Memory(job) => job.run(peer),
             Self::Lookup { prefixes, lookups } => {
                 let keys = events::random(*prefixes).map(events::key_below);

@@ -15,7 +15,8 @@
 //! These rules hold for every measurement:
 //!
 //! * Keys have 16 bytes and values 64. Each is allocated separately, before the clock starts.
-//!   The sweep and some rows of w1 allocate them as they publish.
+//!   The sweep and some rows of w1 and sharing allocate them as they publish. The flood beside a
+//!   quiet key reuses one key and one value.
 //! * At most [`OUTSTANDING`] events are published and not yet received.
 //! * Every receiver asserts that it gets each event, in order.
 //! * A figure is the median over all rounds.

@@ -73,6 +73,12 @@ pub trait Input: Send + 'static {
     /// memory stalls the publisher.
     fn publish(&mut self, event: Event);
 
+    /// Publishes one event from slices. The default copies them, for peers that need to own them.
+    #[inline]
+    fn publish_borrowed(&mut self, seq: u64, key: &[u8], value: &[u8]) {
+        self.publish(Event::from_slices(seq, key, value));
+    }
+
     /// Publishes one event as a task does.
     fn publish_async(&mut self, event: Event) -> impl Future<Output = ()> + Send {
         async { self.publish(event) }

@@ -60,6 +60,12 @@ impl Report {
         if self.rows.iter().any(|row| row.cell.is_some()) {
             files.push(("sweep.md".to_owned(), sweep::section(&self.rows)));
         }
+        // A run of some workloads cannot renew the pages, but its rows can be copied from these files.
+        if !self.quick {
+            let appendix = page::appendix(&self.rows, &[], self.rounds, &self.machine);
+            files.push(("appendix.md".to_owned(), appendix));
+            files.push(("summary.md".to_owned(), self.summary()));
+        }
         files.push(("bench.json".to_owned(), readings));
         write_all(folder, files)
     }

@@ -5,6 +5,7 @@ mod behind;
 mod growth;
 mod memory;
 mod scale;
+mod sharing;
 mod sweep;
 mod tasks;
 mod w1;
@@ -32,6 +33,8 @@ pub(crate) enum Workload {
     W3,
     /// The publisher's cost of an event
     W4,
+    /// Shared runtimes, shared events and borrowed keys
+    Sharing,
     /// Latency, with one publish per millisecond
     W5,
     /// Prefixes
@@ -61,6 +64,7 @@ impl Workload {
             Self::W2 => w2::groups(scale),
             Self::W3 => w3::groups(scale),
             Self::W4 => w4::groups(scale),
+            Self::Sharing => sharing::groups(scale),
             Self::W5 => w5::groups(scale),
             Self::W6 => w6::groups(scale),
             Self::W7 => w7::groups(scale),

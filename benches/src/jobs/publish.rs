@@ -52,7 +52,7 @@ pub(crate) struct Publish {
 }
 
 /// Events in a burst. They fit in a core's cache, as events that a store has just made would.
-const BURST: usize = 1024;
+pub(super) const BURST: usize = 1024;
 /// Events in a burst that is timed until the last is received. It is longer, so that waking the
 /// receiver's thread is a small part of it.
 const LONG_BURST: usize = 4096;
@@ -206,7 +206,7 @@ fn matching_key() -> Bytes {
 
 /// Gives every other thread the time to fall asleep. The publisher's thread stays awake, as a
 /// store's would.
-fn pause() {
+pub(super) fn pause() {
     let start = Instant::now();
     while start.elapsed() < PAUSE {
         hint::spin_loop();

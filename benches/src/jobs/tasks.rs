@@ -37,31 +37,31 @@ enum Clock {
     Messages(Arc<AtomicU64>),
 }
 
-impl Clock {
-    /// Starts the tasks that pass messages.
-    fn busy() -> Self {
-        let messages = Arc::<AtomicU64>::default();
-        for _ in 0..PAIRS {
-            let (ping, pinged) = mpsc::unbounded_channel();
-            let (pong, ponged) = mpsc::unbounded_channel();
-            ping.send(()).expect("its receiver exists");
-            for (mut input, output) in [(pinged, pong), (ponged, ping)] {
-                let messages = Arc::clone(&messages);
-                tokio::spawn(async move {
-                    while input.recv().await.is_some() {
-                        let start = Instant::now();
-                        while start.elapsed() < WORK {
-                            hint::spin_loop();
-                        }
-                        messages.fetch_add(1, SeqCst);
-                        _ = output.send(());
+/// Starts tasks that pass messages until the current runtime stops. Returns the counter of their messages.
+pub(super) fn keep_busy() -> Arc<AtomicU64> {
+    let messages = Arc::<AtomicU64>::default();
+    for _ in 0..PAIRS {
+        let (ping, pinged) = mpsc::unbounded_channel();
+        let (pong, ponged) = mpsc::unbounded_channel();
+        ping.send(()).expect("its receiver exists");
+        for (mut input, output) in [(pinged, pong), (ponged, ping)] {
+            let messages = Arc::clone(&messages);
+            tokio::spawn(async move {
+                while input.recv().await.is_some() {
+                    let start = Instant::now();
+                    while start.elapsed() < WORK {
+                        hint::spin_loop();
                     }
-                });
-            }
+                    messages.fetch_add(1, SeqCst);
+                    _ = output.send(());
+                }
+            });
         }
-        Self::Messages(messages)
     }
+    messages
+}
 
+impl Clock {
     fn now(&self) -> f64 {
         match self {
             Self::Micros(start) => start.elapsed().as_secs_f64() * 1e6,
@@ -84,7 +84,7 @@ impl Tasks {
 
     async fn measure(self, mut input: impl Input, outputs: Vec<impl Output>) -> Vec<f64> {
         let clock = if self.is_busy {
-            Clock::busy()
+            Clock::Messages(keep_busy())
         } else {
             Clock::Micros(Instant::now())
         };

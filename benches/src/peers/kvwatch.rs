@@ -132,6 +132,12 @@ impl Input for Publisher {
         assert_eq!(published.expect("the dispatcher runs"), event.seq);
     }
 
+    #[inline]
+    fn publish_borrowed(&mut self, seq: u64, key: &[u8], value: &[u8]) {
+        let published = self.draft().put(key, value).publish();
+        assert_eq!(published.expect("the dispatcher runs"), seq);
+    }
+
     async fn publish_async(&mut self, event: Event) {
         let published = Publisher::publish_async(self, Change::put(event.key, event.value)).await;
         assert_eq!(published.expect("the dispatcher runs"), event.seq);

@@ -27,7 +27,8 @@ row with each other, not with another machine's.
 - **Bare channels** have one receiver and match nothing. They are the limit, not an alternative. The *pipe* is two
   channels and the thread between them, as in any engine with a dispatcher.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
-- On a *busy* runtime, eight pairs of tasks pass messages, and delays are counted in those. These rows need the feature `tokio`.
+- On a *busy* runtime, eight pairs of tasks pass messages, and delays from task to task are counted in those. These rows need the feature `tokio`.
+- Where a *handler blocks*, a task publishes on a runtime with two workers. The first watcher that receives the event blocks its worker.
 - In the *apply loop*, a task publishes a chunk of entries on each tick of the timer. The means cover eight shapes, from one watcher to 1,000.
   *Task* means `inline_dispatch(false)` with `run_async`. The *router* is d-engine's design: a `broadcast` to one task, and a channel per watcher.
 

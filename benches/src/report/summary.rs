@@ -6,7 +6,7 @@ use crate::statistics;
 
 const HEAD: &str = "\
 The ratio is kvwatch's speed divided by that of the best peer: above 1, kvwatch is faster. It is the median over the
-rounds, and the spread is their middle half.
+rounds, and the spread is their middle half. A row is a tie if its spread includes 1.
 
 | workload | kvwatch | best peer | faster | ratio | spread |
 | --- | --- | --- | --- | --- | --- |
@@ -29,20 +29,40 @@ fn line(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<String> {
         .map(|(&ours, &best)| row.unit.speed(ours) / row.unit.speed(best))
         .collect();
     let ratio = statistics::median(&ratios);
-    let faster = if ratio > 1.0 { names::OURS } else { *name };
+    // Rounded as the table shows them, so that the verdict agrees with the printed spread.
+    let quartile = |fraction| (statistics::percentile(&ratios, fraction) * 100.0).round() / 100.0;
+    let low = quartile(0.25);
+    let high = quartile(0.75);
+    let faster = faster(name, low, high);
     Some(format!(
-        "| {title} | {} | {name}: {} | **{faster}** | {ratio:.2} | {:.2} to {:.2} |\n",
+        "| {title} | {} | {name}: {} | {faster} | {ratio:.2} | {low:.2} to {high:.2} |\n",
         row.unit.format(ours.median),
         row.unit.figure(best.median),
-        statistics::percentile(&ratios, 0.25),
-        statistics::percentile(&ratios, 0.75),
     ))
+}
+
+/// The cell that names the winner, given the spread of the ratio.
+fn faster(peer: &str, low: f64, high: f64) -> String {
+    if low > 1.0 {
+        format!("**{}**", names::OURS)
+    } else if high < 1.0 {
+        format!("**{peer}**")
+    } else {
+        "tie".to_owned()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::row::Unit;
+
+    #[test]
+    fn a_spread_that_includes_one_is_tied() {
+        assert_eq!(faster("peer", 0.81, 1.02), "tie");
+        assert_eq!(faster("peer", 1.0, 1.0), "tie");
+        assert_eq!(faster("peer", 1.01, 1.79), "**kvwatch**");
+    }
 
     #[test]
     fn shows_a_loss_as_a_ratio_below_one() {

@@ -11,11 +11,13 @@ one tokio worker. A publishing task shares two workers with the watchers, and yi
 `broadcast` to one task, which forwards to a channel per watcher. kvwatch and the router also have an idle watcher.
 
 - *work*: the store is saturated, and needs this long per write by itself.
-- *rate*: latency counts from when an event was due. A cell is judged only if a peer keeps up, with a p50 below 1 ms.
+- *rate*: latency counts from when an event was due. A cell counts only if a peer keeps up, with a p50 below 1 ms.
 - *burst*: the store sleeps for 2 ms before each burst. Latency counts from the publish of the last event.
 
 A ratio is kvwatch's time divided by the better peer's: below 1, kvwatch is faster. CPU time is that of the whole process
 per event. It includes the store's work, and its busy waiting at a fixed rate.
+
+In the plot of the sweep, a cell is red if its ratio exceeds the goal: 1.25 for a saturated store, and 2 for a latency.
 ";
 
 /// A cell's time, as a multiple of the better peer's.
@@ -51,7 +53,7 @@ pub(super) fn means(rows: &[Row]) -> String {
         return lines;
     }
     format!(
-        "\n| publisher | ratio to the better peer | cells that meet the goal | geometric mean | worst ratio | worst cell |\n\
+        "\n| publisher | ratio to the better peer | cells | geometric mean | worst ratio | worst cell |\n\
          | --- | --- | --- | --- | --- | --- |\n{lines}"
     )
 }
@@ -65,21 +67,14 @@ fn mean_line(rows: &[Row], publisher: Publisher, family: Family) -> Option<Strin
         .collect();
     let worst = judged.iter().max_by(|a, b| a.value.total_cmp(&b.value))?;
     let values: Vec<f64> = judged.iter().map(|ratio| ratio.value).collect();
-    let met = judged.iter().filter(|ratio| ratio.met == Some(true));
     Some(format!(
-        "| {publisher} | {} | {} of {} | {} | {} | {} |\n",
+        "| {publisher} | {} | {} | {:.2} | {:.2} | {} |\n",
         family.title(),
-        met.count(),
         judged.len(),
-        beside_goal(statistics::geometric_mean(&values), family.mean_goal()),
-        beside_goal(worst.value, family.cell_goal()),
+        statistics::geometric_mean(&values),
+        worst.value,
         worst.cell,
     ))
-}
-
-fn beside_goal(ratio: f64, goal: f64) -> String {
-    let met = if ratio <= goal { "yes" } else { "NO" };
-    format!("{ratio:.2} (≤ {goal}: {met})")
 }
 
 /// The method and the means.

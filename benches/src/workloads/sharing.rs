@@ -1,0 +1,130 @@
+//! The costs of sharing a runtime, events or buffers among a store and its watchers.
+
+use super::scale::Scale;
+use crate::group::Group;
+use crate::jobs::{
+    BlockingHandler, Borrowed, BusyRuntime, Job, Passing, QuietKey, SameEvents, WakeAll,
+};
+use crate::peers::names::*;
+use crate::row::{RowSpec, Unit};
+
+const WORKLOAD: &str = "Sharing";
+
+const ALL: [&str; 4] = [D_ENGINE, ROUTER, BROADCAST, BROADCAST_ARC];
+const BROADCASTS: [&str; 2] = [BROADCAST, BROADCAST_ARC];
+/// The peers whose receivers never see the events of other keys.
+const ROUTERS: [&str; 2] = [D_ENGINE, ROUTER];
+
+pub(super) fn groups(scale: Scale) -> Vec<Group> {
+    vec![
+        wake_all(scale),
+        blocking_handler(scale, 1, "the publisher's 1 ms timer", 0),
+        blocking_handler(scale, 2, "latency to another watcher", 1),
+        busy_runtime(scale),
+        same_events(scale, 1, "recv of queued events, one thread"),
+        same_events(scale, 2, "recv of the same queued events, two threads"),
+        borrowed(scale),
+        quiet_key(scale),
+    ]
+}
+
+/// A group whose rows all show kvwatch beside these peers.
+fn compare(job: &Job, peers: &[&'static str], rows: impl IntoIterator<Item = RowSpec>) -> Group {
+    let group = Group::new(WORKLOAD, job, &[&[OURS], peers].concat());
+    let rows = rows
+        .into_iter()
+        .map(|row| row.beside(peers.iter().copied()));
+    rows.fold(group, Group::row)
+}
+
+fn delay(name: impl Into<String>, reading: usize) -> RowSpec {
+    RowSpec::new(name, Unit::Microseconds, OURS).reading(reading)
+}
+
+fn percentiles(name: &str) -> [RowSpec; 2] {
+    [
+        delay(format!("{name}, p50"), 0),
+        delay(format!("{name}, p99"), 1),
+    ]
+}
+
+fn wake_all(scale: Scale) -> Group {
+    let job = Job::WakeAll(WakeAll {
+        tasks: 100,
+        events: scale.of(2_000),
+    });
+    let cost = delay("a publish wakes 100 tasks: until it returns, p50", 0);
+    let last = delay(
+        "a publish wakes 100 tasks: until the last has the event, p50",
+        1,
+    )
+    .headline("until the last of 100 woken tasks has the event, p50");
+    compare(&job, &ALL, [cost, last])
+}
+
+fn blocking_handler(scale: Scale, watchers: usize, waiter: &str, reading: usize) -> Group {
+    let job = Job::BlockingHandler(BlockingHandler {
+        watchers,
+        events: scale.of(9).max(3),
+    });
+    let name = format!("a handler blocks for 30 ms: {waiter}, p50");
+    let headline = "the publisher's 1 ms timer while a handler blocks for 30 ms, p50";
+    let row = delay(name, reading).headline((watchers == 1).then_some(headline));
+    compare(&job, &[D_ENGINE, ROUTER, BROADCAST], [row])
+}
+
+fn busy_runtime(scale: Scale) -> Group {
+    let job = Job::BusyRuntime(BusyRuntime {
+        tasks: 1_000,
+        rate: 20_000,
+        events: scale.of(4_000),
+    });
+    let name = "a thread publishes 20k events/s to 1,000 tasks, one per key, on a busy runtime";
+    compare(&job, &ROUTERS, percentiles(name))
+}
+
+fn same_events(scale: Scale, threads: usize, name: &str) -> Group {
+    let job = Job::SameEvents(SameEvents {
+        threads,
+        chunks: scale.of(400),
+    });
+    compare(
+        &job,
+        &BROADCASTS,
+        [RowSpec::new(name, Unit::Nanoseconds, OURS)],
+    )
+}
+
+fn borrowed(scale: Scale) -> Group {
+    let job = |passing| {
+        Job::Borrowed(Borrowed {
+            passing,
+            bursts: scale.of(200),
+        })
+    };
+    let row = |name, ours| RowSpec::new(name, Unit::Nanoseconds, ours);
+    let copies = "kvwatch, copies";
+    let owned = "kvwatch, owned";
+    let plain_send = "broadcast, owned";
+    let from_slices = [
+        row(
+            "publish slices with a draft (peers copy them into Bytes)",
+            OURS,
+        ),
+        row("copy slices into Bytes, and publish those", copies),
+    ];
+    compare(&job(Passing::Slices), &[BROADCAST], from_slices)
+        .case(copies, OURS, job(Passing::Copies))
+        .case(owned, OURS, job(Passing::Owned))
+        .case(plain_send, BROADCAST, job(Passing::Owned))
+        .row(row("publish existing Bytes (a plain send)", owned).beside([plain_send]))
+}
+
+fn quiet_key(scale: Scale) -> Group {
+    let job = Job::QuietKey(QuietKey {
+        flooded: 100,
+        polls: scale.of(500),
+    });
+    let name = "try_recv on a quiet key, beside a flood to 100 watchers";
+    compare(&job, &ROUTERS, percentiles(name))
+}
