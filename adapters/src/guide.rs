@@ -2,6 +2,7 @@
 //!
 //! | question | guide |
 //! | --- | --- |
+//! | How do I add watches to my store? | [Add watches](https://github.com/kvwatch/kvwatch/blob/main/docs/library.md) |
 //! | Which receiver fits my job? | [`choosing`] |
 //! | Where do I publish if a store has multiple writers? | [`writers`] |
 //! | How do I test code that watches? | [`testing`] |

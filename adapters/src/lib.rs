@@ -1,7 +1,7 @@
-//! Watches for your own key-value store: subscribe to a key, a prefix or a range, and receive every
-//! change once, in order.
+//! A library that adds watches to a key-value store: subscribe to a key, a prefix or a range, and receive every
+//! change once, in order. It was made for the apply path of a Raft node, and fits any store.
 //!
-//! **Start here: [choosing a receiver](guide::choosing).**
+//! **Start here: [Add watches to your store](https://github.com/kvwatch/kvwatch/blob/main/docs/library.md).**
 //!
 //! The store publishes each change after committing it. Watchers receive it on any thread, or in a task
 //! on any runtime:
@@ -31,8 +31,8 @@
 //! | [`Publisher`] | the store's end: publishes changes and transactions. There is only one, so events have a total order |
 //! | [`Hub`] | the consumers' end: registers watchers. Clone it freely |
 //! | [`Watcher`] | receives events: blocking, `async`, as an iterator, as a `Stream`, or in batches |
-//! | [`Mirror`], [`Subscription`], [`Latest`], [`WorkQueue`] | receivers for [other use cases](guide::choosing) |
-//! | [`source::Source`] | a store that another program writes: its hub, its status, and mirrors that outlast a restore |
+//!
+//! A [`Change`] owns its key and value. To publish slices, use a [`Draft`].
 //!
 //! The modules [`publishing`], [`watching`], [`resuming`], [`errors`] and [`stats`] group the other types by job. You can
 //! also import each of those types from the root, as in `use kvwatch::RecvError`.
@@ -43,8 +43,19 @@
 //! events. If the history no longer has its next event, the watcher receives [`RecvError::Lagged`] with
 //! the missed revisions. It can then read the store and continue.
 //!
+//! # Built on watchers
+//!
+//! | type | role |
+//! | --- | --- |
+//! | [`Mirror`] | keeps the current values |
+//! | [`Subscription`] | resumes where it stopped, even after a crash |
+//! | [`Latest`] | delivers only the newest event of each key |
+//! | [`WorkQueue`] | merges and retries the jobs of a controller |
+//! | [`source::Source`] | a store that another program writes: its hub, its status, and mirrors that outlast a restore |
+//!
 //! # Guides
 //!
+//! - [Choosing a receiver](guide::choosing)
 //! - [Multiple writers](guide::writers)
 //! - [Testing](guide::testing)
 //! - [Graceful shutdown](guide::shutdown)
@@ -65,6 +76,16 @@
 //! | `serde` | serialization of changes, events and bookmarks |
 //! | `tower` | read-your-writes for HTTP clients |
 //! | `async-std` | timeouts on the clock of async-std, which is discontinued |
+//!
+//! # Older wrappers
+//!
+//! These remain supported. New code rarely needs them, because [`Watcher`] and [`Publisher`] have async methods.
+//!
+//! | wrapper | difference |
+//! | --- | --- |
+//! | [`stream::WatchStream`] | never yields to other tasks while it has events |
+//! | the streams and the publisher in `kvwatch::tokio` | use tokio's cooperative budget |
+//! | the stream and the publisher in `kvwatch::async_std` | are async under the plain method names. The stream has timeouts |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]

@@ -107,6 +107,12 @@ mod documents {
 
     #[doc = include_str!("../../docs/writers.md")]
     mod writers {}
+
+    #[doc = include_str!("../../docs/choosing.md")]
+    mod choosing {}
+
+    #[doc = include_str!("../../docs/shutdown.md")]
+    mod shutdown {}
 }
 
 use std::fmt;
