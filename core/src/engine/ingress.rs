@@ -59,7 +59,7 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    /// Whether there is room for a message. It may hold more than the bytes that are left.
+    /// Whether no further message may be sent. Otherwise any message may, even one above the remaining bytes.
     pub(crate) fn is_empty(self) -> bool {
         self.messages == 0 || self.bytes == 0
     }

@@ -3,8 +3,8 @@
 pub(crate) mod baton;
 pub(crate) mod blocking;
 pub(crate) mod dispatcher;
-pub(crate) mod pace;
 pub(crate) mod parker;
+pub(crate) mod publishing;
 pub(crate) mod receiving;
 pub(crate) mod spinners;
 pub(crate) mod tuning;

@@ -1,31 +1,26 @@
-//! One call of the publisher: it reserves room, checks the interest, sends the message, and decides
-//! which thread dispatches it.
+//! One call of the publisher: it reserves capacity, checks the interest, sends the message, and tells the scheduler.
 
 mod gaps;
-mod room;
 
 use std::collections::BTreeSet;
 use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use crate::change::{Change, MAX_REVISION, Revision};
 use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::chunk::Chunk;
-use crate::engine::deferred::Deferred;
 use crate::engine::ingress::Room;
-use crate::engine::pipeline::Pipeline;
-use crate::engine::scheduler::Scheduler;
-use crate::engine::scheduler::StepOutcome;
-use crate::engine::scheduler::pace::Pace;
-use crate::engine::scheduler::parker::Mode;
-use crate::engine::scheduler::tuning::FEW_EVENTS;
+use crate::engine::scheduler::blocking::Awaited;
+use crate::engine::scheduler::publishing::{Published, PublisherState};
 use crate::error::{PublishError, PublishErrorKind};
+use crate::lagged::{LagReason, Lagged};
 use crate::options::Writer;
 use crate::replay::Replay;
-use crate::sync;
-use crate::sync::wait::Wakes;
+use crate::sync::wait::Waiter;
 
 /// How long a publish waits for room.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +33,10 @@ pub(crate) enum WaitPolicy {
 }
 
 impl WaitPolicy {
+    fn is_async(self) -> bool {
+        matches!(self, Self::Awaited)
+    }
+
     pub(crate) fn timeout(timeout: Duration) -> Self {
         match Instant::now().checked_add(timeout) {
             Some(deadline) => Self::Until(deadline),
@@ -59,12 +58,7 @@ pub(crate) struct Sender {
     unpublished: BTreeSet<Revision>,
     /// There is room for at least this, which only this sender uses up.
     room: Room,
-    pace: Pace,
-    /// The number of wanted events since this sender last dispatched.
-    left: usize,
-    /// Whether the next message counts as wanted. In a stream, this saves a large part of what publishing costs.
-    skips_interest: bool,
-    deferred: Deferred,
+    scheduling: PublisherState,
     /// An empty chunk with the memory of the last one.
     spare: Chunk,
     /// The writers in whose name transactions are published now.
@@ -80,13 +74,7 @@ impl Sender {
             unpublished: BTreeSet::new(),
             engine,
             room: Room::default(),
-            pace: Pace::new(sync::now()),
-            left: 0,
-            skips_interest: false,
-            deferred: Deferred {
-                reminders: Some(Wakes::default()),
-                ..Deferred::default()
-            },
+            scheduling: PublisherState::new(),
             spare: Chunk::default(),
             writers: Vec::new(),
         }
@@ -133,6 +121,8 @@ impl Sender {
         if !self.writers.is_empty() {
             self.attribute([revision]);
         }
+        // Races with `Hub::watch_with`, which raises the interest and then reads the claim. Either the event counts as
+        // wanted, or the watch starts after it.
         let wanted = self.claim(revision) || self.is_wanted(&change.key);
         let mut closed = 0;
         if self.is_sent(wanted) {
@@ -141,7 +131,7 @@ impl Sender {
             self.take_room(closed);
         }
         self.submitted(revision, 1, 1);
-        self.have_dispatched(wanted, 1, closed > 0, wait);
+        self.schedule(wanted, 1, closed > 0, wait);
         // The change is dropped last, because its bytes may run user code that panics. It is dropped
         // in place: `drop(change)` would move it first, and wait for the move.
         Ok(revision)
@@ -202,7 +192,7 @@ impl Sender {
             self.take_room(closed);
         }
         self.submitted(last, events, transactions);
-        self.have_dispatched(wanted, events, closed > 0, wait);
+        self.schedule(wanted, events, closed > 0, wait);
         chunk.clear();
         Ok(last)
     }
@@ -242,7 +232,7 @@ impl Sender {
     /// Claims everything up to `revision`. The interest may be checked only after that. Returns
     /// whether it need not be checked.
     fn claim(&self, revision: Revision) -> bool {
-        let skips_interest = self.skips_interest;
+        let skips_interest = self.scheduling.skips_interest();
         if skips_interest {
             self.engine.pipeline().revisions.claim_unordered(revision);
         } else {
@@ -281,6 +271,10 @@ impl Sender {
     /// Counts a message that was sent, and the bytes of the batches that it closed.
     #[inline(always)]
     fn take_room(&mut self, closed: usize) {
+        debug_assert!(
+            !self.room.is_empty(),
+            "a message was sent without a reservation"
+        );
         self.room.messages -= 1;
         if closed > 0 {
             self.room.bytes = self.room.bytes.saturating_sub(closed);
@@ -298,142 +292,183 @@ impl Sender {
         self.engine.pipeline().revisions.mark_published(last);
     }
 
-    /// Ensures that a published message gets dispatched, by this thread or by another one.
-    ///
-    /// Events that no watcher wants wait until they fill a batch, or take up the last room.
     #[inline(always)]
-    fn have_dispatched(
-        &mut self,
-        wanted: bool,
-        events: usize,
-        closes_batch: bool,
-        wait: WaitPolicy,
-    ) {
-        self.skips_interest = false;
-        if wanted {
-            self.left = self.left.saturating_add(events);
+    fn schedule(&mut self, is_wanted: bool, events: usize, closes_batch: bool, wait: WaitPolicy) {
+        let message = Published {
+            revision: self.last,
+            events,
+            is_wanted,
+            closes_batch,
+            fills_ingress: self.room.is_empty(),
+            is_async: wait.is_async(),
+        };
+        self.engine
+            .scheduler
+            .after_publish(&mut self.scheduling, message);
+    }
+}
+
+/// # Capacity
+impl Sender {
+    /// Makes sure that there is room for one message.
+    #[inline(always)]
+    pub(crate) fn reserve(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
+        if let Some(reason) = self.engine.pipeline().ended() {
+            return Err(PublishErrorKind::Closed(reason));
         }
-        if self.engine.pipeline().waiters.any_up_to(self.last) {
-            self.dispatch_now();
-        } else if wanted
-            && self.has_holder(events, closes_batch)
-            && !self.pace.count_and_check_sparse()
-        {
-            // The interest is checked once per poll of the dispatcher, so unwanted events keep no stream going.
-            self.skips_interest = self.engine.scheduler.parker.is_asked()
-                && self.engine.pipeline().config.keeps_history();
-            self.leave();
-        } else if wanted || closes_batch || self.room.is_empty() {
-            self.dispatch_or_rest(events, closes_batch, wait);
+        if self.room.is_empty() {
+            self.refill()?;
         }
+        if self.room.is_empty() {
+            self.make_room(wait)?;
+        }
+        Ok(())
     }
 
-    /// Whether the holder of the baton may be left to dispatch the latest message.
-    #[inline(always)]
-    fn has_holder(&self, events: usize, closes_batch: bool) -> bool {
-        let Scheduler { baton, parker, .. } = &self.engine.scheduler;
-        let Pipeline {
-            ingress, config, ..
-        } = self.engine.pipeline();
-        if !baton.is_stream() || !baton.is_out() || parker.is_parked() {
-            return false;
-        }
-        // Large messages must not outgrow the history from which watchers catch up.
-        let is_small = || ingress.len().saturating_mul(events) < config.history_events / 2;
-        !self.may_overflow(closes_batch) && (!closes_batch || is_small())
-    }
-
-    /// Whether a longer backlog could cost a fast watcher its events, once it is dispatched.
-    #[inline(always)]
-    fn may_overflow(&self, closes_batch: bool) -> bool {
-        let allowance = self.engine.scheduler.baton.allowance();
-        // Large values close a batch early, and could fill the bytes of a queue.
-        allowance.is_some_and(|allowance| self.left >= allowance || closes_batch)
-    }
-
+    /// Looks for room that was made. There is none for a publisher that was closed.
     #[inline(never)]
-    fn dispatch_or_rest(&mut self, events: usize, closes_batch: bool, wait: WaitPolicy) {
-        if self.engine.scheduler.leaves_all_to_task() {
-            // A publish only wakes the task, which needs no rest.
-            return match wait {
-                WaitPolicy::Awaited => self.engine.scheduler.parker.run_task_next(),
-                _ => self.engine.scheduler.parker.notify(),
-            };
+    fn refill(&mut self) -> Result<(), PublishErrorKind> {
+        if let Some(reason) = self.stopped() {
+            return Err(PublishErrorKind::Closed(reason));
         }
-        if self.engine.scheduler.parker.is_parked() {
-            self.engine.scheduler.baton.end_stream();
+        self.room = self.engine.pipeline().ingress.room();
+        if !self.room.is_empty() {
+            self.wake_pending_poll();
         }
-        // Unwanted events need no rest: they wake nobody, and cost least while they are in this thread's cache.
-        if self.left == 0 || self.engine.scheduler.parker.mode() == Mode::Absent {
-            return self.dispatch_now();
-        }
-        if self.engine.scheduler.may_dispatch() && self.may_overflow(closes_batch) {
-            return self.dispatch_now();
-        }
-        let start = sync::now();
-        if self.pace.must_rest(start) {
-            return self.rest();
-        }
-        self.dispatch_now();
-        self.pace.dispatched(events, start, sync::now());
+        Ok(())
     }
 
-    /// Starts a stream. If events pile up and no watcher is awake, the dispatcher's thread takes the baton.
-    fn rest(&self) {
-        let engine = &*self.engine;
-        if self.left > FEW_EVENTS && engine.scheduler.parker.mode() == Mode::Thread {
-            engine.scheduler.baton.pass_to_dispatcher();
-        }
-        self.leave();
-    }
-
-    /// Leaves the events to a receiver or the dispatcher, whichever comes first.
-    #[inline(always)]
-    fn leave(&self) {
-        self.engine.scheduler.baton.mark_left();
-        self.engine.scheduler.parker.ask();
-    }
-
-    /// Dispatches everything that waits, or makes the dispatcher do so at once.
-    #[inline(never)]
-    fn dispatch_now(&mut self) {
-        self.left = 0;
-        if self.engine.scheduler.baton.is_stream() {
-            // A publishing task may have changed threads.
-            self.engine.scheduler.baton.mark_left();
-        }
-        if self.engine.scheduler.may_dispatch() {
-            self.dispatch_all();
-        } else {
-            self.engine.scheduler.parker.notify();
+    /// Wakes the task of a pending `poll_reserve`, before another call takes the room or the place of its
+    /// waker. The task could otherwise sleep for ever.
+    fn wake_pending_poll(&self) {
+        if let Some(task @ Waiter::Task(_)) = self.engine.pipeline().ingress.take_waiter() {
+            self.engine.scheduler.wake_from_publisher(task);
         }
     }
 
-    fn dispatch_all(&mut self) {
-        let engine = &*self.engine;
-        loop {
-            let outcome = if engine.scheduler.baton.allowance().is_some() {
-                // Events would pile up behind a thread that has the lock and no core.
-                Some(engine.scheduler.locked_step(&mut self.deferred))
-            } else {
-                engine.scheduler.try_step(&mut self.deferred)
-            };
-            if let Some(reminders) = &mut self.deferred.reminders {
-                engine.scheduler.wake(reminders);
+    #[cold]
+    fn make_room(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
+        let full = PublishErrorKind::Full {
+            capacity: self.engine.pipeline().ingress.capacity(),
+            capacity_bytes: self.engine.pipeline().ingress.capacity_bytes(),
+        };
+        let deadline = match wait {
+            WaitPolicy::Try | WaitPolicy::Awaited => {
+                self.engine
+                    .scheduler
+                    .before_publish_fails(&mut self.scheduling, wait.is_async());
+                self.refill()?;
+                return if self.room.is_empty() {
+                    Err(full)
+                } else {
+                    Ok(())
+                };
             }
-            engine.scheduler.wake_a_few(&mut self.deferred.wakes);
-            self.deferred.run(&engine.pipeline().ingress);
-            match outcome {
-                Some(StepOutcome::More) => {}
-                Some(_) => return,
-                // Another thread dispatches, and may have checked the ingress before the message came.
-                None if engine.scheduler.is_callers_job()
-                    || engine.pipeline().waiters.any_up_to(self.last) =>
-                {
-                    return engine.scheduler.wake_dispatcher();
-                }
-                None => return self.leave(),
-            }
+            WaitPolicy::Until(deadline) => Some(deadline),
+            WaitPolicy::Block => None,
+        };
+        self.wake_pending_poll();
+        let engine = Arc::clone(&self.engine);
+        engine.scheduler.before_publish_blocks(&mut self.scheduling);
+        let is_stuck = engine.scheduler.would_deadlock();
+        let check = || match self.check_room(Waiter::this_thread) {
+            Ok(true) => Some(Ok(())),
+            Ok(false) => is_stuck.then_some(Err(PublishErrorKind::OnDispatcher)),
+            Err(reason) => Some(Err(PublishErrorKind::Closed(reason))),
+        };
+        let outcome = engine.scheduler.block(Awaited::Dispatch, deadline, check);
+        engine.pipeline().ingress.stop_waiting();
+        outcome.unwrap_or(Err(full))
+    }
+
+    /// Checks for room, registers a waiter, and checks again.
+    fn check_room(&mut self, waiter: impl FnOnce() -> Waiter) -> Result<bool, EndReason> {
+        // Publishing trusts `room`, so a closed sender must never get any.
+        if let Some(reason) = self.stopped() {
+            return Err(reason);
+        }
+        let ingress = &self.engine.pipeline().ingress;
+        if self.room.is_empty() {
+            self.room = ingress.room();
+        }
+        if self.room.is_empty() {
+            // Races with `Ingress::room_made`: either the step sees the waiter, or the second check sees the capacity.
+            ingress.wait_for_room(waiter());
+            self.engine.scheduler.wake_dispatcher();
+            self.room = ingress.room();
+        }
+        match self.stopped() {
+            Some(reason) => Err(reason),
+            None => Ok(!self.room.is_empty()),
+        }
+    }
+
+    /// Ready once there is room for a message.
+    pub(crate) fn poll_room(&mut self, cx: &Context<'_>) -> Poll<Result<(), EndReason>> {
+        match self.check_room(|| Waiter::Task(cx.waker().clone())) {
+            Ok(true) => Poll::Ready(Ok(())),
+            Ok(false) => Poll::Pending,
+            Err(reason) => Poll::Ready(Err(reason)),
         }
     }
 }
+
+/// # Skipped revisions
+impl Sender {
+    /// Goes on after revisions that never come in. If they had events, or may have had some, watchers
+    /// are told. So they are of unpublished revisions before them. A gap is dispatched at once, because
+    /// it concerns every watcher, whichever events come next.
+    fn pass_over(&mut self, mut revisions: Lagged, had_events: bool) {
+        let next = self.last + 1;
+        let skips_unpublished = self.has_unpublished(next..revisions.first);
+        if skips_unpublished {
+            revisions.first = next;
+        }
+        self.engine.pipeline().revisions.claim(revisions.last);
+        if had_events || skips_unpublished {
+            self.engine.pipeline().ingress.record_gap(revisions);
+        }
+        self.last = revisions.last;
+        self.engine
+            .pipeline()
+            .revisions
+            .mark_published(revisions.last);
+        self.forget_unpublished(revisions.last);
+        self.engine.scheduler.wake_dispatcher();
+    }
+
+    /// The revisions after the last published one, up to `last`, as a gap.
+    fn gap_up_to(&self, last: Revision, heals: bool) -> Lagged {
+        Lagged {
+            first: self.last + 1,
+            last,
+            reason: LagReason::Lost,
+            heals,
+        }
+    }
+
+    fn forget_unpublished(&mut self, upto: Revision) {
+        if !self.unpublished.is_empty() {
+            self.unpublished = self.unpublished.split_off(&(upto + 1));
+        }
+    }
+
+    fn has_unpublished(&self, revisions: Range<Revision>) -> bool {
+        self.unpublished.range(revisions).next().is_some()
+    }
+
+    /// Reports unpublished revisions as lost, if this chunk, which is about to be sent, passes over
+    /// them.
+    fn report_passed_over(&mut self, chunk: &Chunk) {
+        let next = chunk.revisions().next().unwrap_or(self.last + 1);
+        if self.has_unpublished(self.last + 1..next) {
+            self.pass_over(self.gap_up_to(next - 1, false), true);
+        }
+        let last = chunk.revisions().last().unwrap_or(self.last);
+        self.forget_unpublished(last);
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests;

@@ -20,6 +20,11 @@ pub(crate) enum Awaited {
 }
 
 impl Scheduler {
+    /// Whether only this thread could dispatch, once it has returned to the dispatcher.
+    pub(crate) fn would_deadlock(&self) -> bool {
+        !self.may_dispatch() && self.parker.is_this_thread()
+    }
+
     /// Blocks until `check` has an outcome. `None` once the deadline has passed. A `check` without an outcome
     /// must leave this thread registered as a waiter.
     ///

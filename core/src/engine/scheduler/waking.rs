@@ -78,6 +78,16 @@ impl Scheduler {
         self.wake(&mut wakes);
     }
 
+    /// Wakes a task for the publisher, which calls no waker without inline dispatch.
+    pub(crate) fn wake_from_publisher(&self, task: Waiter) {
+        let mut wakes = Wakes::default();
+        wakes.push(Some(task));
+        if !self.may_dispatch() {
+            self.hand_over(&mut wakes);
+        }
+        self.wake(&mut wakes);
+    }
+
     /// Whether every watcher is a task that waits for events, and no dispatcher's task has work. False in doubt.
     pub(crate) fn are_all_tasks_waiting(&self) -> bool {
         if self.parker.mode() == Mode::Task && !self.parker.is_parked() {

@@ -2,7 +2,6 @@
 //! store's state.
 
 use std::mem;
-use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
@@ -10,7 +9,7 @@ use super::{Sender, WaitPolicy};
 use crate::change::{Change, MAX_REVISION, Revision};
 use crate::engine::chunk::Chunk;
 use crate::error::{PublishError, PublishErrorKind};
-use crate::lagged::{LagReason, Lagged};
+use crate::lagged::Lagged;
 use crate::selector::Selector;
 
 impl Sender {
@@ -36,38 +35,6 @@ impl Sender {
         }
         self.pass_over(revisions, events > 0);
         Ok(revisions.last)
-    }
-
-    /// Goes on after revisions that never come in. If they had events, or may have had some, watchers
-    /// are told. So they are of unpublished revisions before them. A gap is dispatched at once, because
-    /// it concerns every watcher, whichever events come next.
-    fn pass_over(&mut self, mut revisions: Lagged, had_events: bool) {
-        let next = self.last + 1;
-        let skips_unpublished = self.has_unpublished(next..revisions.first);
-        if skips_unpublished {
-            revisions.first = next;
-        }
-        self.engine.pipeline().revisions.claim(revisions.last);
-        if had_events || skips_unpublished {
-            self.engine.pipeline().ingress.record_gap(revisions);
-        }
-        self.last = revisions.last;
-        self.engine
-            .pipeline()
-            .revisions
-            .mark_published(revisions.last);
-        self.forget_unpublished(revisions.last);
-        self.engine.scheduler.wake_dispatcher();
-    }
-
-    /// The revisions after the last published one, up to `last`, as a gap.
-    fn gap_up_to(&self, last: Revision, heals: bool) -> Lagged {
-        Lagged {
-            first: self.last + 1,
-            last,
-            reason: LagReason::Lost,
-            heals,
-        }
     }
 
     /// Records that everything up to `upto` is lost, unless it was published.
@@ -144,7 +111,7 @@ impl Sender {
         self.take_room(closed);
         self.submitted(revision, events, 1);
         self.forget_unpublished(revision);
-        self.have_dispatched(true, events, true, WaitPolicy::Block);
+        self.schedule(true, events, true, WaitPolicy::Block);
         self.recycle(&mut chunk);
         revision
     }
@@ -197,16 +164,6 @@ impl Sender {
         }
     }
 
-    fn forget_unpublished(&mut self, upto: Revision) {
-        if !self.unpublished.is_empty() {
-            self.unpublished = self.unpublished.split_off(&(upto + 1));
-        }
-    }
-
-    fn has_unpublished(&self, revisions: Range<Revision>) -> bool {
-        self.unpublished.range(revisions).next().is_some()
-    }
-
     /// Checks that no unpublished revision is missing between two others of this chunk.
     fn check_passed_over(&self, chunk: &Chunk) -> Result<(), PublishErrorKind> {
         if self.unpublished.is_empty() {
@@ -220,22 +177,13 @@ impl Sender {
             None => Ok(()),
         }
     }
-
-    /// Reports unpublished revisions as lost, if this chunk, which is about to be sent, passes over
-    /// them.
-    pub(super) fn report_passed_over(&mut self, chunk: &Chunk) {
-        let next = chunk.revisions().next().unwrap_or(self.last + 1);
-        if self.has_unpublished(self.last + 1..next) {
-            self.pass_over(self.gap_up_to(next - 1, false), true);
-        }
-        let last = chunk.revisions().last().unwrap_or(self.last);
-        self.forget_unpublished(last);
-    }
 }
 
 #[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
     use crate::engine::Engine;
     use crate::engine::config::Config;

@@ -1,0 +1,393 @@
+//! After a publish: does the publisher dispatch, or leave the events to another thread?
+//!
+//! It dispatches at once while it has time to spare, because an event then needs one wake instead of two. Its [`Pace`]
+//! keeps more than half of its time for the store. An event beyond that starts [batching](super::baton).
+
+use std::time::Instant;
+
+use super::parker::Mode;
+use super::tuning::{CREDIT, FEW_EVENTS, gather_after};
+use super::{Scheduler, StepOutcome};
+use crate::change::Revision;
+use crate::engine::deferred::Deferred;
+use crate::engine::pipeline::Pipeline;
+use crate::sync;
+use crate::sync::wait::Wakes;
+
+/// A message that was just published.
+#[derive(Clone, Copy)]
+pub(crate) struct Published {
+    pub(crate) revision: Revision,
+    pub(crate) events: usize,
+    /// Whether any watcher may match it.
+    pub(crate) is_wanted: bool,
+    pub(crate) closes_batch: bool,
+    /// Whether it has used up the capacity that the publisher knows of.
+    pub(crate) fills_ingress: bool,
+    /// Whether the caller is a task that yields regularly.
+    pub(crate) is_async: bool,
+}
+
+/// The scheduler's state that only the publisher touches. The publisher stores it, so that it needs no lock.
+#[derive(Debug)]
+pub(crate) struct PublisherState {
+    pace: Pace,
+    /// The number of wanted events since the publisher last dispatched.
+    backlog: usize,
+    skips_interest: bool,
+    deferred: Deferred,
+}
+
+impl PublisherState {
+    pub(crate) fn new() -> Self {
+        Self {
+            pace: Pace::new(sync::now()),
+            backlog: 0,
+            skips_interest: false,
+            deferred: Deferred {
+                reminders: Some(Wakes::default()),
+                ..Deferred::default()
+            },
+        }
+    }
+
+    /// Whether the next message counts as wanted without a check. That saves a fence and a hash per publish.
+    #[inline(always)]
+    pub(crate) fn skips_interest(&self) -> bool {
+        self.skips_interest
+    }
+}
+
+impl Scheduler {
+    /// Ensures that a published message gets dispatched, by this thread or by another one.
+    #[inline(always)]
+    pub(crate) fn after_publish(&self, publisher: &mut PublisherState, message: Published) {
+        let Published {
+            events,
+            is_wanted,
+            closes_batch,
+            ..
+        } = message;
+        debug_assert_eq!(message.revision, self.pipeline.revisions.published());
+        publisher.skips_interest = false;
+        if is_wanted {
+            publisher.backlog = publisher.backlog.saturating_add(events);
+        }
+        // Races with `Reached::check`. If this misses a new waiter, `wait_for_claimed` finds the revision.
+        if self.pipeline.waiters.any_up_to(message.revision) {
+            return self.dispatch_now(publisher);
+        }
+        if is_wanted
+            && self.may_leave_to_holder(publisher, events, closes_batch)
+            && !publisher.pace.count_and_check_sparse()
+        {
+            // The interest is checked once per poll of the dispatcher, so unwanted events do not prolong batching.
+            publisher.skips_interest =
+                self.parker.is_asked() && self.pipeline.config.keeps_history();
+            return self.leave();
+        }
+        // Unwanted events wait until they fill a batch or the ingress.
+        if is_wanted || closes_batch || message.fills_ingress {
+            self.dispatch_at_pace(publisher, events, closes_batch, message.is_async);
+        }
+    }
+
+    /// Tries to free capacity in a full ingress, for a publisher that must not wait.
+    pub(crate) fn before_publish_fails(&self, publisher: &mut PublisherState, is_async: bool) {
+        // A stuck holder must not make the publish fail.
+        if self.baton.is_stream() {
+            self.dispatch_at_pace(publisher, 0, false, is_async);
+        }
+        self.wake_dispatcher();
+    }
+
+    /// Tries to free capacity in a full ingress, for a publisher that will block otherwise.
+    pub(crate) fn before_publish_blocks(&self, publisher: &mut PublisherState) {
+        if !self.may_dispatch() {
+            return;
+        }
+        // The holder has the queues in its cache. A dispatch by the publisher would move them to another core.
+        if self.may_leave_to_holder(publisher, 0, false) && self.spin_for_room() {
+            return;
+        }
+        self.dispatch_now(publisher);
+    }
+
+    /// Gives other threads a moment to free capacity. Returns whether they have.
+    fn spin_for_room(&self) -> bool {
+        let Some(_permit) = self.spinners.begin() else {
+            return false;
+        };
+        sync::spin_until(sync::now() + CREDIT, || {
+            !self.pipeline.ingress.room().is_empty()
+        })
+    }
+
+    /// Whether the holder of the baton may be left to dispatch the latest message.
+    #[inline(always)]
+    fn may_leave_to_holder(
+        &self,
+        publisher: &PublisherState,
+        events: usize,
+        closes_batch: bool,
+    ) -> bool {
+        let Pipeline {
+            ingress, config, ..
+        } = &self.pipeline;
+        // Leaving an event to a parked dispatcher would cost a wake.
+        if !self.baton.is_stream() || !self.baton.is_out() || self.parker.is_parked() {
+            return false;
+        }
+        if self.may_overflow(publisher, closes_batch) {
+            return false;
+        }
+        // Large messages must not outgrow the history from which watchers catch up.
+        !closes_batch || ingress.len().saturating_mul(events) < config.history_events / 2
+    }
+
+    /// Whether a longer backlog could cost a fast watcher its events, once it is dispatched.
+    #[inline(always)]
+    fn may_overflow(&self, publisher: &PublisherState, closes_batch: bool) -> bool {
+        // Large values close a batch early, and could fill the bytes of a queue.
+        self.baton
+            .allowance()
+            .is_some_and(|limit| publisher.backlog >= limit || closes_batch)
+    }
+
+    #[inline(never)]
+    fn dispatch_at_pace(
+        &self,
+        publisher: &mut PublisherState,
+        events: usize,
+        closes_batch: bool,
+        is_async: bool,
+    ) {
+        if self.leaves_all_to_task() {
+            // A publish only wakes the task, which needs no pace.
+            if is_async {
+                self.parker.run_task_next();
+            } else {
+                self.parker.notify();
+            }
+            return;
+        }
+        if self.parker.is_parked() {
+            self.baton.end_stream();
+        }
+        // Unwanted events need no pace: they wake nobody, and cost least while they are in this thread's cache.
+        // Without a dispatcher, no other thread is sure to come.
+        if publisher.backlog == 0 || self.parker.mode() == Mode::Absent {
+            return self.dispatch_now(publisher);
+        }
+        if self.may_dispatch() && self.may_overflow(publisher, closes_batch) {
+            return self.dispatch_now(publisher);
+        }
+        let start = sync::now();
+        if publisher.pace.must_rest(start) {
+            // Events pile up, and no watcher is awake.
+            if publisher.backlog > FEW_EVENTS && self.parker.mode() == Mode::Thread {
+                self.baton.pass_to_dispatcher();
+            }
+            return self.leave();
+        }
+        self.dispatch_now(publisher);
+        publisher.pace.dispatched(events, start, sync::now());
+    }
+
+    /// Leaves the events to a receiver or the dispatcher, whichever comes first.
+    #[inline(always)]
+    fn leave(&self) {
+        self.baton.mark_left();
+        // Races with `fetch_or_release`: the holder may have just gone to sleep. The dispatcher covers for it.
+        self.parker.ask();
+    }
+
+    /// Dispatches everything that waits, or makes the dispatcher do so at once.
+    #[inline(never)]
+    fn dispatch_now(&self, publisher: &mut PublisherState) {
+        publisher.backlog = 0;
+        if self.baton.is_stream() {
+            // A publishing task may have changed threads.
+            self.baton.mark_left();
+        }
+        if self.may_dispatch() {
+            self.dispatch_inline(&mut publisher.deferred);
+        } else {
+            self.parker.notify();
+        }
+    }
+
+    fn dispatch_inline(&self, deferred: &mut Deferred) {
+        let Pipeline {
+            ingress,
+            waiters,
+            revisions,
+            ..
+        } = &self.pipeline;
+        loop {
+            let outcome = if self.baton.allowance().is_some() {
+                // Events would pile up behind a thread that has the lock and no core.
+                Some(self.locked_step(deferred))
+            } else {
+                self.try_step(deferred)
+            };
+            if let Some(reminders) = &mut deferred.reminders {
+                self.wake(reminders);
+            }
+            self.wake_a_few(&mut deferred.wakes);
+            deferred.run(ingress);
+            match outcome {
+                Some(StepOutcome::More) => {}
+                Some(StepOutcome::Last | StepOutcome::Idle) => return,
+                None => break,
+            }
+        }
+        // Races with the step of the thread that has the lock. It may have checked the ingress before the message came.
+        if self.is_callers_job() || waiters.any_up_to(revisions.published()) {
+            self.wake_dispatcher();
+        } else {
+            self.leave();
+        }
+    }
+}
+
+/// The most messages between two readings of the clock in a stream. A reading takes a third of a publish.
+const MAX_SAMPLE: u32 = 64;
+
+/// The limit on the time that the publisher spends on dispatching: a token bucket of time.
+///
+/// Each dispatch is followed by a rest of its own length plus [`gather_after`], unless the publisher has [`CREDIT`] left.
+#[derive(Debug)]
+struct Pace {
+    /// When the publisher will have rested for all of its dispatches.
+    rested: Instant,
+    /// The number of messages since `since`, and the number at which the clock is read again.
+    messages: u32,
+    sample: u32,
+    since: Instant,
+}
+
+impl Pace {
+    fn new(now: Instant) -> Self {
+        Self {
+            rested: now,
+            messages: 0,
+            sample: 1,
+            since: now,
+        }
+    }
+
+    /// Counts a message of a stream. Returns whether the latest ones came further apart than any thread spins, so that
+    /// the holder would only delay them.
+    #[inline(always)]
+    fn count_and_check_sparse(&mut self) -> bool {
+        self.messages += 1;
+        if self.messages < self.sample {
+            return false;
+        }
+        let now = sync::now();
+        let is_sparse = now > self.since + CREDIT * self.messages;
+        self.sample = if is_sparse {
+            1
+        } else {
+            MAX_SAMPLE.min(2 * self.sample)
+        };
+        self.messages = 0;
+        self.since = now;
+        is_sparse
+    }
+
+    fn must_rest(&self, now: Instant) -> bool {
+        self.rested > now + CREDIT
+    }
+
+    /// Called after the publisher has dispatched a message of this many events.
+    fn dispatched(&mut self, events: usize, start: Instant, end: Instant) {
+        let took = end.saturating_duration_since(start);
+        self.rested = self.rested.max(start) + (2 * took + gather_after(events));
+        self.messages = 0;
+        self.sample = 1;
+        self.since = end;
+    }
+}
+
+#[cfg(not(any(kvwatch_loom, kvwatch_shuttle)))]
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const MICRO: Duration = Duration::from_micros(1);
+
+    /// A publisher in virtual time.
+    struct Publisher {
+        pace: Pace,
+        now: Instant,
+    }
+
+    impl Publisher {
+        fn new() -> Self {
+            let now = Instant::now();
+            Self {
+                pace: Pace::new(now),
+                now,
+            }
+        }
+
+        /// Publishes each event after `gap`. Returns the number of dispatches, of which each `takes` so long.
+        fn dispatches(&mut self, events: u32, gap: Duration, takes: Duration) -> u32 {
+            let mut dispatches = 0;
+            for _ in 0..events {
+                self.now += gap;
+                if !self.pace.must_rest(self.now) {
+                    self.pace.dispatched(1, self.now, self.now + takes);
+                    self.now += takes;
+                    dispatches += 1;
+                }
+            }
+            dispatches
+        }
+    }
+
+    #[test]
+    fn dispatches_each_event_while_time_is_spare() {
+        // 100,000 events per second that each wake a thread, and 10,000 that wake 100 tasks.
+        for (takes, gap) in [(3, 7), (20, 80)] {
+            assert_eq!(
+                Publisher::new().dispatches(999, gap * MICRO, takes * MICRO),
+                999
+            );
+        }
+    }
+
+    #[test]
+    fn dispatches_short_bursts_at_once() {
+        let mut publisher = Publisher::new();
+        for _ in 0..100 {
+            publisher.now += 2 * CREDIT;
+            assert_eq!(publisher.dispatches(8, Duration::ZERO, MICRO), 8);
+        }
+    }
+
+    #[test]
+    fn one_slow_dispatch_delays_no_later_event() {
+        let mut publisher = Publisher::new();
+        publisher.dispatches(1, 7 * MICRO, 30 * MICRO);
+        assert_eq!(publisher.dispatches(100, 7 * MICRO, 3 * MICRO), 100);
+    }
+
+    #[test]
+    fn isolated_publisher_keeps_half_of_its_time() {
+        for takes in [1, 10, 100, 1_000].map(|micros| micros * MICRO) {
+            for gap in [MICRO / 2, 5 * MICRO, 50 * MICRO] {
+                let dispatches = Publisher::new().dispatches(100_000, gap, takes);
+                assert!(
+                    takes * dispatches <= gap * 100_000 + takes + CREDIT,
+                    "{takes:?}"
+                );
+                assert!(dispatches > 0);
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! A publisher that waits for capacity.
+
+use std::task::Waker;
+use std::thread;
+use std::time::Duration;
+
+use super::*;
+use crate::woken::Woken;
+use crate::{Builder, Change};
+
+/// An executor may queue a woken task on the thread that wakes it, where no other thread takes it.
+#[test]
+fn blocked_publisher_needs_no_poll_of_the_task() {
+    let (mut publisher, hub, _dispatcher) = Builder::new().ingress_capacity(4).build().unwrap();
+    let _watcher = hub.watch("k").unwrap();
+    let cx = Context::from_waker(Waker::noop());
+    assert!(hub.engine.scheduler.poll_dispatcher(&cx).is_pending());
+    // Another thread is at the end of a step.
+    let dispatching = hub.engine.pipeline().dispatch.lock();
+    while publisher.try_publish(Change::put("k", "v")).is_ok() {}
+    thread::scope(|scope| {
+        let publishing = scope.spawn(|| publisher.publish(Change::put("k", "v")));
+        // By now the other thread has most likely found the lock taken.
+        thread::sleep(Duration::from_millis(20));
+        drop(dispatching);
+        publishing.join().unwrap().unwrap();
+    });
+}
+
+#[test]
+fn publish_that_finds_room_wakes_a_pending_poll() {
+    let builder = Builder::new().inline_dispatch(false).ingress_capacity(1);
+    let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
+    publisher.publish(Change::put("k", "v")).unwrap();
+    let woken = Arc::new(Woken::default());
+    let waker = Waker::from(Arc::clone(&woken));
+    let polled = publisher.poll_reserve(&mut Context::from_waker(&waker));
+    assert!(polled.is_pending());
+    // A step has taken the batch, and has not yet checked for a waiter.
+    hub.engine.pipeline().ingress.receive().unwrap();
+    publisher.try_publish(Change::put("k", "v")).unwrap();
+    assert!(!woken.is_set(), "inline dispatch is off");
+    let cx = Context::from_waker(Waker::noop());
+    assert!(hub.engine.scheduler.poll_dispatcher(&cx).is_pending());
+    assert!(woken.is_set());
+}
+
+/// The dispatcher's thread may be stuck in a waker.
+#[test]
+fn stream_needs_no_running_dispatcher() {
+    let builder = Builder::new().ingress_capacity(64);
+    let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
+    let _watcher = hub.watch("k").unwrap();
+    thread::scope(|scope| drop(scope.spawn(|| hub.engine.scheduler.parker.adopt())));
+    for _ in 0..10_000 {
+        let published = publisher.publish_timeout(Change::put("k", "v"), Duration::from_secs(60));
+        published.unwrap();
+    }
+}
