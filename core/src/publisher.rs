@@ -15,7 +15,6 @@ mod gaps;
 mod by;
 mod other;
 mod poll;
-mod turn;
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,12 +22,12 @@ use std::thread::{self, JoinHandle};
 
 use crate::end::EndReason;
 use crate::engine::Engine;
+use crate::engine::scheduler::yielding::TimeSlice;
 use crate::engine::sender::Sender;
 pub use by::PublisherBy;
 pub use draft::Draft;
 pub use lossy::Lossy;
 pub use permit::{Permit, ReserveError};
-use turn::Turn;
 
 /// The store's end of an engine: changes published here reach every matching watcher.
 ///
@@ -86,7 +85,7 @@ pub struct Publisher {
     sender: Sender,
     /// The thread that `Builder::spawn` started.
     thread: Option<JoinHandle<()>>,
-    turn: Turn,
+    time_slice: TimeSlice,
 }
 
 impl Publisher {
@@ -94,7 +93,7 @@ impl Publisher {
         Self {
             sender: Sender::new(engine),
             thread: None,
-            turn: Turn::default(),
+            time_slice: TimeSlice::default(),
         }
     }
 

@@ -8,7 +8,8 @@ pub(crate) mod publishing;
 pub(crate) mod receiving;
 pub(crate) mod spinners;
 pub(crate) mod tuning;
-pub(crate) mod waking;
+mod waking;
+pub(crate) mod yielding;
 
 use std::mem;
 use std::sync::Arc;

@@ -54,7 +54,9 @@ impl Publisher {
     /// Yields if that is due, and waits for room. If there will be none, a publish says why, and returns its
     /// changes.
     pub(super) async fn room(&mut self) -> Result<(), EndReason> {
-        self.turn.yield_if_due(self.sender.engine()).await;
+        self.time_slice
+            .yield_if_due(&self.sender.engine().scheduler)
+            .await;
         poll_fn(|cx| self.poll_reserve(cx)).await
     }
 

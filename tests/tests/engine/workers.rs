@@ -1,6 +1,6 @@
 //! Publishing in a task: which thread wakes the watchers, and which publishes yield.
 //!
-//! `core/src/publisher/turn/worker_tests.rs` tests the decisions that depend on the clock or on the schedule.
+//! `core/src/engine/scheduler/yielding/worker_tests.rs` tests the decisions that depend on the clock or on the schedule.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -8,7 +8,7 @@ use crate::engine::scheduler::StepOutcome;
 use crate::engine::scheduler::parker::Mode;
 use crate::engine::scheduler::tuning::STALL;
 use crate::sync;
-use crate::sync::worker::Worker;
+use crate::sync::executor::Worker;
 
 /// What a blocked thread waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Scheduler {
     ) -> Option<T> {
         if self.leaves_all_to_task() {
             // An async publish may have left the dispatcher's task with this worker.
-            Worker::clear_lifo_slot();
+            Worker::share_woken_tasks();
         }
         loop {
             if let Some(outcome) = check() {

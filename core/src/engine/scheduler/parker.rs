@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::Waker;
 use std::time::Duration;
 
+use crate::sync::executor::Worker;
 use crate::sync::wait::{WaitCell, Waiter, Wakes, wake_before_yield};
-use crate::sync::worker::Worker;
 use crate::sync::{self, AtomicU8, Mutex, Thread};
 
 /// How the [`Dispatcher`](crate::Dispatcher) runs. The mode changes once, when it starts.
@@ -171,7 +171,7 @@ impl DispatcherParker {
         }
     }
 
-    /// Like [`ask`](Self::ask), for a task that will yield. On tokio, the dispatcher's task then runs next on the same
+    /// Like [`ask`](Self::ask), for a task that will yield. The dispatcher's task may then run next on the same
     /// worker, and no other worker has to wake up.
     pub(crate) fn run_task_next(&self) {
         if self.mark_asked() {
@@ -202,7 +202,7 @@ impl DispatcherParker {
         match dispatcher {
             Some(dispatcher) => dispatcher.wake(),
             // The task may wait for this worker since `run_task_next`, and this caller may block.
-            None => Worker::clear_lifo_slot(),
+            None => Worker::share_woken_tasks(),
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::sync::IN_CHECKER;
-pub(crate) use crate::sync::worker::FEW_WAITERS;
+pub(crate) use crate::sync::executor::FEW_WAITERS;
 
 /// The shortest time between two dispatches in a stream. It covers what a dispatch costs the publisher afterwards:
 /// cache lines that move between cores.

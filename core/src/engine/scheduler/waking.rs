@@ -1,7 +1,7 @@
-//! The choice of the thread that calls a waker.
+//! Who wakes: the thread that has dispatched, or the dispatcher?
 //!
 //! A caller wakes in place where it can, because that is fastest. It hands wakes over to the dispatcher if they would
-//! take too much of the publisher's time, or if [its worker](crate::sync::worker) could hold a task back.
+//! take too much of the publisher's time, or if [its worker](crate::sync::executor) could hold a task back.
 
 use std::task::Waker;
 
@@ -9,8 +9,8 @@ use super::Scheduler;
 use crate::engine::scheduler::parker::Mode;
 use crate::engine::scheduler::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS, STALL};
 use crate::sync;
+use crate::sync::executor::{self, Worker};
 use crate::sync::wait::{Waiter, Wakes};
-use crate::sync::worker::{self, Worker};
 
 impl Scheduler {
     /// Wakes these waiters, or hands them over if this thread could hold back a task among them. No guard may
@@ -23,12 +23,12 @@ impl Scheduler {
     }
 
     fn holds_back_tasks(&self) -> bool {
-        worker::may_trap_tasks() && self.parker.mode() == Mode::Thread
+        executor::may_hold_back_tasks() && self.parker.mode() == Mode::Thread
     }
 
     /// Like [`wake`](Self::wake), for the publisher. It also hands over what would take too much of its time.
     #[inline]
-    pub(crate) fn wake_a_few(&self, wakes: &mut Wakes) {
+    pub(super) fn wake_a_few(&self, wakes: &mut Wakes) {
         if wakes.is_empty() {
             return;
         }
@@ -36,6 +36,7 @@ impl Scheduler {
             if !self.holds_back_tasks() {
                 self.wake_briefly(wakes);
             }
+            // The dispatcher wakes the rest.
             self.hand_over(wakes);
         }
         self.wake(wakes);
@@ -45,10 +46,11 @@ impl Scheduler {
     ///
     /// Unless it `will_wait`, its handler runs next and may block. An executor may queue a woken task behind that
     /// handler, which is harmless only on a runtime's sole worker.
-    pub(crate) fn wake_from_receiver(&self, wakes: &mut Wakes, will_wait: bool) {
+    pub(super) fn wake_from_receiver(&self, wakes: &mut Wakes, will_wait: bool) {
         let may_wake_tasks =
             || Worker::current().is_some() && (will_wait || !Worker::has_siblings());
         if self.parker.mode() != Mode::Thread {
+            // No other thread is sure to run while the handler does.
             wakes.wake_all();
         } else if wakes.tasks() == 0 || may_wake_tasks() {
             self.wake_a_few(wakes);
@@ -65,7 +67,7 @@ impl Scheduler {
             if has_many_threads {
                 self.hand_over(&mut wakes.take_threads());
             }
-            // Tasks that are handed over wait in the global queue, so a worker spends longer on them.
+            // A wake from the dispatcher's thread would reach them late, so a worker spends longer on them.
             wakes.wake_until(sync::now() + STALL);
         } else if wakes.len() <= FEW_WAITERS && !has_many_threads {
             wakes.wake_until(sync::now() + CREDIT);
@@ -89,7 +91,7 @@ impl Scheduler {
     }
 
     /// Whether every watcher is a task that waits for events, and no dispatcher's task has work. False in doubt.
-    pub(crate) fn are_all_tasks_waiting(&self) -> bool {
+    pub(super) fn are_all_tasks_waiting(&self) -> bool {
         if self.parker.mode() == Mode::Task && !self.parker.is_parked() {
             return false;
         }
@@ -102,9 +104,9 @@ impl Scheduler {
 
     /// Wakes a task that yields, from the dispatcher's thread if other tasks could starve otherwise.
     ///
-    /// tokio prefers a task that has woken itself to those that another thread has woken, and its worker then
-    /// steals from no blocked one. Without inline dispatch, no publish may wait for the dispatcher's wakers.
-    pub(crate) fn wake_behind_others(&self, task: &Waker) {
+    /// A task that wakes itself may [get ahead](executor) of those that another thread has woken.
+    /// Without inline dispatch, no publish may wait for the dispatcher's wakers.
+    pub(super) fn wake_behind_others(&self, task: &Waker) {
         let could_starve = Worker::has_siblings() || self.parker.wakes_tasks();
         let has_other_thread = self.parker.mode() == Mode::Thread && !self.parker.is_this_thread();
         if could_starve && has_other_thread && self.may_dispatch() {
@@ -118,14 +120,14 @@ impl Scheduler {
     }
 
     /// Leaves these wakes to the dispatcher. They stay with the caller if the engine has ended.
-    pub(crate) fn hand_over(&self, wakes: &mut Wakes) {
+    fn hand_over(&self, wakes: &mut Wakes) {
         if wakes.is_empty() {
             return;
         }
         self.handed_over.lock().append(wakes);
         self.parker.notify();
         if self.pipeline.ended().is_some() {
-            // The dispatcher may be gone.
+            // Races with `end`, which takes these wakes for the last time. The dispatcher may be gone.
             wakes.append(&mut self.handed_over.lock());
         }
     }

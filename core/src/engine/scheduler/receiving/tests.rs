@@ -1,4 +1,3 @@
-
 //! The decisions of the publisher and the holder in virtual time, beside a dispatcher that never polls.
 
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! A publishing task on tokio's workers, in virtual time. Each test decides when the dispatcher's thread runs.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
@@ -11,6 +12,7 @@ use tokio::runtime::{self, Handle, Runtime};
 use tokio::task;
 
 use super::*;
+use crate::engine::Engine;
 use crate::engine::deferred::Deferred;
 use crate::engine::scheduler::parker::Mode;
 use crate::sync::virtual_time;
@@ -165,7 +167,7 @@ fn occupy_sibling() {
             yield_once(Waker::wake_by_ref).await;
         }
     });
-    Worker::clear_lifo_slot();
+    Worker::share_woken_tasks();
     has_started.recv_timeout(HANG).unwrap();
 }
 

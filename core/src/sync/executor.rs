@@ -1,14 +1,18 @@
-//! The tokio worker that runs the caller. Only the feature `tokio` can see one.
+//! All that the engine knows about async runtimes. Only the feature `tokio` lets it see one, and on any other executor,
+//! no thread is a [`Worker`].
 //!
-//! Two properties of tokio's scheduler matter to the engine:
-//!
-//! - A worker keeps the task that it has woken last in its *LIFO slot*. No other worker can steal from there, so that
-//!   task waits for as long as the current one blocks.
-//! - A wake from another thread goes to the *global queue*, from which a busy worker takes about one task per 200 µs.
+//! | property of tokio | consequence | remedy |
+//! | --- | --- | --- |
+//! | a worker keeps the task that it has woken last in its *LIFO slot*, from which no other worker steals | that task runs next at no cost, but is held back while the current one blocks | [`Worker::share_woken_tasks`], or a wake from another thread |
+//! | a wake from another thread goes to the *global queue*, from which a busy worker takes about one task per 200 µs | such wakes are slow | a worker wakes in place |
+//! | a worker prefers its own queue, and steals only when it is idle | a task that wakes itself can starve others | [`yield_to_others`] |
 
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
 use std::thread;
+use std::time::Duration;
 
-use crate::sync::IN_CHECKER;
+use crate::sync::{self, IN_CHECKER};
 pub(crate) use imp::Worker;
 
 /// The most waiters that a thread wakes by itself, and the most empty tasks that a worker may have queued. Waking a
@@ -16,7 +20,7 @@ pub(crate) use imp::Worker;
 pub(crate) const FEW_WAITERS: usize = if IN_CHECKER { 2 } else { 256 };
 
 /// Whether a task that this thread wakes may be stuck in the LIFO slot.
-pub(crate) fn may_trap_tasks() -> bool {
+pub(crate) fn may_hold_back_tasks() -> bool {
     thread_local! {
         static HAS_TOKIOS_NAME: bool = thread::current().name().is_some_and(|name| name.starts_with("tokio-"));
     }
@@ -24,6 +28,45 @@ pub(crate) fn may_trap_tasks() -> bool {
         Some(can_clear) => !can_clear,
         None => HAS_TOKIOS_NAME.with(|has_name| *has_name),
     }
+}
+
+/// Lets the tasks run that wait for this thread, a backlog of them for up to `limit`. `wake` ends the last yield.
+///
+/// tokio's `yield_now` does not serve: it leaves the task with its worker, where a blocking handler would hold it.
+pub(crate) async fn yield_to_others(limit: Duration, wake: impl FnOnce(&Waker)) {
+    if Worker::current().is_some() {
+        let end = sync::now() + limit;
+        // With siblings, the global queue is the better place: there, no blocking handler holds this task back.
+        if !Worker::has_siblings() {
+            yield_once(Waker::wake_by_ref).await;
+        }
+        // A wake from the dispatcher would put this task behind the whole backlog. Each yield moves that along.
+        while Worker::has_global_backlog() {
+            if sync::now() >= end {
+                return;
+            }
+            yield_once(Waker::wake_by_ref).await;
+        }
+    }
+    yield_once(wake).await;
+}
+
+/// False for a poll with a waker that does nothing, as in `now_or_never`: no executor would run other tasks.
+pub(crate) async fn is_in_a_task() -> bool {
+    poll_fn(|cx| Poll::Ready(!cx.waker().data().is_null())).await
+}
+
+/// Returns `Pending` once. `wake` must wake the task.
+pub(crate) async fn yield_once(wake: impl FnOnce(&Waker)) {
+    let mut wake = Some(wake);
+    poll_fn(|cx| match wake.take() {
+        Some(wake) => {
+            wake(cx.waker());
+            Poll::Pending
+        }
+        None => Poll::Ready(()),
+    })
+    .await;
 }
 
 #[cfg(feature = "tokio")]
@@ -98,7 +141,7 @@ mod imp {
         }
 
         /// Whether the global queue of the current runtime has more than one task per worker.
-        pub(crate) fn has_global_backlog() -> bool {
+        pub(super) fn has_global_backlog() -> bool {
             Handle::try_current().is_ok_and(|runtime| {
                 let metrics = runtime.metrics();
                 metrics.global_queue_depth() > metrics.num_workers()
@@ -106,7 +149,7 @@ mod imp {
         }
 
         /// Lets other workers steal the task that this thread has woken last: an empty task takes its slot.
-        pub(crate) fn clear_lifo_slot() {
+        pub(crate) fn share_woken_tasks() {
             if Self::has_siblings()
                 && let Some(permit) = empty_task_permit()
             {
@@ -147,11 +190,11 @@ mod imp {
             false
         }
 
-        pub(crate) fn has_global_backlog() -> bool {
+        pub(super) fn has_global_backlog() -> bool {
             false
         }
 
-        pub(crate) fn clear_lifo_slot() {}
+        pub(crate) fn share_woken_tasks() {}
     }
 
     pub(super) fn can_clear_lifo_slot() -> Option<bool> {
