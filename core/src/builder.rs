@@ -11,7 +11,6 @@ use crate::dispatcher::Dispatcher;
 use crate::engine::Engine;
 use crate::engine::config::Config;
 use crate::engine::replay_source::ReplaySource;
-use crate::engine::scheduler::parker::Mode;
 use crate::error::BuildError;
 use crate::hub::Hub;
 use crate::publisher::Publisher;
@@ -433,7 +432,7 @@ impl Builder {
         let (publisher, hub, dispatcher) = self.build()?;
         // The thread counts as running from now on. Otherwise a shutdown that comes before it starts
         // would call the wakers, of which one may block.
-        hub.engine.scheduler.parker.set_mode(Mode::Thread);
+        hub.engine.scheduler.expect_thread();
         let thread = thread::Builder::new()
             .name(name)
             .spawn(|| dispatcher.run())

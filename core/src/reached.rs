@@ -66,13 +66,8 @@ impl Reached {
             self.ticket,
             waiter(),
         ));
-        // The publisher sees the waiter when it claims a later revision. Waking the dispatcher for that one would
-        // never end if both futures are in one task.
-        if self.revision <= engine.pipeline().revisions.claimed()
-            || engine.scheduler.is_callers_job()
-        {
-            engine.scheduler.wake_dispatcher();
-        }
+        engine.scheduler.before_revision_wait(self.revision);
+        // Races with `Scheduler::apply`, which marks the revision and then takes the waiters.
         self.outcome()
     }
 

@@ -123,7 +123,7 @@ impl HistoryCursor {
         ready: &mut Runs,
     ) -> CatchUp {
         match unread {
-            Unread::History(next) => self.read_on(reading, next, ready),
+            Unread::History(next) => self.read_history(reading, next, ready),
             Unread::Gap(missing) => self.fill_gap(reading, missing, ready),
         }
     }
@@ -132,7 +132,7 @@ impl HistoryCursor {
     ///
     /// The history is locked only while its segments' reference counts are raised. Matching, and reading
     /// from the store, happen without a lock.
-    fn read_on(&mut self, reading: Reading<'_>, next: Revision, ready: &mut Runs) -> CatchUp {
+    fn read_history(&mut self, reading: Reading<'_>, next: Revision, ready: &mut Runs) -> CatchUp {
         let Reading {
             engine,
             queue,

@@ -21,14 +21,14 @@ use crate::log::records::Records;
 use crate::log::segment::Segment;
 use crate::selector::Selector;
 use crate::sync::wait::{WaitCell, Waiter};
-use crate::sync::{AtomicBool, AtomicU64, Channel, OwnLines, SpinThenSleepMutex};
+use crate::sync::{AtomicBool, AtomicU64, CachePadded, Channel, SpinThenSleepMutex};
 
 /// Only the publisher sends, and only the thread that holds the dispatch lock receives.
 #[derive(Debug)]
 pub(crate) struct Ingress {
     /// The batch that the publisher writes to. A full batch is moved into the channel under this
     /// lock: so while it is held and the channel is empty, every earlier batch has been received.
-    open_batch: OwnLines<SpinThenSleepMutex<MessageBatch>>,
+    open_batch: CachePadded<SpinThenSleepMutex<MessageBatch>>,
     /// Every batch has at least one message, so `capacity` bounds it. A bounded channel would allocate all its slots.
     channel: Channel<MessageBatch>,
     pub(crate) spares: Spares,
@@ -40,7 +40,7 @@ pub(crate) struct Ingress {
     /// The number of events in a batch, unless one call brings more.
     batch_events: usize,
     /// The number of messages sent, and the bytes in closed batches. Written only by the publisher.
-    sent: OwnLines<AtomicU64>,
+    sent: CachePadded<AtomicU64>,
     sent_bytes: AtomicU64,
     /// The number of messages received, and the bytes in batches that were closed. Written only under
     /// the dispatch lock.
@@ -53,12 +53,12 @@ pub(crate) struct Ingress {
 
 /// What the publisher may still send.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Room {
+pub(crate) struct Capacity {
     pub(crate) messages: usize,
     pub(crate) bytes: usize,
 }
 
-impl Room {
+impl Capacity {
     /// Whether no further message may be sent. Otherwise any message may, even one above the remaining bytes.
     pub(crate) fn is_empty(self) -> bool {
         self.messages == 0 || self.bytes == 0
@@ -68,7 +68,7 @@ impl Room {
 impl Ingress {
     pub(crate) fn new(capacity: usize, capacity_bytes: usize, batch_events: usize) -> Self {
         Self {
-            open_batch: OwnLines(SpinThenSleepMutex::new(MessageBatch {
+            open_batch: CachePadded(SpinThenSleepMutex::new(MessageBatch {
                 records: Records::with_capacity(batch_events, 0),
                 ..MessageBatch::default()
             })),
@@ -77,7 +77,7 @@ impl Ingress {
             capacity,
             capacity_bytes,
             batch_events,
-            sent: OwnLines(AtomicU64::new(0)),
+            sent: CachePadded(AtomicU64::new(0)),
             sent_bytes: AtomicU64::new(0),
             received: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
@@ -106,12 +106,12 @@ impl Ingress {
     }
 
     /// The room that is left. Only the publisher uses it up.
-    pub(crate) fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> Capacity {
         let messages = self.capacity.saturating_sub(self.len());
         // After the messages: the bytes of those received are counted before them.
         let received = self.received_bytes.load(Relaxed);
         let bytes = self.sent_bytes.load(Relaxed).saturating_sub(received);
-        Room {
+        Capacity {
             messages,
             bytes: self.capacity_bytes.saturating_sub(bytes as usize),
         }

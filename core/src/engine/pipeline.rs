@@ -23,11 +23,11 @@ use crate::registry::slab::Slot;
 use crate::selector::Selector;
 use crate::stats::Counters;
 use crate::sync::wait::Wakes;
-use crate::sync::{AtomicU8, AtomicU64, AtomicUsize, Mutex, OwnLines, RwLock};
+use crate::sync::{AtomicU8, AtomicU64, AtomicUsize, CachePadded, Mutex, RwLock};
 
 /// Each public field is a mechanism with its own synchronization.
 pub(crate) struct Pipeline {
-    pub(crate) config: OwnLines<Config>,
+    pub(crate) config: CachePadded<Config>,
     pub(crate) ingress: Ingress,
     /// Held from receiving a message until its events are in the queues, so that the events keep
     /// the publisher's order whichever thread dispatches.
@@ -37,7 +37,7 @@ pub(crate) struct Pipeline {
     pub(crate) interest: Interest,
     pub(crate) hasher: KeyHasher,
     pub(crate) waiters: RevisionWaiters,
-    pub(crate) counters: OwnLines<Counters>,
+    pub(crate) counters: CachePadded<Counters>,
     pub(crate) revisions: Revisions,
     next_watcher: AtomicU64,
     /// The number of watchers that want previous values.
@@ -70,13 +70,13 @@ impl Pipeline {
             interest: Interest::new(),
             hasher: KeyHasher::default(),
             waiters: RevisionWaiters::new(),
-            counters: OwnLines::default(),
+            counters: CachePadded::default(),
             revisions: Revisions::new(start),
             next_watcher: AtomicU64::new(0),
             prev_wanted: AtomicUsize::new(0),
             closing: AtomicU8::new(End::NONE.0),
             ended: AtomicU8::new(End::NONE.0),
-            config: OwnLines(config),
+            config: CachePadded(config),
         }
     }
 

@@ -15,11 +15,11 @@
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
 
 use crate::change::Revision;
-use crate::sync::{AtomicU64, OwnLines};
+use crate::sync::{AtomicU64, CachePadded};
 
 #[derive(Debug)]
 pub(crate) struct Revisions {
-    publisher: OwnLines<PublisherSide>,
+    publisher: CachePadded<PublisherSide>,
     appended: AtomicU64,
     dispatched: AtomicU64,
     /// Up to here a watcher may want an event that had no interest when it was published.
@@ -39,7 +39,7 @@ impl Revisions {
     /// Everything up to `start` was committed before the engine existed.
     pub(crate) fn new(start: Revision) -> Self {
         Self {
-            publisher: OwnLines(PublisherSide {
+            publisher: CachePadded(PublisherSide {
                 claimed: AtomicU64::new(start),
                 published: AtomicU64::new(start),
             }),
@@ -72,6 +72,7 @@ impl Revisions {
     /// The publisher calls it once everything up to `revision` was sent, or found to concern no
     /// watcher.
     pub(crate) fn mark_published(&self, revision: Revision) {
+        debug_assert!(self.published() < revision && revision <= self.claimed());
         self.publisher.published.store(revision, Release);
     }
 
@@ -94,6 +95,7 @@ impl Revisions {
     }
 
     pub(crate) fn mark_appended(&self, revision: Revision) {
+        debug_assert!(revision <= self.claimed());
         self.appended.store(revision, SeqCst);
     }
 
@@ -102,6 +104,7 @@ impl Revisions {
     }
 
     pub(crate) fn mark_dispatched(&self, revision: Revision) {
+        debug_assert!(self.dispatched() <= revision && revision <= self.appended());
         self.dispatched.store(revision, SeqCst);
     }
 

@@ -1,13 +1,34 @@
 //! The choice of the thread that dispatches, wakes, spins or sleeps.
+//!
+//! The *setup* is how the dispatcher runs, and whether other threads may dispatch too (*inline*, the default).
+//!
+//! | setup | after a publish | a receiver with an empty queue | who wakes the watchers | a thread that blocks for capacity, a revision or the end |
+//! | --- | --- | --- | --- | --- |
+//! | thread, inline | the publisher dispatches. Beyond its pace, it leaves the events | dispatches left events if it holds the baton, or if its own thread has left them | whoever has dispatched. It hands a crowd over to the dispatcher, and tasks that it could hold back | sleeps, unless it is the dispatcher's own thread |
+//! | task, inline | the same | dispatches events that its own thread has left | whoever has dispatched. The publisher hands a crowd over | does the dispatcher's work, each millisecond |
+//! | none running, inline | the publisher dispatches | waits | whoever has dispatched | dispatches everything, and then sleeps |
+//! | thread, not inline | the publisher wakes the dispatcher. Beyond its pace, it leaves the events | in the same cases as inline, wakes the dispatcher instead | the dispatcher | sleeps |
+//! | task, not inline | the publisher wakes the dispatcher | waits | the dispatcher | sleeps |
+//! | none running, not inline | the events wait in the ingress | waits | nobody | sleeps |
+//! | *decided in* | [`publishing`], [`yielding`] | [`receiving`] | [`waking`] | [`blocking`] |
+//!
+//! Three calls dispatch beyond this table. If inline dispatch is on, a `try_` receive dispatches up to the last published
+//! revision, and a publisher dispatches a full ingress before it blocks. In any setup, a thread that blocks on a draining
+//! watcher dispatches up to that watcher's end, unless another thread runs the dispatcher.
+//!
+//! No event is stranded, because every thread that leaves events or wakes tells the [`dispatcher`], and the [`parker`]
+//! misses no such request. The [`baton`] and the [constants](tuning) affect only the speed.
+//!
+//! This file has the steps that all of these callers take.
 
-pub(crate) mod baton;
+mod baton;
 pub(crate) mod blocking;
-pub(crate) mod dispatcher;
-pub(crate) mod parker;
+mod dispatcher;
+mod parker;
 pub(crate) mod publishing;
 pub(crate) mod receiving;
-pub(crate) mod spinners;
-pub(crate) mod tuning;
+mod spinners;
+mod tuning;
 mod waking;
 pub(crate) mod yielding;
 
@@ -17,6 +38,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 use self::baton::Baton;
+#[cfg(all(test, kvwatch_loom))]
+pub(crate) use self::parker::DispatcherParker as ModelledParker;
 use self::parker::{DispatcherParker, Mode};
 use self::spinners::Spinners;
 use self::tuning::CLAIM_TIMEOUT;
@@ -33,23 +56,23 @@ use crate::registry::slab::Slot;
 use crate::selector::Selector;
 use crate::sync::trace::emit;
 use crate::sync::wait::Wakes;
-use crate::sync::{self, AtomicBool, Mutex, OwnLines};
+use crate::sync::{self, AtomicBool, CachePadded, Mutex};
 
 /// Drives one pipeline, on the threads that call it.
 pub(crate) struct Scheduler {
     pipeline: Pipeline,
-    pub(crate) parker: OwnLines<DispatcherParker>,
-    pub(crate) spinners: OwnLines<Spinners>,
-    pub(crate) baton: Baton,
+    parker: CachePadded<DispatcherParker>,
+    spinners: CachePadded<Spinners>,
+    baton: Baton,
     /// Wakes that other threads leave to the dispatcher.
-    pub(crate) handed_over: Mutex<Wakes>,
+    handed_over: Mutex<Wakes>,
     /// Whether the dispatcher was dropped.
     abandoned: AtomicBool,
 }
 
 /// Whether another step has work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StepOutcome {
+enum StepOutcome {
     /// There was nothing to dispatch.
     Idle,
     /// More may wait.
@@ -63,8 +86,8 @@ impl Scheduler {
     pub(super) fn new(pipeline: Pipeline) -> Self {
         Self {
             pipeline,
-            parker: OwnLines(DispatcherParker::new()),
-            spinners: OwnLines(Spinners::new()),
+            parker: CachePadded(DispatcherParker::new()),
+            spinners: CachePadded(Spinners::new()),
             baton: Baton::new(),
             handed_over: Mutex::default(),
             abandoned: AtomicBool::new(false),
@@ -76,20 +99,30 @@ impl Scheduler {
         &self.pipeline
     }
 
+    /// Notes that a thread is about to run the dispatcher.
+    pub(crate) fn expect_thread(&self) {
+        self.parker.set_mode(Mode::Thread);
+    }
+
+    /// Makes this thread the dispatcher's.
+    pub(super) fn adopt_thread(&self) {
+        self.parker.adopt();
+    }
+
     /// Whether threads other than the dispatcher's may dispatch.
-    pub(crate) fn may_dispatch(&self) -> bool {
+    fn allows_inline(&self) -> bool {
         self.pipeline.config.inline_dispatch
     }
 
     /// Whether only the dispatcher dispatches, and runs as a task. Any task that blocks can hold it back, so this setup
     /// does not pay for protection from one.
-    pub(crate) fn leaves_all_to_task(&self) -> bool {
-        !self.may_dispatch() && self.parker.mode() == Mode::Task
+    fn leaves_all_to_task(&self) -> bool {
+        !self.allows_inline() && self.parker.mode() == Mode::Task
     }
 
     /// Whether each caller must do the dispatcher's work, because no dispatcher runs.
-    pub(crate) fn is_callers_job(&self) -> bool {
-        self.may_dispatch() && self.parker.mode() == Mode::Absent
+    fn is_callers_job(&self) -> bool {
+        self.allows_inline() && self.parker.mode() == Mode::Absent
     }
 }
 
@@ -98,15 +131,15 @@ impl Scheduler {
     /// Dispatches one segment or one gap, and applies the outcome. `state` proves that the dispatch lock is held.
     fn step(&self, state: &mut DispatchState, deferred: &mut Deferred) -> StepOutcome {
         // Races with `FailOnPanic`: this thread may get the lock between a panic and the end that follows it.
-        if state.unfinished || self.pipeline.ended().is_some() {
+        if state.is_poisoned || self.pipeline.ended().is_some() {
             return StepOutcome::Idle;
         }
-        state.unfinished = true;
+        state.is_poisoned = true;
         let outcome = match self.pipeline.dispatch_next(state, deferred) {
             Some(queued) => self.apply(queued, state, deferred),
             None => StepOutcome::Idle,
         };
-        state.unfinished = false;
+        state.is_poisoned = false;
         outcome
     }
 
@@ -149,7 +182,7 @@ impl Scheduler {
     }
 
     /// Waits for the dispatch lock, and takes one step. The caller runs `deferred`.
-    pub(crate) fn locked_step(&self, deferred: &mut Deferred) -> StepOutcome {
+    fn locked_step(&self, deferred: &mut Deferred) -> StepOutcome {
         let guard = FailOnPanic {
             scheduler: self,
             deferred,
@@ -160,7 +193,7 @@ impl Scheduler {
     }
 
     /// Takes one step if the dispatch lock is free; `None` if another thread dispatches.
-    pub(crate) fn try_step(&self, deferred: &mut Deferred) -> Option<StepOutcome> {
+    fn try_step(&self, deferred: &mut Deferred) -> Option<StepOutcome> {
         let guard = FailOnPanic {
             scheduler: self,
             deferred,
@@ -209,7 +242,7 @@ impl Scheduler {
     }
 
     /// Dispatches everything that waits, on this thread.
-    pub(crate) fn drain(&self) {
+    pub(crate) fn dispatch_all(&self) {
         let mut deferred = Deferred::default();
         while self.step_for_waiters(&mut deferred) != StepOutcome::Idle {
             deferred.run(&self.pipeline.ingress);
@@ -219,7 +252,7 @@ impl Scheduler {
     /// Ensures that everything that waits gets dispatched soon.
     pub(crate) fn wake_dispatcher(&self) {
         if self.is_callers_job() {
-            self.drain();
+            self.dispatch_all();
         }
         self.parker.notify();
     }
@@ -244,7 +277,7 @@ impl Scheduler {
         selector: &Selector,
     ) -> Slot {
         let slot = self.pipeline.insert_watcher(registry, queue, selector);
-        self.baton.set_allowance(registry.max_burst());
+        self.baton.set_max_backlog(registry.max_burst());
         slot
     }
 
@@ -260,7 +293,7 @@ impl Scheduler {
             .pipeline
             .remove_watcher(&mut registry, slot, id, wakes)?;
         self.baton.release(slot);
-        self.baton.set_allowance(registry.max_burst());
+        self.baton.set_max_backlog(registry.max_burst());
         Some(removed)
     }
 
@@ -367,7 +400,7 @@ impl Scheduler {
         if self.pipeline.ended().is_some() {
             return;
         }
-        let reason = if state.unfinished {
+        let reason = if state.is_poisoned {
             EndReason::Failed
         } else {
             reason

@@ -23,7 +23,7 @@ pub(crate) struct DispatchState {
     /// Whether more may wait behind what was received last.
     pub(crate) more_waits: bool,
     /// Whether a step has begun but not ended. A thread that finds this has the lock after a panic.
-    pub(crate) unfinished: bool,
+    pub(crate) is_poisoned: bool,
     pub(crate) stragglers: Stragglers,
     /// By slot: 1 + the index in `matched` of the watcher, or 0. The mark [`BEHIND`] lasts.
     pub(crate) slot_marks: Vec<u32>,
@@ -47,7 +47,7 @@ impl DispatchState {
             segment_events,
             rest: None,
             more_waits: false,
-            unfinished: false,
+            is_poisoned: false,
             stragglers: Stragglers::default(),
             slot_marks: Vec::new(),
             buffer: Records::default(),

@@ -13,7 +13,7 @@ use crate::change::{Change, MAX_REVISION, Revision};
 use crate::end::EndReason;
 use crate::engine::Engine;
 use crate::engine::chunk::Chunk;
-use crate::engine::ingress::Room;
+use crate::engine::ingress::Capacity;
 use crate::engine::scheduler::blocking::Awaited;
 use crate::engine::scheduler::publishing::{Published, PublisherState};
 use crate::error::{PublishError, PublishErrorKind};
@@ -57,7 +57,7 @@ pub(crate) struct Sender {
     /// go on without them.
     unpublished: BTreeSet<Revision>,
     /// There is room for at least this, which only this sender uses up.
-    room: Room,
+    room: Capacity,
     scheduling: PublisherState,
     /// An empty chunk with the memory of the last one.
     spare: Chunk,
@@ -73,7 +73,7 @@ impl Sender {
             keeps_every_change: keeps_every_change.unwrap_or(true),
             unpublished: BTreeSet::new(),
             engine,
-            room: Room::default(),
+            room: Capacity::default(),
             scheduling: PublisherState::new(),
             spare: Chunk::default(),
             writers: Vec::new(),
@@ -262,7 +262,7 @@ impl Sender {
 
     /// Ends the engine after everything published. From now on every publish fails.
     pub(crate) fn close(&mut self, reason: EndReason) {
-        self.room = Room::default();
+        self.room = Capacity::default();
         if self.stopped().is_none() {
             self.engine.scheduler.close(reason);
         }

@@ -48,7 +48,7 @@ mod tests {
         let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
         let mut publish = || {
             let revision = publisher.publish(Change::put("k", "v")).unwrap();
-            hub.engine.scheduler.drain();
+            hub.engine.scheduler.dispatch_all();
             revision
         };
         let passed_over = || hub.engine.pipeline().dispatch.lock().stragglers.slots.len();

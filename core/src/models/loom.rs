@@ -9,7 +9,7 @@ use ::loom::thread;
 use crate::change::{Change, Revision};
 use crate::end::EndReason;
 use crate::engine::ingress::Ingress;
-use crate::engine::scheduler::parker::DispatcherParker;
+use crate::engine::scheduler::ModelledParker;
 use crate::id::WatcherId;
 use crate::log::history::{History, Step};
 use crate::log::runs::Runs;
@@ -249,7 +249,7 @@ fn bookmarkable_progress_never_goes_back_when_a_watcher_is_closed_that_reads_on(
 #[test]
 fn reliable_dispatcher_never_parks_while_work_waits() {
     check(|| {
-        let parker = Arc::new(DispatcherParker::new());
+        let parker = Arc::new(ModelledParker::new());
         let work = Arc::new(AtomicU64::new(0));
         let (sleeping, looking) = (Arc::clone(&parker), Arc::clone(&work));
         let dispatcher = thread::spawn(move || {

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// After this long, a lag serves a watcher better than silence.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_OUTAGE: Duration = Duration::from_secs(60);
 /// The same after the engine's end, when a program waits for its watchers to finish.
-const LAST_PATIENCE: Duration = Duration::from_secs(1);
+const MAX_OUTAGE_AFTER_END: Duration = Duration::from_secs(1);
 
 /// The number of failed reads in a row that can become a lag.
 pub(super) const ATTEMPTS: u32 = 3;
@@ -33,10 +33,14 @@ impl Outage {
     /// Counts a read that found the log unavailable. Returns whether the watcher must give up.
     pub(super) fn count(&mut self, now: Instant, has_ended: bool) -> bool {
         self.attempts = self.attempts.saturating_add(1);
-        let patience = if has_ended { LAST_PATIENCE } else { PATIENCE };
+        let limit = if has_ended {
+            MAX_OUTAGE_AFTER_END
+        } else {
+            MAX_OUTAGE
+        };
         // A result from the background may have waited long for its watcher. Its read began after the last failure.
         let began = mem::replace(&mut self.last_failure, now);
-        self.attempts >= ATTEMPTS && began.duration_since(self.since) >= patience
+        self.attempts >= ATTEMPTS && began.duration_since(self.since) >= limit
     }
 }
 
@@ -51,7 +55,7 @@ mod tests {
         for _ in 0..ATTEMPTS {
             assert!(!outage.count(start, false));
         }
-        assert!(!outage.count(start + PATIENCE, false));
-        assert!(outage.count(start + PATIENCE, false));
+        assert!(!outage.count(start + MAX_OUTAGE, false));
+        assert!(outage.count(start + MAX_OUTAGE, false));
     }
 }

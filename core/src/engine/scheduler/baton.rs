@@ -7,9 +7,9 @@
 //!       └──────────── it sleeps, or is dropped ───────────┘      └──────┘
 //! ```
 //!
-//! The baton matters only in a *stream*: from the first event that the publisher leaves to other threads, until the
-//! dispatcher parks. While the baton is out, the publisher then only appends, and the [holder](super::holder)
-//! dispatches. If events pile up during a [rest](super::pace) while no watcher is awake, the dispatcher takes the baton.
+//! The baton matters only while the publisher is *batching*: from the first event that the publisher leaves to other threads, until the
+//! dispatcher parks. While the baton is out, the publisher then only appends, and the [holder](super::receiving)
+//! dispatches. If events pile up during a [rest](super::publishing) while no watcher is awake, the dispatcher takes the baton.
 //!
 //! No guarantee depends on these fields, because the publisher asks the dispatcher for every event that it leaves. A
 //! lost race only leaves an event to its poll, so all accesses are relaxed.
@@ -19,38 +19,38 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use crate::registry::slab::Slot;
-use crate::sync::{self, OwnLines, SpinThenSleepMutex};
+use crate::sync::{self, CachePadded, SpinThenSleepMutex};
 
 const NOBODY: usize = 0;
 
 #[derive(Debug)]
 pub(crate) struct Baton {
     /// 1 + the slot of the holder. With many watchers, it changes at each dispatch.
-    holder: OwnLines<AtomicUsize>,
+    holder: CachePadded<AtomicUsize>,
     /// Until then, the holder takes only a full batch. Taking the open one stalls the publisher.
     next_fetch: SpinThenSleepMutex<Instant>,
-    stream: OwnLines<Stream>,
+    batching: CachePadded<Batching>,
 }
 
-/// The fields that the publisher reads for each event. They rarely change in a stream.
+/// The fields that the publisher reads for each event. They rarely change while it is batching.
 #[derive(Debug, Default)]
-struct Stream {
+struct Batching {
     /// 1 while a watcher or the dispatcher holds the baton.
     is_out: AtomicUsize,
     /// The number of events that the publisher may leave to other threads.
-    allowance: AtomicUsize,
-    /// The [mark](sync::thread_mark) of the thread that has left events.
+    max_backlog: AtomicUsize,
+    /// The [id](sync::thread_id) of the thread that has left events.
     publisher: AtomicUsize,
 }
 
 impl Baton {
     pub(crate) fn new() -> Self {
         Self {
-            holder: OwnLines::default(),
+            holder: CachePadded::default(),
             next_fetch: SpinThenSleepMutex::new(sync::now()),
-            stream: OwnLines(Stream {
-                allowance: AtomicUsize::new(usize::MAX),
-                ..Stream::default()
+            batching: CachePadded(Batching {
+                max_backlog: AtomicUsize::new(usize::MAX),
+                ..Batching::default()
             }),
         }
     }
@@ -66,12 +66,12 @@ impl Baton {
     /// Passes the baton to a watcher. The dispatch lock must be held.
     pub(crate) fn pass_to(&self, watcher: Slot) {
         update(&self.holder, watcher as usize + 1);
-        update(&self.stream.is_out, 1);
+        update(&self.batching.is_out, 1);
     }
 
     /// Lets the dispatcher stand in for a holder, until a watcher gets events.
     pub(crate) fn pass_to_dispatcher(&self) {
-        update(&self.stream.is_out, 1);
+        update(&self.batching.is_out, 1);
     }
 
     pub(crate) fn is_held_by(&self, watcher: Slot) -> bool {
@@ -82,49 +82,49 @@ impl Baton {
     pub(crate) fn release(&self, watcher: Slot) {
         if self.is_held_by(watcher) {
             self.holder.store(NOBODY, Relaxed);
-            self.stream.is_out.store(0, Relaxed);
+            self.batching.is_out.store(0, Relaxed);
         }
     }
 
     #[inline(always)]
     pub(crate) fn is_out(&self) -> bool {
-        self.stream.is_out.load(Relaxed) == 1
+        self.batching.is_out.load(Relaxed) == 1
     }
 
     /// The registry's write lock must be held.
-    pub(crate) fn set_allowance(&self, events: usize) {
-        update(&self.stream.allowance, events);
+    pub(crate) fn set_max_backlog(&self, events: usize) {
+        update(&self.batching.max_backlog, events);
     }
 
     /// The number of events that the publisher may leave between two of its own dispatches. `None` if every watcher
     /// can catch up after an overflow.
     #[inline(always)]
-    pub(crate) fn allowance(&self) -> Option<usize> {
-        let events = self.stream.allowance.load(Relaxed);
+    pub(crate) fn max_backlog(&self) -> Option<usize> {
+        let events = self.batching.max_backlog.load(Relaxed);
         (events < usize::MAX).then_some(events)
     }
 
     /// Called by the publisher when it leaves events to other threads.
     #[inline(always)]
     pub(crate) fn mark_left(&self) {
-        update(&self.stream.publisher, sync::thread_mark());
+        update(&self.batching.publisher, sync::thread_id());
     }
 
     /// Called by the publisher when it finds the dispatcher parked.
-    pub(crate) fn end_stream(&self) {
-        if self.is_stream() {
-            self.stream.publisher.store(NOBODY, Relaxed);
-            self.stream.is_out.store(0, Relaxed);
+    pub(crate) fn end_batching(&self) {
+        if self.is_batching() {
+            self.batching.publisher.store(NOBODY, Relaxed);
+            self.batching.is_out.store(0, Relaxed);
         }
     }
 
     #[inline(always)]
-    pub(crate) fn is_stream(&self) -> bool {
-        self.stream.publisher.load(Relaxed) != NOBODY
+    pub(crate) fn is_batching(&self) -> bool {
+        self.batching.publisher.load(Relaxed) != NOBODY
     }
 
-    pub(crate) fn is_stream_of_this_thread(&self) -> bool {
-        self.stream.publisher.load(Relaxed) == sync::thread_mark()
+    pub(crate) fn is_batching_on_this_thread(&self) -> bool {
+        self.batching.publisher.load(Relaxed) == sync::thread_id()
     }
 }
 

@@ -1,12 +1,13 @@
-//! The wait behind every blocking call: for an event, for capacity, for a revision or for the end.
+//! What a blocked thread does while it waits for an event, capacity, a revision or the end.
 
 use std::time::Instant;
 
 use super::Scheduler;
+use super::StepOutcome;
+use super::parker::Mode;
+use super::tuning::STALL;
+use crate::change::Revision;
 use crate::engine::deferred::Deferred;
-use crate::engine::scheduler::StepOutcome;
-use crate::engine::scheduler::parker::Mode;
-use crate::engine::scheduler::tuning::STALL;
 use crate::sync;
 use crate::sync::executor::Worker;
 
@@ -20,9 +21,18 @@ pub(crate) enum Awaited {
 }
 
 impl Scheduler {
+    /// Called by a thread or task that has registered as a waiter for this revision.
+    pub(crate) fn before_revision_wait(&self, revision: Revision) {
+        // The publisher sees the waiter when it claims a later revision. Waking the dispatcher for that one would
+        // never end if both futures are in one task.
+        if revision <= self.pipeline.revisions.claimed() || self.is_callers_job() {
+            self.wake_dispatcher();
+        }
+    }
+
     /// Whether only this thread could dispatch, once it has returned to the dispatcher.
     pub(crate) fn would_deadlock(&self) -> bool {
-        !self.may_dispatch() && self.parker.is_this_thread()
+        !self.allows_inline() && self.parker.is_this_thread()
     }
 
     /// Blocks until `check` has an outcome. `None` once the deadline has passed. A `check` without an outcome
@@ -45,7 +55,7 @@ impl Scheduler {
                 return Some(outcome);
             }
             let stands_in = awaited == Awaited::Dispatch
-                && self.may_dispatch()
+                && self.allows_inline()
                 && (self.parker.mode() == Mode::Task || self.parker.is_this_thread());
             let has_worked = stands_in
                 && self.dispatcher_step(&mut Deferred::default()).outcome != StepOutcome::Idle;

@@ -121,6 +121,7 @@ impl DispatcherParker {
     /// Marks the dispatcher as asleep, unless it was asked or notified since [`begin`](Self::begin). Returns
     /// whether it may sleep.
     pub(crate) fn try_park(&self) -> bool {
+        // Races with `mark_asked` and `notify`: either this fails, or they wake the dispatcher.
         let parked = self.state.compare_exchange(RUNNING, PARKED, SeqCst, SeqCst);
         parked.is_ok()
     }
@@ -146,7 +147,7 @@ impl DispatcherParker {
 
     /// Sleeps until notified, or for `interval`.
     pub(crate) fn poll_sleep(&self, interval: Duration) {
-        // It parks in both cases, because an unused wake-up would cut the next sleep short and end a stream.
+        // It parks in both cases, because an unused wake-up would cut the next sleep short and end batching.
         let is_notified = self.state.load(SeqCst) == NOTIFIED;
         sync::park_timeout(if is_notified {
             Duration::ZERO

@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use super::parker::Mode;
-use super::tuning::{CREDIT, FEW_EVENTS, gather_after};
+use super::tuning::{CREDIT, FEW_EVENTS, linger_after};
 use super::{Scheduler, StepOutcome};
 use crate::change::Revision;
 use crate::engine::deferred::Deferred;
@@ -95,7 +95,7 @@ impl Scheduler {
     /// Tries to free capacity in a full ingress, for a publisher that must not wait.
     pub(crate) fn before_publish_fails(&self, publisher: &mut PublisherState, is_async: bool) {
         // A stuck holder must not make the publish fail.
-        if self.baton.is_stream() {
+        if self.baton.is_batching() {
             self.dispatch_at_pace(publisher, 0, false, is_async);
         }
         self.wake_dispatcher();
@@ -103,7 +103,7 @@ impl Scheduler {
 
     /// Tries to free capacity in a full ingress, for a publisher that will block otherwise.
     pub(crate) fn before_publish_blocks(&self, publisher: &mut PublisherState) {
-        if !self.may_dispatch() {
+        if !self.allows_inline() {
             return;
         }
         // The holder has the queues in its cache. A dispatch by the publisher would move them to another core.
@@ -135,7 +135,7 @@ impl Scheduler {
             ingress, config, ..
         } = &self.pipeline;
         // Leaving an event to a parked dispatcher would cost a wake.
-        if !self.baton.is_stream() || !self.baton.is_out() || self.parker.is_parked() {
+        if !self.baton.is_batching() || !self.baton.is_out() || self.parker.is_parked() {
             return false;
         }
         if self.may_overflow(publisher, closes_batch) {
@@ -150,7 +150,7 @@ impl Scheduler {
     fn may_overflow(&self, publisher: &PublisherState, closes_batch: bool) -> bool {
         // Large values close a batch early, and could fill the bytes of a queue.
         self.baton
-            .allowance()
+            .max_backlog()
             .is_some_and(|limit| publisher.backlog >= limit || closes_batch)
     }
 
@@ -172,14 +172,14 @@ impl Scheduler {
             return;
         }
         if self.parker.is_parked() {
-            self.baton.end_stream();
+            self.baton.end_batching();
         }
         // Unwanted events need no pace: they wake nobody, and cost least while they are in this thread's cache.
         // Without a dispatcher, no other thread is sure to come.
         if publisher.backlog == 0 || self.parker.mode() == Mode::Absent {
             return self.dispatch_now(publisher);
         }
-        if self.may_dispatch() && self.may_overflow(publisher, closes_batch) {
+        if self.allows_inline() && self.may_overflow(publisher, closes_batch) {
             return self.dispatch_now(publisher);
         }
         let start = sync::now();
@@ -206,11 +206,11 @@ impl Scheduler {
     #[inline(never)]
     fn dispatch_now(&self, publisher: &mut PublisherState) {
         publisher.backlog = 0;
-        if self.baton.is_stream() {
+        if self.baton.is_batching() {
             // A publishing task may have changed threads.
             self.baton.mark_left();
         }
-        if self.may_dispatch() {
+        if self.allows_inline() {
             self.dispatch_inline(&mut publisher.deferred);
         } else {
             self.parker.notify();
@@ -225,7 +225,7 @@ impl Scheduler {
             ..
         } = &self.pipeline;
         loop {
-            let outcome = if self.baton.allowance().is_some() {
+            let outcome = if self.baton.max_backlog().is_some() {
                 // Events would pile up behind a thread that has the lock and no core.
                 Some(self.locked_step(deferred))
             } else {
@@ -251,12 +251,12 @@ impl Scheduler {
     }
 }
 
-/// The most messages between two readings of the clock in a stream. A reading takes a third of a publish.
+/// The most messages between two readings of the clock while batching. A reading takes a third of a publish.
 const MAX_SAMPLE: u32 = 64;
 
 /// The limit on the time that the publisher spends on dispatching: a token bucket of time.
 ///
-/// Each dispatch is followed by a rest of its own length plus [`gather_after`], unless the publisher has [`CREDIT`] left.
+/// Each dispatch is followed by a rest of its own length plus [`linger_after`], unless the publisher has [`CREDIT`] left.
 #[derive(Debug)]
 struct Pace {
     /// When the publisher will have rested for all of its dispatches.
@@ -277,7 +277,7 @@ impl Pace {
         }
     }
 
-    /// Counts a message of a stream. Returns whether the latest ones came further apart than any thread spins, so that
+    /// Counts a message that is left to the holder. Returns whether the latest ones came further apart than any thread spins, so that
     /// the holder would only delay them.
     #[inline(always)]
     fn count_and_check_sparse(&mut self) -> bool {
@@ -304,7 +304,7 @@ impl Pace {
     /// Called after the publisher has dispatched a message of this many events.
     fn dispatched(&mut self, events: usize, start: Instant, end: Instant) {
         let took = end.saturating_duration_since(start);
-        self.rested = self.rested.max(start) + (2 * took + gather_after(events));
+        self.rested = self.rested.max(start) + (2 * took + linger_after(events));
         self.messages = 0;
         self.sample = 1;
         self.since = end;

@@ -7,11 +7,11 @@
 use std::time::{Duration, Instant};
 
 use super::Scheduler;
+use super::StepOutcome;
+use super::parker::Mode;
+use super::tuning::{CREDIT, LINGER, WAKE, linger_after};
 use crate::change::Revision;
 use crate::engine::deferred::Deferred;
-use crate::engine::scheduler::StepOutcome;
-use crate::engine::scheduler::parker::Mode;
-use crate::engine::scheduler::tuning::{CREDIT, GATHER, WAKE, gather_after};
 use crate::registry::queue::Queue;
 use crate::registry::slab::Slot;
 use crate::sync;
@@ -65,18 +65,18 @@ impl Scheduler {
 
     /// Takes one step for a `try_` receive that must find everything up to this published revision. Returns whether it did.
     pub(crate) fn step_for_try(&self, revision: Revision) -> bool {
-        self.may_dispatch() && self.step_towards(revision)
+        self.allows_inline() && self.step_towards(revision)
     }
 
     /// Dispatches one segment for any watcher that has run out of events, if that stalls no publisher: a full batch,
     /// or what this thread has published. Returns whether it did.
     pub(crate) fn dispatch_for_receiver(&self) -> bool {
-        if !self.baton.is_stream() {
+        if !self.baton.is_batching() {
             return false;
         }
         // Beside a dispatcher's task, no thread could take over the wakes.
         let may_help = || self.parker.mode() == Mode::Thread && self.pipeline.ingress.has_batch();
-        if self.baton.is_stream_of_this_thread() || may_help() {
+        if self.baton.is_batching_on_this_thread() || may_help() {
             return self.dispatch_left(None);
         }
         false
@@ -85,9 +85,9 @@ impl Scheduler {
     /// Whether another thread leaves its events to this watcher.
     fn relies_on(&self, watcher: Slot) -> bool {
         // A publisher on this very thread cannot run while the watcher spins.
-        self.baton.is_stream()
+        self.baton.is_batching()
             && self.baton.is_held_by(watcher)
-            && !self.baton.is_stream_of_this_thread()
+            && !self.baton.is_batching_on_this_thread()
             && !self.parker.is_parked()
     }
 
@@ -123,11 +123,11 @@ impl Scheduler {
             return false;
         }
         if !max_spin.is_zero()
-            && let Some(_turn) = self.spinners.begin()
+            && let Some(_permit) = self.spinners.begin()
         {
             let start = sync::now();
             let gathered = self.baton.next_fetch().min(start + max_spin);
-            self.gather_until(gathered);
+            self.linger_until(gathered);
             let end = gathered.max(start + max_spin.min(WAKE));
             if self.fetch_until(end, watcher, queue) {
                 return true;
@@ -143,11 +143,11 @@ impl Scheduler {
     }
 
     /// Lets the open batch grow until `end`, until it is full, or until the publisher pauses.
-    fn gather_until(&self, end: Instant) {
+    fn linger_until(&self, end: Instant) {
         let mut seen = 0;
         loop {
             // Each check of the revision takes a cache line from the publisher.
-            let check = end.min(sync::now() + GATHER);
+            let check = end.min(sync::now() + LINGER);
             if sync::spin_until(check, || self.pipeline.ingress.has_batch()) || check == end {
                 return;
             }
@@ -183,7 +183,7 @@ impl Scheduler {
         if self.pipeline.revisions.published() <= self.pipeline.revisions.dispatched() {
             return false;
         }
-        if !self.may_dispatch() {
+        if !self.allows_inline() {
             self.parker.notify();
             return false;
         }
@@ -195,7 +195,7 @@ impl Scheduler {
         }
         let events = self.pipeline.counters.dispatched_events.get() - before;
         self.baton
-            .set_next_fetch(sync::now() + gather_after(events as usize));
+            .set_next_fetch(sync::now() + linger_after(events as usize));
         if !deferred.wakes.is_empty() {
             let will_wait = awaited.is_some_and(Queue::is_idle);
             self.wake_from_receiver(&mut deferred.wakes, will_wait);

@@ -10,8 +10,8 @@ use std::thread;
 #[derive(Debug)]
 pub(crate) struct Spinners(AtomicUsize);
 
-/// The turn of one thread.
-pub(crate) struct Turn<'a>(&'a Spinners);
+/// One thread's right to spin.
+pub(crate) struct Permit<'a>(&'a Spinners);
 
 impl Spinners {
     pub(crate) fn new() -> Self {
@@ -26,15 +26,15 @@ impl Spinners {
         Self(AtomicUsize::new(cores / 2))
     }
 
-    pub(crate) fn begin(&self) -> Option<Turn<'_>> {
+    pub(crate) fn begin(&self) -> Option<Permit<'_>> {
         let begun = self
             .0
             .fetch_update(Relaxed, Relaxed, |free| free.checked_sub(1));
-        begun.ok().map(|_| Turn(self))
+        begun.ok().map(|_| Permit(self))
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_add(1, Relaxed);
     }

@@ -77,7 +77,7 @@ fn clean_a_waiting_task_is_woken_when_the_dispatcher_panics_before_it_wakes_anyb
 fn reliable_nothing_is_dispatched_behind_a_step_that_panicked() {
     let (mut publisher, hub, _dispatcher) = Builder::new().build().unwrap();
     let mut watcher = hub.watch("k").unwrap();
-    hub.engine.pipeline().dispatch.lock().unfinished = true;
+    hub.engine.pipeline().dispatch.lock().is_poisoned = true;
     publisher.publish(Change::put("k", "1")).unwrap();
     drop(publisher);
     assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::Failed)));
@@ -165,7 +165,7 @@ mod claims {
             engine.scheduler.wait_for_claimed(),
             "it is not dispatched yet"
         );
-        engine.scheduler.drain();
+        engine.scheduler.dispatch_all();
         assert!(!engine.scheduler.wait_for_claimed(), "it is dispatched");
     }
 }

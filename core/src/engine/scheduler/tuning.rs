@@ -7,28 +7,28 @@ use std::time::Duration;
 use crate::sync::IN_CHECKER;
 pub(crate) use crate::sync::executor::FEW_WAITERS;
 
-/// The shortest time between two dispatches in a stream. It covers what a dispatch costs the publisher afterwards:
+/// The shortest time between two dispatches while the publisher is batching. It covers what a dispatch costs the publisher afterwards:
 /// cache lines that move between cores.
-pub(crate) const GATHER: Duration = Duration::from_micros(2);
+pub(crate) const LINGER: Duration = Duration::from_micros(2);
 
 /// Up to this many events between two dispatches, larger batches are not worth a delay.
 pub(crate) const FEW_EVENTS: usize = 4;
 
 /// The time between a dispatch of this many events and the next one. Batches thus grow until they are full if events
 /// come too fast to keep them small.
-pub(crate) fn gather_after(events: usize) -> Duration {
+pub(crate) fn linger_after(events: usize) -> Duration {
     if events <= FEW_EVENTS {
-        return GATHER;
+        return LINGER;
     }
     let times = u32::try_from(events / FEW_EVENTS).unwrap_or(u32::MAX);
-    CREDIT.min(GATHER * times)
+    CREDIT.min(LINGER * times)
 }
 
 /// The time that a sleeping thread needs to wake up. The holder of the baton spins this long for the next event.
 pub(crate) const WAKE: Duration = Duration::from_micros(10);
 
 /// How much rest the publisher may owe, so that a short burst is dispatched at once. It is also the longest time that
-/// a thread spins, or calls wakers. The model checkers' few events must reach a stream too.
+/// a thread spins, or calls wakers. The model checkers' few events must start batching too.
 pub(crate) const CREDIT: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
 
 /// How long the dispatcher's thread sleeps between two polls while events are left to it.

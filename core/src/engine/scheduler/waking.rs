@@ -6,8 +6,8 @@
 use std::task::Waker;
 
 use super::Scheduler;
-use crate::engine::scheduler::parker::Mode;
-use crate::engine::scheduler::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS, STALL};
+use super::parker::Mode;
+use super::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS, STALL};
 use crate::sync;
 use crate::sync::executor::{self, Worker};
 use crate::sync::wait::{Waiter, Wakes};
@@ -84,7 +84,7 @@ impl Scheduler {
     pub(crate) fn wake_from_publisher(&self, task: Waiter) {
         let mut wakes = Wakes::default();
         wakes.push(Some(task));
-        if !self.may_dispatch() {
+        if !self.allows_inline() {
             self.hand_over(&mut wakes);
         }
         self.wake(&mut wakes);
@@ -109,7 +109,7 @@ impl Scheduler {
     pub(super) fn wake_behind_others(&self, task: &Waker) {
         let could_starve = Worker::has_siblings() || self.parker.wakes_tasks();
         let has_other_thread = self.parker.mode() == Mode::Thread && !self.parker.is_this_thread();
-        if could_starve && has_other_thread && self.may_dispatch() {
+        if could_starve && has_other_thread && self.allows_inline() {
             let mut wakes = Wakes::default();
             wakes.push(Some(Waiter::Task(task.clone())));
             self.hand_over(&mut wakes);

@@ -4,7 +4,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use super::Scheduler;
-use crate::engine::scheduler::tuning::STALL;
+use super::tuning::STALL;
 use crate::sync;
 use crate::sync::executor::{self, Worker, is_in_a_task, yield_once};
 

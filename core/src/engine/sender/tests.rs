@@ -51,7 +51,7 @@ fn stream_needs_no_running_dispatcher() {
     let builder = Builder::new().ingress_capacity(64);
     let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
     let _watcher = hub.watch("k").unwrap();
-    thread::scope(|scope| drop(scope.spawn(|| hub.engine.scheduler.parker.adopt())));
+    thread::scope(|scope| drop(scope.spawn(|| hub.engine.scheduler.adopt_thread())));
     for _ in 0..10_000 {
         let published = publisher.publish_timeout(Change::put("k", "v"), Duration::from_secs(60));
         published.unwrap();

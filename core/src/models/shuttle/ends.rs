@@ -8,7 +8,6 @@ use ::shuttle::sync::atomic::{AtomicBool, Ordering};
 use ::shuttle::thread;
 
 use super::{Receiving, check, publish, receive_all};
-use crate::engine::scheduler::parker::Mode;
 use crate::{
     Builder, Change, EndReason, RecvError, Replay, ReplayError, ReplayRequest, Replayed, Revision,
     TryRecvError, WaitError, WatchOptions,
@@ -55,7 +54,7 @@ fn reset_while_a_watcher_replays(fate: Dispatcher) {
     let (mut publisher, hub, dispatcher) = builder.build().unwrap();
     if fate == Dispatcher::IsDropped {
         // As if it had run before.
-        hub.engine.scheduler.parker.set_mode(Mode::Thread);
+        hub.engine.scheduler.expect_thread();
     }
     let mut idle = Some(dispatcher);
     let running = idle.take_if(|_| fate == Dispatcher::Runs);

@@ -160,8 +160,8 @@ fn spin_respects_the_deadline() {
 fn gathering_ends_when_the_publisher_pauses() {
     let (store, _holder) = Store::streaming();
     let start = sync::now();
-    store.hub.engine.scheduler.gather_until(start + CREDIT);
-    assert_eq!(sync::now() - start, 2 * GATHER);
+    store.hub.engine.scheduler.linger_until(start + CREDIT);
+    assert_eq!(sync::now() - start, 2 * LINGER);
 }
 
 #[test]
