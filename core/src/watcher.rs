@@ -14,7 +14,7 @@ use crate::batch::Batch;
 use crate::bookmark::Bookmark;
 use crate::change::Revision;
 use crate::end::EndReason;
-use crate::engine::log_reads::job::ReplayJob;
+use crate::engine::log_reads::ReplayJob;
 use crate::engine::receiver::Receiver;
 use crate::error::{RecvError, RecvTimeoutError, TryRecvError};
 use crate::event::Event;

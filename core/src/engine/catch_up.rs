@@ -6,8 +6,8 @@ use std::task::Poll;
 
 use crate::change::Revision;
 use crate::engine::Engine;
-use crate::engine::log_reads::reader::{LogReader, Task};
 use crate::engine::log_reads::step::Answer;
+use crate::engine::log_reads::{LogReader, Task};
 use crate::lagged::Lagged;
 use crate::log::history::Step;
 use crate::log::runs::Runs;
