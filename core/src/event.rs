@@ -91,7 +91,7 @@ pub struct EventRef<'a> {
 
 impl Event {
     fn new(records: Arc<Records>, index: usize, with_prev: bool) -> Self {
-        debug_assert!(index < records.len());
+        debug_assert!(index < records.resolve().len());
         let position = Position::new(index as u32, with_prev);
         Self { records, position }
     }
@@ -100,6 +100,17 @@ impl Event {
     pub(crate) fn of_run(run: &Run, nth: usize, with_prev: bool) -> Self {
         let index = run.position(nth);
         Self::new(Arc::clone(run.records()), index, with_prev)
+    }
+
+    /// Like [`of_run`](Self::of_run), but counts in a [proxy](Records::proxy) of the run's records.
+    pub(crate) fn through_proxy(
+        proxy: &Arc<Records>,
+        run: &Run,
+        nth: usize,
+        with_prev: bool,
+    ) -> Self {
+        debug_assert!(Arc::ptr_eq(proxy.resolve(), run.records()));
+        Self::new(Arc::clone(proxy), run.position(nth), with_prev)
     }
 
     /// The last event of a run, without changing a reference count.
@@ -111,9 +122,10 @@ impl Event {
     /// Borrows this event.
     #[must_use]
     pub fn as_ref(&self) -> EventRef<'_> {
+        let records = self.records.resolve();
         EventRef {
-            records: &self.records,
-            record: &self.records[self.position.index()],
+            records,
+            record: &records[self.position.index()],
             with_prev: self.position.with_prev(),
         }
     }

@@ -14,6 +14,7 @@
 use std::iter;
 use std::mem;
 use std::ops::{Deref, Range};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -125,6 +126,8 @@ pub(crate) struct Records {
     span_ends: Vec<u32>,
     /// The epoch of the engine that the events come from, once they are shared.
     epoch: u64,
+    /// Only a [proxy](Self::proxy) has this, and no events of its own.
+    target: Option<Arc<Records>>,
 }
 
 /// Gives memory back if more than a quarter of it is unused.
@@ -142,6 +145,24 @@ impl Records {
             bytes: Vec::with_capacity(bytes),
             ..Self::default()
         }
+    }
+
+    /// Stands in for these records, with a reference count of its own.
+    ///
+    /// Each owned event holds a reference. If they all counted in the segment, the cores that receive it would compete for
+    /// one cache line. A proxy has the same type, so that an event needs no tag.
+    pub(crate) fn proxy(self: &Arc<Self>) -> Arc<Self> {
+        debug_assert!(self.target.is_none());
+        Arc::new(Self {
+            target: Some(Arc::clone(self)),
+            ..Self::default()
+        })
+    }
+
+    /// Follows a [proxy](Self::proxy) to its records. Other records return themselves.
+    #[inline]
+    pub(crate) fn resolve(self: &Arc<Self>) -> &Arc<Self> {
+        self.target.as_ref().unwrap_or(self)
     }
 
     /// Appends a change. Long keys and values are shared with it, short ones are copied.
@@ -293,8 +314,10 @@ impl Records {
         });
         self.list.extend(list);
         self.bytes.extend_from_slice(&other.bytes);
-        self.shared.0.append(&mut other.shared.0);
-        self.shared_bytes += mem::take(&mut other.shared_bytes);
+        if !other.shared.0.is_empty() {
+            self.shared.0.append(&mut other.shared.0);
+            self.shared_bytes += mem::take(&mut other.shared_bytes);
+        }
     }
 
     /// All records as the changes that the store handed in.
