@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::Scheduler;
 use super::StepOutcome;
 use super::parker::Mode;
-use super::tuning::{CREDIT, LINGER, WAKE, linger_after};
+use super::tuning::{CREDIT, LINGER, POLL_INTERVAL, WAKE, linger_after};
 use crate::change::Revision;
 use crate::engine::deferred::Deferred;
 use crate::registry::queue::Queue;
@@ -93,15 +93,39 @@ impl Scheduler {
 
     /// Takes one step for a watcher that needs this published revision to be dispatched. Returns whether it did.
     fn step_towards(&self, revision: Revision) -> bool {
-        if self.pipeline.revisions.dispatched() >= revision {
+        let is_dispatched = || self.pipeline.revisions.dispatched() >= revision;
+        if is_dispatched() {
             return false;
         }
         let mut deferred = Deferred::default();
-        let outcome = self.locked_step(&mut deferred);
+        // The lock is unfair. In its queue, this thread could wait for many steps beyond its revision.
+        let outcome = loop {
+            if let Some(outcome) = self.try_step(&mut deferred) {
+                break outcome;
+            }
+            self.wait_for_step(is_dispatched);
+            if is_dispatched() {
+                return false;
+            }
+        };
         self.wake_from_receiver(&mut deferred.wakes, false);
         deferred.run(&self.pipeline.ingress);
         // A step is idle if another thread was faster, or if the engine has ended.
         outcome != StepOutcome::Idle
+    }
+
+    /// Waits a moment for the step of another thread. Nobody wakes this one, so the caller must check again.
+    #[cold]
+    fn wait_for_step(&self, is_done: impl Fn() -> bool) {
+        let has_ended = || is_done() || !self.pipeline.dispatch.is_locked();
+        if let Some(_permit) = self.spinners.begin()
+            && sync::spin_until(sync::now() + CREDIT, has_ended)
+        {
+            return;
+        }
+        // That thread may need this core. A yield would give it away for a whole time slice, and parking could
+        // consume a wake that the caller waits for next.
+        sync::sleep(POLL_INTERVAL);
     }
 
     /// Takes one step for a draining watcher whose thread has registered as its waiter. Returns whether it did.

@@ -1,6 +1,6 @@
 //! The decisions of the publisher and the holder in virtual time, beside a dispatcher that never polls.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Waker};
 use std::{iter, thread};
 
@@ -91,6 +91,28 @@ fn visible_holder_lets_no_event_gather() {
         assert!(!store.dispatches_in_burst("k"));
         store.move_publisher();
         holder.try_recv().unwrap();
+    }
+}
+
+/// Calls `try_recv` for an undispatched event, while this thread holds the dispatch lock.
+#[test]
+fn visible_try_needs_only_its_revision_or_the_lock() {
+    for keeps_lock in [true, false] {
+        let (mut store, mut watcher) = Store::streaming();
+        assert!(!store.dispatches("k"));
+        let scheduler = &store.hub.engine.scheduler;
+        let mut state = scheduler.pipeline.dispatch.lock();
+        let (sender, received) = mpsc::channel();
+        thread::spawn(move || sender.send(watcher.try_recv().map(|event| event.revision())));
+        // By then the other thread has most likely found the lock taken.
+        assert!(received.recv_timeout(Duration::from_millis(20)).is_err());
+        assert!(!scheduler.pipeline.waiters.any_up_to(2));
+        if keeps_lock {
+            scheduler.step(&mut state, &mut Deferred::default());
+        } else {
+            drop(state);
+        }
+        assert_eq!(received.recv_timeout(Duration::from_secs(60)), Ok(Ok(2)));
     }
 }
 
