@@ -22,6 +22,7 @@ use std::thread::{self, JoinHandle};
 
 use crate::end::EndReason;
 use crate::engine::Engine;
+use crate::engine::chunk::Chunk;
 use crate::engine::scheduler::yielding::TimeSlice;
 use crate::engine::sender::Sender;
 pub use by::PublisherBy;
@@ -86,6 +87,8 @@ pub struct Publisher {
     /// The thread that `Builder::spawn` started.
     thread: Option<JoinHandle<()>>,
     time_slice: TimeSlice,
+    /// The changes of the [`Draft`]. Moving this buffer in and out would slow a small publish down.
+    drafted: Chunk,
 }
 
 impl Publisher {
@@ -93,6 +96,7 @@ impl Publisher {
         Self {
             sender: Sender::new(engine),
             thread: None,
+            drafted: Chunk::default(),
             time_slice: TimeSlice::default(),
         }
     }

@@ -66,6 +66,7 @@ impl Chunk {
     }
 
     /// Empties the chunk and keeps its memory for the next one, unless it is large.
+    #[inline]
     pub(crate) fn clear(&mut self) {
         let entries = self.entries.capacity().max(self.records.capacity());
         if entries > SEGMENT_EVENTS || self.records.total_bytes() > STEP_BYTES {
@@ -101,6 +102,7 @@ impl Chunk {
     /// Checks that every revision is above the one before, and, unless `keeps_every_change`, that no
     /// transaction changes a key twice. `last` is the revision published last. Returns the chunk's
     /// last revision.
+    #[inline]
     pub(crate) fn check(
         &self,
         mut last: Revision,
@@ -119,6 +121,7 @@ impl Chunk {
     }
 
     /// Checks that no transaction changes a key twice.
+    #[inline(never)]
     fn check_keys(&self) -> Result<(), PublishErrorKind> {
         let mut records = self.records.iter();
         let mut seen = HashSet::default();

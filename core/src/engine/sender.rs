@@ -85,13 +85,6 @@ impl Sender {
         mem::take(&mut self.spare)
     }
 
-    /// Takes back the memory of such a chunk.
-    #[inline]
-    pub(crate) fn recycle(&mut self, chunk: &mut Chunk) {
-        chunk.clear();
-        self.spare = mem::take(chunk);
-    }
-
     pub(crate) fn engine(&self) -> &Arc<Engine> {
         &self.engine
     }
@@ -242,6 +235,7 @@ impl Sender {
     }
 
     /// Checks a chunk, and makes sure that there is room for it. Returns its last revision.
+    #[inline(always)]
     fn reserve_for(
         &mut self,
         chunk: &Chunk,

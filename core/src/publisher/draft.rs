@@ -4,7 +4,6 @@ use std::{fmt, mem};
 
 use super::Publisher;
 use crate::change::{PrevValue, Revision};
-use crate::engine::chunk::Chunk;
 use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError};
 
@@ -34,7 +33,6 @@ use crate::error::{Entries, PublishError};
 #[must_use = "a draft publishes nothing until you call `publish`"]
 pub struct Draft<'a> {
     publisher: &'a mut Publisher,
-    chunk: Chunk,
     /// Only the store's own revisions can be skipped. The engine gives its own to the next publish.
     has_store_revisions: bool,
 }
@@ -54,10 +52,18 @@ impl Publisher {
     /// ```
     #[inline]
     pub fn draft(&mut self) -> Draft<'_> {
+        // A leaked draft has left its changes.
+        self.discard_draft();
         Draft {
-            chunk: self.sender.empty_chunk(),
             publisher: self,
             has_store_revisions: false,
+        }
+    }
+
+    #[inline]
+    fn discard_draft(&mut self) {
+        if self.drafted.len() > 0 {
+            self.drafted.clear();
         }
     }
 }
@@ -65,9 +71,10 @@ impl Publisher {
 impl Draft<'_> {
     /// Begins a transaction under the store's own revision. Revisions must increase and may skip numbers, and a
     /// transaction may stay empty.
+    #[inline]
     pub fn at(&mut self, revision: Revision) -> &mut Self {
         self.has_store_revisions = true;
-        self.chunk.begin(revision);
+        self.publisher.drafted.begin(revision);
         self
     }
 
@@ -93,10 +100,11 @@ impl Draft<'_> {
     /// ```
     #[inline]
     pub fn push(&mut self, key: &[u8], value: Option<&[u8]>, prev: PrevValue<&[u8]>) -> &mut Self {
-        if self.chunk.len() == 0 {
-            self.chunk.begin(self.publisher.revision() + 1);
+        if self.publisher.drafted.len() == 0 {
+            let next = self.publisher.revision() + 1;
+            self.publisher.drafted.begin(next);
         }
-        self.chunk.push_borrowed(key, value, prev);
+        self.publisher.drafted.push_borrowed(key, value, prev);
         self
     }
 
@@ -108,6 +116,7 @@ impl Draft<'_> {
     ///
     /// # Errors
     /// As [`Publisher::publish_transactions`]. Nothing is published, and the transactions move into the error.
+    #[inline]
     pub fn publish(&mut self) -> Result<Revision, PublishError<Entries>> {
         self.send(WaitPolicy::Block)
     }
@@ -133,33 +142,38 @@ impl Draft<'_> {
         self.send(WaitPolicy::Awaited)
     }
 
+    #[inline]
     fn send(&mut self, wait: WaitPolicy) -> Result<Revision, PublishError<Entries>> {
-        let sender = &mut self.publisher.sender;
+        let Publisher {
+            sender, drafted, ..
+        } = &mut *self.publisher;
         let sent = if mem::take(&mut self.has_store_revisions) {
-            sender.send_entries(&mut self.chunk, wait)
+            sender.send_entries(drafted, wait)
         } else {
-            sender.send_chunk(&mut self.chunk, wait)
+            sender.send_chunk(drafted, wait)
         };
-        sent.map_err(|kind| PublishError::new(kind, mem::take(&mut self.chunk).into_entries()))
+        sent.map_err(|kind| PublishError::new(kind, mem::take(drafted).into_entries()))
     }
 }
 
 impl Drop for Draft<'_> {
     #[inline]
     fn drop(&mut self) {
-        let sender = &mut self.publisher.sender;
+        let Publisher {
+            sender, drafted, ..
+        } = &mut *self.publisher;
         if self.has_store_revisions {
-            sender.note_unpublished(self.chunk.revisions());
+            sender.note_unpublished(drafted.revisions());
         }
-        sender.recycle(&mut self.chunk);
+        self.publisher.discard_draft();
     }
 }
 
 impl fmt::Debug for Draft<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Draft")
-            .field("transactions", &self.chunk.len())
-            .field("changes", &self.chunk.records.len())
+            .field("transactions", &self.publisher.drafted.len())
+            .field("changes", &self.publisher.drafted.records.len())
             .finish_non_exhaustive()
     }
 }

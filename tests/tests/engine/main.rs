@@ -10,6 +10,7 @@ mod closes;
 mod corpus;
 mod decoded;
 mod dispatcher_task;
+mod draft;
 mod flume;
 mod gaps;
 mod input;

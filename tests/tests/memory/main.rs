@@ -49,6 +49,23 @@ fn selector(number: u64) -> Selector {
 }
 
 #[test]
+fn draft_allocates_nothing_per_short_change() {
+    const CHANGES: usize = 100_000;
+    let _alone = ALONE.lock();
+    let (mut publisher, _hub, _dispatcher) = Builder::new().build().unwrap();
+    // The first round fills the history.
+    let [_, bytes] = [(); 2].map(|()| {
+        let start = HEAP.total_allocated();
+        for _ in 0..CHANGES {
+            publisher.draft().put([1; 16], [2; 64]).publish().unwrap();
+        }
+        HEAP.total_allocated() - start
+    });
+    // Each segment still has a header.
+    assert!(bytes < 8 * CHANGES, "{bytes} bytes");
+}
+
+#[test]
 fn empty_ingress_holds_no_memory() {
     let _alone = ALONE.lock();
     let small = Builder::new().ingress_capacity(16).build().unwrap();

@@ -112,7 +112,8 @@ impl Sender {
         self.submitted(revision, events, 1);
         self.forget_unpublished(revision);
         self.schedule(true, events, true, WaitPolicy::Block);
-        self.recycle(&mut chunk);
+        chunk.clear();
+        self.spare = chunk;
         revision
     }
 

@@ -1,0 +1,125 @@
+//! Borrowed changes, beside their owned twins.
+
+use std::mem;
+
+use futures::FutureExt as _;
+use kvwatch::{
+    Builder, Bytes, Change, PrevValue, PublishErrorKind, Selector, TryRecvError, WatchOptions,
+};
+
+#[test]
+fn draft_delivers_the_same_as_owned_changes() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let [mut owned, mut borrowed] = [(); 2].map(|()| Builder::new().epoch(1).spawn().unwrap().0);
+    let [mut expected, mut found] = [&owned, &borrowed].map(|publisher| {
+        let options = WatchOptions::new().prev_value(true);
+        publisher
+            .hub()
+            .watch_with(Selector::all(), options)
+            .unwrap()
+    });
+    let bytes = |random: &mut fastrand::Rng| {
+        Bytes::from(vec![random.u8(..); [0, 9, 512, 513][random.usize(..4)]])
+    };
+    let mut draft = borrowed.draft();
+    let mut revision = 0;
+    for _ in 0..100 {
+        let mut entries = Vec::new();
+        for _ in 0..random.usize(..4) {
+            revision += random.u64(1..4);
+            draft.at(revision);
+            let mut changes = Vec::new();
+            for _ in 0..[0, 1, 3, 300][random.usize(..4)] {
+                let [key, value, old] = [(); 3].map(|()| bytes(&mut random));
+                let prev = [
+                    PrevValue::Absent,
+                    PrevValue::Unavailable,
+                    PrevValue::Value(&old[..]),
+                ][random.usize(..3)];
+                let change = if random.bool() {
+                    Change::put(key, value)
+                } else {
+                    Change::delete(key)
+                };
+                draft.push(change.key(), change.value().map(|value| &value[..]), prev);
+                changes.push(change.with_prev_value(prev.map(Bytes::copy_from_slice)));
+            }
+            entries.push((revision, changes));
+        }
+        assert_eq!(
+            draft.publish().unwrap(),
+            owned.publish_transactions(entries).unwrap()
+        );
+        assert_eq!(
+            Vec::from_iter(found.try_iter()),
+            Vec::from_iter(expected.try_iter())
+        );
+    }
+}
+
+#[test]
+fn refused_draft_returns_and_reports_its_changes() {
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let mut watcher = hub.watch("k").unwrap();
+    let mut draft = publisher.draft();
+    let refused = draft
+        .at(2)
+        .put("k", "v")
+        .at(1)
+        .delete("k")
+        .publish()
+        .unwrap_err();
+    assert_eq!(
+        refused.kind(),
+        PublishErrorKind::Revision { given: 1, last: 2 }
+    );
+    assert_eq!(
+        *refused.input(),
+        [
+            (2, vec![Change::put("k", "v")]),
+            (1, vec![Change::delete("k")])
+        ]
+    );
+    draft.at(3).put("k", "v").publish().unwrap();
+    assert!(matches!(watcher.try_recv(), Err(TryRecvError::Lagged(lag)) if lag.last == 2));
+    assert_eq!(watcher.try_recv().unwrap().revision(), 3);
+}
+
+#[test]
+fn cancelled_draft_is_retried_or_reported() {
+    for is_retried in [true, false] {
+        let builder = Builder::new().ingress_capacity(1).inline_dispatch(false);
+        let (mut publisher, hub, dispatcher) = builder.build().unwrap();
+        let mut watcher = hub.watch("k").unwrap();
+        let mut draft = publisher.draft();
+        draft.put("other", "v").publish().unwrap();
+        assert!(
+            draft
+                .at(2)
+                .put("k", "v")
+                .publish_async()
+                .now_or_never()
+                .is_none()
+        );
+        std::thread::spawn(|| dispatcher.run());
+        if is_retried {
+            futures::executor::block_on(draft.publish_async()).unwrap();
+        }
+        drop(draft);
+        publisher.draft().at(3).put("k", "v").publish().unwrap();
+        assert_eq!(watcher.recv().is_ok(), is_retried);
+        assert_eq!(watcher.recv().unwrap().revision(), 3);
+    }
+}
+
+#[test]
+fn discarded_draft_leaves_no_change() {
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    publisher.draft().put("dropped", "v");
+    let mut leaked = publisher.draft();
+    leaked.put("leaked", "v");
+    mem::forget(leaked);
+    publisher.draft().at(5).put("kept", "v").publish().unwrap();
+    assert_eq!(watcher.try_recv().unwrap().key(), "kept");
+}
