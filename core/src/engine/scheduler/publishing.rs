@@ -103,24 +103,9 @@ impl Scheduler {
 
     /// Tries to free capacity in a full ingress, for a publisher that will block otherwise.
     pub(crate) fn before_publish_blocks(&self, publisher: &mut PublisherState) {
-        if !self.allows_inline() {
-            return;
+        if self.allows_inline() {
+            self.dispatch_now(publisher);
         }
-        // The holder has the queues in its cache. A dispatch by the publisher would move them to another core.
-        if self.may_leave_to_holder(publisher, 0, false) && self.spin_for_room() {
-            return;
-        }
-        self.dispatch_now(publisher);
-    }
-
-    /// Gives other threads a moment to free capacity. Returns whether they have.
-    fn spin_for_room(&self) -> bool {
-        let Some(_permit) = self.spinners.begin() else {
-            return false;
-        };
-        sync::spin_until(sync::now() + CREDIT, || {
-            !self.pipeline.ingress.room().is_empty()
-        })
     }
 
     /// Whether the holder of the baton may be left to dispatch the latest message.
