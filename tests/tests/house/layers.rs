@@ -3,6 +3,19 @@
 /// A module may import the modules of its own line and of the lines below it.
 pub(crate) type Layers = &'static [&'static str];
 
+/// The modules within the engine: its callers, the scheduler, and the data path.
+pub(crate) const ENGINE: Layers = &[
+    "sender receiver",
+    "catch_up",
+    "log_reads",
+    "scheduler",
+    "dispatch",
+    "pipeline",
+    "deferred scratch",
+    "ingress",
+    "chunk config message_batch replay_source revisions spares stragglers waiters",
+];
+
 /// The directory of each package, with its layers.
 pub(crate) const PACKAGES: &[(&str, Layers)] = &[
     (

@@ -2,6 +2,7 @@
 //! `CONTRIBUTING.md` explains these rules.
 
 mod documents;
+mod engine;
 mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -254,15 +255,16 @@ fn circle(imports: &BTreeMap<String, BTreeSet<String>>) -> Option<Vec<String>> {
         .find_map(|file| visit(file, imports, &mut Vec::new(), &mut done))
 }
 
-/// The imports that point to an earlier layer, as lines.
+/// The imports that point to an earlier layer among the children of `parent`, as lines.
 fn against_layers(
     sources: &[Source],
     imports: &BTreeMap<String, BTreeSet<String>>,
+    parent: &[String],
     layers: Layers,
 ) -> String {
     let layer = |path: &str| {
         let source = sources.iter().find(|source| source.path == path).unwrap();
-        let top = source.module.first()?;
+        let top = source.module.strip_prefix(parent)?.first()?;
         if TEST_MODULES.contains(&top.as_str()) {
             return None;
         }
@@ -297,7 +299,7 @@ fn no_circle_of_files() {
 fn imports_follow_the_layers() {
     for (package, layers) in PACKAGES {
         let sources = sources(package);
-        let wrong = against_layers(&sources, &imports(&sources), layers);
+        let wrong = against_layers(&sources, &imports(&sources), &[], layers);
         assert!(wrong.is_empty(), "against the layers:\n{wrong}");
     }
 }
@@ -346,7 +348,7 @@ fn circles_are_found_through_every_form_of_path() {
     assert_eq!(imports["a/c.rs"], BTreeSet::from(["b.rs".to_owned()]));
     let found = circle(&imports).unwrap();
     assert_eq!(found, ["a.rs", "b.rs", "a.rs"]);
-    let wrong = against_layers(&sources, &imports, &["a", "b"]);
+    let wrong = against_layers(&sources, &imports, &[], &["a", "b"]);
     assert_eq!(wrong, "b.rs imports a.rs\n");
 }
 
