@@ -25,7 +25,7 @@
 //!    │              engine/sender.rs      capacity, interest, claim; engine/chunk.rs for transactions
 //!    ▼              registry/interest.rs  does any watcher want the key?
 //!  ingress          engine/ingress.rs     batches of records (log/records.rs), bounded
-//!    ▼              engine/baton.rs       which thread dispatches, with engine/holder.rs
+//!    ▼              engine/scheduler.rs   which thread dispatches, and which one wakes
 //!  dispatch         engine/dispatch.rs    one segment (log/segment.rs) at a time
 //!    ├─▶ history    log/history.rs        bounded by events and bytes
 //!    ▼

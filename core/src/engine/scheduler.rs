@@ -4,7 +4,7 @@
 //!
 //! | setup | after a publish | a receiver with an empty queue | who wakes the watchers | a thread that blocks for capacity, a revision or the end |
 //! | --- | --- | --- | --- | --- |
-//! | thread, inline | the publisher dispatches. Beyond its pace, it leaves the events | dispatches left events if it holds the baton, or if its own thread has left them | whoever has dispatched. It hands a crowd over to the dispatcher, and tasks that it could hold back | sleeps, unless it is the dispatcher's own thread |
+//! | thread, inline | the publisher dispatches. Beyond its pace, it leaves the events | dispatches left events if it holds the baton, if they fill a batch, or if its own thread has left them | whoever has dispatched. It hands a crowd over to the dispatcher, and tasks that it could hold back | sleeps, unless it is the dispatcher's own thread |
 //! | task, inline | the same | dispatches events that its own thread has left | whoever has dispatched. The publisher hands a crowd over | does the dispatcher's work, each millisecond |
 //! | none running, inline | the publisher dispatches | waits | whoever has dispatched | dispatches everything, and then sleeps |
 //! | thread, not inline | the publisher wakes the dispatcher. Beyond its pace, it leaves the events | in the same cases as inline, wakes the dispatcher instead | the dispatcher | sleeps |
