@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from figures import CPU, DELAY, MEMORY, Figure
+from figures import CPU, DELAY, MEMORY, READ, Figure
 
 
 @dataclass(frozen=True)
@@ -66,6 +66,13 @@ PRICES = [
         steps=("many commits",),
         figures=(MEMORY,),
         reason="a backlog no longer waits for the checks, so the rules can fall behind it and catch up by one difference",
+    ),
+    Price(
+        release="118482cb",
+        parts="refill",
+        steps=("refill",),
+        figures=(READ,),
+        reason="the slot stays, so that no other table is read, and its stream has the refill too",
     ),
 ]
 
