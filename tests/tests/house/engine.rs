@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::layers::ENGINE;
-use crate::{Source, TEST_MODULES, against_layers, circle, definition, imports, sources};
+use crate::{Source, against_layers, circle, definition, imports, sources};
 
 fn core_without_tests() -> Vec<Source> {
-    let is_test = |module: &String| module.ends_with("tests") || TEST_MODULES.contains(&&**module);
     let mut core = sources("core");
-    core.retain(|source| !source.module.iter().any(is_test));
+    core.retain(|source| !source.is_test());
     core
 }
 

@@ -31,6 +31,14 @@ struct Source {
     code: String,
 }
 
+impl Source {
+    /// Unit tests may use the whole crate, whether they end a file or have their own.
+    fn is_test(&self) -> bool {
+        let is_test = |name: &String| name.ends_with("tests") || TEST_MODULES.contains(&&**name);
+        self.module.iter().any(is_test)
+    }
+}
+
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -265,7 +273,7 @@ fn against_layers(
     let layer = |path: &str| {
         let source = sources.iter().find(|source| source.path == path).unwrap();
         let top = source.module.strip_prefix(parent)?.first()?;
-        if TEST_MODULES.contains(&top.as_str()) {
+        if source.is_test() {
             return None;
         }
         let layer = layers
