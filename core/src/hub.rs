@@ -97,6 +97,7 @@ impl Hub {
         options: WatchOptions,
     ) -> Result<Watcher, WatchError> {
         let engine = &self.engine;
+        let pipeline = engine.pipeline();
         let selector = selector.into();
         selector.validate()?;
         self.check_keys(&selector)?;
@@ -108,14 +109,14 @@ impl Hub {
             self.check_start(requested)?;
         }
         let queue = Arc::new(Queue::new(
-            engine.pipeline().next_watcher(),
+            pipeline.next_watcher(),
             options.filter,
             options.prev_value,
             options.overflow,
             capacity,
             capacity_bytes,
         ));
-        let mut registry = engine.pipeline().registry.write();
+        let mut registry = pipeline.registry.write();
         if let Err(refused) = registry.admit() {
             drop(registry);
             return Err(refused);
@@ -123,19 +124,19 @@ impl Hub {
         let slot = engine.scheduler.register(&mut registry, &queue, &selector);
         // Read after the interest was raised: the publisher sees it for every later claim. And
         // while the registry is locked: every later step finds the start of this watcher set.
-        let claimed = engine.pipeline().revisions.claimed();
+        let claimed = pipeline.revisions.claimed();
         let start = wanted.unwrap_or(claimed + 1);
         let behind = start <= claimed;
         queue.start_at(start, behind);
         if behind {
-            engine.pipeline().revisions.note_late_watch(claimed);
+            pipeline.revisions.note_late_watch(claimed);
         }
         let mut cursor = HistoryCursor::default();
-        if behind && !engine.pipeline().config.keeps_history() {
+        if behind && !pipeline.config.keeps_history() {
             // Events that no watcher wanted were not even sent: only the store has them, dispatched
             // or not.
             let oldest = claimed + 1;
-            if !engine.pipeline().config.replay.is_open() {
+            if !pipeline.config.replay.is_open() {
                 drop(registry);
                 let mut wakes = Wakes::default();
                 drop(engine.scheduler.unregister(slot, queue.id, &mut wakes));
@@ -146,11 +147,7 @@ impl Hub {
                 });
             }
             cursor = HistoryCursor::new(claimed);
-            engine
-                .pipeline()
-                .history
-                .write()
-                .compact(oldest, &mut Vec::new());
+            pipeline.history.write().compact(oldest, &mut Vec::new());
         }
         drop(registry);
         let handle = QueueHandle {

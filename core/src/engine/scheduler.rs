@@ -2,19 +2,27 @@
 //!
 //! The *setup* is how the dispatcher runs, and whether other threads may dispatch too (*inline*, the default).
 //!
-//! | setup | after a publish | a receiver with an empty queue | who wakes the watchers | a thread that blocks for capacity, a revision or the end |
+//! | setup | after publishing a wanted event | a receiver with an empty queue | who wakes the watchers | a thread that blocks for capacity, a revision or the end |
 //! | --- | --- | --- | --- | --- |
-//! | thread, inline | the publisher dispatches. Beyond its pace, it leaves the events | dispatches left events if it holds the baton, if they fill a batch, or if its own thread has left them | whoever has dispatched. It hands a crowd over to the dispatcher, and tasks that it could hold back | sleeps, unless it is the dispatcher's own thread |
-//! | task, inline | the same | dispatches events that its own thread has left | whoever has dispatched. The publisher hands a crowd over | does the dispatcher's work, each millisecond |
+//! | thread, inline | the publisher dispatches. It leaves the event if it is beyond its pace, if the baton is out, or if another thread dispatches | dispatches left events if it holds the baton, if they fill a batch, or if its own thread has left them | whoever has dispatched. It hands wakes over to the dispatcher if they are many, or if a woken task could be stuck behind it | sleeps, unless it is the dispatcher's own thread |
+//! | task, inline | the same, but there is no baton | dispatches events that its own thread has left | whoever has dispatched. The publisher hands many wakes over | does the dispatcher's work, and checks for more each millisecond |
 //! | none running, inline | the publisher dispatches | waits | whoever has dispatched | dispatches everything, and then sleeps |
 //! | thread, not inline | the publisher wakes the dispatcher. Beyond its pace, it leaves the events | in the same cases as inline, wakes the dispatcher instead | the dispatcher | sleeps |
 //! | task, not inline | the publisher wakes the dispatcher | waits | the dispatcher | sleeps |
 //! | none running, not inline | the events wait in the ingress | waits | nobody | sleeps |
 //! | *decided in* | [`publishing`], [`yielding`] | [`receiving`] | [`waking`] | [`blocking`] |
 //!
-//! Three calls dispatch beyond this table. If inline dispatch is on, a `try_` receive dispatches up to the last published
-//! revision, and a publisher dispatches a full ingress before it blocks. In any setup, a thread that blocks on a draining
-//! watcher dispatches up to that watcher's end, unless another thread runs the dispatcher.
+//! To *leave* an event is to keep it in the ingress for another thread. The publisher's *pace* limits the time that it spends
+//! on dispatching. Beyond that, it starts *batching*, and the *baton* names the watcher that it relies on.
+//!
+//! The table omits these cases:
+//!
+//! - An event that no watcher wants stays in the ingress until it is awaited, or its batch or the ingress is full.
+//! - With inline dispatch, a `try_` receive dispatches up to the last published revision, and the publisher dispatches a
+//!   full ingress. Without it, waiting for capacity on the dispatcher's own thread is an error.
+//! - A thread that blocks in a receive after `Watcher::drain` dispatches, unless another thread runs the dispatcher.
+//! - If no dispatcher runs, a call that would wake it does its work instead, as long as inline dispatch is on. The last
+//!   steps after the dispatcher's drop are always the caller's.
 //!
 //! No event is stranded, because every thread that leaves events or wakes tells the [`dispatcher`], and the [`parker`]
 //! misses no such request. The [`baton`] and the [constants](tuning) affect only the speed.
@@ -115,7 +123,7 @@ impl Scheduler {
     }
 
     /// Whether only the dispatcher dispatches, and runs as a task. Any task that blocks can hold it back, so this setup
-    /// does not pay for protection from one.
+    /// does not pay for [sharing woken tasks](sync::executor) with other workers.
     fn leaves_all_to_task(&self) -> bool {
         !self.allows_inline() && self.parker.mode() == Mode::Task
     }

@@ -32,8 +32,8 @@ impl Publisher {
 
     /// Dispatches everything published, ends every watcher with [`EndReason::ShutDown`], and waits for
     /// the thread from [`Builder::spawn`](crate::Builder::spawn). Watchers can still receive the
-    /// remaining events. Unless the dispatcher has a thread of its own, the calling thread dispatches, and
-    /// the timeout does not interrupt it. Every later publish fails with [`Closed`](crate::PublishErrorKind::Closed).
+    /// remaining events. Unless the dispatcher has a thread of its own, or inline dispatch is off, the calling thread
+    /// dispatches, and the timeout does not interrupt it. Every later publish fails with [`Closed`](crate::PublishErrorKind::Closed).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};

@@ -1,5 +1,4 @@
-//! All that the engine knows about async runtimes. Only the feature `tokio` lets it see one, and on any other executor,
-//! no thread is a [`Worker`].
+//! All that the engine knows about async runtimes. A thread is a [`Worker`] only on tokio, and with the feature `tokio`.
 //!
 //! | property of tokio | consequence | remedy |
 //! | --- | --- | --- |
@@ -15,8 +14,8 @@ use std::time::Duration;
 use crate::sync::{self, IN_CHECKER};
 pub(crate) use imp::Worker;
 
-/// The most waiters that a thread wakes by itself, and the most empty tasks that a worker may have queued. Waking a
-/// task mostly pushes it to a queue, and that of a tokio worker has this capacity.
+/// The most waiters that a plain thread wakes beside a dispatcher, and the most empty tasks that a worker may have queued.
+/// Waking a task mostly pushes it to a queue, and that of a tokio worker has this capacity.
 pub(crate) const FEW_WAITERS: usize = if IN_CHECKER { 2 } else { 256 };
 
 /// Whether a task that this thread wakes may be stuck in the LIFO slot.
@@ -26,6 +25,7 @@ pub(crate) fn may_hold_back_tasks() -> bool {
     }
     match imp::can_clear_lifo_slot() {
         Some(can_clear) => !can_clear,
+        // Without the feature, only the thread's name reveals a worker.
         None => HAS_TOKIOS_NAME.with(|has_name| *has_name),
     }
 }

@@ -69,7 +69,7 @@ impl Baton {
         update(&self.batching.is_out, 1);
     }
 
-    /// Lets the dispatcher stand in for a holder, until a watcher gets events.
+    /// Lets the dispatcher stand in for a holder, until a watcher gets events. It polls anyway, so it needs no name here.
     pub(crate) fn pass_to_dispatcher(&self) {
         update(&self.batching.is_out, 1);
     }

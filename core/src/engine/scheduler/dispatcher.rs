@@ -29,7 +29,7 @@ impl Scheduler {
             // Races with `leave` and `hand_over`. A request after this line keeps the thread from parking.
             let request = self.parker.begin();
             let is_asked = request == Some(Request::AtNextPoll);
-            // An urgent request hides whether the publisher still leaves events.
+            // `AtOnce` overwrites `AtNextPoll`, so it does not show that the publisher has stopped leaving events.
             is_polling = is_asked || (is_polling && request.is_some());
             let before = mem::replace(&mut dispatched, self.pipeline.revisions.dispatched());
             if is_asked && dispatched > before {
@@ -40,6 +40,7 @@ impl Scheduler {
                 self.parker.poll_sleep(POLL_INTERVAL);
                 continue;
             }
+            // This thread takes over if nobody has dispatched since its last poll, as when the holder is stuck.
             let leaves_some = self.dispatch_for_a_turn(&mut deferred);
             if self.pipeline.ended().is_some() {
                 break;

@@ -31,7 +31,7 @@ pub(crate) enum Request {
 ///
 /// | state | meaning | left by |
 /// | --- | --- | --- |
-/// | `RUNNING` | it looks for work, sleeps between two polls, or has not started | the dispatcher, to `PARKED`; a publish, to `ASKED`; any thread, to `NOTIFIED` |
+/// | `RUNNING` | it looks for work, sleeps between two polls, or has not started | the dispatcher, to `PARKED` or `ASKED`; a publish, to `ASKED`; any thread, to `NOTIFIED` |
 /// | `ASKED` | events were left to it: it looks for work at its next poll | the dispatcher, to `RUNNING`; any thread, to `NOTIFIED` |
 /// | `NOTIFIED` | it looks for work again, at once | the dispatcher, to `RUNNING` |
 /// | `PARKED` | it sleeps until it is woken | a publish, to `ASKED`; any thread, to `NOTIFIED`; both wake it |

@@ -59,7 +59,7 @@ impl PublisherState {
 }
 
 impl Scheduler {
-    /// Ensures that a published message gets dispatched, by this thread or by another one.
+    /// Ensures that a wanted or awaited message gets dispatched, by this thread or by another one.
     #[inline(always)]
     pub(crate) fn after_publish(&self, publisher: &mut PublisherState, message: Published) {
         let Published {

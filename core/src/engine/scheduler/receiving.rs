@@ -26,7 +26,7 @@ pub(crate) struct ReceiverState {
 pub(crate) enum IdleTask {
     /// Let other tasks run, and poll again.
     Yield,
-    /// The queue has news.
+    /// The queue has news: events, a gap or the end.
     Receive,
     /// Wait for a wake.
     Wait,

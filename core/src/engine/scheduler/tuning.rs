@@ -28,17 +28,17 @@ pub(crate) fn linger_after(events: usize) -> Duration {
 pub(crate) const WAKE: Duration = Duration::from_micros(10);
 
 /// How much rest the publisher may owe, so that a short burst is dispatched at once. It is also the longest time that
-/// a thread spins, or calls wakers. The model checkers' few events must start batching too.
+/// a thread spins, or that a plain thread calls wakers. The model checkers' few events must start batching too.
 pub(crate) const CREDIT: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
 
 /// How long the dispatcher's thread sleeps between two polls while events are left to it.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
-/// The most threads that a caller wakes by itself. Each takes a system call.
+/// The most threads that a caller wakes by itself beside a dispatcher. Each takes a system call.
 pub(crate) const FEW_THREADS: usize = 2;
 
-/// How long a thread may hold back a task: a publishing task then yields, and a blocked thread does the
-/// work of the dispatcher's task.
+/// How long a thread may hold back a task: a publishing task then yields or stops waking, and a blocked thread does
+/// the work of the dispatcher's task.
 pub(crate) const STALL: Duration = Duration::from_millis(1);
 
 /// The longest wait for a claimed revision to be published, which normally takes nanoseconds. A publisher

@@ -44,7 +44,8 @@ impl Scheduler {
 
     /// Like [`wake_a_few`](Self::wake_a_few), for a watcher.
     ///
-    /// Unless it `will_wait`, its handler runs next and may block. An executor may queue a woken task behind that
+    /// Unless it `will_wait`, the user's code for its event, the *handler*, runs next
+    /// and may block. An executor may queue a woken task behind that
     /// handler, which is harmless only on a runtime's sole worker.
     pub(super) fn wake_from_receiver(&self, wakes: &mut Wakes, will_wait: bool) {
         let may_wake_tasks =
@@ -67,7 +68,7 @@ impl Scheduler {
             if has_many_threads {
                 self.hand_over(&mut wakes.take_threads());
             }
-            // A wake from the dispatcher's thread would reach them late, so a worker spends longer on them.
+            // A wake from the dispatcher's thread would reach a task late, so a worker spends longer on them.
             wakes.wake_until(sync::now() + STALL);
         } else if wakes.len() <= FEW_WAITERS && !has_many_threads {
             wakes.wake_until(sync::now() + CREDIT);
