@@ -6,12 +6,13 @@ use super::Publisher;
 use crate::change::{PrevValue, Revision};
 use crate::engine::sender::WaitPolicy;
 use crate::error::{Entries, PublishError};
+use crate::sync::trace::emit;
 
 /// Changes that are copied from borrowed keys and values, and then published together. Returned by [`Publisher::draft`].
 ///
 /// The changes form one transaction under the next revision. A store with its own revisions calls [`at`](Self::at)
-/// before each transaction. Keys and values of up to 512 bytes go into a reused buffer, and longer ones take one
-/// allocation each.
+/// before each transaction. Keys and values of up to 512 bytes go into one buffer, and longer ones take one
+/// allocation each. The next draft reuses that buffer, up to 256 changes or 256 KiB.
 ///
 /// ```
 /// # use kvwatch_core::Builder;
@@ -28,8 +29,9 @@ use crate::error::{Entries, PublishError};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Dropping a draft discards its unpublished changes. If they had revisions from `at`, and the store skips those, the
-/// next publish reports them as [lost](Publisher::lost).
+/// **Remember to call [`publish`](Self::publish).** Dropping a draft discards its unpublished changes, and logs a warning.
+/// Revisions from `at` then count as [refused](Publisher::publish_transactions), so the store cannot skip them in silence.
+/// A leaked draft reports nothing.
 #[must_use = "a draft publishes nothing until you call `publish`"]
 pub struct Draft<'a> {
     publisher: &'a mut Publisher,
@@ -53,17 +55,12 @@ impl Publisher {
     #[inline]
     pub fn draft(&mut self) -> Draft<'_> {
         // A leaked draft has left its changes.
-        self.discard_draft();
+        if self.drafted.len() > 0 {
+            self.drafted.clear();
+        }
         Draft {
             publisher: self,
             has_store_revisions: false,
-        }
-    }
-
-    #[inline]
-    fn discard_draft(&mut self) {
-        if self.drafted.len() > 0 {
-            self.drafted.clear();
         }
     }
 }
@@ -154,18 +151,27 @@ impl Draft<'_> {
         };
         sent.map_err(|kind| PublishError::new(kind, mem::take(drafted).into_entries()))
     }
-}
 
-impl Drop for Draft<'_> {
-    #[inline]
-    fn drop(&mut self) {
+    #[cold]
+    fn discard(&mut self) {
         let Publisher {
             sender, drafted, ..
         } = &mut *self.publisher;
         if self.has_store_revisions {
             sender.note_unpublished(drafted.revisions());
         }
-        self.publisher.discard_draft();
+        let changes = drafted.records.len();
+        drafted.clear();
+        emit!(warn, changes, "a draft was dropped without `publish`");
+    }
+}
+
+impl Drop for Draft<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.publisher.drafted.len() > 0 {
+            self.discard();
+        }
     }
 }
 
