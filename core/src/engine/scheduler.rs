@@ -25,7 +25,7 @@
 //!   steps after the dispatcher's drop are always the caller's.
 //!
 //! No event is stranded, because every thread that leaves events or wakes tells the [`dispatcher`], and the [`parker`]
-//! misses no such request. The [`baton`] and the [constants](tuning) affect only the speed.
+//! misses no such request. That holds whoever has the [`baton`], and for any [constants](tuning).
 //!
 //! This file has the steps that all of these callers take.
 

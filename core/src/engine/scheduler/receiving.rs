@@ -118,11 +118,13 @@ impl Scheduler {
     #[cold]
     fn wait_for_step(&self, is_done: impl Fn() -> bool) {
         let has_ended = || is_done() || !self.pipeline.dispatch.is_locked();
-        if let Some(_permit) = self.spinners.begin()
-            && sync::spin_until(sync::now() + CREDIT, has_ended)
-        {
+        // Most steps are far shorter than a sleep, so a thread spins briefly even without a spare core.
+        let permit = self.spinners.begin();
+        let max_spin = if permit.is_some() { CREDIT } else { WAKE };
+        if sync::spin_until(sync::now() + max_spin, has_ended) {
             return;
         }
+        drop(permit);
         // That thread may need this core. A yield would give it away for a whole time slice, and parking could
         // consume a wake that the caller waits for next.
         sync::sleep(POLL_INTERVAL);

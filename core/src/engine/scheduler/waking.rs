@@ -170,7 +170,7 @@ mod tests {
         engine.scheduler.wake_behind_others(Waker::noop());
         assert!(engine.scheduler.handed_over.lock().is_empty());
         thread::scope(|scope| {
-            drop(scope.spawn(|| engine.scheduler.wake_behind_others(Waker::noop())))
+            drop(scope.spawn(|| engine.scheduler.wake_behind_others(Waker::noop())));
         });
         assert_eq!(engine.scheduler.handed_over.lock().len(), 1);
     }

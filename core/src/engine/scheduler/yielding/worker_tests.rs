@@ -37,7 +37,7 @@ fn in_task(runtime: Runtime, task: impl Future<Output = ()> + Send + 'static) {
 /// Runs one step of the dispatcher on another thread, and waits for it.
 fn step_dispatcher(engine: &Engine) {
     thread::scope(|scope| {
-        drop(scope.spawn(|| engine.scheduler.dispatcher_step(&mut Deferred::default())))
+        drop(scope.spawn(|| engine.scheduler.dispatcher_step(&mut Deferred::default())));
     });
 }
 
