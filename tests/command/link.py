@@ -67,11 +67,13 @@ class Link:
 
     def _forward(self, source: socket.socket, sink: socket.socket, is_request: bool) -> None:
         chunks: Queue[tuple[float, bytes] | None] = Queue()
-        sender = threading.Thread(target=send_when_due, args=(chunks, source, sink), daemon=True)
+        sink_closed = threading.Event()
+        sender = threading.Thread(target=send_when_due, args=(chunks, source, sink, sink_closed), daemon=True)
         sender.start()
         last = b""
         with suppress(OSError):
-            while data := source.recv(1 << 18):
+            # A socket that was shut down still has megabytes in its buffer, which never cross the link.
+            while not sink_closed.is_set() and (data := source.recv(1 << 18)):
                 if is_request:
                     self.requests.append(data)
                     if b"START_REPLICATION" in data:
@@ -113,12 +115,13 @@ class Link:
         self.listener.close()
 
 
-def send_when_due(chunks: Queue[tuple[float, bytes] | None], source: socket.socket, sink: socket.socket) -> None:
+def send_when_due(chunks: Queue[tuple[float, bytes] | None], source: socket.socket, sink: socket.socket, sink_closed: threading.Event) -> None:
     for due, data in iter(chunks.get, None):
         time.sleep(max(0, due - time.monotonic()))
         try:
             sink.sendall(data)
         except OSError:
+            sink_closed.set()
             shut_down(source)
         chunks.task_done()
     shut_down(source, sink)
