@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from figures import CPU, DELAY, MEMORY, READ, Figure
+from figures import CPU, DATABASE_CPU, DELAY, MEMORY, READ, Figure
 
 
 @dataclass(frozen=True)
@@ -71,7 +71,7 @@ PRICES = [
         release="118482cb",
         parts="refill",
         steps=("refill",),
-        figures=(READ,),
+        figures=(READ, DATABASE_CPU),
         reason="the slot stays, so that no other table is read, and its stream has the refill too",
     ),
 ]
