@@ -74,6 +74,13 @@ PRICES = [
         figures=(READ, DATABASE_CPU),
         reason="the slot stays, so that no other table is read, and its stream has the refill too",
     ),
+    Price(
+        release="118482cb",
+        parts="backfill",
+        steps=("backfill",),
+        figures=(DATABASE_CPU,),
+        reason="the server decodes the start of the backlog, so that a small migration can keep its slot",
+    ),
 ]
 
 
