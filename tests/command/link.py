@@ -5,6 +5,7 @@ import socket
 import threading
 import time
 import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from queue import Queue
 
@@ -37,6 +38,8 @@ class Link:
         self.rate = math.inf
         self.open: set[socket.socket] = set()
         self.requests: list[bytes] = []
+        # Each of these runs once, before the first request that contains its key.
+        self.before_request: dict[bytes, Callable[[], object]] = {}
         # The states of the live page, and the bytes, that the server has sent.
         self.states = 0
         self.received = 0
@@ -76,6 +79,9 @@ class Link:
             while not sink_closed.is_set() and (data := source.recv(1 << 18)):
                 if is_request:
                     self.requests.append(data)
+                    for text in list(self.before_request):
+                        if text in data:
+                            self.before_request.pop(text)()
                     if b"START_REPLICATION" in data:
                         self.streams.add(sink)
                 else:

@@ -289,11 +289,18 @@ class ReloadTest(LinkTest):
         updates = [f"UPDATE large SET n = {nth // 10 + 1} WHERE id % 10 = {nth % 10}" for nth in range(10 * passes)]
         return ["ALTER TABLE large ADD n integer", *updates]
 
-    def test_backfill_costs_about_one_reload(self):
+    def test_large_backfill_is_skipped(self):
         link, tail = self.follow(large=4000)
+        # Scheduling decides how much of the backlog arrives while the follower opens its next slot.
+        link.before_request = {b"max_wal_senders": link.stream_flowing.clear, b"START_REPLICATION": link.stream_flowing.set}
         rows = self.backlog(link, tail, *self.backfill(8))
         self.assertEqual({rows[f"large/{nth}"]["n"] for nth in range(1, 4001)}, {8})
         self.assertLess(link.received, 16e6)
+
+    def test_short_backfill_keeps_its_slot(self):
+        link, tail = self.follow(large=10000)
+        self.assertEqual(self.backlog(link, tail, *self.backfill(1)[:4])["large/1"]["n"], 1)
+        self.assertNotIn(b"IDENTIFY_SYSTEM", b"".join(link.requests))
 
     def test_backfill_spares_a_larger_table(self):
         link, tail = self.follow(large=1000, larger=8000)
@@ -304,6 +311,25 @@ class ReloadTest(LinkTest):
         link, tail = self.follow(large=1000)
         with psycopg.connect(self.cluster.url()) as writer:
             writer.execute("INSERT INTO tasks VALUES(1)")
+            self.assertEqual(self.backlog(link, tail, *self.backfill(6))["large/1"]["n"], 6)
+            eventually(lambda: writer.execute("SELECT count(*) FROM pg_replication_slots").fetchone() == (1,))
+        self.assertNotIn(b"START_REPLICATION", b"".join(link.requests))
+
+    def test_backfill_waits_for_no_later_writer(self):
+        link, tail = self.follow(large=1000)
+        with psycopg.connect(self.cluster.url()) as writer:
+            link.before_request[b"IDENTIFY_SYSTEM"] = lambda: writer.execute("INSERT INTO tasks VALUES(1)")
+            self.assertEqual(self.backlog(link, tail, *self.backfill(12))["large/1"]["n"], 12)
+        self.assertIn(b"IDENTIFY_SYSTEM", b"".join(link.requests))
+        self.assertNotIn("polling", "".join(tail.messages))
+
+    def test_backfill_leaves_the_last_two_slots(self):
+        link, tail = self.follow(large=1000)
+        with psycopg.connect(self.cluster.url(), autocommit=True) as other:
+            other.execute(
+                "SELECT pg_create_physical_replication_slot('s' || nth, temporary => true) "
+                "FROM generate_series(4, current_setting('max_replication_slots')::int) nth"
+            )
             self.assertEqual(self.backlog(link, tail, *self.backfill(6))["large/1"]["n"], 6)
         self.assertNotIn(b"IDENTIFY_SYSTEM", b"".join(link.requests))
 
@@ -318,15 +344,13 @@ class ReloadTest(LinkTest):
         self.assertIn("large/4000", self.backlog(link, tail, "TRUNCATE large", *batches))
         self.assertNotIn(b"START_REPLICATION", b"".join(link.requests))
 
-    def test_later_steps_join_the_same_read(self):
-        link, tail = self.follow(small=1, other=1, large=1000)
+    def test_read_waits_for_no_late_stream(self):
+        link, tail = self.follow(small=1, other=1)
         link.stream_flowing.clear()
         self.commit("ALTER TABLE small ADD n integer", "UPDATE other SET v = 'a'")
-        # The follower asks for the end of its backlog.
-        eventually(lambda: b"pg_current_wal_insert_lsn" in b"".join(link.requests))
-        self.commit("ALTER TABLE other RENAME v TO w")
+        eventually(lambda: b"FETCH" in b"".join(link.requests))
         link.stream_flowing.set()
-        self.assertEqual([tail.json("type", "row") for _ in range(2)], [("reset", None), ("put", {"id": 1, "w": "a"})])
+        self.assertEqual([tail.json("type", "row") for _ in range(2)], [("reset", None), ("put", {"id": 1, "v": "a"})])
         self.assertEqual(tail.json("key"), ("small/1",))
         self.assertNotIn(b"START_REPLICATION", b"".join(link.requests))
 

@@ -89,18 +89,30 @@ pub(crate) async fn judge(db: &mut Connection, tables: &[Table]) -> Result<Verdi
     Ok(verdict)
 }
 
-/// Warns if this follower's slot, or the next one's, is among the last that the server has.
-pub(crate) async fn warn_if_scarce(db: &mut Connection) -> Result<(), Error> {
+/// The numbers of free WAL senders and of free slots, unless an operator has revoked the views.
+async fn count_free(db: &mut Connection) -> Result<Option<[i64; 2]>, Error> {
     let sql = format!(
         "{PREAMBLE} SELECT current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
             current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)"
     );
-    let [senders, slots] = match db.query_one(&sql).await {
-        // An operator may have revoked the view.
-        Err(error) if error.is_refusal() => return Ok(()),
-        free => free?,
-    };
-    if number::<i64>(&senders)?.min(number(&slots)?) <= FOR_BACKUPS {
+    match db.query_one(&sql).await {
+        Ok([senders, slots]) => Ok(Some([number(&senders)?, number(&slots)?])),
+        Err(error) if error.is_refusal() => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether one more slot is known to leave enough for a backup.
+pub(crate) async fn has_spare_slot(db: &mut Connection) -> Result<bool, Error> {
+    let free = count_free(db).await?;
+    Ok(free.is_some_and(|[senders, slots]| senders.min(slots) > FOR_BACKUPS))
+}
+
+/// Warns if this follower's slot, or the next one's, is among the last that the server has.
+pub(crate) async fn warn_if_scarce(db: &mut Connection) -> Result<(), Error> {
+    if let Some([senders, slots]) = count_free(db).await?
+        && senders.min(slots) <= FOR_BACKUPS
+    {
         warn_once(&format!(
             "the server is running out of WAL senders or slots (free senders: {senders}, free slots: {slots}). \
              pg_basebackup needs two senders and a slot: {MORE_SLOTS}"

@@ -18,8 +18,8 @@ use super::hashes::{Fetched, Hashes, row_hash, set_secret};
 use super::round::{REPORT_AFTER, Round};
 use super::state::{Read, State};
 use super::visibility::Visible;
+use crate::catalog::set_local;
 use crate::catalog::table::{Table, number};
-use crate::catalog::{PREAMBLE, set_local};
 use crate::connection::wire::Connection;
 use crate::encode::SETTINGS;
 use crate::error::Error;
@@ -43,14 +43,6 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// The transactions that a read would contain now. Every later read contains them too.
-    pub(super) async fn now(db: &mut Connection) -> Result<Self, Error> {
-        let values = db
-            .query::<1>(&format!("{PREAMBLE} {}", Self::sql()))
-            .await?;
-        Self::parse(values.as_flattened())
-    }
-
     fn sql() -> String {
         format!("SELECT pg_current_snapshot(); SELECT {END_OF_LOG};")
     }

@@ -1,12 +1,14 @@
 //! The replication connection and its temporary slot.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use postgres_protocol::escape::escape_identifier;
+use tokio::time::sleep;
 
 use super::read::timeouts;
 use super::round::Round;
-use super::waiting::Waiting;
+use super::waiting::{Waiting, pause};
+use super::writers::Writers;
 use crate::catalog::table::number;
 use crate::connection::config::Config;
 use crate::connection::open::connect_replication;
@@ -17,6 +19,9 @@ use crate::error::Error;
 /// A stream of the commits since the slot's creation. The slot ends with the connection.
 pub(super) struct Slot {
     pub(super) stream: Connection,
+    /// Whether a read sees every commit from before the slot's start. Such a commit is not in the stream, and can stay
+    /// invisible for a while, for example while it waits for a synchronous standby.
+    pub(super) is_start_visible: bool,
 }
 
 /// Opens a replication connection to the server of `db`.
@@ -37,38 +42,68 @@ impl Slot {
         config: &Config,
         waiting: &mut Waiting<'_>,
     ) -> Result<Result<Self, Error>, Error> {
-        let (stream, process) = match prepare(config, waiting.db).await {
+        let (mut stream, process) = match prepare(config, waiting.db).await {
             Ok(prepared) => prepared,
             Err(error) => return Ok(Err(error)),
         };
         // The slot would wait for the same transactions, and hold back the log meanwhile.
         waiting.wait_for_writers().await?;
-        let creating = Self::create(stream, waiting.round);
+        let round = waiting.round;
+        let creating = async {
+            create(&mut stream, round).await?;
+            start(&mut stream, round).await?;
+            Ok(Self {
+                stream,
+                is_start_visible: false,
+            })
+        };
         waiting.supervise(creating, process).await
     }
 
-    async fn create(mut stream: Connection, round: &Round) -> Result<Self, Error> {
-        let name = &round.slot;
-        let timeout = std::mem::replace(&mut stream.timeout, Duration::MAX);
-        // Unlike CREATE_REPLICATION_SLOT, the function notices during its wait that the client is gone.
-        let sql = format!(
-            "SET idle_session_timeout = {}; SELECT pg_create_logical_replication_slot('{name}', 'pgoutput', true)",
-            timeout.as_millis()
-        );
-        stream.execute(&sql).await?;
-        let publications = round
-            .tables
-            .iter()
-            .filter_map(|it| it.publication.as_deref())
-            .map(escape_identifier);
-        let publications = Vec::from_iter(publications).join(",").replace('\'', "''");
-        let sql = format!(
-            "START_REPLICATION SLOT {name} LOGICAL 0/0 (proto_version '2', streaming 'on', publication_names '{publications}')"
-        );
-        stream.execute(&sql).await?;
-        stream.timeout = timeout;
-        Ok(Self { stream })
+    /// Creates a slot on a [prepared](prepare) connection, and uses no other. When it returns, no open transaction can
+    /// delay the first read.
+    pub(super) async fn open_ahead(mut stream: Connection, round: &Round) -> Result<Self, Error> {
+        create(&mut stream, round).await?;
+        let created = Instant::now();
+        let mut writers = Writers::now(&mut stream).await?;
+        while writers.oldest().is_some() {
+            sleep(pause(created)).await;
+            writers.refresh(&mut stream).await?;
+        }
+        start(&mut stream, round).await?;
+        Ok(Self {
+            stream,
+            is_start_visible: true,
+        })
     }
+}
+
+/// Creates the round's slot, which waits for open transactions.
+async fn create(stream: &mut Connection, round: &Round) -> Result<(), Error> {
+    let timeout = std::mem::replace(&mut stream.timeout, Duration::MAX);
+    // Unlike CREATE_REPLICATION_SLOT, the function notices during its wait that the client is gone.
+    let sql = format!(
+        "SET idle_session_timeout = {}; SELECT pg_create_logical_replication_slot('{}', 'pgoutput', true)",
+        timeout.as_millis(),
+        round.slot
+    );
+    stream.execute(&sql).await?;
+    stream.timeout = timeout;
+    Ok(())
+}
+
+async fn start(stream: &mut Connection, round: &Round) -> Result<(), Error> {
+    let publications = round
+        .tables
+        .iter()
+        .filter_map(|table| table.publication.as_deref())
+        .map(escape_identifier);
+    let publications = Vec::from_iter(publications).join(",").replace('\'', "''");
+    let sql = format!(
+        "START_REPLICATION SLOT {} LOGICAL 0/0 (proto_version '2', streaming 'on', publication_names '{publications}')",
+        round.slot
+    );
+    stream.execute(&sql).await
 }
 
 /// Returns a replication connection with our settings, and its process.

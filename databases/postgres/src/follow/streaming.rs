@@ -40,9 +40,33 @@ const FLUSH_AFTER: Duration = Duration::from_millis(20);
 /// Reads the tables and follows the stream, until the first doubt that concerns all tables.
 pub(super) async fn stream(
     mut waiting: Waiting<'_>,
+    mut round: Arc<Round>,
+    mut slot: Slot,
+    plan: &Plan,
+) -> Result<Infallible, Error> {
+    loop {
+        let mut successor = None;
+        let Err(error) = follow_slot(&mut waiting, round, slot, plan, &mut successor).await;
+        let Some(successor) = successor else {
+            return Err(error);
+        };
+        waiting.state.sink.failed(error);
+        Successor { round, slot } = successor;
+    }
+}
+
+/// A newer slot, which skips the backlog of the current one.
+struct Successor {
+    round: Arc<Round>,
+    slot: Slot,
+}
+
+async fn follow_slot(
+    waiting: &mut Waiting<'_>,
     round: Arc<Round>,
     slot: Slot,
     plan: &Plan,
+    successor: &mut Option<Successor>,
 ) -> Result<Infallible, Error> {
     let queue = Queue::default();
     let relevant = fingerprint(plan.tables.iter().map(|table| &table.name), Edits::Relevant);
@@ -50,15 +74,16 @@ pub(super) async fn stream(
     let enums = Enums::read(waiting.db, &round.tables).await?;
     let (description, descriptions) = watch::channel(Arc::new(Description::new(round, enums)));
     let publishing = async {
-        // A commit from before the slot's start is not in the stream, and may still be invisible, for example while it
-        // waits for a synchronous standby.
-        waiting.wait_for_writers().await?;
+        if !slot.is_start_visible {
+            waiting.wait_for_writers().await?;
+        }
         let streaming = Streaming {
             db: waiting.db,
             plan,
             queue: &queue,
             description,
             state: waiting.state,
+            successor,
             check,
             loaded: Visible::default(),
             covered: Visible::default(),
@@ -81,6 +106,8 @@ struct Streaming<'a> {
     queue: &'a Queue,
     description: watch::Sender<Arc<Description>>,
     state: &'a mut State,
+    /// Set just before the error that gives up this slot.
+    successor: &'a mut Option<Successor>,
     check: Check,
     /// The transactions that the first read of the tables contains.
     loaded: Visible,

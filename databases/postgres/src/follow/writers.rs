@@ -26,11 +26,6 @@ impl Writers {
         Ok(())
     }
 
-    /// Whether any transaction is in both.
-    pub(crate) fn overlaps(&self, other: &Self) -> bool {
-        self.0.iter().any(|[xid, _]| other.contains(xid))
-    }
-
     fn contains(&self, xid: &str) -> bool {
         self.0.iter().any(|[own, _]| own == xid)
     }

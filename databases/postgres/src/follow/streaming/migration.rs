@@ -9,12 +9,10 @@ use std::time::Instant;
 use tokio::time::sleep;
 
 use super::Streaming;
-use super::reload::Reload;
 use crate::catalog::PREAMBLE;
 use crate::catalog::table::number;
 use crate::error::Error;
 use crate::follow::description::{Description, TableSet};
-use crate::follow::read::Seen;
 use crate::follow::round::Round;
 use crate::follow::transaction::{Transaction, truncated};
 use crate::follow::visibility::Visible;
@@ -50,33 +48,6 @@ impl Streaming<'_> {
                 Error::TooLarge { .. } => Error::schema_changed(),
                 other => other,
             })
-    }
-
-    /// Works off the backlog, and then reads these tables. A new slot would waste an earlier read, and the backlog would
-    /// share the memory with it.
-    async fn reload(
-        &mut self,
-        tables: &TableSet,
-        transactions: Vec<Transaction>,
-    ) -> Result<Vec<Transaction>, Error> {
-        let mut reload = Reload::new(self.state.applied(), transactions);
-        // The churn so far does not count, because a truncation includes all earlier inserts in it.
-        reload.pending.extend(self.queue.take().transactions);
-        reload
-            .others
-            .exclude(tables, &self.description().round.tables);
-        let committed = Seen::now(self.db).await?;
-        let mut has_caught_up = false;
-        while !has_caught_up {
-            has_caught_up = self.catch_up(&committed, &mut reload).await?;
-            // Further steps of the migration join the same read.
-            if !has_caught_up || !self.description().round.still_holds(self.db).await? {
-                let (new, tables) = self.describe(&reload.pending).await?;
-                reload.others.exclude(&tables, &new.round.tables);
-                self.description.send_replace(Arc::new(new));
-            }
-        }
-        self.read_chosen(reload).await
     }
 
     /// Returns the next description, and the tables in doubt.

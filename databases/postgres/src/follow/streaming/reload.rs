@@ -3,10 +3,13 @@
 //! Both go out as one difference, so no row overtakes a change that a migration has hidden.
 //!
 //! A backfill can make the stream's backlog far larger than the tables. A new slot skips the backlog, but needs a read
-//! of all tables. The server cannot tell the size of a backlog, so the follower takes a new slot once the backlog has cost
-//! as many bytes as that would add. It then pays at most twice the cheaper way.
+//! of all tables. The server cannot tell the size of a backlog, so the follower first spends as many bytes on it as reading
+//! the other tables would take. It then pays about twice the cheaper way at most. Open transactions can delay a new slot
+//! without a limit, so the new slot races with the rest of the backlog.
 
 use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -15,138 +18,146 @@ use kvwatch::source::Freshness;
 use kvwatch_rows::encoding::table_prefix;
 use tokio::time::timeout;
 
-use super::{FULL_CHECK, Streaming};
+use super::{FULL_CHECK, Streaming, Successor};
+use crate::catalog::obstacles::has_spare_slot;
 use crate::catalog::table::Table;
-use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::follow::apply::{Applied, ROW_OVERHEAD, size_of_row};
 use crate::follow::description::TableSet;
 use crate::follow::read::{Reader, Seen};
 use crate::follow::receiver::QUEUE_BYTES;
-use crate::follow::slot::flush_log;
+use crate::follow::round::Round;
+use crate::follow::slot::{Slot, flush_log, prepare};
 use crate::follow::state::{Content, Proof, Read};
 use crate::follow::transaction::Transaction;
-use crate::follow::writers::Writers;
 
-/// The progress of one reload.
-pub(super) struct Reload {
-    /// The transactions that have arrived, and are not applied.
-    pub(super) pending: Vec<Transaction>,
-    pub(super) others: OtherTables,
-    backlog: Backlog,
-}
-
-impl Reload {
-    pub(super) fn new(published: Applied, pending: Vec<Transaction>) -> Self {
-        Self {
-            pending,
-            others: OtherTables {
-                chosen: TableSet::new(),
-                chosen_bytes: 0,
-                applied: published,
-                written_keys: BTreeSet::new(),
-            },
-            backlog: Backlog::default(),
-        }
-    }
-}
+/// A successor that is not ready yet. Dropping it frees its slot.
+type Opening = Pin<Box<dyn Future<Output = Result<Successor, Error>> + Send>>;
 
 impl Streaming<'_> {
-    /// Publishes a read of the chosen tables, and returns the transactions that it has not seen.
-    pub(super) async fn read_chosen(
+    /// Publishes a read of the `chosen` tables, and returns the transactions that it has not seen.
+    pub(super) async fn reload(
         &mut self,
-        mut reload: Reload,
+        chosen: &TableSet,
+        mut pending: Vec<Transaction>,
     ) -> Result<Vec<Transaction>, Error> {
+        // The churn so far does not count, because a truncation includes all earlier inserts in it.
+        pending.extend(self.queue.take().transactions);
         let round = &self.description().round;
-        let Reload {
-            others, backlog, ..
-        } = &mut reload;
+        let mut others = OtherTables::new(self.state.applied(), chosen, &round.tables);
         let limit = self.plan.limit(false).saturating_sub(others.applied.bytes);
         let mut reader = Reader::new(self.db, round, self.state, limit);
-        reader.tables = others
-            .chosen
-            .iter()
-            .map(|nth| &round.tables[*nth])
-            .collect();
+        reader.tables = chosen.iter().map(|nth| &round.tables[*nth]).collect();
         reader.measure().await?;
         let noted = Freshness::now();
         let (Read { content, bytes }, seen) = reader.rows().await?;
         let Content::Difference(changed) = content else {
             unreachable!("a stream has published rows");
         };
-        backlog.cost_of_chosen = transfer_size(bytes, reader.tables.into_iter().zip(reader.counts));
+        let backlog = Backlog {
+            churn_bytes: 0,
+            cost_of_chosen: transfer_size(bytes, reader.tables.into_iter().zip(reader.counts)),
+            cost_of_others: None,
+        };
         // A table that was rewritten after the snapshot has looked empty.
         round.check(self.db).await?;
         others.chosen_bytes = bytes;
-        if !self.catch_up(&seen, &mut reload).await? {
-            return Err(Error::schema_changed());
-        }
-        let read = reload.others.into_read(changed, &self.state.applied().rows);
+        self.catch_up(&seen, &mut pending, &mut others, backlog)
+            .await?;
+        let read = others.into_read(changed, &self.state.applied().rows);
         self.state.replace(read, &round.tables, None)?;
         self.state.prove(Proof::Fresh(noted, FULL_CHECK));
-        Ok(reload.pending)
+        Ok(pending)
     }
 
-    /// Applies each transaction that is `seen`. Returns `false` if another migration interrupts that.
-    pub(super) async fn catch_up(
+    /// Applies each transaction that is `seen`, and leaves the later ones `pending`.
+    async fn catch_up(
         &mut self,
         seen: &Seen,
-        reload: &mut Reload,
-    ) -> Result<bool, Error> {
-        let Reload {
-            pending,
-            others,
-            backlog,
-        } = reload;
+        pending: &mut Vec<Transaction>,
+        others: &mut OtherTables<'_>,
+        mut backlog: Backlog,
+    ) -> Result<(), Error> {
         let description = self.description();
-        let tables = &description.round.tables;
         let read = &seen.snapshot;
         let end = seen.end_of_log;
         if self.queue.passed() < end {
             flush_log(self.db, true).await?;
         }
-        let is_seen = |transaction: &Transaction| read.sees_streamed(transaction.xid);
         let mut checked = Instant::now();
+        let mut opening = None;
         loop {
             let next = self.queue.take();
             backlog.churn_bytes += next.churn_bytes;
             pending.extend(next.transactions);
             self.drop_loaded(pending, read);
-            let doubts = description.doubts(
-                pending.iter().filter(|transaction| is_seen(transaction)),
-                read,
+            let batch = Vec::from_iter(
+                pending.extract_if(.., |transaction| read.sees_streamed(transaction.xid)),
             );
-            if !doubts.is_subset(&others.chosen) {
-                return Ok(false);
+            if !description.doubts(&batch, read).is_subset(others.chosen) {
+                return Err(Error::schema_changed());
             }
-            let batch = Vec::from_iter(pending.extract_if(.., |transaction| is_seen(transaction)));
             self.check_subtransactions(&batch, read).await?;
             for transaction in batch {
-                others.apply(transaction, tables, self.plan.limit(false))?;
+                others.apply(transaction, self.plan.limit(false))?;
             }
             if next.passed >= end {
-                return Ok(true);
+                return Ok(());
             }
-            if backlog.exceeds_reload(others, tables) && backlog.allows_new_slot(self.db).await? {
-                return Err(Error::reloading(
-                    "the changes after a migration are larger than the tables",
-                ));
+            if opening.is_none() && backlog.exceeds_reload(end - next.passed, others) {
+                // If this attempt fails, the next one follows after as many bytes.
+                backlog.churn_bytes = 0;
+                opening = self.open_successor().await?;
             }
-            _ = timeout(FULL_CHECK, self.queue.ready(end)).await;
-            if checked.elapsed() >= FULL_CHECK {
-                if !description.round.passes_check(self.db).await? {
-                    return Ok(false);
+            tokio::select! {
+                biased;
+                Some(successor) = finish(&mut opening) => {
+                    *self.successor = Some(successor);
+                    return Err(Error::reloading("the changes after a migration are larger than the tables"));
                 }
+                _ = timeout(FULL_CHECK, self.queue.ready(end)) => {}
+            }
+            if checked.elapsed() >= FULL_CHECK {
+                description.round.check(self.db).await?;
                 checked = Instant::now();
             }
         }
     }
+
+    /// Starts to open a second slot, if the server can spare one.
+    async fn open_successor(&mut self) -> Result<Option<Opening>, Error> {
+        if !has_spare_slot(self.db).await? {
+            return Ok(None);
+        }
+        let round = Arc::new(Round::begin(self.db, self.plan, self.state).await?);
+        if self.state.is_revoked || round.holds != self.description().round.holds {
+            return Err(Error::schema_changed());
+        }
+        let prepared = prepare(&self.plan.config, self.db).await;
+        Ok(Some(Box::pin(async move {
+            let (stream, _process) = prepared?;
+            let slot = Slot::open_ahead(stream, &round).await?;
+            Ok(Successor { round, slot })
+        })))
+    }
+}
+
+/// Waits for the successor, if there is one. Its failure does not concern the current slot. Cancel safe.
+async fn finish(opening: &mut Option<Opening>) -> Option<Successor> {
+    let opened = opening.as_mut()?.await;
+    *opening = None;
+    opened
+        .inspect_err(|error| {
+            tracing::info!("reading the backlog, because a new slot has failed: {error}")
+        })
+        .ok()
 }
 
 /// The tables that are not read, with the transactions so far applied.
-pub(super) struct OtherTables {
+struct OtherTables<'a> {
+    all: &'a [Table],
     /// The tables that are read.
-    chosen: TableSet,
+    chosen: &'a TableSet,
     /// Their size, once they were read.
     chosen_bytes: usize,
     /// It keeps the old rows of the chosen tables, but does not count them.
@@ -154,32 +165,33 @@ pub(super) struct OtherTables {
     written_keys: BTreeSet<Bytes>,
 }
 
-impl OtherTables {
-    /// Chooses more of `all` tables for the read.
-    pub(super) fn exclude(&mut self, tables: &TableSet, all: &[Table]) {
-        let view = self.applied.rows.clone().into_view();
-        for nth in tables.difference(&self.chosen) {
-            let prefix = prefix(&all[*nth]);
-            for (key, value) in view.prefix(&prefix) {
-                self.applied.bytes -= size_of_row(key, value);
+impl<'a> OtherTables<'a> {
+    fn new(mut applied: Applied, chosen: &'a TableSet, all: &'a [Table]) -> Self {
+        let view = applied.rows.clone().into_view();
+        for nth in chosen {
+            for (key, value) in view.prefix(&prefix(&all[*nth])) {
+                applied.bytes -= size_of_row(key, value);
             }
-            self.written_keys.retain(|key| !key.starts_with(&prefix));
         }
-        self.chosen.extend(tables);
+        Self {
+            all,
+            chosen,
+            chosen_bytes: 0,
+            applied,
+            written_keys: BTreeSet::new(),
+        }
     }
 
     /// `limit` is the one for all tables.
-    fn apply(
-        &mut self,
-        mut transaction: Transaction,
-        all: &[Table],
-        limit: usize,
-    ) -> Result<(), Error> {
+    fn apply(&mut self, mut transaction: Transaction, limit: usize) -> Result<(), Error> {
         transaction
             .writes
             .retain(|write| !self.chosen.contains(&write.table));
-        self.applied
-            .push(transaction, all, limit.saturating_sub(self.chosen_bytes))?;
+        self.applied.push(
+            transaction,
+            self.all,
+            limit.saturating_sub(self.chosen_bytes),
+        )?;
         for (_, changes) in self.applied.revisions.drain(..) {
             self.written_keys
                 .extend(changes.iter().map(|change| change.key().clone()));
@@ -188,7 +200,8 @@ impl OtherTables {
     }
 
     /// Estimates the traffic of reading them. It visits each row.
-    fn transfer_size(&self, all: &[Table]) -> usize {
+    fn transfer_size(&self) -> usize {
+        let all = self.all;
         let view = self.applied.rows.clone().into_view();
         let others = (0..all.len()).filter(|nth| !self.chosen.contains(nth));
         let counts = others.map(|nth| (&all[nth], view.prefix(&prefix(&all[nth])).count()));
@@ -212,45 +225,25 @@ impl OtherTables {
 }
 
 /// The stream's [churn](crate::follow::traffic) during one reload, beside the bytes that a new slot would add.
-#[derive(Default)]
 struct Backlog {
     churn_bytes: usize,
-    /// Zero until the chosen tables were read, because both ways need that read.
     cost_of_chosen: usize,
     cost_of_others: Option<usize>,
-    /// The open transactions at the last check.
-    writers: Option<Writers>,
-    /// Whether all of them had begun since the check before it.
-    are_writers_new: bool,
 }
 
 impl Backlog {
-    fn exceeds_reload(&mut self, others: &OtherTables, all: &[Table]) -> bool {
+    /// `log_bytes` is the log that the stream has yet to pass. It may be that of any table, so it only is an estimate.
+    fn exceeds_reload(&mut self, log_bytes: u64, others: &OtherTables<'_>) -> bool {
         // Traffic that fits into the queue is no backlog, however small the tables are.
         if self.churn_bytes < QUEUE_BYTES {
             return false;
         }
         let cost_of_others = *self
             .cost_of_others
-            .get_or_insert_with(|| others.transfer_size(all));
-        self.churn_bytes > self.cost_of_chosen + cost_of_others
-    }
-
-    /// Whether the server has no open writers, or only short ones. A new slot would wait for a long one.
-    async fn allows_new_slot(&mut self, db: &mut Connection) -> Result<bool, Error> {
-        let now = Writers::now(db).await?;
-        if now.oldest().is_none() {
-            return Ok(true);
-        }
-        let have_ended = self
-            .writers
-            .as_ref()
-            .is_some_and(|last| !last.overlaps(&now));
-        // Long transactions end too, and the next one may have begun already.
-        let were_short = self.are_writers_new && have_ended;
-        self.are_writers_new = have_ended;
-        self.writers = Some(now);
-        Ok(were_short)
+            .get_or_insert_with(|| others.transfer_size());
+        // The first condition bounds the cost of a wrong estimate.
+        self.churn_bytes > cost_of_others
+            && self.churn_bytes as u64 + log_bytes > (self.cost_of_chosen + cost_of_others) as u64
     }
 }
 
