@@ -120,6 +120,7 @@ impl Event {
     }
 
     /// Borrows this event.
+    #[inline]
     #[must_use]
     pub fn as_ref(&self) -> EventRef<'_> {
         let records = self.records.resolve();

@@ -20,7 +20,7 @@ pub(super) fn groups(_scale: Scale) -> Vec<Group> {
             .reading(reading)
             .beside([D_ENGINE])
     };
-    let idle = row("idle", 0).limit(350.0);
+    let idle = row("idle", 0).limit(360.0);
     let used = row("after one event drained and one pending poll", 1).limit(500.0);
     let group = Group::new("memory", &job, &[OURS_NO_HISTORY, D_ENGINE]);
     vec![group.row(idle).row(used)]

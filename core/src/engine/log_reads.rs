@@ -119,13 +119,14 @@ impl LogReader {
         wanted: Wanted,
         task: Option<Task<'_>>,
     ) -> Poll<Answer> {
-        self.ticket.take_if(|it| it.from != wanted.missing.first);
+        self.ticket
+            .take_if(|ticket| ticket.from != wanted.missing.first);
         if self.ticket.is_none() {
             if let Some(step) = self.reads.gather(wanted.clone()) {
                 return Poll::Ready(Answer::Step(step));
             }
-            let (hash, now) = (self.selector_hash, sync::now());
-            self.reads.crowd.lock().note(hash, now);
+            let now = sync::now();
+            self.reads.crowd.lock().note(self.selector_hash, now);
         }
         let in_outage = self.retries_in_background.then_some(spawn_thread as fn(_));
         let background = task.and_then(|task| Some((task.waker, task.spawn.or(in_outage)?)));
@@ -151,10 +152,8 @@ fn read(reads: &StepCache, engine: &Engine, wanted: &Wanted) -> Answer {
     // Overlapping steps would hold a large transaction twice.
     let to = reads.recent.lock().end_of_gap(wanted);
     let own = Keys::Own(Arc::clone(&wanted.selector));
-    let mut keys = match reads.crowd.lock().shares(sync::now()) {
-        true => Keys::All,
-        false => own.clone(),
-    };
+    let is_shared = reads.crowd.lock().shares(sync::now());
+    let mut keys = if is_shared { Keys::All } else { own.clone() };
     let mut attempt = 0;
     loop {
         let read = engine.call_replay(|source| {
@@ -241,7 +240,7 @@ impl ReplayJob {
             };
             let next = ticket
                 .upgrade()
-                .and_then(|it| serve(&reads, &self.engine, &it));
+                .and_then(|ticket| serve(&reads, &self.engine, &ticket));
             rear = if is_fair { rear } else { next };
         }
         (!reads.lingers.swap(true, Relaxed)).then_some(reads)
@@ -250,7 +249,8 @@ impl ReplayJob {
 
 /// Reads a ticket's step. Returns the start of the step that its watcher needs next, if it needs one.
 fn serve(reads: &StepCache, engine: &Engine, ticket: &Arc<Ticket>) -> Option<Revision> {
-    let (wanted, mut wakes) = (ticket.wanted(), Wakes::default());
+    let wanted = ticket.wanted();
+    let mut wakes = Wakes::default();
     let mut answer = Answer::failed(wanted.missing);
     match reads.find(&wanted) {
         Some(step) => answer = Answer::Step(step),

@@ -151,6 +151,7 @@ impl Records {
     ///
     /// Each owned event holds a reference. If they all counted in the segment, the cores that receive it would compete for
     /// one cache line. A proxy has the same type, so that an event needs no tag.
+    #[cold]
     pub(crate) fn proxy(self: &Arc<Self>) -> Arc<Self> {
         debug_assert!(self.target.is_none());
         Arc::new(Self {

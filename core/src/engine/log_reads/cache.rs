@@ -89,18 +89,18 @@ impl RecentSteps {
             })
         };
         let mut kept = self.steps.iter().rev().chain(&self.oversized);
-        kept.find(|it| it.extent.answers(wanted))
+        kept.find(|step| step.extent.answers(wanted))
             .cloned()
             .or_else(held)
     }
 
     /// The last wanted revision before the next step that is here already.
     pub(super) fn end_of_gap(&self, wanted: &Wanted) -> Revision {
-        let held = self.held.iter().filter(|(_, it)| it.strong_count() > 0);
-        let kept = self.steps.iter().map(|it| &it.extent);
+        let held = self.held.iter().filter(|(_, step)| step.strong_count() > 0);
+        let kept = self.steps.iter().map(|step| &step.extent);
         kept.chain(held.map(|(extent, _)| extent))
-            .filter(|it| it.from > wanted.missing.first && it.suits(wanted))
-            .map(|it| it.from - 1)
+            .filter(|extent| extent.from > wanted.missing.first && extent.suits(wanted))
+            .map(|extent| extent.from - 1)
             .fold(wanted.missing.last, Revision::min)
     }
 
@@ -300,7 +300,9 @@ impl Tickets {
         let mut state = self.0.lock();
         let rearmost = || (0..state.queue.len()).min_by_key(|&index| state.queue[index].0);
         let index = if oldest { Some(0) } else { rearmost() };
-        let next = index.and_then(|it| state.queue.remove(it)).map(|it| it.1);
+        let next = index
+            .and_then(|index| state.queue.remove(index))
+            .map(|(_, ticket)| ticket);
         state.has_job = next.is_some();
         next
     }
@@ -311,9 +313,12 @@ impl Tickets {
         let mut queue = mem::take(&mut self.0.lock().queue);
         queue.push_back((step.upto(), served));
         queue.retain_mut(|(first, ticket)| {
-            let next = match (step.extent.from..=step.upto()).contains(first) {
-                true => ticket.upgrade().and_then(|it| it.offer(step, wakes)),
-                false => (ticket.strong_count() > 0).then_some(*first),
+            let next = if (step.extent.from..=step.upto()).contains(first) {
+                ticket
+                    .upgrade()
+                    .and_then(|ticket| ticket.offer(step, wakes))
+            } else {
+                (ticket.strong_count() > 0).then_some(*first)
             };
             next.map(|next| *first = next).is_some()
         });
@@ -326,10 +331,17 @@ impl Tickets {
     pub(super) fn abandon_job(&self) {
         let mut state = self.0.lock();
         state.has_job = false;
-        let tickets = Vec::from_iter(state.queue.iter().filter_map(|it| it.1.upgrade()));
+        let tickets = Vec::from_iter(
+            state
+                .queue
+                .iter()
+                .filter_map(|(_, ticket)| ticket.upgrade()),
+        );
         drop(state);
         let mut wakes = Wakes::default();
-        tickets.iter().for_each(|it| wakes.push(it.task.take()));
+        for ticket in &tickets {
+            wakes.push(ticket.task.take());
+        }
     }
 }
 
@@ -398,7 +410,8 @@ mod tests {
     #[test]
     fn shares_a_large_step_while_it_is_held() {
         for (keys, bytes) in [(own("k"), 2 * STEP_BYTES), (Keys::All, BYTES)] {
-            let (mut recent, large) = (RecentSteps::default(), step(keys, 1, 1, bytes));
+            let mut recent = RecentSteps::default();
+            let large = step(keys, 1, 1, bytes);
             recent.insert(&large, 1);
             for from in 2..2 * STEPS as u64 {
                 recent.insert(&step(Keys::All, from, from, 1), 1);

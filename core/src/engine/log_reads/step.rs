@@ -94,7 +94,8 @@ impl Step {
         keys: &Keys,
         to: Revision,
     ) -> Result<Self, ReplayError> {
-        let (from, prev_values) = (wanted.missing.first, wanted.prev_values);
+        let from = wanted.missing.first;
+        let prev_values = wanted.prev_values;
         let (selector, max_events) = match keys {
             Keys::Own(selector) => (&**selector, SEGMENT_EVENTS),
             Keys::All => (&config.keys, SHARED_EVENTS),
@@ -137,14 +138,16 @@ impl Step {
             return false;
         };
         let found = order.search(&segment.records, keys);
-        let most = found.map_or(segment.records.len(), |it| it.map(<[u32]>::len).sum());
+        let most = found.map_or(segment.records.len(), |lists| lists.map(<[u32]>::len).sum());
         most <= count
     }
 
     /// The events that a watcher wants, from revision `first` on.
     pub(crate) fn select(&self, filter: Filter, keys: &Selector, first: Revision) -> Option<Run> {
         let segment = self.segment.as_ref()?;
-        let skip = segment.records.partition_point(|it| it.revision < first);
+        let skip = segment
+            .records
+            .partition_point(|record| record.revision < first);
         match &self.order {
             Some(order) => order.select(segment, filter, keys, skip),
             None => segment.select(filter, keys, skip),

@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn dispatcher_hands_no_yield_to_itself() {
-        let (engine, mut wakes) = (Engine::new(Config::default()), Wakes::default());
+        let engine = Engine::new(Config::default());
+        let mut wakes = Wakes::default();
         wakes.push(Some(task()));
         engine.scheduler.parker.note_wakes(&wakes);
         engine.scheduler.parker.adopt();

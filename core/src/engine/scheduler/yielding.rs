@@ -109,21 +109,29 @@ mod tests {
 
     #[test]
     fn only_repeated_long_pauses_earn_a_long_turn() {
-        let (mut turn, start) = (TimeSlice::default(), Instant::now());
+        let mut turn = TimeSlice::default();
+        let start = Instant::now();
         let at = |millis| start + STALL * millis;
-        assert_eq!([0, 1].map(|it| turn.must_pause(at(it))), [false, true]);
+        assert_eq!(
+            [0, 1].map(|millis| turn.must_pause(at(millis))),
+            [false, true]
+        );
         turn.resume(at(1), at(101));
         assert!(turn.must_pause(at(102)));
         turn.resume(at(102), at(202));
-        assert_eq!([301, 302].map(|it| turn.must_pause(at(it))), [false, true]);
+        assert_eq!(
+            [301, 302].map(|millis| turn.must_pause(at(millis))),
+            [false, true]
+        );
         turn.resume(at(302), at(402));
         assert!(turn.is_over(EVENTS_PER_SLICE) && turn.must_pause(at(403)));
     }
 
     #[test]
     fn cancelled_pause_is_not_repeated() {
-        let (mut turn, start) = (TimeSlice::default(), Instant::now());
-        let pauses = [0, 2, 4, 6].map(|it| turn.must_pause(start + STALL * it));
+        let mut turn = TimeSlice::default();
+        let start = Instant::now();
+        let pauses = [0, 2, 4, 6].map(|stalls| turn.must_pause(start + STALL * stalls));
         assert_eq!(pauses, [false, true, false, true]);
     }
 }
