@@ -3,6 +3,7 @@
 import pathlib
 import re
 import sys
+import threading
 import time
 import unittest
 
@@ -19,6 +20,8 @@ JOIN = "INSERT INTO members(id, user_id, project_id) VALUES(1, 7, 3)"
 FINGERPRINT = "rngmultitypid"
 # A part of the query that describes the columns.
 DESCRIPTION = b"enumsortorder"
+# A part of the first message of each connection.
+LOGIN = b"user\0postgres\0"
 
 
 def memory(program, field):
@@ -289,13 +292,23 @@ class ReloadTest(LinkTest):
         updates = [f"UPDATE large SET n = {nth // 10 + 1} WHERE id % 10 = {nth % 10}" for nth in range(10 * passes)]
         return ["ALTER TABLE large ADD n integer", *updates]
 
+    def hold_during_switch(self, link):
+        """Scheduling would decide how much of the backlog arrives while the follower opens its next slot."""
+        link.before_request = {LOGIN: link.stream_flowing.clear, b"START_REPLICATION": link.stream_flowing.set}
+
+    def at_second_slot(self, link, action):
+        """Holds the backlog until the follower has a second WAL sender, and then runs the action."""
+        link.before_request = {LOGIN: link.stream_flowing.clear, b"IDENTIFY_SYSTEM": lambda: (link.stream_flowing.set(), action())}
+
     def test_large_backfill_is_skipped(self):
         link, tail = self.follow(large=4000)
-        # Scheduling decides how much of the backlog arrives while the follower opens its next slot.
-        link.before_request = {b"max_wal_senders": link.stream_flowing.clear, b"START_REPLICATION": link.stream_flowing.set}
+        self.hold_during_switch(link)
         rows = self.backlog(link, tail, *self.backfill(8))
         self.assertEqual({rows[f"large/{nth}"]["n"] for nth in range(1, 4001)}, {8})
         self.assertLess(link.received, 16e6)
+        # The old session would keep the plans of the old slot's check.
+        self.assertEqual(b"".join(link.requests).count(LOGIN), 2)
+        eventually(lambda: len(link.open) == 4)
 
     def test_short_backfill_keeps_its_slot(self):
         link, tail = self.follow(large=10000)
@@ -312,26 +325,35 @@ class ReloadTest(LinkTest):
         with psycopg.connect(self.cluster.url()) as writer:
             writer.execute("INSERT INTO tasks VALUES(1)")
             self.assertEqual(self.backlog(link, tail, *self.backfill(6))["large/1"]["n"], 6)
-            eventually(lambda: writer.execute("SELECT count(*) FROM pg_replication_slots").fetchone() == (1,))
-        self.assertNotIn(b"START_REPLICATION", b"".join(link.requests))
+        self.assertNotIn(b"IDENTIFY_SYSTEM", b"".join(link.requests))
 
     def test_backfill_waits_for_no_later_writer(self):
         link, tail = self.follow(large=1000)
         with psycopg.connect(self.cluster.url()) as writer:
-            link.before_request[b"IDENTIFY_SYSTEM"] = lambda: writer.execute("INSERT INTO tasks VALUES(1)")
+            self.at_second_slot(link, lambda: writer.execute("INSERT INTO tasks VALUES(1)"))
             self.assertEqual(self.backlog(link, tail, *self.backfill(12))["large/1"]["n"], 12)
+            eventually(lambda: writer.execute("SELECT count(*) FROM pg_replication_slots").fetchone() == (1,))
         self.assertIn(b"IDENTIFY_SYSTEM", b"".join(link.requests))
         self.assertNotIn("polling", "".join(tail.messages))
 
+    def test_backfill_waits_for_no_second_sender(self):
+        link, tail = self.follow(large=1000)
+        answering = threading.Event()
+        self.addCleanup(answering.set)
+        self.at_second_slot(link, answering.wait)
+        self.assertEqual(self.backlog(link, tail, *self.backfill(12))["large/1"]["n"], 12)
+        self.assertEqual(b"".join(link.requests).count(b"IDENTIFY_SYSTEM"), 1)
+
     def test_backfill_leaves_the_last_two_slots(self):
         link, tail = self.follow(large=1000)
-        with psycopg.connect(self.cluster.url(), autocommit=True) as other:
-            other.execute(
-                "SELECT pg_create_physical_replication_slot('s' || nth, temporary => true) "
-                "FROM generate_series(4, current_setting('max_replication_slots')::int) nth"
-            )
-            self.assertEqual(self.backlog(link, tail, *self.backfill(6))["large/1"]["n"], 6)
-        self.assertNotIn(b"IDENTIFY_SYSTEM", b"".join(link.requests))
+        other = self.enterContext(psycopg.connect(self.cluster.url(), autocommit=True))
+        take_slots = (
+            "SELECT pg_create_physical_replication_slot('s' || nth, temporary => true) "
+            "FROM generate_series(4, current_setting('max_replication_slots')::int) nth"
+        )
+        self.at_second_slot(link, lambda: other.execute(take_slots))
+        self.assertEqual(self.backlog(link, tail, *self.backfill(12))["large/1"]["n"], 12)
+        self.assertNotIn(b"pg_create_logical", b"".join(link.requests))
 
     def test_slow_refill_reads_no_other_table(self):
         link, tail = self.follow(large=1)
@@ -356,6 +378,7 @@ class ReloadTest(LinkTest):
 
     def test_repeated_refills_are_skipped(self):
         link, tail = self.follow(large=2000)
+        self.hold_during_switch(link)
         self.backlog(link, tail, *[f"TRUNCATE large; {self.fill('large', 2000)}"] * 20)
         self.assertLess(link.received, 20e6)
 

@@ -18,6 +18,7 @@ pub(crate) mod slot;
 mod standby;
 pub(crate) mod state;
 mod streaming;
+mod successor;
 mod traffic;
 mod transaction;
 pub(crate) mod visibility;

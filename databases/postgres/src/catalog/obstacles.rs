@@ -89,28 +89,35 @@ pub(crate) async fn judge(db: &mut Connection, tables: &[Table]) -> Result<Verdi
     Ok(verdict)
 }
 
-/// The numbers of free WAL senders and of free slots, unless an operator has revoked the views.
-async fn count_free(db: &mut Connection) -> Result<Option<[i64; 2]>, Error> {
+/// The numbers of free WAL senders, of free slots, and of senders without a slot, unless an operator has revoked the views.
+async fn count_free(db: &mut Connection) -> Result<Option<[i64; 3]>, Error> {
     let sql = format!(
         "{PREAMBLE} SELECT current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
-            current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)"
+            current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots),
+            (SELECT count(*) FROM pg_stat_replication WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = pid))"
     );
     match db.query_one(&sql).await {
-        Ok([senders, slots]) => Ok(Some([number(&senders)?, number(&slots)?])),
+        Ok([senders, slots, slotless]) => Ok(Some([
+            number(&senders)?,
+            number(&slots)?,
+            number(&slotless)?,
+        ])),
         Err(error) if error.is_refusal() => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Whether one more slot is known to leave enough for a backup.
-pub(crate) async fn has_spare_slot(db: &mut Connection) -> Result<bool, Error> {
-    let free = count_free(db).await?;
-    Ok(free.is_some_and(|[senders, slots]| senders.min(slots) > FOR_BACKUPS))
+/// Whether a backup could still start after this many more WAL senders, if each sender takes a slot.
+pub(crate) async fn leaves_backup_reserve(db: &mut Connection, more: i64) -> Result<bool, Error> {
+    let Some([senders, slots, slotless]) = count_free(db).await? else {
+        return Ok(false);
+    };
+    Ok(senders.min(slots - slotless) - more >= FOR_BACKUPS)
 }
 
 /// Warns if this follower's slot, or the next one's, is among the last that the server has.
 pub(crate) async fn warn_if_scarce(db: &mut Connection) -> Result<(), Error> {
-    if let Some([senders, slots]) = count_free(db).await?
+    if let Some([senders, slots, _]) = count_free(db).await?
         && senders.min(slots) <= FOR_BACKUPS
     {
         warn_once(&format!(

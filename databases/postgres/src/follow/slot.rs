@@ -1,14 +1,12 @@
 //! The replication connection and its temporary slot.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
-use tokio::time::sleep;
 
 use super::read::timeouts;
 use super::round::Round;
-use super::waiting::{Waiting, pause};
-use super::writers::Writers;
+use super::waiting::Waiting;
 use crate::catalog::table::number;
 use crate::connection::config::Config;
 use crate::connection::open::connect_replication;
@@ -59,27 +57,10 @@ impl Slot {
         };
         waiting.supervise(creating, process).await
     }
-
-    /// Creates a slot on a [prepared](prepare) connection, and uses no other. When it returns, no open transaction can
-    /// delay the first read.
-    pub(super) async fn open_ahead(mut stream: Connection, round: &Round) -> Result<Self, Error> {
-        create(&mut stream, round).await?;
-        let created = Instant::now();
-        let mut writers = Writers::now(&mut stream).await?;
-        while writers.oldest().is_some() {
-            sleep(pause(created)).await;
-            writers.refresh(&mut stream).await?;
-        }
-        start(&mut stream, round).await?;
-        Ok(Self {
-            stream,
-            is_start_visible: true,
-        })
-    }
 }
 
 /// Creates the round's slot, which waits for open transactions.
-async fn create(stream: &mut Connection, round: &Round) -> Result<(), Error> {
+pub(super) async fn create(stream: &mut Connection, round: &Round) -> Result<(), Error> {
     let timeout = std::mem::replace(&mut stream.timeout, Duration::MAX);
     // Unlike CREATE_REPLICATION_SLOT, the function notices during its wait that the client is gone.
     let sql = format!(
@@ -92,7 +73,7 @@ async fn create(stream: &mut Connection, round: &Round) -> Result<(), Error> {
     Ok(())
 }
 
-async fn start(stream: &mut Connection, round: &Round) -> Result<(), Error> {
+pub(super) async fn start(stream: &mut Connection, round: &Round) -> Result<(), Error> {
     let publications = round
         .tables
         .iter()

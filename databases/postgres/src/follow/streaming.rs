@@ -22,6 +22,7 @@ use super::receiver::{Queue, receive};
 use super::round::{REPORT_AFTER, Round};
 use super::slot::{Slot, flush_log};
 use super::state::{Proof, State};
+use super::successor::Successor;
 use super::transaction::Transaction;
 use super::visibility::Visible;
 use super::waiting::{Waiting, pause};
@@ -51,14 +52,10 @@ pub(super) async fn stream(
             return Err(error);
         };
         waiting.state.sink.failed(error);
-        Successor { round, slot } = successor;
+        *waiting.db = successor.db;
+        round = successor.round;
+        slot = successor.slot;
     }
-}
-
-/// A newer slot, which skips the backlog of the current one.
-struct Successor {
-    round: Arc<Round>,
-    slot: Slot,
 }
 
 async fn follow_slot(

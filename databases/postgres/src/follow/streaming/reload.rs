@@ -8,8 +8,6 @@
 //! without a limit, so the new slot races with the rest of the backlog.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -18,8 +16,7 @@ use kvwatch::source::Freshness;
 use kvwatch_rows::encoding::table_prefix;
 use tokio::time::timeout;
 
-use super::{FULL_CHECK, Streaming, Successor};
-use crate::catalog::obstacles::has_spare_slot;
+use super::{FULL_CHECK, Streaming};
 use crate::catalog::table::Table;
 use crate::error::Error;
 use crate::follow::apply::{Applied, ROW_OVERHEAD, size_of_row};
@@ -27,12 +24,11 @@ use crate::follow::description::TableSet;
 use crate::follow::read::{Reader, Seen};
 use crate::follow::receiver::QUEUE_BYTES;
 use crate::follow::round::Round;
-use crate::follow::slot::{Slot, flush_log, prepare};
+use crate::follow::slot::flush_log;
 use crate::follow::state::{Content, Proof, Read};
+use crate::follow::successor::Successor;
 use crate::follow::transaction::Transaction;
-
-/// A successor that is not ready yet. Dropping it frees its slot.
-type Opening = Pin<Box<dyn Future<Output = Result<Successor, Error>> + Send>>;
+use crate::plan::Plan;
 
 impl Streaming<'_> {
     /// Publishes a read of the `chosen` tables, and returns the transactions that it has not seen.
@@ -105,13 +101,16 @@ impl Streaming<'_> {
                 return Ok(());
             }
             if opening.is_none() && backlog.exceeds_reload(end - next.passed, others) {
-                // If this attempt fails, the next one follows after as many bytes.
-                backlog.churn_bytes = 0;
-                opening = self.open_successor().await?;
+                let round = self.next_round().await?;
+                opening = Some(Box::pin(open_successor(
+                    self.plan,
+                    &description.round.slot,
+                    round,
+                )));
             }
             tokio::select! {
                 biased;
-                Some(successor) = finish(&mut opening) => {
+                Some(successor) = async { Some(opening.as_mut()?.await) } => {
                     *self.successor = Some(successor);
                     return Err(Error::reloading("the changes after a migration are larger than the tables"));
                 }
@@ -124,33 +123,23 @@ impl Streaming<'_> {
         }
     }
 
-    /// Starts to open a second slot, if the server can spare one.
-    async fn open_successor(&mut self) -> Result<Option<Opening>, Error> {
-        if !has_spare_slot(self.db).await? {
-            return Ok(None);
-        }
-        let round = Arc::new(Round::begin(self.db, self.plan, self.state).await?);
+    /// The same description for another slot.
+    async fn next_round(&mut self) -> Result<Round, Error> {
+        let round = Round::begin(self.db, self.plan, self.state).await?;
         if self.state.is_revoked || round.holds != self.description().round.holds {
             return Err(Error::schema_changed());
         }
-        let prepared = prepare(&self.plan.config, self.db).await;
-        Ok(Some(Box::pin(async move {
-            let (stream, _process) = prepared?;
-            let slot = Slot::open_ahead(stream, &round).await?;
-            Ok(Successor { round, slot })
-        })))
+        Ok(round)
     }
 }
 
-/// Waits for the successor, if there is one. Its failure does not concern the current slot. Cancel safe.
-async fn finish(opening: &mut Option<Opening>) -> Option<Successor> {
-    let opened = opening.as_mut()?.await;
-    *opening = None;
-    opened
-        .inspect_err(|error| {
-            tracing::info!("reading the backlog, because a new slot has failed: {error}")
-        })
-        .ok()
+/// Never returns after a failure, so that one backlog causes one attempt.
+async fn open_successor(plan: &Plan, current: &str, round: Round) -> Successor {
+    match Successor::open(plan, current, round).await {
+        Ok(successor) => return successor,
+        Err(error) => tracing::info!(%error, "cannot skip the backlog"),
+    }
+    std::future::pending().await
 }
 
 /// The tables that are not read, with the transactions so far applied.

@@ -1,0 +1,71 @@
+//! A second slot, which skips the backlog of the current one.
+//!
+//! It opens on connections of its own, so none of its waits or failures concerns the current stream.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::time::sleep;
+
+use super::round::Round;
+use super::slot::{self, Slot};
+use super::waiting::pause;
+use super::writers::Writers;
+use crate::catalog::obstacles::leaves_backup_reserve;
+use crate::connection::open::connect_if;
+use crate::connection::wire::Connection;
+use crate::error::Error;
+use crate::plan::Plan;
+
+pub(super) struct Successor {
+    pub(super) db: Connection,
+    pub(super) round: Arc<Round>,
+    pub(super) slot: Slot,
+}
+
+impl Successor {
+    /// Opens the slot of `round` beside the `current` one. Dropping the future frees the slot.
+    pub(super) async fn open(plan: &Plan, current: &str, round: Round) -> Result<Self, Error> {
+        let is_same_server = format!(
+            "EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = '{current}')"
+        );
+        let mut db = connect_if(&plan.config, plan.timeout, &is_same_server).await?;
+        // The slot would wait for the same transactions, and take a WAL sender meanwhile.
+        wait_for_writers(&mut db).await?;
+        check_reserve(&mut db, 1).await?;
+        let (mut stream, _process) = slot::prepare(&plan.config, &db).await?;
+        // Other followers see the same migration, and may have passed the first check at the same time.
+        check_reserve(&mut db, 0).await?;
+        slot::create(&mut stream, &round).await?;
+        wait_for_writers(&mut stream).await?;
+        // `db` may have timed out during the wait.
+        round.check(&mut db).await?;
+        slot::start(&mut stream, &round).await?;
+        let slot = Slot {
+            stream,
+            is_start_visible: true,
+        };
+        let round = Arc::new(round);
+        Ok(Self { db, round, slot })
+    }
+}
+
+async fn check_reserve(db: &mut Connection, needed: i64) -> Result<(), Error> {
+    if !leaves_backup_reserve(db, needed).await? {
+        return Err(Error::reloading(
+            "the server has few WAL senders or slots left",
+        ));
+    }
+    Ok(())
+}
+
+/// Waits until the transactions that run now have ended.
+async fn wait_for_writers(connection: &mut Connection) -> Result<(), Error> {
+    let start = Instant::now();
+    let mut writers = Writers::now(connection).await?;
+    while writers.oldest().is_some() {
+        sleep(pause(start)).await;
+        writers.refresh(connection).await?;
+    }
+    Ok(())
+}
