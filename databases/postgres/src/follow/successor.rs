@@ -32,9 +32,12 @@ impl Successor {
         let mut db = connect_if(&plan.config, plan.timeout, &is_same_server).await?;
         // The slot would wait for the same transactions, and take a WAL sender meanwhile.
         wait_for_writers(&mut db).await?;
+        // All followers of the database see the migration at the same time, so they take turns.
+        db.execute("BEGIN; SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('kvwatch sender', 0))").await?;
         check_reserve(&mut db, 1).await?;
         let (mut stream, _process) = slot::prepare(&plan.config, &db).await?;
-        // Other followers see the same migration, and may have passed the first check at the same time.
+        db.execute("ROLLBACK").await?;
+        // Other programs do not take that lock.
         check_reserve(&mut db, 0).await?;
         slot::create(&mut stream, &round).await?;
         wait_for_writers(&mut stream).await?;
