@@ -11,7 +11,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// Applies an entry every 200 ms. Its index is its revision. Every other entry changes nothing.
 async fn apply(mut publisher: Publisher) -> Result<()> {
-    for index in 2.. {
+    for index in 1.. {
         let change = (index % 2 == 0).then(|| Change::put("app/index", format!("{index}")));
         publisher
             .publish_transactions_async([(index, change)])
@@ -34,10 +34,12 @@ async fn print(mut watcher: Watcher) -> Result<()> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let address = std::env::args().nth(1).ok_or("usage: grpc ADDRESS")?;
-    let (mut publisher, hub) = Builder::new().spawn()?;
-    publisher.publish_transaction([])?; // An empty etcd is at revision 1.
+    let (publisher, hub) = Builder::new().spawn()?;
     let embedded = print(hub.watch(Selector::prefix("app/"))?);
-    let remote = async { Ok(Etcd::for_hub(hub).build().serve(address).await?) };
+    let remote = async {
+        hub.wait_for_async(1).await?; // Clients cannot resume a watch at revision 0.
+        Ok(Etcd::for_hub(hub).build().serve(address).await?)
+    };
     // Ctrl-C drops the publisher. Both watchers get the remaining events, and then end.
     let store = async {
         tokio::select! {

@@ -87,7 +87,7 @@ pub enum RequestError {
     NoSpace,
     /// The store or the watch engine was shut down.
     Stopped,
-    /// A proxy cannot reach a member that has a leader.
+    /// The node has no leader, or a proxy cannot reach a member that has one.
     NoLeader,
     /// Logins cannot be enabled without the user `root`.
     RootUserMissing,

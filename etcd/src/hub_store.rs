@@ -22,6 +22,8 @@ use crate::wire::mvccpb::Event;
 
 /// How long a read waits for the mirror. `etcdctl` gives up after 5 s, and should learn the reason first.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// The key that `etcdctl endpoint health` reads.
+const HEALTH_KEY: &str = "health";
 
 /// The read-only [`Store`] behind [`Etcd::for_hub`], [`Etcd::for_mirror`] and [`Etcd::for_source`].
 ///
@@ -42,8 +44,11 @@ enum Kept<M> {
 impl Etcd<HubStore> {
     /// Serves watches of any hub. Reads fail with UNIMPLEMENTED: [`for_mirror`](Etcd::for_mirror) serves them too.
     ///
+    /// Serve a new hub only once it is above revision 0. Clients cannot resume a watch at 0, because that means "from now on".
+    ///
     /// ```no_run
     /// # async fn serve(hub: kvwatch::Hub) -> Result<(), Box<dyn std::error::Error>> {
+    /// hub.wait_for_async(1).await?;
     /// let etcd = kvwatch_etcd::Etcd::for_hub(hub).build();
     /// etcd.serve("127.0.0.1:2379").await?;
     /// # Ok(())
@@ -92,6 +97,7 @@ impl<T: Send + Sync + 'static> Etcd<HubStore<T>> {
     ///
     /// ```no_run
     /// # async fn serve(mirror: kvwatch::mirror::Mirror) -> Result<(), Box<dyn std::error::Error>> {
+    /// mirror.wait_for_async(1).await?;
     /// let etcd = kvwatch_etcd::Etcd::for_mirror(mirror).build();
     /// etcd.serve("127.0.0.1:2379").await?;
     /// # Ok(())
@@ -105,7 +111,9 @@ impl<T: Send + Sync + 'static> Etcd<HubStore<T>> {
 
 impl<T: Send + Sync + 'static> Store for HubStore<T> {
     async fn read(&self, query: Query) -> Result<Answer, StoreError> {
+        let is_probe = query.is_get_of(HEALTH_KEY);
         let mirror = match &self.state {
+            Kept::Nothing if is_probe => Err(Refusal::HealthProbe),
             Kept::Nothing => Err(Refusal::NoMirror),
             Kept::Mirror(mirror) => Ok(mirror.clone()),
             Kept::Source(mirror, _) if !mirror.source().status().is_live() => Err(Refusal::NotLive),
@@ -113,6 +121,9 @@ impl<T: Send + Sync + 'static> Store for HubStore<T> {
         };
         let mirror = mirror.map_err(StoreError::failed)?;
         let newest = catch_up(&mirror).await?;
+        if is_probe && !mirror.selector().matches(HEALTH_KEY.as_bytes()) {
+            return Err(StoreError::failed(Refusal::HealthProbe));
+        }
         let state = State { newest, mirror };
         if query.is_small() {
             return query.run(&state);

@@ -7,7 +7,7 @@
 //! | follow an etcd cluster with many watchers | feature `source`: `source::EtcdSource` |
 //! | put a watch proxy in front of a cluster | feature `proxy`: `proxy::EtcdProxy` |
 //!
-//! `Etcd::serve` runs the gRPC services on an address. They also run in your own [`tonic`] server, with its TLS, its interceptors and its other services:
+//! `Etcd::serve` runs the gRPC services on an address, and `Etcd::serve_on` adds TLS and a stop signal. They also run in your own [`tonic`] server, with its TLS, its interceptors and its other services:
 //!
 #![cfg_attr(feature = "server", doc = "```no_run")]
 #![cfg_attr(not(feature = "server"), doc = "```ignore")]
@@ -145,7 +145,7 @@ pub use rules::{Answer, Operation, Query};
 #[cfg(feature = "server")]
 pub use services::{
     Access, AnyAuthority, Bounded, BoundsLayer, ClientInfo, Etcd, EtcdBuilder, KeepAlive,
-    SignedTokens, TokenClaims, User, WatchServer,
+    SignedTokens, TokenClaims, User, WatchServer, serve_http2,
 };
 #[cfg(feature = "server")]
 pub use store::{KeysHash, Size, SnapshotFile, Store};

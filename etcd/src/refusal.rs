@@ -24,6 +24,9 @@ pub(crate) enum Refusal {
     /// Clients compare this message with etcd's.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
+    /// `etcdctl endpoint health` takes this message as the sign of a healthy server.
+    #[error("etcdserver: permission denied")]
+    HealthProbe,
 }
 
 impl From<Refusal> for Status {
@@ -33,6 +36,7 @@ impl From<Refusal> for Status {
             Refusal::NotMirrored => Code::FailedPrecondition,
             Refusal::Behind | Refusal::NotLive => Code::Unavailable,
             Refusal::Compacted => Code::OutOfRange,
+            Refusal::HealthProbe => Code::PermissionDenied,
         };
         Self::new(code, refusal.to_string())
     }

@@ -2,11 +2,15 @@
 //!
 //! ```text
 //!   serve          a server with all services
+//!     http2          one connection
+//!       activity       when its client last showed progress
 //!   builder        EtcdBuilder: options in, services out
 //!     layer          bounds on what is on its way, for every service
 //!     kv, lease, maintenance, cluster, auth, watch
 //!       member_urls  what clients are told of the server's addresses
 //!       etcd         Etcd: a store and what all services share
+//!       leader       whether the node has one
+//!       stop         the signal that ends one server's streams
 //!       followed     the histories of a source, one after the other
 //!       context        the history that is served, and its bounds
 //!         waiters      requests that wait for a lock or an election
@@ -19,6 +23,7 @@
 //!   any_authority  connections as etcd's clients begin their requests
 //! ```
 
+mod activity;
 mod alarms;
 mod any_authority;
 mod auth;
@@ -31,9 +36,11 @@ mod election;
 mod etcd;
 mod event_cache;
 mod followed;
+mod http2;
 mod kv;
 mod large_events;
 mod layer;
+mod leader;
 mod lease;
 mod lock;
 mod logins;
@@ -46,6 +53,7 @@ mod response_part;
 mod serve;
 mod snapshots;
 mod space;
+mod stop;
 mod users;
 mod waiters;
 mod watch;
@@ -57,6 +65,7 @@ pub(crate) use self::context::{Bounds, History};
 pub use self::etcd::Etcd;
 #[cfg(feature = "proxy")]
 pub(crate) use self::followed::{Followed, until_leaderless};
+pub use self::http2::serve_http2;
 #[cfg(any(feature = "gateway", feature = "proxy"))]
 pub(crate) use self::layer::peer;
 pub use self::layer::{Bounded, BoundsLayer};

@@ -5,15 +5,17 @@
 //!                └───▶ a node that fell too far behind ─▶ install_snapshot ─▶ resync ─▶ the same
 //! ```
 //!
-//! [`state_machine`] is the part that a store on Raft needs; `docs/raft.md` explains it. The rest is a
+//! [`state_machine`] and [`grpc`] are the parts that a store on Raft needs; `docs/raft.md` explains them. The rest is a
 //! log, a network and a cluster in memory.
 
 pub mod cluster;
+pub mod grpc;
 pub mod log;
 pub mod network;
 pub mod state_machine;
 
 use std::io::Write;
+use std::time::Duration;
 
 use clap::Parser;
 use kvwatch::tokio::WatchStream;
@@ -22,6 +24,7 @@ use tokio::runtime::Runtime;
 
 use crate::AnyError;
 use cluster::{Cluster, Node};
+use grpc::Servers;
 
 const NODES: u64 = 3;
 /// The identity of the cluster's history, equal on every node: bookmarks are valid on all of them.
@@ -38,6 +41,9 @@ pub struct Args {
     /// The number of writes while the follower is cut off
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub writes: u32,
+    /// Serve etcd's API on each node instead, and cut off and restart the nodes in turn until Ctrl-C
+    #[arg(long, conflicts_with = "writes")]
+    pub serve: bool,
 }
 
 /// Runs the example, and writes a report to `out`.
@@ -48,6 +54,9 @@ pub fn run(args: &Args, out: &mut impl Write) -> Result<(), AnyError> {
     Runtime::new()?.block_on(async {
         let options = || Builder::new().epoch(CLUSTER);
         let cluster = Cluster::start(NODES, Cluster::config(), options).await?;
+        if args.serve {
+            return serve(cluster, out).await;
+        }
         let clients = cluster.nodes().map(|(id, node)| Client::connect(id, node));
         let mut clients: Vec<Client> = clients.collect::<Result<_, _>>()?;
 
@@ -72,6 +81,39 @@ pub fn run(args: &Args, out: &mut impl Write) -> Result<(), AnyError> {
         writeln!(out, "every mirror has the state of the cluster")?;
         Ok(())
     })
+}
+
+/// Counts up a key for clients of gRPC, while one node after the other fails.
+async fn serve(mut cluster: Cluster, out: &mut impl Write) -> Result<(), AnyError> {
+    let mut servers = Servers::start(&cluster)?;
+    let endpoints = servers.endpoints();
+    writeln!(
+        out,
+        "etcdctl --endpoints {endpoints} watch --prefix {PREFIX}"
+    )?;
+    for count in 0_u64.. {
+        let id = count / 30 % NODES + 1;
+        match count % 30 {
+            10 => {
+                writeln!(out, "node {id} is cut off")?;
+                cluster.network.cut_off(id);
+            }
+            20 => {
+                writeln!(out, "node {id} is back")?;
+                cluster.network.mend(id);
+            }
+            29 => {
+                writeln!(out, "node {id} restarts")?;
+                servers.restart(&mut cluster, id).await?;
+            }
+            _ => {}
+        }
+        cluster
+            .write(vec![Change::put("config/count", count.to_string())])
+            .await?;
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    }
+    Ok(())
 }
 
 /// Cuts a follower off until the others have purged the entries that it needs.

@@ -11,6 +11,7 @@ use super::compaction::Compaction;
 use super::earlier::EarlierWatches;
 use super::permissions::Permissions;
 use super::upstream::Upstream;
+use crate::error::RequestError;
 use crate::record;
 use crate::services::{
     Admission, Bounds, BoxFuture, Earlier, Followed, History, Host, Token, Verdict,
@@ -104,13 +105,14 @@ impl Host for ProxyHost {
         Some(Box::pin(events))
     }
 
-    fn without_leader(&self) -> Option<BoxFuture<()>> {
+    fn without_leader(&self) -> Option<BoxFuture<Status>> {
         let mut state = self.shared.state.clone();
         Some(Box::pin(async move {
             if state.wait_for(|state| !state.has_leader).await.is_err() {
                 // The proxy has ended. So do its streams, behind everything that was published.
                 pending::<()>().await;
             }
+            RequestError::NoLeader.into()
         }))
     }
 }

@@ -81,6 +81,16 @@ impl Query {
         }))
     }
 
+    /// Whether the client accepts the answer of a node that has no leader.
+    pub(crate) fn may_be_stale(&self) -> bool {
+        matches!(&self.kind, QueryKind::Range(range) | QueryKind::Page(range, _) if range.serializable)
+    }
+
+    /// Whether it reads this key, and no other.
+    pub(crate) fn is_get_of(&self, key: &str) -> bool {
+        matches!(&self.kind, QueryKind::Range(range) if range.key == key && range.range_end.is_empty())
+    }
+
     /// A transaction that [only reads](txn::only_reads).
     pub(crate) fn txn(
         request: TxnRequest,

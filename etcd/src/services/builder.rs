@@ -10,6 +10,8 @@ use kvwatch::source::Source;
 use super::context::{Bounds, History};
 use super::etcd::Etcd;
 use super::followed::Followed;
+use super::leader::Leader;
+use super::stop::Stop;
 use super::users::{LoginSettings, SignedTokens, User, Users};
 use super::watch::WatchServer;
 use crate::identity::Identity;
@@ -204,6 +206,8 @@ impl<S: Store> EtcdBuilder<S> {
             history: History::new(self.hub, self.identity),
             bounds: Bounds::new(self.limits, self.progress_interval),
             users: Arc::new(users),
+            leader: Leader::default(),
+            stop: Stop::default(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use kvwatch::{Hub, Watcher};
@@ -22,6 +22,8 @@ pub(crate) struct History {
     pub(crate) hub: Hub,
     pub(crate) identity: Arc<Identity>,
     pub(crate) event_cache: Arc<EventCache>,
+    /// Guards the warning about a watch at revision 0.
+    pub(crate) warned_of_zero: Arc<Once>,
 }
 
 impl History {
@@ -30,6 +32,7 @@ impl History {
             hub,
             identity: Arc::new(identity),
             event_cache: Arc::default(),
+            warned_of_zero: Arc::new(Once::new()),
         }
     }
 

@@ -12,6 +12,8 @@ use tonic::{Response, Status};
 
 use super::context::{Bounds, History};
 use super::followed::Followed;
+use super::leader::{Leader, REQUIRES_LEADER};
+use super::stop::Stop;
 use super::users::{Caller, Token, Users};
 use crate::error::{RequestError, StoreError};
 use crate::rules::{Answer, AnswerPermit, Operation, Query, Reply};
@@ -75,6 +77,8 @@ pub struct Etcd<S> {
     pub(crate) followed: Option<Arc<Followed>>,
     pub(crate) bounds: Bounds,
     pub(crate) users: Arc<Users>,
+    pub(crate) leader: Leader,
+    pub(crate) stop: Stop,
 }
 
 impl<S> Clone for Etcd<S> {
@@ -85,11 +89,35 @@ impl<S> Clone for Etcd<S> {
             followed: self.followed.clone(),
             bounds: self.bounds.clone(),
             users: Arc::clone(&self.users),
+            leader: self.leader.clone(),
+            stop: self.stop.clone(),
         }
     }
 }
 
 impl<S: Store> Etcd<S> {
+    /// Reports whether this node of a cluster is in contact with a leader. Default: `true`. Clones share the setting.
+    ///
+    /// A node without a leader may miss changes, so it sends its clients to other nodes:
+    ///
+    /// | without a leader | result |
+    /// | --- | --- |
+    /// | a watch stream that requires a leader, as `etcdctl`'s does | ends with UNAVAILABLE. The Go client resumes on its next endpoint |
+    /// | a new stream of that kind | the same for 5 s, and then [`RequestError::NoLeader`], which ends the Go client's watch |
+    /// | other watch streams | stay open |
+    /// | reads that are not `serializable`, transactions that only read, and unary requests that require a leader | fail with [`RequestError::NoLeader`] |
+    /// | `Maintenance.Status` | reports no leader, and that error |
+    /// | `grpc.health.v1` | reports NOT_SERVING |
+    ///
+    /// ```
+    /// # fn example(etcd: &kvwatch_etcd::Etcd<kvwatch_etcd::HubStore>, current_leader: Option<u64>) {
+    /// etcd.set_has_leader(current_leader.is_some());
+    /// # }
+    /// ```
+    pub fn set_has_leader(&self, has_leader: bool) {
+        self.leader.set(has_leader);
+    }
+
     /// Calls `observe` for each new watch, for the page of `kvwatch-server`. Only the first call has an effect.
     #[doc(hidden)]
     pub fn on_watch(&self, observe: impl Fn(&Watcher, Option<SocketAddr>) + Send + Sync + 'static) {
@@ -119,7 +147,11 @@ impl<S: Store> Etcd<S> {
         self.history.fill_header(header);
     }
 
+    /// Admits a request, and returns its user.
     pub(crate) fn caller(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
+        if metadata.contains_key(REQUIRES_LEADER) {
+            self.leader.require()?;
+        }
         Ok(self.users.caller(&Token::of(metadata))?)
     }
 
@@ -169,6 +201,9 @@ impl<S: Store> Etcd<S> {
 
     /// Returns `None` if the answer does not fit.
     async fn try_read(&self, query: Query) -> Result<Option<Reply>, Status> {
+        if !query.may_be_stale() {
+            self.leader.require()?;
+        }
         match self.store.read(query).await?.0 {
             Err(RequestError::TooManyRequests) => Ok(None),
             reply => Ok(Some(reply?)),

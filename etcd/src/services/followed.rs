@@ -14,7 +14,7 @@ use super::context::History;
 use crate::identity::Identity;
 
 /// A source that is not live for longer has no leader. etcd reports a lost leader after about as long.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a reset, clients are told within this time, so that they do not all read at once.
 const RESET_SPREAD: Duration = Duration::from_secs(3);
 

@@ -75,7 +75,13 @@ impl<S: Store> Lease for Etcd<S> {
         let login = self.users.log_in_stream(Token::of(request.metadata()))?;
         let mut closed = JoinSet::new();
         let end = self.current().hub.ended();
-        closed.spawn(async { _ = end.await });
+        let stop = self.stop.fired();
+        closed.spawn(async {
+            tokio::select! {
+                _ = end => {}
+                () = stop => {}
+            }
+        });
         Ok(Response::new(KeepAlive {
             closed,
             etcd: self.clone(),
@@ -195,7 +201,7 @@ impl<S: Store> Lease for Etcd<S> {
 /// ```
 pub struct KeepAlive<S> {
     etcd: Etcd<S>,
-    /// One task, which ends with the hub. Polling the hub for each request would wake its dispatcher.
+    /// One task, which ends with the hub or the server. Polling the hub for each request would wake its dispatcher.
     closed: JoinSet<()>,
     login: StreamLogin,
     requests: Streaming<LeaseKeepAliveRequest>,

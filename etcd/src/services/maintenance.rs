@@ -28,15 +28,21 @@ impl<S: Store> Maintenance for Etcd<S> {
         self.caller(request.metadata())?;
         let size = divisible(self.store.size());
         let revision = self.current().hub.revision();
+        let mut errors = self.faults();
+        let mut leader = self.history.identity.member_id;
+        if let Err(error) = self.leader.require() {
+            errors.push(error.to_string());
+            leader = 0;
+        }
         Ok(Response::new(StatusResponse {
             header: self.header(),
             version: self.history.identity.version.clone(),
             db_size: size.allocated.cast_signed(),
-            leader: self.history.identity.member_id,
+            leader,
             raft_index: revision,
             raft_term: self.history.identity.raft_term,
             raft_applied_index: revision,
-            errors: self.faults(),
+            errors,
             db_size_in_use: size.used.cast_signed(),
             is_learner: false,
         }))

@@ -12,6 +12,7 @@
 //!       options      what its create request asks for
 //!     ready        which watches may have something to send
 //!     progress     rounds of progress notifications
+//!     signal       the stop of the server, or the loss of its leader
 //!     response     responses with their events already encoded
 //! ```
 
@@ -25,6 +26,7 @@ mod receive;
 mod requests;
 mod response;
 mod server;
+mod signal;
 mod single;
 mod stream;
 #[cfg(test)]

@@ -5,19 +5,16 @@
 //!     incoming     the listener: TCP or a unix socket
 //!     handshake    TLS and the first bytes of HTTP, within a deadline
 //!       stream       Connection: the bytes between a client and the HTTP server
-//!         activity     when the client last showed progress
 //!         entrance     what an address serves
 //! ```
 
 mod accept;
-mod activity;
 mod entrance;
 mod handshake;
 mod incoming;
 mod stream;
 
 pub(crate) use self::accept::accept;
-pub(crate) use self::activity::Activity;
 pub(crate) use self::entrance::{Entrance, Peer, Serves};
 pub(crate) use self::handshake::Handshake;
 pub(crate) use self::incoming::Incoming;

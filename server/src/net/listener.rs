@@ -13,7 +13,7 @@ use tonic_health::server::HealthReporter;
 
 use super::connection::{self, Connection, Handshake, Incoming, Serves, Traffic};
 use super::http::{Gate, Rules};
-use super::session::{Served, http_server, serve_connection};
+use super::session::{Served, serve_connection};
 use super::sockets::Socket;
 use super::tls::Tls;
 use crate::config::{Args, ListenAddress};
@@ -129,10 +129,7 @@ impl Listener {
     ) -> (impl Future<Output = ()>, impl Future<Output = Infallible>) {
         let (connections, accepting) = accept(self.incoming);
         let rules = self.rules;
-        let (gate, http) = (
-            Gate { rules, service },
-            http_server(self.max_concurrent_streams),
-        );
+        let gate = Gate { rules, service };
         let serving = async move {
             let stopping = watch::Sender::new(());
             let mut stop = pin!(stop);
@@ -141,11 +138,10 @@ impl Listener {
                     () = &mut stop => break,
                     Ok(connection) = connections.recv_async() => connection,
                 };
-                let (http, gate) = (http.clone(), gate.clone());
                 tokio::spawn(serve_connection(
-                    http,
                     connection,
-                    gate,
+                    gate.clone(),
+                    self.max_concurrent_streams,
                     stopping.subscribe(),
                 ));
             }

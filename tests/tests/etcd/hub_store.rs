@@ -107,6 +107,22 @@ fn assert_has(text: &str, part: &str) {
 }
 
 #[test]
+fn mirror_of_some_keys_is_healthy() {
+    let served = Mirrored::start();
+    assert!(
+        served
+            .etcdctl
+            .output(&["endpoint", "health"])
+            .status
+            .success()
+    );
+    assert_has(
+        &served.etcdctl.fail(&["get", "health"]),
+        "permission denied",
+    );
+}
+
+#[test]
 fn reads_ranges_with_limits_and_orders() {
     in_time(|| {
         let mut app = Mirrored::start();

@@ -1,14 +1,15 @@
 //! `Etcd::serve`: every service on one address, until the hub ends.
 
 use std::io::{self, ErrorKind};
+use std::time::Duration;
 
 use kvwatch::{Builder, Change};
 use kvwatch_etcd::wire::etcdserverpb::{
     AuthenticateRequest, MemberListRequest, StatusRequest, WatchCreateRequest,
 };
 use kvwatch_etcd::{Etcd, EtcdBuilder, HubStore, User};
-use kvwatch_tests::etcd::{Client, WatchStream, free_port};
-use kvwatch_tests::put;
+use kvwatch_tests::etcd::{Client, PausedClock, RawConnection, WatchStream, free_port};
+use kvwatch_tests::{HANG, put};
 use tokio::net::TcpStream;
 use tokio::task::{self, JoinHandle};
 use tonic::Code;
@@ -97,4 +98,41 @@ async fn dropped_future_frees_its_watchers() {
     serving.abort();
     stream.next().await.unwrap_err();
     hub.unwatched().await;
+}
+
+#[tokio::test]
+async fn only_a_failed_engine_is_an_error() {
+    let (_publisher, hub, dispatcher) = Builder::new().build().unwrap();
+    let (serving, _) = serve(Etcd::for_hub(hub)).await;
+    drop(dispatcher);
+    let error = serving.await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("the dispatcher failed"));
+
+    let (publisher, hub) = Builder::new().spawn().unwrap();
+    let (serving, _) = serve(Etcd::for_hub(hub)).await;
+    publisher.reset(HANG).unwrap();
+    serving.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn unused_connection_is_told_before_it_closes() {
+    let (_publisher, hub) = Builder::new().spawn().unwrap();
+    let (_serving, address) = serve(Etcd::for_hub(hub)).await;
+    let clock = PausedClock::new();
+    let client = Client::connect(&address).await;
+    let mut silent = RawConnection::open(&address);
+    let greeted = task::spawn_blocking(move || (silent.setting(0), silent));
+    let (_, mut silent) = greeted.await.unwrap();
+    clock.advance(Duration::from_secs(31)).await;
+    // tonic cancels a request that meets the end of its connection, and then connects again.
+    let status = async || client.maintenance().status(StatusRequest {}).await;
+    if status().await.is_err() {
+        status().await.unwrap();
+    }
+    clock.advance(Duration::from_secs(2)).await;
+    assert!(
+        task::spawn_blocking(move || silent.is_closed())
+            .await
+            .unwrap()
+    );
 }

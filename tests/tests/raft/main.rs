@@ -3,6 +3,7 @@
 //! It is a binary of its own, so that only this one links openraft.
 
 mod client;
+mod grpc;
 mod history;
 mod schedule;
 

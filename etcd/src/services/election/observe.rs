@@ -41,21 +41,29 @@ impl<S: Store> Observer<S> {
     }
 
     fn next(mut self) -> Next<S> {
+        let stop = self.client.etcd.stop.fired();
         Box::pin(async move {
-            loop {
-                let found = match &mut self.leader {
-                    Some(leader) => match receive(leader).await? {
-                        Some(event) if event.value_bytes().is_some() => Some(self.response(&event)),
-                        _ => None,
-                    },
-                    None => self.find().await?,
-                };
-                if let Some(response) = found {
-                    return Ok((self, response));
-                }
-                self.leader = None;
+            tokio::select! {
+                response = self.next_response() => Ok((self, response?)),
+                () = stop => Err(RequestError::Stopped.into()),
             }
         })
+    }
+
+    async fn next_response(&mut self) -> Result<LeaderResponse, Status> {
+        loop {
+            let found = match &mut self.leader {
+                Some(leader) => match receive(leader).await? {
+                    Some(event) if event.value_bytes().is_some() => Some(self.response(&event)),
+                    _ => None,
+                },
+                None => self.find().await?,
+            };
+            if let Some(response) = found {
+                return Ok(response);
+            }
+            self.leader = None;
+        }
     }
 
     /// Waits for a leader, and watches its key.

@@ -13,7 +13,7 @@ use kvwatch::{EventRef, Revision};
 use tonic::Status;
 
 use crate::services::context::{Bounds, History};
-use crate::services::followed::{Followed, until_leaderless};
+use crate::services::followed::Followed;
 use crate::services::users::Token;
 use crate::wire::etcdserverpb::WatchCreateRequest;
 use crate::wire::mvccpb::Event;
@@ -48,9 +48,14 @@ pub(crate) trait Host: Clone + Send + Sync + Unpin + 'static {
         Some(Box::pin(self.followed()?.replaced(epoch)?))
     }
 
-    /// Ready once the streams that ask for a leader must end. `None` if they never must.
-    fn without_leader(&self) -> Option<BoxFuture<()>> {
-        Some(Box::pin(until_leaderless(self.followed()?.source.clone())))
+    /// Ready once the streams that ask for a leader must end, with their status. `None` if they never must.
+    fn without_leader(&self) -> Option<BoxFuture<Status>> {
+        None
+    }
+
+    /// Ready once the server stops. `None` if only its hub ends the streams.
+    fn stopped(&self) -> Option<BoxFuture<()>> {
+        None
     }
 }
 

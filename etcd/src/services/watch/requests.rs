@@ -12,17 +12,20 @@ use super::host::{Admission, Host, Verdict};
 use super::options::{CreateOptions, WatchSettings};
 use super::progress::Trigger;
 use super::single::{Feed, Watch};
-use super::stream::{NO_WATCH, WatchStream, compacted};
+use super::stream::{NO_WATCH, Phase, WatchStream, compacted};
 use crate::error::RequestError;
 use crate::header;
 use crate::keys::KeyRange;
 use crate::wire::etcdserverpb::watch_request::RequestUnion;
 use crate::wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
+const AT_REVISION_ZERO: &str = "a watch began at revision 0, so its client misses events if it reconnects before the first one: \
+    await `hub.wait_for_async(1)` before you serve";
+
 impl<H: Host> WatchStream<H> {
     /// Takes one request, if there is one. Requests wait for the end of a round of progress.
     pub(super) fn poll_request(&mut self, cx: &mut Context<'_>) -> Result<bool, Status> {
-        if self.progress.in_round() {
+        if self.progress.in_round() || !matches!(self.phase, Phase::Open) {
             return Ok(false);
         }
         if self.asked.is_none() {
@@ -41,7 +44,7 @@ impl<H: Host> WatchStream<H> {
                 return Ok(false);
             };
             if let Some((request, _)) = self.asked.take() {
-                self.create(request, answer?)?;
+                self.create(request, answer?);
             }
         }
         Ok(true)
@@ -69,7 +72,7 @@ impl<H: Host> WatchStream<H> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
                 match self.host.authorize(&self.token, &request) {
-                    Admission::Decided(answer) => self.create(request, answer?)?,
+                    Admission::Decided(answer) => self.create(request, answer?),
                     Admission::Asked(answer) => self.asked = Some((request, answer)),
                 }
             }
@@ -99,25 +102,24 @@ impl<H: Host> WatchStream<H> {
         Ok(())
     }
 
-    fn create(&mut self, request: WatchCreateRequest, verdict: Verdict) -> Result<(), Status> {
+    fn create(&mut self, request: WatchCreateRequest, verdict: Verdict) {
         self.history = self.host.history();
         let created = match verdict {
             Verdict::Admitted => self.try_create(request, false),
             Verdict::Compacted => self.try_create(request, true),
             Verdict::Refused(reason) => {
                 self.refuse(reason);
-                return Ok(());
+                return;
             }
         };
         match created {
-            Err(RequestError::Stopped) => return Err(RequestError::Stopped.into()),
+            Err(RequestError::Stopped) => self.drain(),
             Err(error) => {
                 error.log();
                 self.refuse(error.to_string());
             }
             Ok(()) => {}
         }
-        Ok(())
     }
 
     fn refuse(&mut self, cancel_reason: String) {
@@ -239,6 +241,11 @@ impl<H: Host> WatchStream<H> {
                     0 => watcher.start_revision() - 1,
                     _ => now,
                 };
+                if requested == 0 && revision == 0 {
+                    self.history
+                        .warned_of_zero
+                        .call_once(|| tracing::warn!("{AT_REVISION_ZERO}"));
+                }
                 Ok((Feed::Hub(watcher), revision))
             }
             Err(refused @ WatchError::Compacted { .. }) => {

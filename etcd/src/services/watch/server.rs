@@ -18,13 +18,15 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstDecoder;
 
 use super::body::WatchBody;
-use super::host::{Admission, Host, Verdict};
+use super::host::{self, Admission, Host, Verdict};
 use super::stream::WatchStream;
+use crate::error::RequestError;
 use crate::keys::KeyRange;
 use crate::refusal::Refusal;
 use crate::services::context::{Bounds, History};
 use crate::services::etcd::Etcd;
-use crate::services::followed::Followed;
+use crate::services::followed::{Followed, until_leaderless};
+use crate::services::leader::REQUIRES_LEADER;
 use crate::services::users::{Access, Token};
 use crate::store::Store;
 use crate::wire::codec::buffer_settings;
@@ -86,6 +88,26 @@ impl<S: Store> Host for Etcd<S> {
         self.followed.as_ref()
     }
 
+    fn without_leader(&self) -> Option<host::BoxFuture<Status>> {
+        let leader = self.leader.clone();
+        let Some(followed) = &self.followed else {
+            return Some(Box::pin(async move { leader.lost().await }));
+        };
+        let source = followed.source.clone();
+        Some(Box::pin(async move {
+            tokio::select! {
+                status = leader.lost() => status,
+                () = until_leaderless(source) => RequestError::NoLeader.into(),
+            }
+        }))
+    }
+
+    fn stopped(&self) -> Option<host::BoxFuture<()>> {
+        self.stop
+            .can_fire()
+            .then(|| Box::pin(self.stop.fired()) as _)
+    }
+
     fn encode_event(&self, event: EventRef<'_>, bytes: &mut Vec<u8>) {
         self.store.encode_event(event, bytes);
     }
@@ -136,6 +158,10 @@ where
             let unknown = format!("unknown method {method} for service {service}");
             let unknown = Status::unimplemented(unknown);
             return Box::pin(async move { Ok(unknown.into_http()) });
+        }
+        if request.headers().contains_key(REQUIRES_LEADER) && !self.etcd.leader.exists() {
+            let leader = self.etcd.leader.clone();
+            return Box::pin(async move { Ok(leader.refuse_stream().await.into_http()) });
         }
         let stream = open_stream(&self.etcd, request);
         Box::pin(async { Ok(answer(stream).await.unwrap_or_else(Status::into_http)) })

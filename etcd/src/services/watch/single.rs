@@ -36,6 +36,8 @@ pub(crate) struct Watch {
     sent_revision: Revision,
     /// No event was sent since [`take_quiet`](Self::take_quiet) was called last.
     is_quiet: bool,
+    /// Whether the watcher has reported its end.
+    has_ended: bool,
 }
 
 impl Watch {
@@ -55,6 +57,7 @@ impl Watch {
             waker,
             sent_revision: 0,
             is_quiet: true,
+            has_ended: false,
         }
     }
 
@@ -82,6 +85,10 @@ impl Watch {
                 self.is_quiet = false;
             }
             WatchPoll::Empty => {}
+            WatchPoll::Ended | WatchPoll::Replaced => {
+                self.has_ended = true;
+                return polled;
+            }
             _ => return polled,
         }
         // There may be more, and the waker is registered only where there is nothing.
@@ -161,9 +168,26 @@ impl Watch {
         self.hub.epoch()
     }
 
-    /// Whether the hub has events that the watch has not sent.
-    pub(crate) fn has_events(&self) -> bool {
-        matches!(&self.feed, Feed::Hub(watcher) if watcher.is_behind() || !watcher.is_empty())
+    pub(crate) fn drain(&self) {
+        if let Feed::Hub(watcher) = &self.feed {
+            watcher.drain();
+        }
+    }
+
+    /// Whether the hub has no more events for a watch that is [draining](Self::drain).
+    pub(crate) fn is_drained(&self) -> bool {
+        self.has_ended || matches!(self.feed, Feed::Earlier(_))
+    }
+
+    /// The progress to send before the stream ends, if the watch requests progress.
+    pub(crate) fn last_progress(&self) -> Option<Revision> {
+        let Feed::Hub(watcher) = &self.feed else {
+            return None;
+        };
+        // Older Go clients resume at this revision, and not after it. It must be no revision whose events they have.
+        let unknown = watcher.start_revision().max(self.sent_revision + 1);
+        self.synced_revision(unknown)
+            .filter(|_| self.wants_progress())
     }
 
     pub(crate) fn has_backlog(&self) -> bool {

@@ -29,10 +29,12 @@ use super::progress::{Progress, Trigger};
 use super::ready::{ReadyQueue, WatchHandle};
 use super::receive::{Events, WatchPoll};
 use super::response::WatchStreamResponse;
+use super::signal::Signal;
 use super::single::Watch;
 use crate::error::RequestError;
 use crate::header;
 use crate::services::context::History;
+use crate::services::leader::REQUIRES_LEADER;
 use crate::services::quota::StreamPermit;
 use crate::services::users::Token;
 use crate::wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -74,16 +76,25 @@ pub(crate) struct WatchStream<H> {
     /// The watches whose history was replaced. Ready when they are to be told.
     pub(super) replaced: Option<(BoxFuture<Revision>, Vec<i64>)>,
     /// Ready once the stream must end, because there is no leader.
-    pub(super) without_leader: Option<BoxFuture<()>>,
+    without_leader: Signal<Status>,
+    server_stop: Signal<()>,
     /// A request that came behind requests for progress, until these are answered.
     pub(super) postponed: Option<WatchRequest>,
     pub(super) outbox: VecDeque<WatchStreamResponse>,
     /// Whether the last events came from a watch with a backlog.
     pub(super) sends_backlog: bool,
     pub(super) progress: Progress,
-    /// A watch has found the engine stopped. The others deliver their last events first.
-    pub(super) is_stopping: bool,
-    pub(super) ended: bool,
+    pub(super) phase: Phase,
+}
+
+#[derive(Debug)]
+pub(super) enum Phase {
+    Open,
+    /// The engine or the server has stopped. The watches deliver their last events, and no request is taken.
+    Draining,
+    /// This status follows the outbox.
+    Closing(Status),
+    Ended,
 }
 
 impl<H: Host> Stream for WatchStream<H> {
@@ -91,14 +102,16 @@ impl<H: Host> Stream for WatchStream<H> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.ended {
+        if matches!(this.phase, Phase::Ended) {
             return Poll::Ready(None);
         }
         let budget = ready!(coop::poll_proceed(cx));
         let polled = this.poll_response(cx);
         if let Poll::Ready(response) = &polled {
             budget.made_progress();
-            this.ended = response.is_err();
+            if response.is_err() {
+                this.phase = Phase::Ended;
+            }
         }
         polled.map(Some)
     }
@@ -107,7 +120,7 @@ impl<H: Host> Stream for WatchStream<H> {
 impl<H: Host> WatchStream<H> {
     pub(crate) fn new(host: &H, request: Request<Streaming<WatchRequest>>) -> Result<Self, Status> {
         let token = Token::of(request.metadata());
-        let without_leader = request.metadata().contains_key("hasleader");
+        let requires_leader = request.metadata().contains_key(REQUIRES_LEADER);
         let bounds = host.bounds();
         let permit = bounds
             .quota
@@ -126,13 +139,13 @@ impl<H: Host> WatchStream<H> {
             is_watch_turn: false,
             asked: None,
             replaced: None,
-            without_leader: without_leader.then(|| host.without_leader()).flatten(),
+            without_leader: Signal::new(requires_leader.then(|| host.without_leader()).flatten()),
+            server_stop: Signal::new(host.stopped()),
             postponed: None,
             outbox: VecDeque::new(),
             sends_backlog: false,
             progress: Progress::default(),
-            is_stopping: false,
-            ended: false,
+            phase: Phase::Open,
         })
     }
 
@@ -142,6 +155,9 @@ impl<H: Host> WatchStream<H> {
             if let Some(mut response) = self.outbox.pop_front() {
                 self.history.fill_header(&mut response.head.header);
                 return Poll::Ready(Ok(response));
+            }
+            if let Phase::Closing(status) = &self.phase {
+                return Poll::Ready(Err(status.clone()));
             }
             if polls == 0 {
                 cx.waker().wake_by_ref();
@@ -154,7 +170,7 @@ impl<H: Host> WatchStream<H> {
                 self.poll_watch(&handle)?;
                 continue;
             }
-            if self.poll_ends(cx)? {
+            if self.poll_ends(cx) {
                 continue;
             }
             if self.poll_request(cx)? {
@@ -166,17 +182,38 @@ impl<H: Host> WatchStream<H> {
             }
             match self.next_watch(cx) {
                 Poll::Ready(handle) => self.poll_watch(&handle)?,
-                Poll::Pending if self.is_stopping && !self.has_events() => {
-                    return Poll::Ready(Err(RequestError::Stopped.into()));
+                Poll::Pending if self.is_drained() => {
+                    self.close(RequestError::Stopped.into());
                 }
                 Poll::Pending => return Poll::Pending,
             }
         }
     }
 
-    /// Whether a watch may still have events to send.
-    fn has_events(&self) -> bool {
-        self.ready.len() > 0 || self.watches.values().any(Watch::has_events)
+    /// Lets each watch end after the events that are published by now.
+    pub(super) fn drain(&mut self) {
+        if matches!(self.phase, Phase::Open) {
+            self.phase = Phase::Draining;
+            self.watches.values().for_each(Watch::drain);
+        }
+    }
+
+    fn is_drained(&self) -> bool {
+        matches!(self.phase, Phase::Draining)
+            && self.ready.len() == 0
+            && self.watches.values().all(Watch::is_drained)
+    }
+
+    /// Ends the stream. Quiet watches first learn their progress, or the next server might have compacted their position.
+    fn close(&mut self, status: Status) {
+        let epoch = self.history.hub.epoch();
+        let watches = self
+            .watches
+            .iter()
+            .filter(|(_, watch)| watch.epoch() == epoch);
+        let synced = watches.filter_map(|(id, watch)| Some((*id, watch.last_progress()?)));
+        self.send_progress(synced.collect());
+        self.phase = Phase::Closing(status);
     }
 
     /// The next watch that may have something to send.
@@ -187,18 +224,21 @@ impl<H: Host> WatchStream<H> {
         }
     }
 
-    /// Ends watches whose history was replaced, or the whole stream if there is no leader.
-    fn poll_ends(&mut self, cx: &mut Context<'_>) -> Result<bool, Status> {
-        if let Some(without_leader) = &mut self.without_leader
-            && without_leader.as_mut().poll(cx).is_ready()
-        {
-            return Err(RequestError::NoLeader.into());
+    /// Ends watches whose history was replaced, or the whole stream. Returns whether it has done either.
+    fn poll_ends(&mut self, cx: &mut Context<'_>) -> bool {
+        if let Some(status) = self.without_leader.take(cx) {
+            self.close(status);
+            return true;
+        }
+        if self.server_stop.take(cx).is_some() {
+            self.drain();
+            return true;
         }
         let Some((told, _)) = &mut self.replaced else {
-            return Ok(false);
+            return false;
         };
         let Poll::Ready(oldest) = told.as_mut().poll(cx) else {
-            return Ok(false);
+            return false;
         };
         for id in self.replaced.take().map_or_else(Vec::new, |told| told.1) {
             if self.remove(id) {
@@ -206,16 +246,19 @@ impl<H: Host> WatchStream<H> {
             }
         }
         self.history = self.host.history();
-        Ok(true)
+        true
     }
 
     /// Ready once a request is handled, or the client has said that none will come.
     pub(super) fn poll_first_request(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        if self.poll_ends(cx)? || self.poll_request(cx)? || self.requests.is_none() {
-            Poll::Ready(Ok(()))
-        } else {
-            Poll::Pending
+        if !self.poll_ends(cx) && !self.poll_request(cx)? && self.requests.is_some() {
+            return Poll::Pending;
         }
+        Poll::Ready(match &self.phase {
+            Phase::Open => Ok(()),
+            Phase::Closing(status) => Err(status.clone()),
+            Phase::Draining | Phase::Ended => Err(RequestError::Stopped.into()),
+        })
     }
 
     /// Whether a create request has arrived, and another server decides about it.
@@ -291,7 +334,7 @@ impl<H: Host> WatchStream<H> {
                     watches.push(handle.id);
                 }
             }
-            WatchPoll::Ended => self.is_stopping = true,
+            WatchPoll::Ended => self.drain(),
             WatchPoll::Interrupted => return Err(RequestError::Stopped.into()),
         }
         Ok(())
@@ -340,7 +383,9 @@ impl<H: Host> WatchStream<H> {
         let mut synced = Vec::with_capacity(self.watches.len());
         for (id, watch) in &mut self.watches {
             if watch.epoch() == epoch && (trigger == Trigger::Requested || watch.take_quiet()) {
-                let revision = watch.synced_revision(target);
+                // A client that took 0 as its position would resume "from now on".
+                let revision =
+                    watch.synced_revision(target.max(Revision::from(trigger == Trigger::Interval)));
                 synced.extend(revision.map(|revision| (*id, revision)));
             }
         }
@@ -352,6 +397,10 @@ impl<H: Host> WatchStream<H> {
                 synced = vec![(NO_WATCH, least)];
             }
         }
+        self.send_progress(synced);
+    }
+
+    fn send_progress(&mut self, mut synced: Vec<(i64, Revision)>) {
         synced.sort_unstable();
         for (watch_id, revision) in synced {
             self.send(WatchResponse {
@@ -379,7 +428,7 @@ impl<H> fmt::Debug for WatchStream<H> {
             .field("watches", &self.watches.len())
             .field("outbox", &self.outbox.len())
             .field("progress", &self.progress)
-            .field("ended", &self.ended)
+            .field("phase", &self.phase)
             .finish_non_exhaustive()
     }
 }

@@ -12,7 +12,7 @@ use tokio::io::AsyncReadExt;
 use tonic::transport::server::TcpConnectInfo;
 
 use super::entrance::{Entrance, Peer, Serves};
-use super::stream::{Begun, Connection, Io, PREFACE, Traffic};
+use super::stream::{Connection, Io, PREFACE, Traffic};
 use crate::net::tls::Tls;
 
 /// How clients begin their connections.
@@ -76,7 +76,7 @@ impl Handshake {
         };
         let begin = read_begin(&mut io).await?;
         let (peer, traffic) = (Peer { client, entrance }, Arc::clone(&self.traffic));
-        Ok(Connection::new(Begun::new(io, begin, peer, traffic)))
+        Ok(Connection::new(io, begin, peer, traffic))
     }
 }
 

@@ -1,0 +1,95 @@
+//! The adapter of `docs/migrating.md`, behind the servers of `docs/etcd.md`.
+#![expect(dead_code, reason = "the engine's tests use the rest of the adapter")]
+
+use kvwatch_tests::etcd::{Certificates, Etcdctl, free_port};
+use kvwatch_tests::eventually;
+use tokio::runtime::Runtime;
+
+use crate::etcdctl::Running;
+
+include!("../snippets/adapter.rs");
+
+fn apply(runtime: &Runtime, watches: &mut Watches, index: Revision) {
+    let changes = vec![Change::put("app/index", index.to_string())];
+    runtime
+        .block_on(watches.applied(vec![(index, changes)]))
+        .unwrap();
+}
+
+#[test]
+fn guide_shows_these_snippets() {
+    let guide = include_str!("../../../docs/etcd.md");
+    assert!(guide.contains(include_str!("../snippets/serve.rs")));
+    assert!(guide.contains(include_str!("../snippets/serve_with_tls.rs")));
+}
+
+mod plain {
+    use futures::FutureExt;
+
+    use super::{Etcdctl, Running, Runtime, Watches, apply, eventually, free_port};
+
+    include!("../snippets/serve.rs");
+
+    #[test]
+    fn early_client_misses_nothing_across_a_reconnect() {
+        let runtime = Runtime::new().unwrap();
+        let _entered = runtime.enter();
+        let (mut watches, hub) = Watches::start(Some(7), 0).unwrap();
+        let address: &str = format!("127.0.0.1:{}", free_port()).leak();
+        let mut serving = Box::pin(serve(hub.clone(), address));
+        assert!((&mut serving).now_or_never().is_none());
+        std::net::TcpStream::connect(address).expect_err("it serves revision 0");
+        let serving = runtime.spawn(serving);
+        let mut client = Running::start(&Etcdctl::new(address), &["watch", "app/index"]);
+        runtime
+            .block_on(watches.applied(vec![(1, Vec::new())]))
+            .unwrap();
+        eventually("the client watches", || hub.watchers().len() == 1);
+        // The confirmation of the watch must leave before the link is lost.
+        _ = Etcdctl::new(address).run(&["endpoint", "health"]);
+
+        serving.abort();
+        runtime.block_on(serving).unwrap_err();
+        runtime.block_on(hub.unwatched());
+        apply(&runtime, &mut watches, 2);
+        apply(&runtime, &mut watches, 3);
+        runtime.spawn(serve(hub, address));
+        assert_eq!(client.lines(6).join(" "), "PUT app/index 2 PUT app/index 3");
+    }
+}
+
+mod with_tls {
+    use tokio_rustls::rustls::pki_types::pem::PemObject;
+
+    use super::{Certificates, Etcdctl, Running, Runtime, Watches, apply};
+
+    include!("../snippets/serve_with_tls.rs");
+
+    #[test]
+    fn first_entry_reaches_a_user() {
+        let runtime = Runtime::new().unwrap();
+        let files = Certificates::new();
+        let chain = vec![PemObject::from_pem_file(files.path("server.pem")).unwrap()];
+        let key = PemObject::from_pem_file(files.path("server.key")).unwrap();
+        let tls = ServerConfig::builder()
+            .with_no_client_auth()
+            .with_single_cert(chain, key)
+            .unwrap();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let address = listener.local_addr().unwrap();
+        let (mut watches, hub) = Watches::start(Some(7), 0).unwrap();
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let serving = runtime.spawn(serve_with_tls(hub, listener, tls, async {
+            _ = stopped.await
+        }));
+
+        let _silent = std::net::TcpStream::connect(address).unwrap();
+        let login = ["--cacert", files.path("ca.pem"), "--user", "app:secret"];
+        let etcdctl = Etcdctl::new(&format!("https://{address}")).with(&login);
+        let mut client = Running::start(&etcdctl, &["watch", "app/index", "--rev=1"]);
+        apply(&runtime, &mut watches, 1);
+        assert_eq!(client.lines(3).join(" "), "PUT app/index 1");
+        drop(stop);
+        runtime.block_on(serving).unwrap().unwrap();
+    }
+}
