@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 #[derive(Debug)]
 pub(super) struct Activity {
@@ -44,9 +44,9 @@ impl Activity {
         }
     }
 
-    /// Completes after this time, unless the client has sent a request by then.
-    pub(super) async fn unused_after(&self, timeout: Duration) {
-        sleep(timeout).await;
+    /// Completes at this time, unless the client has sent a request by then.
+    pub(super) async fn unused_at(&self, deadline: Instant) {
+        sleep_until(deadline).await;
         if self.has_request.load(Relaxed) {
             pending::<()>().await;
         }

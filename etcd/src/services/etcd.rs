@@ -103,9 +103,9 @@ impl<S: Store> Etcd<S> {
     /// | without a leader | result |
     /// | --- | --- |
     /// | a watch stream that requires a leader, as `etcdctl`'s does | ends with UNAVAILABLE. The Go client resumes on its next endpoint |
-    /// | a new stream of that kind | the same for 5 s, and then [`RequestError::NoLeader`], which ends the Go client's watch |
-    /// | other watch streams | stay open |
-    /// | reads that are not `serializable`, transactions that only read, and unary requests that require a leader | fail with [`RequestError::NoLeader`] |
+    /// | a new stream of that kind | the same. A client that keeps coming back for 5 s gets [`RequestError::NoLeader`], which ends the Go client's watch |
+    /// | other watch streams, and observers of elections | stay open |
+    /// | reads that are not `serializable`, transactions that only read, and other requests that require a leader | fail with [`RequestError::NoLeader`] |
     /// | `Maintenance.Status` | reports no leader, and that error |
     /// | `grpc.health.v1` | reports NOT_SERVING |
     ///

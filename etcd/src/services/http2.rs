@@ -9,6 +9,7 @@ use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
@@ -73,21 +74,25 @@ pub async fn serve_http2<S>(
     let io = TokioIo::new(AnyAuthority::new(Tracked::new(io, activity)));
     let mut connection = pin!(settings(max_requests).serve_connection(io, service));
     let serving = async {
-        tokio::select! {
+        let first_request = Instant::now() + FIRST_REQUEST;
+        let last_call = tokio::select! {
             served = &mut connection => return served,
-            () = stop => {}
-            () = activity.unused_after(FIRST_REQUEST) => {}
-        }
+            () = stop => Instant::now() + LAST_CALL,
+            () = activity.unused_at(first_request) => first_request + LAST_CALL,
+        };
         // This tells the client to connect again, and still serves a request that is already on its way.
         connection.as_mut().graceful_shutdown();
-        connection.await
+        tokio::select! {
+            biased;
+            served = connection => served,
+            () = activity.unused_at(last_call) => Ok(()),
+        }
     };
     tokio::select! {
         biased;
         served = serving => if let Err(error) = served {
             tracing::debug!(%error, "a connection failed");
         },
-        () = activity.unused_after(FIRST_REQUEST + LAST_CALL) => tracing::debug!("an unused connection was closed"),
         () = activity.stalled_for(STALL_TIMEOUT) => tracing::debug!("a silent connection was closed"),
     }
 }

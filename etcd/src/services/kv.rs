@@ -34,6 +34,10 @@ impl<S: Store> Kv for Etcd<S> {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
+        // This precedes the permissions, because `etcdctl endpoint health` counts a refusal of those as healthy.
+        if !request.get_ref().serializable {
+            self.leader.require()?;
+        }
         let answer = self.answer_permit();
         let read = self.read_waiting(&answer, move |etcd, answer| {
             let caller = etcd.caller(request.metadata())?;

@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::authorize::write_permission;
 use super::etcd::{Etcd, unexpected_reply, with_permit};
+use super::leader::REQUIRES_LEADER;
 use super::space::LEASE_BYTES;
 use super::users::{Access, StreamLogin, Token};
 use crate::error::RequestError;
@@ -72,14 +73,20 @@ impl<S: Store> Lease for Etcd<S> {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<KeepAlive<S>>, Status> {
+        let requires_leader = request.metadata().contains_key(REQUIRES_LEADER);
+        if requires_leader {
+            self.leader.require()?;
+        }
         let login = self.users.log_in_stream(Token::of(request.metadata()))?;
         let mut closed = JoinSet::new();
         let end = self.current().hub.ended();
         let stop = self.stop.fired();
-        closed.spawn(async {
+        let leader = self.leader.clone();
+        closed.spawn(async move {
             tokio::select! {
-                _ = end => {}
-                () = stop => {}
+                _ = end => RequestError::Stopped,
+                () = stop => RequestError::Stopped,
+                () = leader.until(false), if requires_leader => RequestError::NoLeader,
             }
         });
         Ok(Response::new(KeepAlive {
@@ -201,8 +208,8 @@ impl<S: Store> Lease for Etcd<S> {
 /// ```
 pub struct KeepAlive<S> {
     etcd: Etcd<S>,
-    /// One task, which ends with the hub or the server. Polling the hub for each request would wake its dispatcher.
-    closed: JoinSet<()>,
+    /// One task, which ends with the hub, the server or the leader. Polling the hub for each request would wake its dispatcher.
+    closed: JoinSet<RequestError>,
     login: StreamLogin,
     requests: Streaming<LeaseKeepAliveRequest>,
     /// The lease of the last request, while the store looks whether the caller may write its keys. The
@@ -234,7 +241,9 @@ impl<S: Store> Stream for KeepAlive<S> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Poll::Ready(closed) = self.closed.poll_join_next(cx) {
-            return Poll::Ready(closed.map(|_| Err(RequestError::Stopped.into())));
+            return Poll::Ready(
+                closed.map(|cause| Err(cause.unwrap_or(RequestError::Stopped).into())),
+            );
         }
         loop {
             if let Some((_, forgotten)) = self.renewing.get_mut() {

@@ -89,7 +89,8 @@ impl<S: Store> Etcd<S> {
     /// with UNAVAILABLE. The hub, its other watchers and other servers are unaffected by `stop`. If clients may wait for locks,
     /// end `stop` with [`cancel_waiters`](Self::cancel_waiters).
     ///
-    /// Returns the number of connections that were still open after `grace`, and were cut off.
+    /// Returns the number of connections that were still open after `grace`, and were cut off. Their clients may lack events, or may
+    /// only have kept their sockets open.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -25,10 +25,8 @@ async fn serve(
     hub: Hub,
     listener: tokio::net::TcpListener,
 ) -> Result<(), AnyError> {
-    // Clients cannot resume a watch at revision 0.
-    if hub.wait_for_async(1).await.is_err() {
-        return Ok(());
-    }
+    // Clients cannot resume a watch at revision 0. If the hub ends first, `serve_on` returns at once, and reports a failure.
+    _ = hub.wait_for_async(1).await;
     let mut metrics = raft.metrics();
     let mut identity = Identity::default();
     identity.member_id = metrics.borrow().id;
@@ -41,9 +39,13 @@ async fn serve(
         while metrics.changed().await.is_ok() {
             etcd.set_has_leader(has_leader(&metrics.borrow()));
         }
+        pending().await
     };
-    let ((), served) = tokio::join!(reporting, serving);
-    served?;
+    tokio::select! {
+        biased;
+        () = reporting => {}
+        served = serving => { served?; }
+    }
     Ok(())
 }
 

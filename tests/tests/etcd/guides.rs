@@ -21,6 +21,7 @@ fn guide_shows_these_snippets() {
     let guide = include_str!("../../../docs/etcd.md");
     assert!(guide.contains(include_str!("../snippets/serve.rs")));
     assert!(guide.contains(include_str!("../snippets/serve_with_tls.rs")));
+    assert!(guide.contains(include_str!("../snippets/cluster_key.rs")));
 }
 
 mod plain {
@@ -59,6 +60,7 @@ mod plain {
 }
 
 mod with_tls {
+    use tokio_rustls::rustls::crypto::ring;
     use tokio_rustls::rustls::pki_types::pem::PemObject;
 
     use super::{Certificates, Etcdctl, Running, Runtime, Watches, apply};
@@ -71,7 +73,10 @@ mod with_tls {
         let files = Certificates::new();
         let chain = vec![PemObject::from_pem_file(files.path("server.pem")).unwrap()];
         let key = PemObject::from_pem_file(files.path("server.key")).unwrap();
-        let tls = ServerConfig::builder()
+        #[expect(deprecated, reason = "the workspace builds rustls with ring")]
+        let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
             .with_no_client_auth()
             .with_single_cert(chain, key)
             .unwrap();
@@ -91,5 +96,62 @@ mod with_tls {
         assert_eq!(client.lines(3).join(" "), "PUT app/index 1");
         drop(stop);
         runtime.block_on(serving).unwrap().unwrap();
+    }
+}
+
+mod in_cluster {
+    use std::sync::Arc;
+
+    use kvwatch_etcd::wire::etcdserverpb::{AuthenticateRequest, RangeRequest, StatusRequest};
+    use kvwatch_etcd::{Etcd, User};
+    use kvwatch_tests::etcd::Client;
+
+    use super::{Watches, free_port};
+
+    include!("../snippets/cluster_key.rs");
+
+    #[tokio::test]
+    async fn token_holds_wherever_the_key_is() {
+        let (_watches, hub) = Watches::start(Some(7), 1).unwrap();
+        let node = async |key| {
+            let builder = Etcd::for_hub(hub.clone()).user(User::new("app", "secret"));
+            let etcd = builder
+                .signed_tokens(Arc::new(ClusterKey([key; 32])))
+                .build();
+            let address = format!("127.0.0.1:{}", free_port());
+            tokio::spawn(etcd.clone().serve(address.clone()));
+            (etcd, Client::connect(&address).await)
+        };
+        let (etcd, first) = node(1).await;
+        let login = AuthenticateRequest {
+            name: "app".into(),
+            password: "secret".into(),
+        };
+        let token = first
+            .auth()
+            .authenticate(login)
+            .await
+            .unwrap()
+            .into_inner()
+            .token;
+        for key in [1, 2] {
+            let client = node(key).await.1.with_token(&token);
+            let status = client
+                .maintenance()
+                .status(client.request(StatusRequest {}))
+                .await;
+            assert_eq!(status.is_ok(), key == 1);
+        }
+
+        // "Permission denied" would count as healthy.
+        etcd.set_has_leader(false);
+        let probe = first.with_token(&token).request(RangeRequest {
+            key: "health".into(),
+            ..RangeRequest::default()
+        });
+        assert_eq!(
+            first.kv().range(probe).await.unwrap_err().message(),
+            "etcdserver: no leader"
+        );
     }
 }

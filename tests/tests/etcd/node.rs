@@ -10,7 +10,7 @@ use kvwatch_etcd::wire::etcdserverpb::{StatusRequest, WatchCreateRequest};
 use kvwatch_etcd::{Etcd, HubStore};
 use kvwatch_tests::etcd::{Client, Etcdctl, PausedClock, WatchStream};
 use kvwatch_tests::{HANG, put};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking, yield_now};
 use tonic::Code;
@@ -172,7 +172,8 @@ async fn revision_zero_gets_a_warning_and_no_progress() {
 #[tokio::test]
 async fn slow_client_has_the_whole_grace_period() {
     let mut node = Node::start().await;
-    let stream = watch(&node.client, request("k", false)).await;
+    let _silent = TcpStream::connect(&node.address).await.unwrap();
+    let stream = watch(&node.client.with_leader(), request("k", false)).await;
     let empty = node.client.watch().await.unwrap();
     let _leases = node
         .client
@@ -185,6 +186,7 @@ async fn slow_client_has_the_whole_grace_period() {
     let clock = PausedClock::new();
     drop(node.stop);
     assert_eq!(rest(empty).await, []);
+    node.etcd.set_has_leader(false);
     clock.advance(Duration::from_secs(10)).await;
     assert_eq!(rest(stream).await.len(), 20);
     assert_eq!(node.serving.await.unwrap().unwrap(), 0);
@@ -206,11 +208,24 @@ async fn lost_leader_ends_watches_that_require_one() {
     let mut node = Node::start().await;
     let strict = node.client.with_leader();
     let moving = watch(&strict, request("k", true)).await;
+    let leases = strict
+        .lease()
+        .lease_keep_alive(strict.request(stream::pending()))
+        .await;
     let mut staying = watch(&node.client, request("k", false)).await;
     node.publisher.publish(put("other")).unwrap();
-    node.hub.wait_for_async(1).await.unwrap();
     node.etcd.set_has_leader(false);
     assert_eq!(rest(moving).await, [("progress", 1)]);
+    assert_eq!(
+        leases
+            .unwrap()
+            .get_mut()
+            .message()
+            .await
+            .unwrap_err()
+            .message(),
+        "etcdserver: no leader"
+    );
     // It has no other endpoint, and must not wait in silence.
     let (_, text) = node.etcdctl(&["watch", "k"]).await;
     assert!(text.contains("canceled (etcdserver: no leader)"), "{text}");
@@ -219,6 +234,9 @@ async fn lost_leader_ends_watches_that_require_one() {
         .status(strict.request(StatusRequest {}))
         .await;
     assert_eq!(refused.unwrap_err().message(), "etcdserver: no leader");
+    // A client that arrives this late may still have other endpoints.
+    let late = strict.watch().await.err().unwrap();
+    assert!(late.message().ends_with("try another endpoint"), "{late}");
 
     node.etcd.set_has_leader(true);
     let mut returned = watch(&strict, request("k", false)).await;

@@ -91,13 +91,14 @@ impl<S: Store> Host for Etcd<S> {
     fn without_leader(&self) -> Option<host::BoxFuture<Status>> {
         let leader = self.leader.clone();
         let Some(followed) = &self.followed else {
-            return Some(Box::pin(async move { leader.lost().await }));
+            let hub = self.history.hub.clone();
+            return Some(Box::pin(async move { leader.lost(|| hub).await }));
         };
         let source = followed.source.clone();
         Some(Box::pin(async move {
             tokio::select! {
-                status = leader.lost() => status,
-                () = until_leaderless(source) => RequestError::NoLeader.into(),
+                status = leader.lost(|| source.hub()) => status,
+                () = until_leaderless(source.clone()) => RequestError::NoLeader.into(),
             }
         }))
     }
@@ -161,7 +162,8 @@ where
         }
         if request.headers().contains_key(REQUIRES_LEADER) && !self.etcd.leader.exists() {
             let leader = self.etcd.leader.clone();
-            return Box::pin(async move { Ok(leader.refuse_stream().await.into_http()) });
+            let client = Request::from_http(request).remote_addr();
+            return Box::pin(async move { Ok(leader.refuse_stream(client).await.into_http()) });
         }
         let stream = open_stream(&self.etcd, request);
         Box::pin(async { Ok(answer(stream).await.unwrap_or_else(Status::into_http)) })

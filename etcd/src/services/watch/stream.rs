@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use kvwatch::Revision;
+use kvwatch::{EndReason, Revision};
 use tokio::task::coop;
 use tonic::{Request, Status, Streaming};
 
@@ -226,12 +226,24 @@ impl<H: Host> WatchStream<H> {
 
     /// Ends watches whose history was replaced, or the whole stream. Returns whether it has done either.
     fn poll_ends(&mut self, cx: &mut Context<'_>) -> bool {
-        if let Some(status) = self.without_leader.take(cx) {
-            self.close(status);
-            return true;
-        }
         if self.server_stop.take(cx).is_some() {
             self.drain();
+            return true;
+        }
+        // A node that stops often loses its leader too, and its clients still get their last events.
+        if matches!(self.phase, Phase::Open)
+            && let Some(status) = self.without_leader.take(cx)
+        {
+            if self
+                .history
+                .hub
+                .end_reason()
+                .is_some_and(EndReason::is_normal)
+            {
+                self.drain();
+            } else {
+                self.close(status);
+            }
             return true;
         }
         let Some((told, _)) = &mut self.replaced else {
