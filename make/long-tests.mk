@@ -41,6 +41,10 @@ grant-histories: ## 1,000 histories with random rules on each database, judged b
 incremental-histories: ## 500 histories of an index behind `run --incremental` on each database, judged by SQL (HISTORIES=n, SEED=n)
 	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_incremental_
 
+.PHONY: failure-histories
+failure-histories: ## 500 histories of outages, refusals and kills in each mode of `run` (HISTORIES=n, SEED=n)
+	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0' $(MAKE) ui-test T=test_failures_random.py
+
 .PHONY: slot-histories
 slot-histories: ## 300 histories of `run --slot` with failures, kills, crashes, migrations and a spare (HISTORIES=n, SEED=n, KVWATCH_PG_BIN=directory)
 	HISTORIES=$(or $(HISTORIES),300) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_slot_random.py

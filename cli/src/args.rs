@@ -86,3 +86,24 @@ pub(crate) enum Command {
         shell: Shell,
     },
 }
+
+impl Command {
+    /// Resolves the two forms of `--columns`.
+    fn complete(mut self) -> Result<Self, clap::Error> {
+        let completed = match &mut self {
+            // Only the server knows the tables of a slot.
+            Self::Tail(Tail { follow, .. }) | Self::Run(Run { follow, .. })
+                if follow.slot.is_none() =>
+            {
+                follow.keys.complete_columns()
+            }
+            Self::Serve(args) => args.keys.complete_columns(),
+            Self::Install(args) => args.complete_columns(),
+            _ => Ok(()),
+        };
+        completed.map_err(|text| {
+            clap::Error::raw(clap::error::ErrorKind::ValueValidation, format!("{text}\n"))
+        })?;
+        Ok(self)
+    }
+}

@@ -23,6 +23,7 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 pub(crate) use self::lines::Lines;
+pub(crate) use self::machine::AT_START;
 use self::machine::{End, Hub, Machine, Mark, Step};
 pub(crate) use self::plan::Plan;
 use self::position::{Checkpoint, Progress};
@@ -33,7 +34,7 @@ use crate::error::Error;
 use crate::os::stop::Stop;
 use crate::os::systemd;
 use crate::source::{self, Handle, Origin, Start};
-use crate::terminal::say;
+use crate::terminal::{notify, say};
 
 /// While only other keys change, the position is stored this often. It would otherwise drop out of the log.
 const QUIET: Duration = Duration::from_secs(5);
@@ -58,7 +59,7 @@ pub(crate) trait Output {
 
     fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error>;
 
-    fn changes(&mut self, batch: &Batch<'_>, has_rows: bool) -> Result<Intake, Error>;
+    fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error>;
 }
 
 /// What an output did with changes.
@@ -281,7 +282,7 @@ impl Follower<'_> {
             // Some sources report revisions without an event only while something waits for them.
             tokio::spawn(origin.hub.wait_for_async(goal));
         } else if !self.plan.policy.is_once() {
-            say(format_args!(
+            notify(format_args!(
                 "watching from revision {}",
                 watcher.start_revision()
             ));
@@ -335,7 +336,7 @@ impl Follower<'_> {
         if let Some(begun) = last.and_then(|last| self.machine.begin_changes(last)) {
             self.record(origin, begun)?;
         }
-        let intake = self.output.borrow_mut().changes(batch, origin.has_rows)?;
+        let intake = self.output.borrow_mut().changes(batch, origin)?;
         let Intake::Dropped(cause) = intake else {
             return Ok(Step::Receive);
         };

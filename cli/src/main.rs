@@ -45,7 +45,7 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
-use crate::args::{Command, typos, usage};
+use crate::args::{Command, Run, Tail, typos, usage};
 use crate::error::Error;
 use crate::os::allocator;
 use crate::os::stop::until_stopped;
@@ -56,11 +56,18 @@ fn main() -> ExitCode {
         return migrate::watchdog::run();
     }
     let command = usage::parse();
-    match command {
-        Command::Tail(_) | Command::Run(_) => allocator::favor_speed(),
-        _ => allocator::favor_memory(),
+    let mut targets = Targets::new();
+    if let Command::Tail(Tail { follow, .. }) | Command::Run(Run { follow, .. }) = &command {
+        allocator::favor_speed();
+        terminal::set_quiet(follow.quiet);
+        if follow.quiet {
+            // This only says that PostgreSQL is polled, as the notice of SQLite's read-only mode does.
+            targets = targets.with_target("kvwatch_postgres::follow::state", LevelFilter::ERROR);
+        }
+    } else {
+        allocator::favor_memory();
     }
-    let targets = Targets::new()
+    let targets = targets
         .with_default(LevelFilter::WARN)
         // Each client is told of its own lag. A line for each of thousands would flood the log.
         .with_target("kvwatch_core::engine::catch_up", LevelFilter::OFF)

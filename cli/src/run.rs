@@ -5,6 +5,8 @@
 //!
 //! ```text
 //!   work          the pending input: a backlog of lines, the whole_state, or an incremental difference
+//!     cutter        the part of a backlog that one run gets
+//!     policy        what follows a failure: a repeat, a smaller run, or the dead_letters
 //!     schedule      when the next run is due
 //!   slot          takes the place of both loops for --slot, and collects its lines in a spool
 //!   launcher      starts the command
@@ -16,10 +18,14 @@
 //! ```
 
 mod backlog;
+mod cutter;
+mod dead_letters;
 mod incremental;
 mod input;
 mod launcher;
 mod marker;
+mod part;
+mod policy;
 mod program;
 mod record;
 mod schedule;
@@ -44,10 +50,11 @@ use self::backlog::Backlog;
 use self::incremental::{Existing, Incremental};
 use self::input::{Content, Input};
 use self::launcher::{End, Launcher};
+use self::schedule::Retry;
 use self::supervisor::{Failure, Outcome};
 use self::system::Job;
 use self::whole_state::WholeState;
-use self::work::{Verdict, Work, WorkError};
+use self::work::{Rest, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Effect, Keeper, Plan, follow};
@@ -73,7 +80,7 @@ pub(crate) async fn run(args: Run, stop: Stop) -> Result<(), Error> {
     match start_or_rebuild(&args, Stop::on_signal(1)?).await? {
         End::CaughtUp => Ok(()),
         End::Stopped => Err("stopped before the command had caught up".into()),
-        End::Failed(Failure { reason, status }) => {
+        End::Failed(Failure { reason, status, .. }) => {
             say(reason);
             process::exit(status)
         }
@@ -134,7 +141,7 @@ async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkErro
             &RefCell::new(Incremental::open(args, path, &mut keeper, ledger)?)
         }
         (Effect::Never, _) => &RefCell::new(WholeState::new(args)),
-        _ => &RefCell::new(Backlog::new(args)),
+        _ => &RefCell::new(Backlog::new(args)?),
     };
     let keeper = &RefCell::new(keeper);
     let has_follower_failed = launcher.has_follower_failed.clone();
@@ -175,13 +182,8 @@ impl Runner<'_> {
     /// Runs the command whenever it is due, until a signal arrives or the follower fails.
     async fn repeat(&mut self) -> Result<End, WorkError> {
         while self.launcher.idle(due(self.work)).await.is_some() {
-            match self.step().await? {
-                Outcome::Succeeded => self.work.borrow_mut().schedule().note_success(),
-                Outcome::Failed(Failure { reason, .. }) => {
-                    let pause = self.work.borrow_mut().schedule().note_failure();
-                    say(format_args!("{reason}: trying again in {pause:.1?}"));
-                }
-                Outcome::Stopped => break,
+            if let Some(end) = self.step().await? {
+                return Ok(end);
             }
         }
         Ok(End::Stopped)
@@ -201,64 +203,77 @@ impl Runner<'_> {
             if self.launcher.idle(ready(())).await.is_none() {
                 return Ok(End::Stopped);
             }
-            match self.step().await? {
-                Outcome::Succeeded => {}
-                Outcome::Failed(failure) => return Ok(End::Failed(failure)),
-                Outcome::Stopped => return Ok(End::Stopped),
+            if let Some(end) = self.step().await? {
+                return Ok(end);
             }
         }
         Ok(End::CaughtUp)
     }
 
     /// Runs the command once, with the work that is next. A full disk before or after it is a failure.
-    async fn step(&mut self) -> Result<Outcome, WorkError> {
+    async fn step(&mut self) -> Result<Option<End>, WorkError> {
         let stop = self.launcher.stop.clone();
         let _held = stop.hold().await;
         match self.attempt().await {
             Err(WorkError::Other(Error::Unavailable(reason))) => {
-                Ok(Outcome::Failed(Failure::new(reason)))
+                Ok(self.fail(Failure::new(reason), &Retry::default()))
             }
-            outcome => outcome,
+            end => end,
         }
     }
 
-    async fn attempt(&mut self) -> Result<Outcome, WorkError> {
-        let end = self.keeper.borrow().received();
-        let (started, is_last) = match self.start_command() {
-            Ok(started) => started,
+    fn fail(&self, failure: Failure, retry: &Retry) -> Option<End> {
+        if retry.is_final(self.args) {
+            return Some(End::failed(failure, retry));
+        }
+        self.work
+            .borrow_mut()
+            .schedule()
+            .note_failure(&failure.reason, retry);
+        None
+    }
+
+    async fn attempt(&mut self) -> Result<Option<End>, WorkError> {
+        let received = self.keeper.borrow().received();
+        let outcome = match self.start_command() {
+            Ok(Some((job, input))) => self.launcher.supervise(job, input).await,
+            Ok(None) => Outcome::Succeeded,
             Err(error) => {
-                self.work.borrow_mut().finish(Verdict::NotStarted)?;
+                self.work.borrow_mut().finish(Verdict::Abandoned)?;
                 return Err(error);
             }
         };
-        let outcome = match started {
-            Some((job, input)) => self.launcher.supervise(job, input).await,
-            None => Outcome::Succeeded,
-        };
-        let mut work = self.work.borrow_mut();
-        let Outcome::Succeeded = outcome else {
-            return work.finish(Verdict::Failed).map(|()| outcome);
-        };
-        work.finish(Verdict::Handled)?;
-        match end.filter(|_| is_last) {
-            Some(end) => self.keeper.borrow_mut().confirm(end)?,
-            None => work.schedule().note_remainder(),
+        let rest = self.work.borrow_mut().finish(match &outcome {
+            Outcome::Succeeded => Verdict::Handled,
+            Outcome::Failed(failure) => Verdict::Failed(failure.cause),
+            Outcome::Stopped => Verdict::Abandoned,
+        })?;
+        let mut keeper = self.keeper.borrow_mut();
+        match (rest, outcome) {
+            (Rest::Retry(retry), Outcome::Failed(failure)) => return Ok(self.fail(failure, &retry)),
+            (Rest::Retry(_), _) => return Ok(Some(End::Stopped)),
+            (Rest::Nothing, _) => received.map_or(Ok(()), |received| keeper.confirm(received))?,
+            (Rest::Remainder(passed), _) => {
+                self.work.borrow_mut().schedule().note_remainder();
+                passed.map_or(Ok(()), |revision| keeper.confirm_up_to(revision))?;
+            }
         }
-        Ok(outcome)
+        self.work.borrow_mut().schedule().note_success();
+        Ok(None)
     }
 
-    /// Starts the command, unless the next work has no lines. Also returns whether that work is the last.
-    fn start_command(&self) -> Result<(Option<(Job, Input)>, bool), WorkError> {
+    /// Starts the command, unless the next work has no lines.
+    fn start_command(&self) -> Result<Option<(Job, Input)>, WorkError> {
         let mut work = self.work.borrow_mut();
         let mut keeper = self.keeper.borrow_mut();
         work.schedule().note_start();
         let portion = work.begin(keeper.stamp())?;
         if portion.lines.is_empty() {
-            return Ok((None, portion.is_last));
+            return Ok(None);
         }
         keeper.begin_run(portion.repeat)?;
-        let started = self.launcher.start(&Content::Memory(&portion.lines));
-        Ok((Some(started.map_err(Error::Unavailable)?), portion.is_last))
+        let started = self.launcher.start(&Content::from_memory(&portion.lines));
+        Ok(Some(started.map_err(Error::Unavailable)?))
     }
 }
 

@@ -80,8 +80,8 @@ impl Output for Printer {
         self.0.state(reason, view, origin.has_rows)
     }
 
-    fn changes(&mut self, batch: &Batch<'_>, has_rows: bool) -> Result<Intake, Error> {
-        self.0.changes(batch, has_rows)?;
+    fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
+        self.0.changes(batch, origin.has_rows)?;
         Ok(Intake::Accepted)
     }
 }

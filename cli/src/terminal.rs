@@ -2,8 +2,11 @@
 
 use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::error::Error;
+
+static IS_QUIET: AtomicBool = AtomicBool::new(false);
 
 /// Displays bytes as one line, with escapes for control characters and for bytes that are not UTF-8.
 pub(crate) struct Escaped<'a>(pub(crate) &'a [u8]);
@@ -35,6 +38,17 @@ fn changes_layout(character: char) -> bool {
 pub(crate) fn say(message: impl Display) {
     let line = format!("kvwatch: {}\n", Escaped(message.to_string().as_bytes()));
     let _closed = io::stderr().write_all(line.as_bytes());
+}
+
+/// Like [`say`], for a message that is neither a warning nor an error. `--quiet` leaves it out.
+pub(crate) fn notify(message: impl Display) {
+    if !IS_QUIET.load(Relaxed) {
+        say(message);
+    }
+}
+
+pub(crate) fn set_quiet(is_quiet: bool) {
+    IS_QUIET.store(is_quiet, Relaxed);
 }
 
 /// Writes a line to the standard output.

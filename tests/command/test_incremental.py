@@ -290,7 +290,7 @@ class DifferenceTest(OnceTest):
         self.fill(2)
         (self.directory / "down").touch()
         run = self.accept_unless('[ -e down ] || [ "$(wc -l < input)" -ne 2 ]', "--max-rows=2")
-        run.says("(?s)(failed.*){3}")
+        run.says("failed.* on settings/k1")
         (self.directory / "down").unlink()
         self.assertEqual([run.json("key")[0] for _ in range(2)], ["settings/k1", "settings/k2"])
 
@@ -311,7 +311,7 @@ class DifferenceTest(OnceTest):
         self.set("a", 0)
         run = self.accept_unless("[ -e down ]", "--max-rows=1")
         for value in range(1, 4):
-            run.says(f"(?s)(failed.*){{{value}}}")
+            run.says(f"(?s)(failed.*?){{{value + 4}}}")
             self.set("a", value)
         self.set("end", "end")
         (self.directory / "down").unlink()
@@ -328,7 +328,7 @@ class DifferenceTest(OnceTest):
             connection.executescript("BEGIN; UPDATE nodes SET parent = 3 WHERE id = 1; DELETE FROM nodes WHERE id = 2; COMMIT")
         (self.directory / "down").touch()
         run = self.accept_unless("[ -e down ] && grep -q put input", "--max-rows=1")
-        run.says("(?s)(failed.*){3}")
+        run.says("(?s)(failed.*?){9}")
         (self.directory / "down").unlink()
         self.assertEqual([run.json("type")[0] for _ in range(2)], ["put", "delete"])
 

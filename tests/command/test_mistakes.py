@@ -36,8 +36,8 @@ MISTAKES = [
     ("tail app.db --tables todos", 2, "similar argument exists: '--table'"),
     ("tail app.db --table todo", 1, "the database has"),
     ("install app.db --table todos,users", 1, "--table todos --table users"),
-    (f"install {TODOS} --columns todos=id,title", 1, "takes no table"),
-    (f"tail {TODOS} --columns id,title", 2, "write TABLE=COLUMNS"),
+    (f"install {TODOS} --columns users=id,name", 1, "second table"),
+    (f"tail {TODOS} --table users --columns id,title", 2, "write TABLE=COLUMNS"),
     # Flags of other tools and subcommands
     ("tail -f app.db", 2, "by default"),
     ("tail -n 10 app.db", 2, "--once prints"),

@@ -69,6 +69,18 @@ pub(super) fn shown(text: &str) -> Result<KeyColumns, &'static str> {
     })
 }
 
+/// Like [`shown`], but the table may be left out, and is then empty.
+pub(super) fn shown_or_bare(text: &str) -> Result<KeyColumns, &'static str> {
+    if text.contains('=') {
+        return shown(text);
+    }
+    Ok(KeyColumns {
+        label: Label::new("columns", text),
+        table: String::new(),
+        ..shown(&format!("_={text}"))?
+    })
+}
+
 pub(super) fn condition(text: &str) -> Result<Condition, String> {
     let wrong = "write COLUMN=VALUE, such as user_id=7, and repeat --where for each value";
     let (name, value) = text

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args, ValueHint};
+use clap::{Args, ValueHint};
 
 use super::keys::Keys;
 use super::{count, duration, help, size};
@@ -35,6 +35,9 @@ pub(crate) struct Follow {
     /// End each transaction with a `commit` line
     #[arg(long, help_heading = help::OUTPUT)]
     pub(crate) commits: bool,
+    /// Report only warnings and errors
+    #[arg(long, short, help_heading = help::OUTPUT)]
+    pub(crate) quiet: bool,
 }
 
 #[derive(Debug, Args)]
@@ -47,26 +50,32 @@ pub(crate) struct Tail {
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("limited").args(["incremental", "slot"]).multiple(true)))]
 pub(crate) struct Run {
     #[command(flatten)]
     pub(crate) follow: Follow,
     /// Give each run all current keys instead of changes
     ///
     /// No run starts if they are unchanged.
-    #[arg(long, conflicts_with_all = ["prev", "commits", "max_backlog"], help_heading = help::RUNS)]
+    #[arg(long, conflicts_with_all = ["prev", "commits", "max_backlog", "max_rows", "dead_letters"])]
+    #[arg(help_heading = help::RUNS)]
     pub(crate) whole_state: bool,
     /// After a restart or a gap, pass only the rows that differ
     ///
     /// It keeps a hash of each row beside --position, and loads the first state in several runs.
     #[arg(long, requires = "position", conflicts_with = "whole_state", help_heading = help::RUNS)]
     pub(crate) incremental: bool,
-    /// With --incremental or --slot: pass at most this many rows per run
+    /// Pass at most this many rows per run
     ///
-    /// A larger transaction comes in parts. Without this flag, transactions stay whole.
-    #[arg(long, value_name = "COUNT", requires = "limited", value_parser = count::parse::<NonZeroUsize>)]
+    /// A larger transaction or state comes in parts.
+    #[arg(long, value_name = "COUNT", value_parser = count::parse::<NonZeroUsize>)]
     #[arg(help_heading = help::RUNS)]
     pub(crate) max_rows: Option<NonZeroUsize>,
+    /// Append each row that the command refuses to this file, and go on
+    ///
+    /// The command exits with status 65 if it refuses a row, and with 75 for "try later". Smaller runs find the row, so its
+    /// transaction comes in parts.
+    #[arg(long, value_name = "FILE", help_heading = help::RUNS)]
+    pub(crate) dead_letters: Option<PathBuf>,
     /// Catch up, and exit with the command's status
     #[arg(long, help_heading = help::RUNS)]
     pub(crate) once: bool,

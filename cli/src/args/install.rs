@@ -19,8 +19,8 @@ pub(crate) struct Install {
     pub(crate) tables: Vec<String>,
     /// Log only these columns of one SQLite table, and its primary key
     ///
-    /// This keeps secrets and blobs out of the log.
-    #[arg(long, value_name = "A,B", value_delimiter = ',', requires = "tables")]
+    /// This keeps secrets and blobs out of the log. TABLE=A,B also names the table.
+    #[arg(long, value_name = "A,B", value_delimiter = ',')]
     pub(crate) columns: Option<Vec<String>>,
     /// For PostgreSQL: print the SQL for a migration, and do not connect
     #[arg(long, conflicts_with = "columns")]
@@ -52,6 +52,25 @@ pub(crate) struct Install {
 }
 
 impl Install {
+    /// Moves the table of `--columns TABLE=A,B` to `--table`.
+    pub(super) fn complete_columns(&mut self) -> Result<(), &'static str> {
+        for column in self.columns.iter_mut().flatten() {
+            if let Some((table, name)) = column.split_once('=') {
+                if self.tables.is_empty() {
+                    self.tables.push(table.trim().to_owned());
+                }
+                // Otherwise the `=` may be a part of the column's name.
+                if self.tables[0].trim().eq_ignore_ascii_case(table.trim()) {
+                    *column = name.to_owned();
+                }
+            }
+        }
+        if self.columns.is_some() && self.tables.is_empty() {
+            return Err("--columns needs a table: add --table NAME");
+        }
+        Ok(())
+    }
+
     /// The columns of `--columns`, which belong to the only table.
     pub(crate) fn chosen_columns(&self) -> Result<Option<Vec<&str>>, &'static str> {
         let Some(columns) = &self.columns else {

@@ -1,5 +1,6 @@
 //! The flags that choose a source and its keys.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,6 +9,9 @@ use clap::Args;
 use super::columns::{self, Condition, KeyColumns};
 use super::rules::{Operand, Rules};
 use super::{duration, help, size};
+
+const COLUMNS_NEED_TABLE: &str =
+    "--columns: write TABLE=COLUMNS, such as users=id,name, unless you name exactly one table";
 
 /// What to follow.
 #[derive(Clone, Debug, Args)]
@@ -40,8 +44,8 @@ pub(crate) struct Keys {
     pub(crate) conditions: Vec<Condition>,
     /// Show only these columns and the primary key: users=id,name
     ///
-    /// May be repeated.
-    #[arg(long, value_name = "TABLE=COLUMNS", value_parser = columns::shown)]
+    /// May be repeated. With one table, `id,name` is enough.
+    #[arg(long, value_name = "TABLE=COLUMNS", value_parser = columns::shown_or_bare)]
     #[arg(help_heading = help::ROWS)]
     pub(crate) columns: Vec<KeyColumns>,
     /// Only `serve` has these flags, and sets them here.
@@ -71,6 +75,19 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
+    /// Gives `--columns` without a table the only one that the other flags name.
+    pub(super) fn complete_columns(&mut self) -> Result<(), &'static str> {
+        let keyed = self.key_columns.iter().map(|flag| &flag.table);
+        let tables = BTreeSet::from_iter(self.tables.iter().chain(keyed).map(|table| table.trim()));
+        let only = tables
+            .first()
+            .filter(|_| tables.len() == 1 && self.prefixes.is_empty());
+        for flag in self.columns.iter_mut().filter(|flag| flag.table.is_empty()) {
+            flag.table = (*only.ok_or(COLUMNS_NEED_TABLE)?).to_owned();
+        }
+        Ok(())
+    }
+
     /// Whether the user has named any table or prefix.
     pub(crate) fn are_named(&self) -> bool {
         !self.tables.is_empty() || !self.prefixes.is_empty() || self.have_owners()

@@ -58,10 +58,11 @@ fn list_warnings(tables: &[String]) -> impl Iterator<Item = String> {
 }
 
 fn columns_warning(args: &Install) -> Option<String> {
-    let first = args.columns.as_ref()?.first()?;
-    first.contains('=').then(|| {
-        "--columns of `install` takes no table: write --table TABLE --columns A,B".to_owned()
-    })
+    let columns = args.columns.as_ref()?;
+    columns
+        .iter()
+        .any(|column| column.contains('='))
+        .then(|| "--columns seems to name a second table: install each table by itself".to_owned())
 }
 
 /// Notices a `--table` or `--prefix` that `run` lacks, and that its command gets instead.

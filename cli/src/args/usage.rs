@@ -47,7 +47,7 @@ const OTHER_FLAGS: [(&str, &str, &str); 17] = [
 
 /// Parses the arguments of this process. Exits after the help, the version or a mistake.
 pub(crate) fn parse() -> Command {
-    let mut error = match Command::try_parse() {
+    let mut error = match Command::try_parse().and_then(Command::complete) {
         Ok(command) => return command,
         Err(error) => error,
     };

@@ -21,7 +21,7 @@ use kvwatch::{Bookmark, LagReason, Revision, WatchError};
 
 use super::position::Unfinished;
 
-const AT_START: &str = "the start";
+pub(crate) const AT_START: &str = "the start";
 
 /// The ways in which the commands follow differently.
 #[derive(Clone, Copy)]

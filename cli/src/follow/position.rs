@@ -7,7 +7,7 @@ mod file;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kvwatch::Selector;
+use kvwatch::{Revision, Selector};
 
 use self::file::PositionFile;
 pub(super) use self::file::{Progress, Unfinished};
@@ -173,6 +173,21 @@ impl Keeper {
             }
             stored => stored,
         }
+    }
+
+    /// Stores that the lines up to this revision have taken effect. No reset may be among the later ones.
+    pub(crate) fn confirm_up_to(&mut self, revision: Revision) -> Result<(), Error> {
+        let Some(mut checkpoint) = self.received() else {
+            return Ok(());
+        };
+        let Progress {
+            position,
+            unfinished,
+        } = &mut checkpoint.progress;
+        // A failed run may have had the later lines.
+        unfinished.get_or_insert(Unfinished::Changes(position.bookmark));
+        position.bookmark.revision = revision;
+        self.confirm(checkpoint)
     }
 
     fn store(

@@ -10,10 +10,10 @@ use tokio::time::sleep;
 use crate::args::typos::hide_secrets;
 use crate::args::{Follow, Keys, connection};
 use crate::database::find_column;
-use crate::database::postgres::{SLOT_IS_FOR_POSTGRES, choose, explain};
+use crate::database::postgres::{SLOT_IS_FOR_POSTGRES, choose, explain, sql_name};
 use crate::error::Error;
 use crate::os::systemd;
-use crate::terminal::say;
+use crate::terminal::{notify, say};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// A connection that has lasted this long resets the backoff.
@@ -131,7 +131,7 @@ impl<'a> SlotSource<'a> {
 
     fn note_connection(&mut self) {
         if !self.is_once {
-            say(format_args!("watching slot {}", self.name));
+            notify(format_args!("watching slot {}", self.name));
         }
         systemd::notify_ready();
         self.has_connected = true;
@@ -155,11 +155,40 @@ impl<'a> SlotSource<'a> {
         Ok(())
     }
 
+    /// Replaces an empty name by that of the slot's only table. The inner error may pass.
+    fn table_or_only(&self, table: &str) -> Result<Result<String, PostgresError>, Error> {
+        if !table.is_empty() {
+            return Ok(Ok(table.to_owned()));
+        }
+        let slots = match choose(self.connection, &[])?.slots() {
+            Ok(slots) => slots,
+            Err(error) => return Ok(Err(error)),
+        };
+        let slot = slots
+            .iter()
+            .find(|slot| slot.name.eq_ignore_ascii_case(self.name.trim()));
+        match slot.map(|slot| &slot.tables[..]) {
+            Some([only]) => Ok(Ok(sql_name(only))),
+            Some(_) => {
+                Err("--columns: write TABLE=COLUMNS, unless the slot has exactly one table".into())
+            }
+            None => Err(format!(
+                "slot {} does not exist: `kvwatch status` lists the slots",
+                self.name
+            )
+            .into()),
+        }
+    }
+
     /// Applies `--columns`, whose names may have any case. The inner error may pass.
     fn choose(&self) -> Result<Result<Slot, PostgresError>, Error> {
         let mut watched = choose(self.connection, &[])?;
         for flag in &self.keys.columns {
-            let known = match choose(self.connection, std::slice::from_ref(&flag.table))?.status() {
+            let table = match self.table_or_only(&flag.table)? {
+                Ok(table) => table,
+                Err(error) => return Ok(Err(error)),
+            };
+            let known = match choose(self.connection, std::slice::from_ref(&table))?.status() {
                 Ok(report) => {
                     Vec::from_iter(report.tables.into_iter().flat_map(|table| table.columns))
                 }
@@ -169,9 +198,7 @@ impl<'a> SlotSource<'a> {
                 find_column(&known, name, String::as_str)
                     .map_or(name.trim_matches('"'), String::as_str)
             }));
-            watched = watched
-                .table_columns(&flag.table, &columns)
-                .map_err(explain)?;
+            watched = watched.table_columns(&table, &columns).map_err(explain)?;
         }
         Ok(watched.slot(self.name))
     }

@@ -1,55 +1,78 @@
 //! The lines that the command has not yet handled.
 
+use std::borrow::Cow;
 use std::time::Instant;
 
 use kvwatch::Batch;
 use kvwatch::mirror::View;
 
-use super::schedule::Schedule;
-use super::work::{Portion, Verdict, Work, WorkError};
+use super::cutter::Cutter;
+use super::input::Content;
+use super::part::Part;
+use super::schedule::{Retry, Schedule};
+use super::work::{Portion, Rest, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{Intake, Lines, Output, Repeat};
+use crate::follow::{AT_START, Intake, Lines, Output, Repeat};
 use crate::source::Origin;
-use crate::terminal::say;
+use crate::terminal::{notify, say};
 
 pub(super) const TOO_LARGE: &str = "the backlog exceeded --max-backlog";
 
+/// The command may ignore its input, and the operator must still learn of a gap.
+pub(super) fn report_reset(reason: &str) {
+    let report = if reason == AT_START { notify } else { say };
+    report(format_args!("the command gets a reset: {reason}"));
+}
+
 pub(super) struct Backlog {
     lines: Lines<Vec<u8>>,
+    /// The size of the handled lines at the start of the buffer. All other offsets count from there.
+    handled: usize,
+    cutter: Cutter,
     max_bytes: usize,
     /// The offset at which the last reset or state ends, or 0.
     reset_end: usize,
     /// The size of the last state among the lines. It does not count, because a reset would bring it again.
     state_bytes: usize,
-    /// The size of the first lines, which the running command has.
-    running: Option<usize>,
+    running: Option<Running>,
     schedule: Schedule,
 }
 
+struct Running {
+    /// The first lines, which the command has. `None` if they were dropped meanwhile.
+    part: Option<Part>,
+    /// Whether those were all lines.
+    is_last: bool,
+}
+
 impl Backlog {
-    pub(super) fn new(args: &Run) -> Self {
-        Self {
+    pub(super) fn new(args: &Run) -> Result<Self, Error> {
+        Ok(Self {
+            handled: 0,
+            cutter: Cutter::new(args)?,
             lines: Lines::new(Vec::new(), false, &args.follow),
             max_bytes: args.max_backlog,
             reset_end: 0,
             state_bytes: 0,
             running: None,
             schedule: Schedule::new(args),
-        }
+        })
     }
 
     fn lines(&self) -> &[u8] {
-        &self.lines.out
+        &self.lines.out[self.handled..]
     }
 
-    /// Removes the first lines, and frees their memory.
+    /// Removes the first lines. It frees their memory once they are half of the buffer, which bounds the copying.
     fn remove(&mut self, bytes: usize) {
-        self.lines.out = self.lines.out.split_off(bytes);
-        self.reset_end = self.reset_end.saturating_sub(bytes);
-        if self.reset_end == 0 {
-            self.state_bytes = 0;
+        self.handled += bytes;
+        if self.handled >= self.lines().len() {
+            self.lines.out = self.lines.out.split_off(self.handled);
+            self.handled = 0;
         }
+        self.reset_end = self.reset_end.saturating_sub(bytes);
+        self.state_bytes = self.state_bytes.min(self.reset_end);
     }
 
     /// Drops all lines if those that count exceed the limit. A reset must follow then.
@@ -57,14 +80,16 @@ impl Backlog {
         let is_above = self.lines().len().saturating_sub(uncounted) > self.max_bytes;
         if is_above {
             self.remove(self.lines().len());
-            self.running = self.running.map(|_| 0);
+            self.cutter.forget_lines();
+            if let Some(running) = &mut self.running {
+                running.part = None;
+            }
         }
         is_above
     }
 
     fn note_reset(&mut self, reason: &str) {
-        // The command may ignore its input, and the operator must still learn of a gap.
-        say(format_args!("the command gets a reset: {reason}"));
+        report_reset(reason);
         self.reset_end = self.lines().len();
         self.schedule.note_reset();
     }
@@ -81,23 +106,52 @@ impl Work for Backlog {
     }
 
     fn begin(&mut self, _: Option<&str>) -> Result<Portion<'_>, WorkError> {
-        self.running = Some(self.lines().len());
+        let waiting = &self.lines.out[self.handled..];
+        let (part, ending) = self.cutter.begin(&Content::from_memory(waiting))?;
+        let mut lines = Cow::from(&waiting[..part.bytes as usize]);
+        self.running = Some(Running {
+            part: Some(part),
+            is_last: lines.len() == waiting.len(),
+        });
+        if !ending.is_empty() {
+            lines.to_mut().extend_from_slice(ending);
+        }
         Ok(Portion {
-            lines: self.lines().into(),
+            lines,
             repeat: if self.reset_end == 0 {
                 Repeat::Changes
             } else {
                 Repeat::Reset
             },
-            is_last: true,
         })
     }
 
-    fn finish(&mut self, verdict: Verdict) -> Result<(), WorkError> {
-        if let Some(bytes) = self.running.take().filter(|_| verdict == Verdict::Handled) {
-            self.remove(bytes);
+    fn finish(&mut self, verdict: Verdict) -> Result<Rest, WorkError> {
+        let Some(Running { part, is_last }) = self.running.take() else {
+            return Ok(Rest::Retry(Retry::default()));
+        };
+        let handled = match (part, verdict) {
+            (Some(part), Verdict::Handled) => {
+                self.cutter.note_success(part);
+                part
+            }
+            (Some(part), Verdict::Failed(cause)) => match self.cutter.note_failure(part, cause)? {
+                Ok(set_aside) => set_aside,
+                Err(retry) => return Ok(Rest::Retry(retry)),
+            },
+            (None, Verdict::Handled) if is_last => return Ok(Rest::Nothing),
+            (None, Verdict::Handled) => return Ok(Rest::Remainder(None)),
+            _ => return Ok(Rest::Retry(Retry::default())),
+        };
+        self.remove(handled.bytes as usize);
+        let is_whole = handled.groups > 0;
+        if is_last && is_whole {
+            return Ok(Rest::Nothing);
         }
-        Ok(())
+        // The revisions before a reset may be those of another history.
+        Ok(Rest::Remainder(
+            handled.revision.filter(|_| is_whole && self.reset_end == 0),
+        ))
     }
 }
 
@@ -122,8 +176,8 @@ impl Output for Backlog {
         Ok(())
     }
 
-    fn changes(&mut self, batch: &Batch<'_>, has_rows: bool) -> Result<Intake, Error> {
-        self.lines.changes(batch, has_rows)?;
+    fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
+        self.lines.changes(batch, origin.has_rows)?;
         self.schedule.note_change();
         if self.drop_if_above_limit(self.state_bytes) {
             return Ok(Intake::Dropped(TOO_LARGE));

@@ -14,9 +14,10 @@
 //! position file lacks may have missed a run: one of the files was restored, or the flag was left out. It is replaced,
 //! and a new ledger begins with a `reset`.
 //!
-//! Each failure shrinks the runs, down to one row. From there, a [`Detour`] looks for a way past that row.
+//! The [`Policy`] shrinks runs that fail, down to one row. From there, a [`Detour`] looks for a way past that row.
 
 mod compose;
+mod conclude;
 mod detour;
 mod ledger;
 mod order;
@@ -24,27 +25,27 @@ mod queue;
 
 use std::mem;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use kvwatch::mirror::View;
-use kvwatch::{Batch, Revision};
-use kvwatch_rows::schema::Schema;
+use kvwatch::{Batch, EventRef, Revision};
 
-use self::detour::{Detour, Trial};
-use self::ledger::{Ledger, LedgerError, Phase, Update};
+use self::detour::{Detour, Step};
+use self::ledger::{Edit, Ledger, LedgerError, Phase, Update};
+use self::order::Tables;
 use self::queue::{Change, Queue};
 use super::backlog::TOO_LARGE;
-use super::schedule::Schedule;
-use super::work::{Portion, Verdict, Work, WorkError};
+use super::policy::{Policy, USUAL_ROWS};
+use super::schedule::{Retry, Schedule};
+use super::work::{Portion, Rest, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{Intake, Keeper, Lines, Output, Repeat};
+use crate::follow::{AT_START, Intake, Keeper, Lines, Output, Repeat};
 use crate::source::Origin;
-use crate::terminal::{Escaped, say};
+use crate::terminal::say;
 
-/// The limit on the rows of a run: its first value, and its largest without `--max-rows`.
-const FIRST_ROWS: usize = 1000;
+/// The largest limit on the rows of a run, without `--max-rows`.
 const MAX_ROWS: usize = 100_000;
 
 /// What a start does with the ledger that it finds.
@@ -64,18 +65,19 @@ pub(super) struct Incremental {
     /// The state whose difference waits.
     state: Option<State>,
     queue: Queue,
-    schema: Option<Schema>,
+    tables: Tables,
+    policy: Policy,
     max_backlog: usize,
     max_rows: Option<usize>,
     split: Option<Split>,
-    /// Whether the first row has failed alone, and next comes with the rest of its transaction or difference. Some
-    /// constraints hold only at a commit.
-    is_rejoined: bool,
+    /// Whether `reset` and `ready` get runs of their own, because one of them was refused together with a row.
+    isolates_rows: bool,
+    /// A transaction whose last row was set aside. The command may wait for its `commit` line.
+    owed_commit: Option<Revision>,
     detour: Detour,
     attempt: Option<Attempt>,
     /// Whether the follower has been past its start.
     has_started: bool,
-    timeout: Option<Duration>,
     schedule: Schedule,
 }
 
@@ -95,26 +97,30 @@ struct Split {
     has_timed_out: bool,
 }
 
-/// The rows of a run.
-enum Rows {
-    First(usize),
-    Trial(Trial),
-    /// A state has replaced the queue meanwhile.
-    Gone,
-}
-
 struct Attempt {
-    rows: Rows,
+    step: Step,
+    /// Whether a state has replaced the queue meanwhile.
+    is_outdated: bool,
+    /// The number of rows in the queue at its start.
+    waiting: usize,
     updates: Vec<Update>,
+    earlier_phase: Phase,
     /// The phase after a success.
     phase: Phase,
     /// The limit on rows that applied to it.
     limit: usize,
-    has_lines: bool,
-    started: Instant,
+    /// That of its first row, or else its first line. Empty if the command need not run.
+    first_line: Vec<u8>,
 }
 
 impl Attempt {
+    /// The limit after a failure that the next attempt knows nothing else about.
+    fn lower_limit(&self) -> usize {
+        self.limit
+            .min(self.updates.len().max(USUAL_ROWS))
+            .div_ceil(4)
+    }
+
     /// The type of a line with a row.
     fn kind(&self) -> &'static str {
         if self.phase == Phase::Ready {
@@ -136,8 +142,9 @@ impl Incremental {
         path.push("-kvwatch-ledger");
         let path = PathBuf::from(path);
         let opened = open_ledger(&path, keeper, existing);
-        let (ledger, phase, reset_reason) = opened.map_err(|error| explain(&path, &error))?;
-        if phase != Phase::Ready {
+        let (ledger, reset_reason) = opened.map_err(|error| explain(&path, &error))?;
+        let header = ledger.header().map_err(|error| explain(&path, &error))?;
+        if header.phase != Phase::Ready {
             keeper.require_state();
         }
         Ok(Self {
@@ -147,25 +154,41 @@ impl Incremental {
             reset_reason,
             state: None,
             queue: Queue::default(),
-            schema: None,
+            tables: Tables::default(),
+            policy: Policy::new(args, header.max_rows, MAX_ROWS)?,
             max_backlog: args.max_backlog,
             max_rows: args.max_rows.map(usize::from),
             split: None,
-            is_rejoined: false,
+            isolates_rows: false,
+            owed_commit: None,
             detour: Detour::default(),
             attempt: None,
             has_started: false,
-            timeout: args.timeout,
             schedule: Schedule::new(args),
         })
     }
 
     fn has_work(&self) -> bool {
-        self.state.is_some() || self.queue.len() > 0
+        self.state.is_some() || self.queue.len() > 0 || self.owed_commit.is_some()
     }
 
-    fn largest_limit(&self) -> usize {
-        self.max_rows.unwrap_or(MAX_ROWS)
+    fn push(&mut self, event: EventRef<'_>, is_merged: bool) -> Result<(), Error> {
+        let has_rows = self.tables.has_rows;
+        self.lines.change(&event, has_rows)?;
+        // A copy does not keep the event's value in memory.
+        let key = Bytes::copy_from_slice(event.key());
+        let value = event.value().map(AsRef::as_ref);
+        self.queue.push(Change {
+            update: self.ledger.hasher.update(key, value, has_rows),
+            revision: event.revision(),
+            is_merged,
+            line: self.lines.out[..].into(),
+        });
+        self.lines.out.clear();
+        if let Some(state) = &mut self.state {
+            state.newest.apply(event);
+        }
+        Ok(())
     }
 
     /// Drops the waiting work. A state must follow.
@@ -173,108 +196,21 @@ impl Incremental {
         self.state = None;
         self.queue = Queue::default();
         self.split = None;
-        self.is_rejoined = false;
-        self.detour.first_left(&self.queue);
+        self.detour = Detour::default();
         if let Some(attempt) = &mut self.attempt {
-            attempt.rows = Rows::Gone;
+            attempt.is_outdated = true;
         }
     }
 
     fn compare(&mut self) -> Result<(), LedgerError> {
         if let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) {
             let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
-            order::deletes_first(&mut keys, &state.view, state.has_rows, self.schema.as_ref());
+            self.tables
+                .deletes_first(&mut keys, |(key, _)| key, |(_, edit)| *edit == Edit::Delete);
             self.queue.set_difference(keys);
             state.is_compared = true;
         }
         Ok(())
-    }
-
-    /// Returns the limit on rows after a success. It grows slowly once runs come near `--timeout`.
-    fn next_limit(&self, attempt: &Attempt) -> usize {
-        if let Rows::Trial(_) = attempt.rows {
-            return attempt.limit;
-        }
-        let rows = attempt.updates.len();
-        let is_slow = self
-            .timeout
-            .is_some_and(|limit| attempt.started.elapsed() > limit / 2);
-        let grown = if is_slow {
-            rows + rows.div_ceil(16)
-        } else {
-            // Outages lower the limit too, so even small runs raise it back to its first value.
-            (rows * 2).max(attempt.limit.saturating_mul(2).min(FIRST_ROWS))
-        };
-        grown.max(attempt.limit).min(self.largest_limit())
-    }
-
-    fn note_success(&mut self, attempt: Attempt) -> Result<(), LedgerError> {
-        if attempt.has_lines {
-            let limit = self.next_limit(&attempt);
-            self.ledger
-                .confirm(&attempt.updates, attempt.phase, limit)?;
-        }
-        match attempt.rows {
-            Rows::First(count) => {
-                self.queue.remove_first(count);
-                self.is_rejoined = false;
-                self.state.take_if(|_| self.queue.difference_len() == 0);
-                self.detour.first_left(&self.queue);
-            }
-            Rows::Trial(trial) => self.detour.trial_succeeded(trial, &mut self.queue),
-            Rows::Gone => {}
-        }
-        Ok(())
-    }
-
-    fn note_failure(&mut self, attempt: &Attempt) {
-        match attempt.rows {
-            Rows::First(count) => self.note_failure_of_first(count, attempt),
-            Rows::Trial(_) => self.detour.trial_failed(attempt.updates.len()),
-            Rows::Gone => {}
-        }
-    }
-
-    fn note_failure_of_first(&mut self, count: usize, attempt: &Attempt) {
-        let group = self.queue.rest_of_group(0).len();
-        if let Some(&Change { revision, .. }) = self.queue.change(0)
-            && count <= group
-            && self.split.is_none_or(|split| split.revision != revision)
-        {
-            let has_timed_out = self
-                .timeout
-                .is_some_and(|limit| attempt.started.elapsed() >= limit);
-            self.split = Some(Split {
-                revision,
-                has_timed_out,
-            });
-        }
-        // A trial after each hiccup would show newer values early without need.
-        let has_failed_alone = count == 1 && attempt.limit == 1;
-        let was_rejoined = mem::take(&mut self.is_rejoined);
-        if has_failed_alone && !was_rejoined && group.min(self.largest_limit()) > 1 {
-            self.is_rejoined = true;
-        } else if (has_failed_alone || was_rejoined)
-            && let Some(key) = self.detour.first_failed(&mut self.queue)
-        {
-            self.note_refusal(&key);
-        }
-    }
-
-    fn note_refusal(&mut self, key: &[u8]) {
-        say(format_args!(
-            "skipping a change of {} that the command refuses: a later one replaces it",
-            Escaped(key)
-        ));
-        // The difference may have many more values that were corrected since, and it has no order to keep.
-        if let Some(state) = self.state.take() {
-            self.clear();
-            self.state = Some(State {
-                view: state.newest.clone(),
-                is_compared: false,
-                ..state
-            });
-        }
     }
 }
 
@@ -291,64 +227,47 @@ impl Work for Incremental {
         let header = self.compare().and_then(|()| self.ledger.header());
         let header = header.map_err(|error| explain(&self.path, &error))?;
         let mut attempt = Attempt {
-            rows: Rows::Gone,
+            step: self.detour.next_step(&self.queue, &self.tables),
+            is_outdated: false,
+            waiting: self.queue.len(),
             updates: Vec::new(),
+            earlier_phase: header.phase,
             phase: header.phase,
-            limit: header.max_rows.min(self.largest_limit()),
-            has_lines: false,
-            started: Instant::now(),
+            limit: self.policy.limit(),
+            first_line: Vec::new(),
         };
-        if header.phase == Phase::Reset && self.state.is_some() {
-            say(format_args!(
-                "the command gets a reset: {}",
-                self.reset_reason
-            ));
-            self.lines.reset(self.reset_reason)?;
-            attempt.phase = Phase::Loading;
-        }
-        let max_rows = self.largest_limit();
-        if let Some(trial) = self
-            .detour
-            .next_trial(&self.queue, max_rows, self.schema.as_ref())
-        {
-            self.write_trial(trial, &mut attempt)?;
-        } else if let Some(state) = &self.state {
-            self.write_difference(state.view.revision(), &mut attempt)?;
-        } else {
-            self.write_transactions(&mut attempt)?;
-        }
+        self.compose(&mut attempt)?;
         let lines = mem::take(&mut self.lines.out);
-        attempt.has_lines = !lines.is_empty();
         let mut repeat = Repeat::Nothing;
-        if attempt.has_lines {
+        let has_reset_and_row = header.phase == Phase::Reset && !attempt.updates.is_empty();
+        if let Some(line) = lines
+            .split_inclusive(|byte| *byte == b'\n')
+            .nth(has_reset_and_row.into())
+        {
+            attempt.first_line = line.to_vec();
             // The lower limit is stored in advance, so that it also holds after a kill, and for the next `--once`.
-            let after_failure = attempt
-                .limit
-                .min(attempt.updates.len().max(FIRST_ROWS))
-                .div_ceil(4);
-            let marked = self.ledger.mark(&attempt.updates, stamp, after_failure);
+            let marked = self
+                .ledger
+                .mark(&attempt.updates, stamp, attempt.lower_limit());
             repeat = Repeat::Difference(marked.map_err(|error| explain(&self.path, &error))?);
         }
-        let is_last = matches!(attempt.rows, Rows::First(count) if count == self.queue.len());
-        attempt.started = Instant::now();
+        self.policy.note_start();
         self.attempt = Some(attempt);
         Ok(Portion {
             lines: lines.into(),
             repeat,
-            is_last,
         })
     }
 
-    fn finish(&mut self, verdict: Verdict) -> Result<(), WorkError> {
+    fn finish(&mut self, verdict: Verdict) -> Result<Rest, WorkError> {
         match (self.attempt.take(), verdict) {
-            (Some(attempt), Verdict::Handled) => {
-                self.note_success(attempt)
-                    .map_err(|error| explain(&self.path, &error))?;
-            }
-            (Some(attempt), Verdict::Failed) => self.note_failure(&attempt),
-            (None, _) | (_, Verdict::NotStarted) => {}
+            (Some(attempt), Verdict::Handled) => return self.note_success(&attempt),
+            (Some(attempt), Verdict::Failed(cause)) => return self.note_failure(&attempt, cause),
+            // A smaller input may fit on the disk.
+            (Some(attempt), Verdict::Abandoned) => self.policy.lower_limit(attempt.lower_limit()),
+            (None, _) => {}
         }
-        Ok(())
+        Ok(Rest::Retry(Retry::default()))
     }
 }
 
@@ -358,7 +277,7 @@ impl Output for Incremental {
     }
 
     fn note_watch(&mut self, origin: &Origin) {
-        self.schema.clone_from(&origin.schema);
+        self.tables = Tables::from_origin(origin);
         self.has_started = true;
     }
 
@@ -372,7 +291,7 @@ impl Output for Incremental {
             say(format_args!("comparing all rows with the ledger: {reason}"));
         }
         self.clear();
-        self.schema.clone_from(&origin.schema);
+        self.tables = Tables::from_origin(origin);
         self.state = Some(State {
             view: view.clone(),
             newest: view.clone(),
@@ -383,20 +302,19 @@ impl Output for Incremental {
         Ok(())
     }
 
-    fn changes(&mut self, batch: &Batch<'_>, has_rows: bool) -> Result<Intake, Error> {
-        for event in batch.iter() {
-            self.lines.change(&event, has_rows)?;
-            // A copy does not keep the event's value in memory.
-            let key = Bytes::copy_from_slice(event.key());
-            let value = event.value().map(AsRef::as_ref);
-            self.queue.push(Change {
-                update: self.ledger.hasher.update(key, value, has_rows),
-                revision: event.revision(),
-                line: self.lines.out[..].into(),
-            });
-            self.lines.out.clear();
-            if let Some(state) = &mut self.state {
-                state.newest.apply(event);
+    fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
+        let is_polled = origin.is_polled();
+        for transaction in batch.transactions() {
+            let mut events = Vec::from_iter(transaction.iter());
+            if is_polled {
+                self.tables.deletes_first(
+                    &mut events,
+                    |event| event.key(),
+                    |event| event.value().is_none(),
+                );
+            }
+            for event in events {
+                self.push(event, is_polled || origin.is_derived())?;
             }
         }
         self.schedule.note_change();
@@ -413,7 +331,7 @@ fn open_ledger(
     path: &Path,
     keeper: &Keeper,
     existing: Existing,
-) -> Result<(Ledger, Phase, &'static str), LedgerError> {
+) -> Result<(Ledger, &'static str), LedgerError> {
     let found = match existing {
         Existing::Keep => Ledger::open(path),
         Existing::Damaged => Err(LedgerError::Damaged),
@@ -426,7 +344,7 @@ fn open_ledger(
                 .iter()
                 .any(|stamp| Some(&**stamp) == keeper.stamp())
             {
-                return Ok((ledger, header.phase, "the last state is incomplete"));
+                return Ok((ledger, "the last state is incomplete"));
             }
             // Windows deletes no file that is open.
             drop(ledger);
@@ -439,9 +357,9 @@ fn open_ledger(
     let reason = if keeper.has_position() {
         reason
     } else {
-        "the start"
+        AT_START
     };
-    Ok((Ledger::create(path, FIRST_ROWS)?, Phase::Reset, reason))
+    Ok((Ledger::create(path, USUAL_ROWS)?, reason))
 }
 
 fn explain(path: &Path, error: &LedgerError) -> WorkError {

@@ -6,7 +6,10 @@
 
 use std::env;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Read as _, Seek as _, Write as _};
+use std::io::{
+    self, BufRead, BufReader, ErrorKind, Read as _, Seek as _, SeekFrom, Take, Write as _,
+};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -27,30 +30,51 @@ const POLL: Duration = Duration::from_millis(100);
 const CLOSE_WITHIN: Duration = Duration::from_millis(100);
 const CLOSE_POLL: Duration = Duration::from_millis(5);
 
-/// The lines of an input.
-pub(super) enum Content<'a> {
-    Memory(&'a [u8]),
-    /// This many bytes from the start of a file, and then some more.
-    Spooled(&'a File, u64, &'a [u8]),
+/// The lines of an input: a range of a file, and then two pieces in memory.
+pub(super) struct Content<'a> {
+    pub(super) spooled: Option<(&'a File, Range<u64>)>,
+    pub(super) memory: [&'a [u8]; 2],
 }
 
-impl Content<'_> {
-    fn size(&self) -> u64 {
-        match self {
-            Self::Memory(lines) => lines.len() as u64,
-            Self::Spooled(_, size, rest) => size + rest.len() as u64,
+impl<'a> Content<'a> {
+    pub(super) fn from_memory(lines: &'a [u8]) -> Self {
+        Self {
+            spooled: None,
+            memory: [lines, b""],
         }
     }
 
+    fn size(&self) -> u64 {
+        let spooled = self
+            .spooled
+            .as_ref()
+            .map_or(0, |(_, range)| range.end - range.start);
+        spooled + (self.memory[0].len() + self.memory[1].len()) as u64
+    }
+
+    fn open_spooled(&self) -> io::Result<Option<Take<&'a File>>> {
+        let Some((mut file, range)) = self.spooled.clone() else {
+            return Ok(None);
+        };
+        file.seek(SeekFrom::Start(range.start))?;
+        Ok(Some(file.take(range.end - range.start)))
+    }
+
+    pub(super) fn reader(&self) -> io::Result<Box<dyn BufRead + 'a>> {
+        let memory = self.memory[0].chain(self.memory[1]);
+        Ok(match self.open_spooled()? {
+            Some(file) => Box::new(BufReader::with_capacity(64 << 10, file).chain(memory)),
+            None => Box::new(memory),
+        })
+    }
+
     fn write_to(&self, out: &mut File) -> io::Result<()> {
-        match *self {
-            Self::Memory(lines) => out.write_all(lines),
-            Self::Spooled(mut file, size, rest) => {
-                file.rewind()?;
-                io::copy(&mut file.take(size), out)?;
-                out.write_all(rest)
-            }
+        if let Some(mut file) = self.open_spooled()? {
+            io::copy(&mut file, out)?;
         }
+        self.memory
+            .iter()
+            .try_for_each(|piece| out.write_all(piece))
     }
 }
 
@@ -294,11 +318,11 @@ fn write_unnamed(lines: &Content<'_>) -> io::Result<(File, File)> {
 fn write_to_memory(lines: &Content<'_>) -> io::Result<(File, File)> {
     use rustix::fs::{MemfdFlags, memfd_create};
 
-    let Content::Memory(lines) = lines else {
+    if lines.spooled.is_some() {
         return Err(ErrorKind::Unsupported.into());
-    };
+    }
     let mut file = File::from(memfd_create("kvwatch-input", MemfdFlags::CLOEXEC)?);
-    file.write_all(lines)?;
+    lines.write_to(&mut file)?;
     // The command shares the offset.
     file.rewind()?;
     Ok((file.try_clone()?, file))

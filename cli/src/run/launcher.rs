@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use super::input::{Content, Input};
 use super::program;
+use super::schedule::Retry;
 use super::supervisor::{Failure, Outcome, Supervisor};
 use super::system::{Job, Signals};
 use crate::args::Run;
@@ -20,6 +21,13 @@ pub(super) enum End {
     CaughtUp,
     /// `--once` repeats no run.
     Failed(Failure),
+}
+
+impl End {
+    pub(super) fn failed(mut failure: Failure, retry: &Retry) -> Self {
+        failure.reason += &retry.detail;
+        Self::Failed(failure)
+    }
 }
 
 pub(super) struct Launcher<'a> {
@@ -37,7 +45,7 @@ impl<'a> Launcher<'a> {
     pub(super) fn new(args: &'a Run, position: Option<PathBuf>, stop: Stop) -> Result<Self, Error> {
         if position.is_none() {
             // Without a place for the input, no run could ever start.
-            Input::create(None, &Content::Memory(b"\n"))?;
+            Input::create(None, &Content::from_memory(b"\n"))?;
         }
         Ok(Self {
             args,

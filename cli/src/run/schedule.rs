@@ -7,11 +7,37 @@ use kvwatch::Backoff;
 use tokio::sync::Notify;
 
 use crate::args::Run;
+use crate::terminal::say;
 
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
 /// A change shortens a pause only to this. The failing command itself may cause the changes.
 const PAUSE_DESPITE_CHANGES: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Pause {
+    /// The next run differs, and searches for a refused row.
+    None,
+    /// The pauses start over.
+    Shortest,
+    #[default]
+    Longer,
+}
+
+/// How a failed run is followed.
+#[derive(Default)]
+pub(super) struct Retry {
+    pub(super) pause: Pause,
+    /// Follows the reason in the message.
+    pub(super) detail: String,
+}
+
+impl Retry {
+    /// Whether `--once` ends here. It goes on only towards a dead letter.
+    pub(super) fn is_final(&self, args: &Run) -> bool {
+        args.once && (args.dead_letters.is_none() || self.pause != Pause::None)
+    }
+}
 
 pub(super) struct Schedule {
     settle: Duration,
@@ -24,6 +50,7 @@ pub(super) struct Schedule {
     /// The failures since the last success.
     failures: u32,
     last_failure: Instant,
+    is_searching: bool,
     changed: Rc<Notify>,
 }
 
@@ -37,6 +64,7 @@ impl Schedule {
             last_change: Instant::now(),
             failures: 0,
             last_failure: Instant::now(),
+            is_searching: false,
             changed: Rc::default(),
         }
     }
@@ -48,6 +76,9 @@ impl Schedule {
 
     /// `None` if the last run has succeeded, and nothing has changed since its start.
     pub(super) fn due(&self) -> Option<Instant> {
+        if self.is_searching {
+            return Some(self.last_failure);
+        }
         let quiet = self.last_change + self.settle;
         let settled = self.deadline.map(|deadline| quiet.min(deadline));
         if self.failures == 0 {
@@ -81,6 +112,7 @@ impl Schedule {
 
     pub(super) fn note_start(&mut self) {
         self.deadline = None;
+        self.is_searching = false;
         self.max_start_delay = None;
     }
 
@@ -88,10 +120,22 @@ impl Schedule {
         self.failures = 0;
     }
 
-    /// Returns the pause that follows unless something changes.
-    pub(super) fn note_failure(&mut self) -> Duration {
-        self.failures = self.failures.saturating_add(1);
+    /// Reports the failure, and returns the pause that follows unless something changes.
+    pub(super) fn note_failure(&mut self, reason: &str, retry: &Retry) -> Duration {
         self.last_failure = Instant::now();
-        PAUSES.delay(self.failures)
+        self.failures = match retry.pause {
+            Pause::None => {
+                self.is_searching = true;
+                return Duration::ZERO;
+            }
+            Pause::Shortest => 1,
+            Pause::Longer => self.failures.saturating_add(1),
+        };
+        let pause = PAUSES.delay(self.failures);
+        say(format_args!(
+            "{reason}{}: trying again in {pause:.1?}",
+            retry.detail
+        ));
+        pause
     }
 }

@@ -1,16 +1,20 @@
-//! `run --slot`: it collects the lines of one run, repeats that run until it succeeds, and then confirms them.
+//! `run --slot`: it collects a batch of lines, and passes it on in one run, or after failures in several.
 //!
-//! Nothing is received meanwhile, so a confirmation covers exactly the commits that the command has handled. The slot
+//! Each success confirms the transactions that the command has handled. Nothing is received meanwhile. The slot
 //! keeps the rest, and a lost connection only drops what was collected.
 
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::time::Duration;
 
 use kvwatch_postgres::{Consumer, Error as PostgresError, SlotEvent};
 use tokio::time::{sleep, timeout_at};
 
+use super::cutter::Cutter;
 use super::launcher::{End, Launcher};
-use super::schedule::Schedule;
+use super::part::Part;
+use super::policy::USUAL_ROWS;
+use super::schedule::{Retry, Schedule};
 use super::spool::{MEMORY_BYTES, Spool};
 use super::supervisor::{Failure, Outcome};
 use crate::args::Run;
@@ -19,8 +23,7 @@ use crate::follow::{Lines, SlotSource};
 use crate::os::stop::Stop;
 use crate::terminal::say;
 
-/// Without `--max-rows`, a run takes no further transaction once it has this many rows. Any run does so at this size.
-const USUAL_ROWS: usize = 1000;
+/// A batch takes no further transaction once it has this size.
 const USUAL_BYTES: u64 = 16 << 20;
 
 /// The pause after the spool has met a full disk.
@@ -40,9 +43,12 @@ pub(super) async fn run(args: &Run, name: &str, stop: Stop) -> Result<End, Error
         .or(args.whole_state.then_some("--whole-state"));
     let mut source = SlotSource::new(&args.follow, name, args.once, state_flag)?;
     let mut launcher = Launcher::new(args, None, stop)?;
+    let mut cutter = Cutter::new(args)?;
     while let Some(consumer) = launcher.idle(source.connect()).await {
         // The consumer ends here, so that a spare can take the slot during a pause.
-        let left = Feeder::new(args, consumer?).run(&mut launcher).await;
+        let left = Feeder::new(args, consumer?, &mut cutter)
+            .run(&mut launcher)
+            .await;
         match left {
             Break::End(end) => return Ok(end),
             Break::Lost(error) => source.note_end(error)?,
@@ -63,6 +69,7 @@ struct Offset {
 struct Feeder<'a> {
     args: &'a Run,
     consumer: Consumer,
+    cutter: &'a mut Cutter,
     lines: Lines<Spool>,
     rows: usize,
     /// The end of the last whole transaction.
@@ -74,10 +81,12 @@ struct Feeder<'a> {
 }
 
 impl<'a> Feeder<'a> {
-    fn new(args: &'a Run, consumer: Consumer) -> Self {
+    fn new(args: &'a Run, consumer: Consumer, cutter: &'a mut Cutter) -> Self {
+        cutter.forget_lines();
         Self {
             args,
             consumer,
+            cutter,
             lines: Lines::new(Spool::default(), false, &args.follow),
             rows: 0,
             committed: Offset::default(),
@@ -214,39 +223,78 @@ impl<'a> Feeder<'a> {
         if end.rows == 0 {
             return Ok(());
         }
-        loop {
+        let mut rest = 0..end.bytes;
+        while !rest.is_empty() {
             self.require_connection().await?;
-            match self.attempt(end, launcher).await {
-                Outcome::Succeeded => break,
-                Outcome::Stopped => return Err(Break::End(End::Stopped)),
-                Outcome::Failed(failure) if self.args.once => {
-                    return Err(Break::End(End::Failed(failure)));
+            let pause = match self.attempt(rest.clone(), launcher).await {
+                Attempt::Handled(part) => {
+                    rest.start += part.bytes;
+                    if rest.is_empty() {
+                        self.consumer.confirm();
+                    } else if let Some(commit) = part.next_revision {
+                        self.consumer.confirm_before(commit);
+                    }
+                    self.schedule.note_success();
+                    continue;
                 }
-                Outcome::Failed(Failure { reason, .. }) => {
-                    let pause = self.schedule.note_failure();
-                    say(format_args!("{reason}: trying again in {pause:.1?}"));
-                    launcher
-                        .idle(sleep(pause))
-                        .await
-                        .ok_or(Break::End(End::Stopped))?;
+                Attempt::Stopped => return Err(Break::End(End::Stopped)),
+                Attempt::Failed(failure, retry) if retry.is_final(self.args) => {
+                    return Err(Break::End(End::failed(failure, &retry)));
                 }
-            }
+                Attempt::Failed(failure, retry) => {
+                    self.schedule.note_failure(&failure.reason, &retry)
+                }
+            };
+            launcher
+                .idle(sleep(pause))
+                .await
+                .ok_or(Break::End(End::Stopped))?;
         }
-        self.consumer.confirm();
-        self.schedule.note_success();
         self.rows -= end.rows;
         self.committed = Offset::default();
         self.lines.out.remove_first(end.bytes);
         Ok(())
     }
 
-    async fn attempt(&mut self, end: Offset, launcher: &mut Launcher<'_>) -> Outcome {
+    /// Runs the command once, with the first of these lines. A full disk before or after it is a failure.
+    async fn attempt(&mut self, rest: Range<u64>, launcher: &mut Launcher<'_>) -> Attempt {
+        if launcher.idle(async {}).await.is_none() {
+            return Attempt::Stopped;
+        }
         let stop = launcher.stop.clone();
         let _held = stop.hold().await;
         self.schedule.note_start();
-        match launcher.start(&self.lines.out.first(end.bytes)) {
-            Ok((job, input)) => launcher.supervise(job, input).await,
-            Err(reason) => Outcome::Failed(Failure::new(reason)),
-        }
+        let attempted = self.run_command(rest, launcher).await;
+        attempted.unwrap_or_else(|error| {
+            Attempt::Failed(Failure::new(error.to_string()), Retry::default())
+        })
     }
+
+    async fn run_command(
+        &mut self,
+        rest: Range<u64>,
+        launcher: &mut Launcher<'_>,
+    ) -> Result<Attempt, Error> {
+        let spool = &self.lines.out;
+        let (part, ending) = self.cutter.begin(&spool.content(rest.clone(), b""))?;
+        let (job, input) =
+            launcher.start(&spool.content(rest.start..rest.start + part.bytes, ending))?;
+        Ok(match launcher.supervise(job, input).await {
+            Outcome::Succeeded => {
+                self.cutter.note_success(part);
+                Attempt::Handled(part)
+            }
+            Outcome::Failed(failure) => match self.cutter.note_failure(part, failure.cause)? {
+                Ok(set_aside) => Attempt::Handled(set_aside),
+                Err(retry) => Attempt::Failed(failure, retry),
+            },
+            Outcome::Stopped => Attempt::Stopped,
+        })
+    }
+}
+
+enum Attempt {
+    Handled(Part),
+    Failed(Failure, Retry),
+    Stopped,
 }

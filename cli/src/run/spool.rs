@@ -3,6 +3,7 @@
 use std::env;
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write};
+use std::ops::Range;
 
 use super::input::Content;
 
@@ -43,16 +44,17 @@ impl Spool {
         Ok(())
     }
 
-    /// The first lines, up to an offset that is past the last spill.
-    pub(super) fn first(&self, end: u64) -> Content<'_> {
-        let in_memory = &self.memory[..(end - self.file_bytes) as usize];
-        match &self.file {
-            Some(file) => Content::Spooled(file, self.file_bytes, in_memory),
-            None => Content::Memory(in_memory),
+    /// The lines in this range, followed by `ending`.
+    pub(super) fn content<'a>(&'a self, range: Range<u64>, ending: &'a [u8]) -> Content<'a> {
+        let in_file = range.start.min(self.file_bytes)..range.end.min(self.file_bytes);
+        let in_memory = (range.start - in_file.start) as usize..(range.end - in_file.end) as usize;
+        Content {
+            spooled: self.file.as_ref().map(|file| (file, in_file)),
+            memory: [&self.memory[in_memory], ending],
         }
     }
 
-    /// Removes the [first](Self::first) lines.
+    /// Removes the first lines, up to an offset that is past the last spill.
     pub(super) fn remove_first(&mut self, end: u64) {
         self.memory.drain(..(end - self.file_bytes) as usize);
         self.file = None;
@@ -97,10 +99,12 @@ mod tests {
             spool.spill().unwrap();
             if rng.bool() {
                 let end = rng.usize(spool.file_bytes as usize..=expected.len());
+                let start = rng.usize(..=end);
                 let mut found = Vec::new();
-                let (_input, mut file) = Input::create(None, &spool.first(end as u64)).unwrap();
+                let (_input, mut file) =
+                    Input::create(None, &spool.content(start as u64..end as u64, b"")).unwrap();
                 file.read_to_end(&mut found).unwrap();
-                assert!(found.into_iter().eq(expected.drain(..end)));
+                assert!(found.into_iter().eq(expected.drain(..end).skip(start)));
                 spool.remove_first(end as u64);
             }
             assert_eq!(spool.len(), expected.len() as u64);

@@ -33,6 +33,10 @@ const SAME_REQUEST: Duration = Duration::from_millis(100);
 /// The status of a run that `run` itself has ended. The program `timeout` uses the same.
 const ABORTED: i32 = 124;
 
+/// The statuses of `sysexits.h`.
+const EX_DATAERR: i32 = 65;
+const EX_TEMPFAIL: i32 = 75;
+
 const NO_TERMINAL: &str = "it runs in the background, so use options that ask nothing, such as `sudo -n` or `ssh -o BatchMode=yes`";
 
 const UNREAD_INPUT: &str = "warning: the command has exited, but a background job still has its unread input open. \
@@ -47,8 +51,18 @@ pub(super) enum Outcome {
     Stopped,
 }
 
-/// The cause of a failed run.
+/// What the end of a failed run tells.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    TryLater,
+    Refused,
+    TimedOut,
+    Unknown,
+}
+
+/// A failed run.
 pub(super) struct Failure {
+    pub(super) cause: Cause,
     pub(super) reason: String,
     /// The exit status of `run --once`.
     pub(super) status: i32,
@@ -57,7 +71,11 @@ pub(super) struct Failure {
 impl Failure {
     /// A failure for which the command has given no status.
     pub(super) fn new(reason: String) -> Self {
-        Self { reason, status: 1 }
+        Self {
+            cause: Cause::Unknown,
+            reason,
+            status: 1,
+        }
     }
 
     fn from_status(status: ExitStatus) -> Self {
@@ -68,6 +86,11 @@ impl Failure {
         #[cfg(not(unix))]
         let signal = None;
         Self {
+            cause: match status.code() {
+                Some(EX_DATAERR) => Cause::Refused,
+                Some(EX_TEMPFAIL) => Cause::TryLater,
+                _ => Cause::Unknown,
+            },
             reason: format!("the command failed ({status})"),
             status: status.code().or(signal).unwrap_or(1),
         }
@@ -126,9 +149,10 @@ impl Supervisor {
             let is_interrupted = self.stopped.is_some() || self.aborted.is_some();
             match self.job.poll_leader() {
                 Leader::Running => {}
-                Leader::NeedsTerminal => self.abort(format!(
-                    "the command cannot use the terminal ({NO_TERMINAL})"
-                )),
+                Leader::NeedsTerminal => self.abort(
+                    Cause::Unknown,
+                    format!("the command cannot use the terminal ({NO_TERMINAL})"),
+                ),
                 Leader::Ended(Some(status)) if status.success() && !is_interrupted => break,
                 Leader::Ended(status) => {
                     if self.failure.is_none() && !is_interrupted {
@@ -182,7 +206,10 @@ impl Supervisor {
             .timeout
             .filter(|limit| self.started.elapsed() >= *limit)
         {
-            self.abort(format!("the command exceeded --timeout {limit:?}"));
+            self.abort(
+                Cause::TimedOut,
+                format!("the command exceeded --timeout {limit:?}"),
+            );
         }
         let grace = self.timeout.unwrap_or(GRACE).min(GRACE);
         if !self.is_killed && self.aborted.is_some_and(|since| since.elapsed() >= grace) {
@@ -191,11 +218,12 @@ impl Supervisor {
     }
 
     /// Asks the group to end, unless that has happened. The run then counts as failed.
-    fn abort(&mut self, reason: String) {
+    fn abort(&mut self, cause: Cause, reason: String) {
         if self.aborted.is_none() {
             say(format_args!("{reason}: ending it"));
             self.aborted = Some(Instant::now());
             self.failure.get_or_insert_with(|| Failure {
+                cause,
                 reason: "the command did not finish".to_owned(),
                 status: ABORTED,
             });

@@ -5,8 +5,8 @@ use std::time::Instant;
 use kvwatch::Batch;
 use kvwatch::mirror::View;
 
-use super::schedule::Schedule;
-use super::work::{Portion, Verdict, Work, WorkError};
+use super::schedule::{Retry, Schedule};
+use super::work::{Portion, Rest, Verdict, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Intake, Lines, Output, Repeat};
@@ -58,15 +58,15 @@ impl Work for WholeState {
         Ok(Portion {
             lines: std::mem::take(&mut self.lines.out).into(),
             repeat: Repeat::Nothing,
-            is_last: true,
         })
     }
 
-    fn finish(&mut self, verdict: Verdict) -> Result<(), WorkError> {
-        if verdict != Verdict::Handled {
-            self.handled = None;
+    fn finish(&mut self, verdict: Verdict) -> Result<Rest, WorkError> {
+        if verdict == Verdict::Handled {
+            return Ok(Rest::Nothing);
         }
-        Ok(())
+        self.handled = None;
+        Ok(Rest::Retry(Retry::default()))
     }
 }
 
@@ -89,7 +89,7 @@ impl Output for WholeState {
         Ok(())
     }
 
-    fn changes(&mut self, batch: &Batch<'_>, _: bool) -> Result<Intake, Error> {
+    fn changes(&mut self, batch: &Batch<'_>, _: &Origin) -> Result<Intake, Error> {
         let mut has_changed = false;
         for event in batch.iter() {
             let old = self.current.get(event.key()).map(|value| &value[..]);

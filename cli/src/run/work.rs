@@ -3,7 +3,10 @@
 use std::borrow::Cow;
 use std::time::Instant;
 
-use super::schedule::Schedule;
+use kvwatch::Revision;
+
+use super::schedule::{Retry, Schedule};
+use super::supervisor::Cause;
 use crate::error::Error;
 use crate::follow::{Output, Repeat};
 
@@ -25,17 +28,24 @@ pub(super) struct Portion<'a> {
     /// Without any, the run succeeds without the command.
     pub(super) lines: Cow<'a, [u8]>,
     pub(super) repeat: Repeat,
-    /// Whether no work waits after it.
-    pub(super) is_last: bool,
 }
 
 /// The end of a run, as far as its work is concerned.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Handled,
-    Failed,
-    /// The command has not seen the lines.
-    NotStarted,
+    Failed(Cause),
+    /// The command could not start, or `run` must exit.
+    Abandoned,
+}
+
+/// What is left after a run. A row that was set aside counts as handled.
+pub(super) enum Rest {
+    /// Nothing of the work that waited at its start.
+    Nothing,
+    /// Some of it. If set, the position can pass this revision.
+    Remainder(Option<Revision>),
+    Retry(Retry),
 }
 
 /// The runner's side of an [`Output`].
@@ -49,5 +59,5 @@ pub(super) trait Work: Output {
     fn begin(&mut self, stamp: Option<&str>) -> Result<Portion<'_>, WorkError>;
 
     /// Notes that the run has ended. Handled work is gone for good.
-    fn finish(&mut self, verdict: Verdict) -> Result<(), WorkError>;
+    fn finish(&mut self, verdict: Verdict) -> Result<Rest, WorkError>;
 }

@@ -8,6 +8,7 @@ use kvwatch::mirror::View;
 use kvwatch::source::{Source, SourceError, SourceMirror, Status};
 use kvwatch::{Bookmark, Hub, Selector};
 use kvwatch_rows::schema::Schema;
+use kvwatch_sqlite::TableReader;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -87,6 +88,21 @@ impl Origin {
             recheck: Notify::new(),
             store: Store::new(follower),
         }
+    }
+
+    /// Whether its transactions are differences between two states, in the order of their keys.
+    pub(crate) fn is_polled(&self) -> bool {
+        self.base.as_deref().unwrap_or(self).store.is_polled()
+    }
+
+    /// The reader of a SQLite file with triggers, whose `schema` knows only the tables that were read.
+    pub(crate) fn log_reader(&self) -> Option<TableReader> {
+        self.store.log_reader()
+    }
+
+    /// Whether it derives from another origin. It then has each key at most once per transaction.
+    pub(crate) fn is_derived(&self) -> bool {
+        self.base.is_some()
     }
 
     /// Waits until the hub has every earlier commit. Returns `false` if it ends first.

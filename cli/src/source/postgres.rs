@@ -16,7 +16,8 @@ use crate::rules::needed_columns;
 
 const POLL: Duration = Duration::from_secs(1);
 
-const KEEPS_NO_CHANGES: &str = "PostgreSQL keeps no changes for a follower that has stopped";
+const KEEPS_NO_CHANGES: &str =
+    "without --slot, PostgreSQL keeps no changes for a follower that has stopped";
 
 const POSTGRES: Kind = Kind {
     is_remote: false,
@@ -33,7 +34,7 @@ pub(super) async fn open(
     mut safeguards: Safeguards,
 ) -> Result<Origin, Error> {
     if start.is_durable {
-        let remedy = "replace it by --state, or follow a `kvwatch serve` of this database";
+        let remedy = "replace it by --slot NAME after `kvwatch install --slot NAME`, or by --state";
         return Err(format!("--position: {KEEPS_NO_CHANGES}: {remedy}").into());
     }
     let mut tables = keys.tables.clone();

@@ -12,7 +12,7 @@ use super::store::Follower;
 use crate::args::Keys;
 use crate::database::sqlite::{Database, is_denied, is_locked};
 use crate::error::Error;
-use crate::terminal::say;
+use crate::terminal::{notify, say};
 
 const MAX_SIZE: usize = 1 << 30;
 
@@ -173,7 +173,7 @@ fn read_only(
     }
     columns::refuse_chosen(database, tables, remedy)?;
     let (_, driver) = opened.spawn().map_err(explain)?;
-    say(format_args!(
+    notify(format_args!(
         "read-only mode: it compares states, so quick changes of a row may merge. To get each one, {remedy}, and \
          restart this command"
     ));

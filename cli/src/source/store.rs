@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use kvwatch::source::Source;
 use kvwatch_rows::schema::Schema;
+use kvwatch_sqlite::TableReader;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -44,6 +45,21 @@ impl Store {
         Self {
             follower: Mutex::new(Some(follower)),
             turn: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(super) fn is_polled(&self) -> bool {
+        match &*self.follower.lock() {
+            Some(Follower::ReadOnly(_)) => true,
+            Some(Follower::Postgres(driver)) => driver.polling().is_some(),
+            _ => false,
+        }
+    }
+
+    pub(super) fn log_reader(&self) -> Option<TableReader> {
+        match &*self.follower.lock() {
+            Some(Follower::Log(driver)) => Some(driver.reader()),
+            _ => None,
         }
     }
 

@@ -2,12 +2,13 @@
 
 use kvwatch::Revision;
 
-use super::detour::Trial;
+use super::detour::Step;
 use super::ledger::Phase;
 use super::queue::Change;
-use super::{Attempt, FIRST_ROWS, Incremental, Rows, State};
+use super::{Attempt, Incremental, State};
 use crate::error::Error;
-use crate::follow::Lines;
+use crate::run::backlog::report_reset;
+use crate::run::policy::USUAL_ROWS;
 
 /// A run takes no further row or transaction once its input has this size.
 const MAX_BYTES: usize = 16 << 20;
@@ -22,7 +23,8 @@ impl Incremental {
     ) -> Result<(), Error> {
         for index in rows {
             if let Some(change) = self.queue.change(index) {
-                write_change(&mut self.lines, change, attempt)?;
+                self.lines.repeat(attempt.kind(), &change.line)?;
+                attempt.updates.push(change.update.clone());
             } else if let Some(State { view, has_rows, .. }) = &self.state {
                 let key = self.queue.key(index);
                 self.lines.current(attempt.kind(), view, key, *has_rows)?;
@@ -38,48 +40,42 @@ impl Incremental {
         Ok(())
     }
 
-    pub(super) fn write_trial(
-        &mut self,
-        mut trial: Trial,
-        attempt: &mut Attempt,
-    ) -> Result<(), Error> {
-        let last = match &mut trial {
-            Trial::Rows(rows) => {
-                self.write_rows(rows.iter().copied(), MAX_BYTES, attempt)?;
-                rows.truncate(attempt.updates.len());
-                rows.last().and_then(|last| self.queue.change(*last))
-            }
-            Trial::Overdue(nth) => {
-                let change = self.queue.overdue().nth(*nth);
-                if let Some(change) = change {
-                    write_change(&mut self.lines, change, attempt)?;
-                }
-                change
-            }
-        };
-        match (last, &self.state) {
-            (Some(change), _) => self.lines.partial_commit(change.revision)?,
-            (None, Some(state)) => self.lines.partial_commit(state.view.revision())?,
-            (None, None) => {}
+    /// Writes the lines of the next run.
+    pub(super) fn compose(&mut self, attempt: &mut Attempt) -> Result<(), Error> {
+        if let Some(revision) = self.owed_commit {
+            return self.lines.commit(revision);
         }
-        attempt.rows = Rows::Trial(trial);
-        Ok(())
+        if attempt.phase == Phase::Reset && self.state.is_some() {
+            report_reset(self.reset_reason);
+            self.lines.reset(self.reset_reason)?;
+            attempt.phase = Phase::Loading;
+            if self.isolates_rows {
+                return Ok(());
+            }
+        }
+        let compared = self.state.as_ref().map(|state| state.view.revision());
+        if let Step::Trial(index) = attempt.step {
+            self.write_rows([index], MAX_BYTES, attempt)?;
+            let revision = self.queue.change(index).map(|change| change.revision);
+            self.lines
+                .partial_commit(revision.or(compared).unwrap_or_default())
+        } else if let Some(revision) = compared {
+            self.write_difference(revision, attempt)
+        } else {
+            self.write_transactions(attempt)
+        }
     }
 
-    pub(super) fn write_difference(
-        &mut self,
-        revision: Revision,
-        attempt: &mut Attempt,
-    ) -> Result<(), Error> {
+    fn write_difference(&mut self, revision: Revision, attempt: &mut Attempt) -> Result<(), Error> {
         let keys = self.queue.difference_len();
-        let limit = if self.is_rejoined {
-            FIRST_ROWS.min(self.largest_limit())
+        let limit = if attempt.step == Step::Rejoined {
+            USUAL_ROWS.min(self.policy.largest_limit())
         } else {
             attempt.limit
         };
         self.write_rows(0..keys.min(limit), MAX_BYTES, attempt)?;
-        attempt.rows = Rows::First(attempt.updates.len());
-        if attempt.updates.len() == keys && attempt.phase != Phase::Ready {
+        let is_complete = attempt.updates.len() == keys && !(self.isolates_rows && keys > 0);
+        if is_complete && attempt.phase != Phase::Ready {
             attempt.phase = Phase::Ready;
             self.lines.ready(revision)
         } else if attempt.updates.is_empty() {
@@ -90,7 +86,8 @@ impl Incremental {
     }
 
     /// Writes whole transactions, or a part of the first one.
-    pub(super) fn write_transactions(&mut self, attempt: &mut Attempt) -> Result<(), Error> {
+    fn write_transactions(&mut self, attempt: &mut Attempt) -> Result<(), Error> {
+        let is_rejoined = attempt.step == Step::Rejoined;
         while let Some(&Change { revision, .. }) = self.queue.change(attempt.updates.len()) {
             let rows = self.queue.rest_of_group(attempt.updates.len());
             if rows.start > 0 && (rows.end > attempt.limit || self.lines.out.len() >= MAX_BYTES) {
@@ -98,10 +95,10 @@ impl Incremental {
             }
             let split = self
                 .split
-                .filter(|split| split.revision == revision && !self.is_rejoined);
+                .filter(|split| split.revision == revision && !is_rejoined);
             if split.is_some() || self.max_rows.is_some_and(|most| rows.len() > most) {
-                let limit = if self.is_rejoined {
-                    self.largest_limit()
+                let limit = if is_rejoined {
+                    self.policy.largest_limit()
                 } else {
                     attempt.limit
                 };
@@ -119,17 +116,6 @@ impl Incremental {
             }
             self.lines.commit(revision)?;
         }
-        attempt.rows = Rows::First(attempt.updates.len());
         Ok(())
     }
-}
-
-fn write_change(
-    lines: &mut Lines<Vec<u8>>,
-    change: &Change,
-    attempt: &mut Attempt,
-) -> Result<(), Error> {
-    lines.repeat(attempt.kind(), &change.line)?;
-    attempt.updates.push(change.update.clone());
-    Ok(())
 }

@@ -126,6 +126,15 @@ impl RowHasher {
     }
 }
 
+/// What a line does to the command's rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Edit {
+    /// The command is known to lack the row.
+    Insert,
+    Replace,
+    Delete,
+}
+
 /// The effect of one line.
 #[derive(Clone)]
 pub(super) struct Update {
@@ -211,7 +220,7 @@ impl Ledger {
         &self,
         view: &View,
         has_rows: bool,
-    ) -> Result<Vec<Bytes>, LedgerError> {
+    ) -> Result<Vec<(Bytes, Edit)>, LedgerError> {
         let mut statement = self
             .connection
             .prepare("SELECT key, hash FROM entries ORDER BY key")?;
@@ -230,18 +239,18 @@ impl Ledger {
             key.clone_into(previous.get_or_insert_default());
             checksum ^= entry_checksum(key, hash);
             while let Some((added, _)) = rows.next_if(|(next, _)| next[..] < *key) {
-                differing.push(added.clone());
+                differing.push((added.clone(), Edit::Insert));
             }
             match rows.next_if(|(next, _)| next[..] == *key) {
                 Some((_, value)) if self.hasher.hash(value, has_rows) == hash => {}
-                Some((changed, _)) => differing.push(changed.clone()),
-                None => differing.push(Bytes::copy_from_slice(key)),
+                Some((changed, _)) => differing.push((changed.clone(), Edit::Replace)),
+                None => differing.push((Bytes::copy_from_slice(key), Edit::Delete)),
             }
         }
         if checksum != self.header()?.checksum {
             return Err(LedgerError::Damaged);
         }
-        differing.extend(rows.map(|(added, _)| added.clone()));
+        differing.extend(rows.map(|(added, _)| (added.clone(), Edit::Insert)));
         Ok(differing)
     }
 

@@ -1,34 +1,26 @@
 //! The rows that wait for the command: those of a difference, and then the changes in the order of their commits.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::mem;
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
 use kvwatch::Revision;
 
-use super::ledger::Update;
+use super::ledger::{Edit, Update};
 
 pub(super) struct Change {
     pub(super) update: Update,
     pub(super) revision: Revision,
+    /// Whether its transaction is a difference too, with each key once and no order to keep.
+    pub(super) is_merged: bool,
     pub(super) line: Box<[u8]>,
-}
-
-struct Entry {
-    /// Its place among all changes.
-    number: u64,
-    change: Change,
 }
 
 /// An index counts from the first key of the difference.
 #[derive(Default)]
 pub(super) struct Queue {
-    difference: VecDeque<Bytes>,
-    changes: VecDeque<Entry>,
-    /// The skipped changes of each key, in order. They stay until the command has handled a later one.
-    skipped: BTreeMap<Bytes, Vec<Entry>>,
-    next_number: u64,
+    difference: VecDeque<(Bytes, Edit)>,
+    changes: VecDeque<Change>,
     /// The size of the lines of all changes.
     bytes: usize,
 }
@@ -49,129 +41,71 @@ impl Queue {
     pub(super) fn key(&self, index: usize) -> &Bytes {
         match self.change(index) {
             Some(change) => &change.update.key,
-            None => &self.difference[index],
+            None => &self.difference[index].0,
+        }
+    }
+
+    pub(super) fn edit(&self, index: usize) -> Edit {
+        match self.change(index) {
+            Some(change) if change.update.is_delete() => Edit::Delete,
+            Some(_) => Edit::Replace,
+            None => self.difference[index].1,
         }
     }
 
     /// Returns `None` within the difference, and after the end.
     pub(super) fn change(&self, index: usize) -> Option<&Change> {
-        let entry = self
-            .changes
-            .get(index.checked_sub(self.difference.len())?)?;
-        Some(&entry.change)
-    }
-
-    pub(super) fn is_deleting_change(&self, index: usize) -> bool {
-        self.change(index)
-            .is_some_and(|change| change.update.is_delete())
+        self.changes.get(index.checked_sub(self.difference.len())?)
     }
 
     /// The rows from this one to the end of its transaction, or of the difference.
     pub(super) fn rest_of_group(&self, index: usize) -> Range<usize> {
         let changes = self.change(index).map_or(0, |first| {
             self.changes
-                .partition_point(|entry| entry.change.revision <= first.revision)
+                .partition_point(|change| change.revision <= first.revision)
         });
         index..self.difference.len() + changes
     }
 
-    pub(super) fn set_difference(&mut self, keys: Vec<Bytes>) {
+    pub(super) fn set_difference(&mut self, keys: Vec<(Bytes, Edit)>) {
         self.difference = keys.into();
     }
 
     pub(super) fn push(&mut self, change: Change) {
         self.bytes += change.line.len();
-        let number = self.next_number;
-        self.next_number += 1;
-        self.changes.push_back(Entry { number, change });
+        self.changes.push_back(change);
     }
 
-    /// Removes the first rows, which the command has handled.
     pub(super) fn remove_first(&mut self, count: usize) {
         let keys = count.min(self.difference.len());
         self.difference.drain(..keys);
-        for _ in keys..count {
-            if let Some(entry) = self.changes.pop_front() {
-                self.retire(&entry);
+        for change in self.changes.drain(..count - keys) {
+            self.bytes -= change.line.len();
+        }
+    }
+
+    /// Removes the first row, and the other changes of its key before `end`.
+    pub(super) fn remove_first_key(&mut self, end: usize) {
+        let key = self.key(0).clone();
+        let mut index = self.difference.len();
+        self.difference.pop_front();
+        self.changes.retain(|change| {
+            let stays = index >= end || change.update.key != key;
+            index += 1;
+            if !stays {
+                self.bytes -= change.line.len();
             }
-        }
+            stays
+        });
     }
 
-    /// Removes rows that the command has handled. The indexes ascend.
-    pub(super) fn remove(&mut self, indexes: &[usize]) {
-        for entry in self.take(indexes) {
-            self.retire(&entry);
-        }
-    }
-
-    /// Sets rows aside that later changes replace. The indexes ascend.
-    pub(super) fn skip(&mut self, indexes: &[usize]) {
-        for entry in self.take(indexes) {
-            let key = entry.change.update.key.clone();
-            let entries = self.skipped.entry(key).or_default();
-            let place = entries.partition_point(|other| other.number < entry.number);
-            entries.insert(place, entry);
-        }
-    }
-
-    /// The skipped changes that the first row would find in effect: of each key, the last one before that row.
-    pub(super) fn overdue(&self) -> impl Iterator<Item = &Change> {
-        let first = self.first_number();
-        self.skipped.values().filter_map(move |entries| {
-            let entry = entries.iter().rfind(|entry| entry.number < first)?;
-            Some(&entry.change)
-        })
-    }
-
-    /// Notes that the command has handled this one of the [overdue](Self::overdue) changes. The later skipped changes of
-    /// its key return to their places, because the command no longer has the value that replaced them.
-    pub(super) fn remove_overdue(&mut self, nth: usize) {
-        let Some(change) = self.overdue().nth(nth) else {
-            return;
-        };
-        let key = change.update.key.clone();
-        self.drop_skipped(&key, self.first_number());
-        self.changes
-            .extend(self.skipped.remove(&key).unwrap_or_default());
-        self.changes
-            .make_contiguous()
-            .sort_by_key(|entry| entry.number);
-    }
-
-    fn first_number(&self) -> u64 {
-        self.changes.front().map_or(0, |entry| entry.number)
-    }
-
-    /// Takes these rows out, and returns those that are changes.
-    fn take(&mut self, indexes: &[usize]) -> Vec<Entry> {
-        let mut all = 0..;
-        let mut stays = || {
-            all.next()
-                .is_some_and(|index| indexes.binary_search(&index).is_err())
-        };
-        self.difference.retain(|_| stays());
-        let (kept, taken): (Vec<_>, _) = mem::take(&mut self.changes)
-            .into_iter()
-            .partition(|_| stays());
-        self.changes = kept.into();
-        taken
-    }
-
-    fn retire(&mut self, handled: &Entry) {
-        self.bytes -= handled.change.line.len();
-        self.drop_skipped(&handled.change.update.key, handled.number);
-    }
-
-    fn drop_skipped(&mut self, key: &[u8], before: u64) {
-        let Some(entries) = self.skipped.get_mut(key) else {
-            return;
-        };
-        let count = entries.partition_point(|entry| entry.number < before);
-        for entry in entries.drain(..count) {
-            self.bytes -= entry.change.line.len();
-        }
-        if entries.is_empty() {
-            self.skipped.remove(key);
+    /// Moves the first `count` rows behind the others before `end`. All must be of one group.
+    pub(super) fn postpone(&mut self, count: usize, end: usize) {
+        debug_assert!(end <= self.rest_of_group(0).end);
+        if self.difference.is_empty() {
+            self.changes.make_contiguous()[..end].rotate_left(count);
+        } else {
+            self.difference.make_contiguous()[..end].rotate_left(count);
         }
     }
 }

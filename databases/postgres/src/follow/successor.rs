@@ -3,14 +3,10 @@
 //! It opens on connections of its own, so none of its waits or failures concerns the current stream.
 
 use std::sync::Arc;
-use std::time::Instant;
-
-use tokio::time::sleep;
 
 use super::round::Round;
 use super::slot::{self, Slot};
-use super::waiting::pause;
-use super::writers::Writers;
+use super::waiting::wait_for_writers;
 use crate::catalog::obstacles::leaves_backup_reserve;
 use crate::connection::open::connect_if;
 use crate::connection::wire::Connection;
@@ -58,17 +54,6 @@ async fn check_reserve(db: &mut Connection, needed: i64) -> Result<(), Error> {
         return Err(Error::reloading(
             "the server has few WAL senders or slots left",
         ));
-    }
-    Ok(())
-}
-
-/// Waits until the transactions that run now have ended.
-async fn wait_for_writers(connection: &mut Connection) -> Result<(), Error> {
-    let start = Instant::now();
-    let mut writers = Writers::now(connection).await?;
-    while writers.oldest().is_some() {
-        sleep(pause(start)).await;
-        writers.refresh(connection).await?;
     }
     Ok(())
 }

@@ -20,6 +20,17 @@ pub(crate) fn pause(start: Instant) -> Duration {
     (start.elapsed() / 4).clamp(Duration::from_millis(1), LONGEST_PAUSE)
 }
 
+/// Waits until the transactions that run now have ended.
+pub(crate) async fn wait_for_writers(connection: &mut Connection) -> Result<(), Error> {
+    let start = Instant::now();
+    let mut writers = Writers::now(connection).await?;
+    while writers.oldest().is_some() {
+        sleep(pause(start)).await;
+        writers.refresh(connection).await?;
+    }
+    Ok(())
+}
+
 /// A round on its way to a slot. It polls meanwhile if it can, and otherwise reports the wait.
 ///
 /// The slot keeps its progress during the polls. Starting over would never succeed where long transactions overlap.

@@ -112,7 +112,14 @@ impl Consumer {
 
     /// Lets the slot forget each transaction whose [`Commit`](SlotEvent::Commit) was received. It does not wait.
     pub fn confirm(&mut self) {
-        self.confirmed.send_replace(self.returned);
+        self.confirm_before(u64::MAX);
+    }
+
+    /// Like [`confirm`](Self::confirm), but keeps the transaction with this `commit`, and all later ones.
+    pub fn confirm_before(&mut self, commit: u64) {
+        let position = self.returned.min(commit);
+        self.confirmed
+            .send_modify(|confirmed| *confirmed = position.max(*confirmed));
     }
 }
 

@@ -13,8 +13,7 @@ use crate::connection::open::connect;
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
 use crate::follow::slot::prepare;
-use crate::follow::waiting::pause;
-use crate::follow::writers::Writers;
+use crate::follow::waiting::{pause, wait_for_writers};
 use crate::plan::Plan;
 use crate::upkeep::{LOCK_TIMEOUT, publication_options, publish};
 
@@ -88,7 +87,7 @@ pub(super) async fn install(
         warn_of_gap(&name, earlier.and_then(Publication::gap));
         record(&mut db, &name).await?;
         if !tables.is_empty() {
-            // An interrupted `install` may have added them.
+            // The slot lacks the earlier changes of open transactions to new tables. An interrupted `install` may have added them.
             explain_wait(wait_for_writers(&mut db)).await?;
         }
         return Ok(());
@@ -217,17 +216,6 @@ async fn create_slot(stream: &mut Connection, name: &SlotName) -> Result<(), Err
     let sql = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput'{failover})");
     stream.timeout = Duration::MAX;
     explain_wait(stream.execute(&sql)).await
-}
-
-/// Waits for the open write transactions. The slot lacks their earlier changes of a table that it has just got.
-async fn wait_for_writers(db: &mut Connection) -> Result<(), Error> {
-    let start = Instant::now();
-    let mut writers = Writers::now(db).await?;
-    while writers.oldest().is_some() {
-        sleep(pause(start)).await;
-        writers.refresh(db).await?;
-    }
-    Ok(())
 }
 
 async fn explain_wait<T>(wait: impl Future<Output = T>) -> T {

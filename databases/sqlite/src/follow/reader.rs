@@ -111,6 +111,34 @@ impl TableReader {
         })
     }
 
+    /// Updates the driver's schema without reading any row.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    #[doc(hidden)]
+    pub fn describe(&self) -> Result<(), Error> {
+        let Source::File { path, schema, .. } = &self.0 else {
+            return Ok(());
+        };
+        let connection = file::connect(path)?;
+        let mut described = Vec::new();
+        for Choice { table, columns } in watched(&connection)? {
+            match Table::if_watchable(&connection, &table, columns.as_deref()) {
+                Ok(Some(table)) => described.push((
+                    references::describe(&connection, &table.name, &table.columns)?,
+                    table.name,
+                )),
+                Err(error @ Error::Sqlite { .. }) => return Err(error),
+                _ => {}
+            }
+        }
+        // A known parent beside an unknown child would look unreferenced.
+        for (columns, name) in described {
+            schema.set(&name, columns);
+        }
+        Ok(())
+    }
+
     /// The name of a watched table as it was created, and the revision since which its changes are in the log and beyond doubt.
     pub(crate) fn find(&self, table: &str) -> Result<(String, Revision), Error> {
         let (watched, since) = match &self.0 {

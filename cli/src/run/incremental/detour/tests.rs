@@ -1,9 +1,8 @@
 use std::collections::BTreeMap;
-use std::ops::Range;
-use std::slice;
 
+use bytes::Bytes;
 use fastrand::Rng;
-use kvwatch_rows::schema::Column;
+use kvwatch_rows::schema::{Column, ForeignKey, Schema};
 
 use super::super::ledger::Update;
 use super::super::queue::Change;
@@ -57,84 +56,69 @@ fn queue(rows: &[Row]) -> Queue {
         queue.push(Change {
             update,
             revision,
+            is_merged: false,
             line,
         });
     }
     queue
 }
 
-/// The schema of a table without foreign keys.
-fn flat() -> Schema {
-    let schema = Schema::default();
-    schema.set("t", [Column::default()]);
-    schema
-}
-
-fn rows_of(queue: &Queue, trial: Option<&Trial>) -> Vec<Row> {
-    let row = |change: Option<&Change>| {
-        let change = change.unwrap();
-        (change.update.key[2], change.line[..].try_into().ok())
+fn tables(is_tree: bool) -> Tables {
+    let parent = ForeignKey {
+        table: "t".to_owned(),
+        columns: Vec::new(),
+        is_unique_alone: false,
     };
-    match trial {
-        None => vec![row(queue.change(0))],
-        Some(Trial::Overdue(nth)) => vec![row(queue.overdue().nth(*nth))],
-        Some(Trial::Rows(rows)) => rows.iter().map(|index| row(queue.change(*index))).collect(),
+    let schema = Schema::default();
+    schema.set(
+        "t",
+        [Column {
+            foreign_keys: Vec::from_iter(is_tree.then_some(parent)),
+            ..Column::default()
+        }],
+    );
+    Tables {
+        has_rows: true,
+        names: ["t".to_owned()].into(),
+        schema,
+        reader: None,
     }
 }
 
-fn deliver(rows: &[Row], outages: &[Range<usize>]) -> (Table, Vec<Row>, usize) {
-    deliver_to(Table::with, rows, outages)
-}
-
-/// Runs one row or trial at a time, until the queue is empty. The command is down for the runs in `outages`.
-/// Returns its table, the rows of its successful runs, and the number of all runs.
-fn deliver_to(
-    apply: fn(Table, Row) -> Option<Table>,
-    rows: &[Row],
-    outages: &[Range<usize>],
-) -> (Table, Vec<Row>, usize) {
+/// Runs one row at a time, with random outages. Returns the copy, unless it stays blocked.
+fn deliver(rows: &[Row], tables: &Tables, mut is_down: impl FnMut() -> bool) -> Option<Table> {
     let mut queue = queue(rows);
     let mut detour = Detour::default();
-    let mut table = Table::default();
-    let mut handled = Vec::new();
-    for run in 0..1000 {
+    let mut copy = Table::default();
+    for _ in 0..1000 {
         if queue.len() == 0 {
             assert_eq!(queue.bytes(), 0);
-            return (table, handled, run);
+            return Some(copy);
         }
-        let trial = detour.next_trial(&queue, usize::MAX, None);
-        let input = rows_of(&queue, trial.as_ref());
-        let is_refused = outages.iter().any(|outage| outage.contains(&run))
-            || input
-                .iter()
-                .any(|(_, value)| value.is_some_and(|value| value[0] == BAD));
-        let next = input
-            .iter()
-            .copied()
-            .try_fold(table.clone(), apply)
-            .filter(|_| !is_refused);
-        match (next.is_some(), trial) {
-            (true, Some(trial)) => detour.trial_succeeded(trial, &mut queue),
-            (false, Some(_)) => detour.trial_failed(input.len()),
-            (true, None) => {
-                queue.remove_first(1);
-                detour.first_left(&queue);
-            }
-            (false, None) => drop(detour.first_failed(&mut queue)),
-        }
-        if let Some(next) = next {
-            table = next;
-            handled.extend(input);
+        let index = match detour.next_step(&queue, tables) {
+            Step::Trial(index) => index,
+            Step::First | Step::Rejoined => 0,
+        };
+        let change = queue.change(index).unwrap();
+        let row: Row = (change.update.key[2], change.line[..].try_into().ok());
+        let is_good = row.1.is_none_or(|value| value[0] == GOOD);
+        let Some(next) = copy
+            .clone()
+            .with_cascade(row)
+            .filter(|_| is_good && !is_down())
+        else {
+            detour.note_failure(&mut queue, tables);
+            continue;
+        };
+        copy = next;
+        if index == 0 {
+            queue.remove_first(1);
+            detour = Detour::default();
+        } else {
+            detour.note_accepted(index);
         }
     }
-    panic!("blocked after {handled:?} of {rows:?}, with the outages {outages:?}");
-}
-
-/// Returns two outages with a single run between them, which look like a refusal.
-fn outages(rng: &mut Rng) -> [Range<usize>; 2] {
-    let start = rng.usize(..10);
-    let gap = start + rng.usize(1..20);
-    [start..gap, gap + 1..gap + rng.usize(1..8)]
+    None
 }
 
 fn source(rows: &[Row]) -> Table {
@@ -182,94 +166,45 @@ fn history(rng: &mut Rng, has_bad_values: bool) -> Vec<Row> {
 }
 
 #[test]
-fn corrected_parent_comes_before_its_child() {
-    let rows = [
-        (1, Some([BAD, 1, 0])),
-        (2, Some([GOOD, 2, 1])),
-        (1, Some([GOOD, 1, 0])),
-    ];
-    assert_eq!(deliver(&rows, &[]).1, [rows[2], rows[1], rows[2]]);
-}
-
-#[test]
-fn recreated_row_may_take_a_freed_value() {
-    let rows = [
-        (2, Some([GOOD, 2, 0])),
-        (1, Some([BAD, 1, 0])),
-        (1, None),
-        (2, None),
-        (1, Some([GOOD, 2, 0])),
-    ];
-    assert_eq!(deliver(&rows, &[]).0, source(&rows));
-}
-
-#[test]
-fn nothing_overtakes_an_uncorrected_row() {
-    let mut queue = queue(&[(1, Some([BAD, 1, 0])), (2, Some([GOOD, 2, 0])), (2, None)]);
-    let mut detour = Detour::default();
-    detour.first_failed(&mut queue);
-    assert_eq!(detour.next_trial(&queue, 1, None), None);
-}
-
-#[test]
-fn many_bad_rows_take_few_runs() {
-    let all = |quality| (1..=255).map(move |key| (key, Some([quality, key, 0])));
-    let rows = Vec::from_iter(all(BAD).chain(all(GOOD)));
-    let (table, _, runs) = deliver(&rows, &[]);
-    assert_eq!(table, source(&rows));
-    assert!(runs < 255 + 40, "{runs}");
-}
-
-#[test]
-fn outage_ends_equal_to_the_source() {
+fn outages_lose_no_row_of_a_tree() {
     let mut rng = Rng::with_seed(1);
     for _ in 0..5000 {
-        let rows = history(&mut rng, false);
-        let outage = 0..rng.usize(..20);
-        assert_eq!(deliver(&rows, &[outage]).0, source(&rows), "{rows:?}");
+        let mut rows = history(&mut rng, false);
+        // An early value of a unique column can block another row until a restart.
+        for (key, value) in &mut rows {
+            *value = value.map(|[quality, _, parent]| [quality, *key, parent]);
+        }
+        assert_eq!(
+            deliver(&rows, &tables(true), || rng.bool()),
+            Some(source(&rows)),
+            "{rows:?}"
+        );
     }
 }
 
 #[test]
-fn second_outage_loses_no_change() {
-    let mut rng = Rng::with_seed(1);
-    for _ in 0..5000 {
-        let rows = history(&mut rng, false);
-        let (table, ..) = deliver_to(Table::with_cascade, &rows, &outages(&mut rng));
-        assert_eq!(table, source(&rows), "{rows:?}");
-    }
-}
-
-#[test]
-fn retried_row_gets_its_later_changes() {
-    let put = |key, unique, parent| (key, Some([GOOD, unique, parent]));
-    let rows = [
-        put(1, 1, 0),
-        put(2, 2, 1),
-        put(4, 3, 0),
-        put(3, 4, 2),
-        put(2, 2, 0),
-        (1, None),
-        put(4, 5, 0),
-        put(2, 3, 0),
-    ];
-    for gap in 2..9 {
-        let (table, ..) = deliver_to(Table::with_cascade, &rows, &[1..gap, gap + 1..gap + 2]);
-        assert_eq!(table, source(&rows));
-    }
-}
-
-#[test]
-fn outage_drops_no_change() {
-    let rows = [
-        (1, Some([GOOD, 1, 0])),
-        (2, Some([GOOD, 2, 0])),
-        (1, Some([GOOD, 3, 0])),
-        (2, None),
-    ];
-    for outage in (0..10).map(|end| 0..end) {
-        let (_, handled, _) = deliver(&rows, slice::from_ref(&outage));
-        assert!(handled.ends_with(&rows), "{outage:?}");
+fn no_trial_is_or_passes_a_cascading_delete() {
+    let put = (1, Some([GOOD, 1, 0]));
+    for rows in [[put, (2, None), put], [put, put, (1, None)]] {
+        let unknown = Tables {
+            has_rows: true,
+            ..Tables::default()
+        };
+        for (tables, may_try) in [
+            (tables(true), false),
+            (unknown, false),
+            (tables(false), true),
+            (Tables::default(), true),
+        ] {
+            let mut queue = queue(&rows);
+            let mut detour = Detour::default();
+            detour.note_failure(&mut queue, &tables);
+            assert_eq!(
+                detour.next_step(&queue, &tables),
+                if may_try { Step::Trial(2) } else { Step::First }
+            );
+            assert_eq!(needs_restart(&queue, &tables), !may_try);
+        }
     }
 }
 
@@ -278,109 +213,50 @@ fn corrected_rows_end_equal_to_the_source() {
     let mut rng = Rng::with_seed(1);
     for _ in 0..5000 {
         let rows = history(&mut rng, true);
-        assert_eq!(deliver(&rows, &[]).0, source(&rows), "{rows:?}");
-    }
-}
-
-#[test]
-fn first_row_returns_between_trials() {
-    let mut queue = Queue::default();
-    queue.set_difference((0..9).map(key_of).collect());
-    let mut detour = Detour::default();
-    for next in 1..9 {
-        detour.first_failed(&mut queue);
         assert_eq!(
-            detour.next_trial(&queue, 9, None),
-            Some(Trial::Rows(vec![next]))
+            deliver(&rows, &tables(false), || false),
+            Some(source(&rows)),
+            "{rows:?}"
         );
-        detour.trial_failed(1);
-        assert_eq!(detour.next_trial(&queue, 9, None), None);
     }
 }
 
 #[test]
-fn wide_trial_stays_within_the_walk() {
-    let mut queue = Queue::default();
-    for (key, revision) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
-        let update = Update::for_test(key_of(key), false);
-        queue.push(Change {
-            update,
-            revision,
-            line: Box::default(),
-        });
-    }
+fn nothing_overtakes_an_uncorrected_row() {
+    let mut queue = queue(&[(1, Some([BAD, 1, 0])), (2, Some([GOOD, 2, 0])), (2, None)]);
     let mut detour = Detour::default();
-    for _ in 0..2 {
-        detour.first_failed(&mut queue);
-        assert_eq!(
-            detour.next_trial(&queue, 9, None),
-            Some(Trial::Rows(vec![1]))
-        );
-        detour.trial_succeeded(Trial::Rows(vec![1]), &mut queue);
-    }
-    detour.first_failed(&mut queue);
-    assert_eq!(detour.next_trial(&queue, 9, None), None);
+    detour.note_failure(&mut queue, &tables(false));
+    assert_eq!(detour.next_step(&queue, &tables(false)), Step::First);
 }
 
 #[test]
-fn no_delete_overtakes_a_move_to_another_parent() {
-    let moved = (3, Some([GOOD, 3, 2]));
-    let mut queue = queue(&[(1, Some([GOOD, 1, 0])), moved, (1, None)]);
-    let mut detour = Detour::default();
-    detour.first_failed(&mut queue);
-    assert_eq!(
-        detour.next_trial(&queue, 9, None),
-        Some(Trial::Rows(vec![1]))
-    );
-    detour.trial_failed(1);
-    assert_eq!(detour.next_trial(&queue, 9, None), None);
-}
-
-#[test]
-fn walk_starts_behind_doomed_rows() {
-    let mut queue = Queue::default();
-    for (key, revision, is_delete) in [(5, 1, false), (2, 2, false), (3, 2, true), (5, 3, true)] {
-        let update = Update::for_test(key_of(key), is_delete);
-        queue.push(Change {
-            update,
-            revision,
-            line: Box::default(),
-        });
-    }
-    let mut detour = Detour::default();
-    detour.first_failed(&mut queue);
-    assert_eq!(
-        detour.next_trial(&queue, 9, Some(&flat())),
-        Some(Trial::Rows(vec![1]))
-    );
-    detour.trial_failed(1);
-    assert_eq!(
-        detour.next_trial(&queue, 9, Some(&flat())),
-        Some(Trial::Rows(vec![2]))
-    );
-    detour.trial_succeeded(Trial::Rows(vec![2]), &mut queue);
-    assert_eq!(detour.first_failed(&mut queue), Some(key_of(5)));
-    assert_eq!(queue.len(), 3);
-}
-
-#[test]
-fn walk_moves_no_delete_that_may_cascade() {
-    let other_table = Bytes::from_static(b"u/1");
-    for (keys, schema) in [
-        (vec![key_of(1), key_of(2)], None),
-        (vec![key_of(1), other_table, key_of(2)], Some(flat())),
+fn refused_row_moves_to_its_tables_end() {
+    for (is_tree, first, place) in [
+        (false, Edit::Replace, 2),
+        (true, Edit::Insert, 2),
+        (true, Edit::Replace, 1),
     ] {
+        let tables = tables(is_tree);
         let mut queue = Queue::default();
-        for key in keys {
-            let is_delete = key == key_of(2);
-            queue.push(Change {
-                update: Update::for_test(key, is_delete),
-                revision: 1,
-                line: Box::default(),
-            });
-        }
+        queue.set_difference(vec![
+            (key_of(1), first),
+            (key_of(2), Edit::Insert),
+            (key_of(3), Edit::Delete),
+            ("u/1".into(), Edit::Insert),
+        ]);
         let mut detour = Detour::default();
-        detour.first_failed(&mut queue);
-        assert_eq!(detour.next_trial(&queue, 9, schema.as_ref()), None);
+        for _outage in 0..12 {
+            detour.note_failure(&mut queue, &tables);
+            detour.next_step(&queue, &tables);
+            assert_eq!(*queue.key(0), key_of(1));
+        }
+        detour.note_failure(&mut queue, &tables);
+        assert_eq!(detour.next_step(&queue, &tables), Step::Trial(1));
+        detour.note_accepted(1);
+        assert_eq!(
+            detour.note_failure(&mut queue, &tables),
+            Some(Exit::Postponed)
+        );
+        assert_eq!(*queue.key(place), key_of(1));
     }
 }

@@ -1,0 +1,144 @@
+//! The file of `--dead-letters`. Each line opens it anew, so that the user can move it away at any time.
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::path::{self, Path, PathBuf};
+
+use serde::de::IgnoredAny;
+
+use super::part::{LINE_START, revision, subject};
+use crate::args::Run;
+use crate::error::Error;
+use crate::follow::Lines;
+use crate::terminal::say;
+
+pub(super) struct DeadLetters {
+    path: PathBuf,
+    lines: Lines<Vec<u8>>,
+}
+
+impl DeadLetters {
+    /// Creates the file, so that a wrong path fails at the start. Returns `None` without the flag.
+    pub(super) fn open(args: &Run) -> Result<Option<Self>, Error> {
+        let Some(path) = &args.dead_letters else {
+            return Ok(None);
+        };
+        let is_same = |other: &Path| path::absolute(other).ok() == path::absolute(path).ok();
+        if args.follow.position.as_deref().is_some_and(is_same) {
+            return Err(
+                "--dead-letters and --position name the same file: give each its own".into(),
+            );
+        }
+        append(path, b"").map_err(|error| explain(path, &error))?;
+        Ok(Some(Self {
+            path: path.clone(),
+            lines: Lines::new(Vec::new(), false, &args.follow),
+        }))
+    }
+
+    /// Appends the line of a row durably. With `--commits`, a `commit` follows, because the command may need it in a replay.
+    pub(super) fn append(&mut self, line: &[u8]) -> Result<(), Error> {
+        self.lines.out = line.to_vec();
+        self.lines.commit(revision(line).unwrap_or_default())?;
+        let text = std::mem::take(&mut self.lines.out);
+        append(&self.path, &text).map_err(|error| explain(&self.path, &error))?;
+        say(format_args!(
+            "warning: the command refuses {}, which is set aside in {}",
+            subject(line),
+            self.path.display()
+        ));
+        Ok(())
+    }
+}
+
+fn append(path: &Path, text: &[u8]) -> io::Result<()> {
+    if path.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other("it is no regular file"));
+    }
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    // Several jobs may share the file. Some file systems have no locks.
+    let _unsupported = file.lock();
+    require_lines(&file)?;
+    #[cfg(unix)]
+    make_private(&file)?;
+    let end = repair_last_line(&mut file)?;
+    if text.is_empty() {
+        return Ok(());
+    }
+    if let Err(error) = file.write_all(text).and_then(|()| file.sync_all()) {
+        let _repaired_later = file.set_len(end);
+        return Err(error);
+    }
+    if cfg!(unix)
+        && let Some(directory) = path.canonicalize()?.parent()
+    {
+        File::open(directory)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Refuses a file that the user has named by mistake, such as the database.
+fn require_lines(file: &File) -> io::Result<()> {
+    let mut start = Vec::new();
+    file.take(64).read_to_end(&mut start)?;
+    let text = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&start);
+    match text.trim_ascii_start().first() {
+        None | Some(b'{') => Ok(()),
+        Some(_) => Err(io::Error::other(
+            "it has other content than JSON lines in UTF-8",
+        )),
+    }
+}
+
+#[cfg(unix)]
+fn make_private(file: &File) -> io::Result<()> {
+    use std::os::unix::fs::PermissionsExt;
+
+    let mode = file.metadata()?.permissions().mode();
+    if mode & 0o077 != 0 {
+        file.set_permissions(PermissionsExt::from_mode(mode & 0o700))?;
+    }
+    Ok(())
+}
+
+/// Removes a line that a kill has torn, because its row comes again. Ends any other line, as an editor may have left it.
+/// Moves to the end of the file, and returns that offset.
+fn repair_last_line(file: &mut File) -> io::Result<u64> {
+    let length = file.metadata()?.len();
+    let mut tail = Vec::new();
+    while !tail.contains(&b'\n') && (tail.len() as u64) < length {
+        let start = file.seek(SeekFrom::Start(
+            length.saturating_sub(2 * tail.len() as u64 + 1),
+        ))?;
+        tail.resize((length - start) as usize, 0);
+        file.read_exact(&mut tail)?;
+    }
+    let last = tail
+        .rsplit(|byte| *byte == b'\n')
+        .next()
+        .unwrap_or_default();
+    if !last.is_empty() {
+        let is_ours = last.starts_with(LINE_START) || LINE_START.starts_with(last);
+        if is_ours && serde_json::from_slice::<IgnoredAny>(last).is_err() {
+            file.set_len(length.saturating_sub(last.len() as u64))?;
+        } else {
+            file.write_all(b"\n")?;
+        }
+    }
+    file.seek(SeekFrom::End(0))
+}
+
+fn explain(path: &Path, error: &io::Error) -> Error {
+    Error::Unavailable(format!(
+        "cannot write --dead-letters {} ({error}): name a file of its own in a writable directory with free space",
+        path.display()
+    ))
+}

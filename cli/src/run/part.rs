@@ -1,0 +1,126 @@
+//! The first lines of a backlog that fit into one run. It reads only the starts of lines, which this program has written.
+//!
+//! A *group* is a transaction with its `commit` line, a state from `reset` to `ready`, or a `reset` alone.
+
+use std::io::{self, BufRead};
+
+use kvwatch::Revision;
+use serde::Deserialize;
+
+/// The start of each line.
+pub(super) const LINE_START: &[u8] = br#"{"type":""#;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Change,
+    Truncate,
+    State,
+    Reset,
+    Ready,
+    Commit,
+}
+
+#[derive(Clone, Copy)]
+struct Head {
+    kind: Kind,
+    revision: Option<Revision>,
+}
+
+impl Head {
+    fn parse(line: &[u8]) -> Self {
+        let kind = match line[LINE_START.len()..].first_chunk() {
+            Some(b"tru") => Kind::Truncate,
+            Some(b"sta") => Kind::State,
+            Some(b"res") => Kind::Reset,
+            Some(b"rea") => Kind::Ready,
+            Some(b"com") => Kind::Commit,
+            _ => Kind::Change,
+        };
+        let revision = revision(line);
+        Self { kind, revision }
+    }
+
+    fn continues(self, previous: Self) -> bool {
+        match previous.kind {
+            Kind::Reset => matches!(self.kind, Kind::State | Kind::Ready),
+            Kind::Ready | Kind::Commit => self.kind == Kind::Commit,
+            Kind::Change | Kind::Truncate | Kind::State => self.revision == previous.revision,
+        }
+    }
+}
+
+/// Returns `None` for a `reset`.
+pub(super) fn revision(line: &[u8]) -> Option<Revision> {
+    let comma = line.iter().position(|byte| *byte == b',')?;
+    let rest = line[comma..].strip_prefix(br#","revision":""#)?;
+    let digits = rest.split(|byte| *byte == b'"').next()?;
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Names a line in a message, without its value.
+pub(super) fn subject(line: &[u8]) -> String {
+    #[derive(Default, Deserialize)]
+    struct Names {
+        r#type: String,
+        #[serde(alias = "key64")]
+        key: Option<String>,
+    }
+    let names: Names = serde_json::from_slice(line).unwrap_or_default();
+    names
+        .key
+        .unwrap_or_else(|| format!("a `{}` line", names.r#type))
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Part {
+    pub(super) bytes: u64,
+    /// All lines but those of type `commit`.
+    pub(super) rows: usize,
+    /// The number of groups that end in it.
+    pub(super) groups: usize,
+    /// That of its last line.
+    pub(super) revision: Option<Revision>,
+    /// That of the line after it.
+    pub(super) next_revision: Option<Revision>,
+    /// Whether its first line is a row of a table, or a key.
+    pub(super) starts_with_row: bool,
+}
+
+impl Part {
+    /// Takes whole groups up to `limit` rows, or else up to `first_limit` rows of the first group. Also returns the first line.
+    pub(super) fn measure(
+        mut lines: impl BufRead,
+        limit: usize,
+        first_limit: usize,
+    ) -> io::Result<(Self, Vec<u8>)> {
+        let mut line = Vec::new();
+        if lines.read_until(b'\n', &mut line)? == 0 {
+            return Ok((Self::default(), line));
+        }
+        let first_line = line.clone();
+        let mut head = Head::parse(&line);
+        let mut part = Self {
+            starts_with_row: matches!(head.kind, Kind::Change | Kind::State),
+            ..Self::default()
+        };
+        let mut whole = None;
+        loop {
+            part.bytes += line.len() as u64;
+            part.rows += usize::from(head.kind != Kind::Commit);
+            part.revision = head.revision;
+            line.clear();
+            let next = (lines.read_until(b'\n', &mut line)? > 0).then(|| Head::parse(&line));
+            part.next_revision = next.and_then(|next| next.revision);
+            if next.is_none_or(|next| !next.continues(head)) {
+                part.groups += 1;
+                whole = Some(part);
+            }
+            // A `commit` whose row was set aside comes alone, so that the next row can fail alone too.
+            let is_full = part.rows == 0 || part.rows >= whole.map_or(first_limit, |_| limit);
+            match next {
+                Some(next) if !is_full || next.kind == Kind::Commit => head = next,
+                _ => return Ok((whole.unwrap_or(part), first_line)),
+            }
+        }
+    }
+}
