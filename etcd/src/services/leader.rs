@@ -2,7 +2,8 @@
 //!
 //! etcd's Go client ends a watch when it gets etcd's own error for a lost leader, even if it has other endpoints. After any
 //! other UNAVAILABLE, it resumes the watch on its next endpoint. Watch streams first get the second kind. A client that
-//! keeps coming back gets etcd's error, so that it learns that it is cut off.
+//! keeps coming back gets etcd's error, so that it never waits in silence. The server cannot know whether that client has other
+//! endpoints, but etcd itself would have sent this error at once.
 
 use std::collections::HashMap;
 use std::mem;
@@ -40,6 +41,9 @@ struct State {
 
 impl Leader {
     pub(crate) fn set(&self, exists: bool) {
+        if exists {
+            self.0.refusals.lock().clear();
+        }
         self.0
             .is_lost
             .send_if_modified(|is_lost| mem::replace(is_lost, !exists) == exists);

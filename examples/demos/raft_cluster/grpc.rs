@@ -39,7 +39,7 @@ async fn serve(
         while metrics.changed().await.is_ok() {
             etcd.set_has_leader(has_leader(&metrics.borrow()));
         }
-        pending().await
+        pending::<()>().await;
     };
     tokio::select! {
         biased;

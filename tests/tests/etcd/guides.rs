@@ -85,7 +85,7 @@ mod with_tls {
         let (mut watches, hub) = Watches::start(Some(7), 0).unwrap();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let serving = runtime.spawn(serve_with_tls(hub, listener, tls, async {
-            _ = stopped.await
+            _ = stopped.await;
         }));
 
         let _silent = std::net::TcpStream::connect(address).unwrap();

@@ -99,7 +99,7 @@ async fn rest(mut stream: WatchStream) -> Vec<(&'static str, i64)> {
     loop {
         match stream.next().await {
             Ok(response) if response.events.is_empty() => {
-                items.push(("progress", response.header.unwrap().revision))
+                items.push(("progress", response.header.unwrap().revision));
             }
             Ok(response) => items.extend(
                 response
@@ -243,6 +243,22 @@ async fn lost_leader_ends_watches_that_require_one() {
     node.publisher.publish(put("k")).unwrap();
     for stream in [&mut staying, &mut returned] {
         assert_eq!(stream.next().await.unwrap().events.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn short_outages_do_not_add_up() {
+    let node = Node::start().await;
+    let strict = node.client.with_leader();
+    // Each refusal takes 100 ms.
+    for _ in 0..55 {
+        node.etcd.set_has_leader(false);
+        let refusal = strict.watch().await.err().unwrap();
+        assert!(
+            refusal.message().ends_with("try another endpoint"),
+            "{refusal}"
+        );
+        node.etcd.set_has_leader(true);
     }
 }
 
