@@ -1,12 +1,13 @@
 """What `kvwatch run` does after each exit status of its command."""
 
+import fcntl
 import http.server
 import json
 import os
 import re
 import threading
 
-from processes import KVWATCH, eventually
+from processes import KVWATCH
 from slots import SlotTest
 from test_incremental import PRINT, OnceTest, summary
 from test_run import GUIDE
@@ -57,7 +58,7 @@ class Modes:
         self.insert(a=1, b=1)
         for value in [2, 3]:
             self.commit(f"UPDATE settings SET value = '{value}' WHERE name = 'a'")
-        run = self.follow("[ $run -le 6 ] && exit 75", "--settle=2s")
+        run = self.follow("[ $run -le 5 ] && exit 75", "--settle=2s")
         self.assertEqual([line["row"]["value"] for line in lines(run)], list("1123"))
 
     def test_refused_row_is_named_and_kept(self):
@@ -167,6 +168,12 @@ class PlainTest(Modes, FileTest):
             self.catch_up("true", "--dead-letters", path, status=1)
             self.assertIn("--dead-letters", self.messages)
 
+    def test_locked_file_is_reported(self):
+        with self.dead.open("w") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            self.catch_up("true", "--dead-letters", self.dead, status=1)
+        self.assertIn("has locked it", self.messages)
+
     def test_whole_state_refuses_both_flags(self):
         for flag in ["--max-rows=1", "--dead-letters=file"]:
             self.catch_up("true", "--whole-state", flag, status=2)
@@ -216,8 +223,8 @@ class IncrementalTest(Modes, FileTest):
         self.fill(10_000)
         run = self.follow("[ $rows -gt 1000 ] && exit 1")
         self.assertEqual(len(set(keys(run, 10_000))), 10_000)
-        # 5e8d4c98 takes 21.
-        self.assertLessEqual(self.runs(), 42)
+        # 5e8d4c98 takes 20.
+        self.assertLessEqual(self.runs(), 40)
 
     def test_advice_names_the_statuses_and_the_row(self):
         self.insert(a=1, b=1)
@@ -277,15 +284,14 @@ class IncrementalTest(Modes, FileTest):
 
     def test_refused_row_of_a_difference_comes_last(self):
         self.insert(a="bad", b=1, c=1)
-        self.assertEqual(set(keys(self.follow(REFUSE, "--columns=name,value"), 3)), {"b", "c"})
+        self.assertEqual(set(keys(self.follow(REFUSE, "--columns=name,value"), 2)), {"b", "c"})
 
-    def test_polled_transaction_has_its_deletes_first(self):
-        self.sql("INSERT INTO users VALUES(2, 'ann', '')")
-        self.flags = [self.file, "--table=users", "--incremental", "--position=polled"]
-        run = self.follow("true")
-        lines(run)
-        self.sql("UPDATE users SET id = 1")
-        self.assertEqual(summary(run.line()), ["delete users/2", "put users/1"])
+    def test_flaky_service_rotates_no_rows_for_ever(self):
+        self.position.unlink()
+        self.insert(a=1, b=1, c=1)
+        run = self.follow("[ $run -ge 8 ] && [ $((run % 3)) = 2 ] || exit 1")
+        while "ready" not in summary(run.line()):
+            self.assertLess(self.runs(), 40)
 
 
 class SlotModeTest(Modes, SlotTest):
@@ -314,9 +320,21 @@ class SlotModeTest(Modes, SlotTest):
     def test_transaction_stays_whole_without_a_flag(self):
         self.insert(a=1, b="bad")
         run = self.follow(REFUSE)
-        run.says("transaction of 2 rows that begins with settings/a")
-        eventually(lambda: self.runs() > 2)
+        run.says("(?s)(failed.*?){3}")
         self.assertTrue(run.lines.empty())
+
+    def test_refused_transaction_is_named(self):
+        self.insert(a=1, b="bad")
+        self.follow(REFUSE).says("transaction of 2 rows that begins with settings/a")
+
+    def test_rate_limit_keeps_no_batch_small(self):
+        self.insert(a=1)
+        self.insert(b=1)
+        run = self.follow("[ $run -le 6 ] || [ $((run % 2)) = 0 ] && exit 1", "--settle=1s")
+        run.says("failed")
+        self.commit_many(1, 900)
+        keys(run, 902)
+        self.assertLess(self.runs(), 50)
 
     def commit_many(self, first, last):
         self.execute(f"DO $$ BEGIN FOR nth IN {first}..{last} LOOP INSERT INTO settings VALUES(nth, 1); COMMIT; END LOOP; END $$")
@@ -339,6 +357,14 @@ class SlotModeTest(Modes, SlotTest):
         runs = self.catch_up(REFUSE, "--dead-letters", self.dead)
         numbers = [int(re.search(r"\d+", line)[0]) for run in runs for line in run]
         self.assertTrue(numbers == [*range(1, 1500), *range(1501, 3001)], numbers)
+
+    def test_polled_transaction_has_its_deletes_first(self):
+        self.insert(b=1)
+        self.flags = [self.url, "--table=settings", "--incremental", "--position", self.directory / "job"]
+        run = self.follow("true")
+        lines(run)
+        self.execute("UPDATE settings SET name = 'a'")
+        self.assertEqual(summary(run.line()), ["delete b", "put a"])
 
     def test_columns_need_no_table(self):
         self.insert(a=1)

@@ -1,8 +1,10 @@
 //! The file of `--dead-letters`. Each line opens it anew, so that the user can move it away at any time.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{self, Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
 use serde::de::IgnoredAny;
 
@@ -23,7 +25,8 @@ impl DeadLetters {
         let Some(path) = &args.dead_letters else {
             return Ok(None);
         };
-        let is_same = |other: &Path| path::absolute(other).ok() == path::absolute(path).ok();
+        let is_same =
+            |other: &Path| resolve(other).is_some_and(|other| Some(other) == resolve(path));
         if args.follow.position.as_deref().is_some_and(is_same) {
             return Err(
                 "--dead-letters and --position name the same file: give each its own".into(),
@@ -64,8 +67,7 @@ fn append(path: &Path, text: &[u8]) -> io::Result<()> {
         .create(true)
         .truncate(false)
         .open(path)?;
-    // Several jobs may share the file. Some file systems have no locks.
-    let _unsupported = file.lock();
+    lock(&file)?;
     require_lines(&file)?;
     #[cfg(unix)]
     make_private(&file)?;
@@ -83,6 +85,25 @@ fn append(path: &Path, text: &[u8]) -> io::Result<()> {
         File::open(directory)?.sync_all()?;
     }
     Ok(())
+}
+
+/// Follows the symbolic links in the path of a file that need not exist.
+fn resolve(path: &Path) -> Option<PathBuf> {
+    let path = path::absolute(path).ok()?;
+    let in_directory = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    path.canonicalize().ok().or_else(in_directory)
+}
+
+/// Several jobs may share the file. This waits for a second at most, because it also holds up the signals.
+fn lock(file: &File) -> io::Result<()> {
+    for _ in 0..100 {
+        // Some file systems have no locks.
+        if !matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Ok(());
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
+    Err(io::Error::other("another process has locked it"))
 }
 
 /// Refuses a file that the user has named by mistake, such as the database.

@@ -58,6 +58,10 @@ pub(super) struct Policy {
     largest_limit: usize,
     /// The limit before the last success.
     earlier_limit: usize,
+    /// How often a raise was undone.
+    undone_raises: u32,
+    /// Whether the first row or transaction fails alone. Newer lines would only hide that.
+    is_stuck: bool,
     /// The failures since the last success whose status has told nothing.
     failures: u32,
     /// Set while the command is known to refuse rows without status 65.
@@ -78,6 +82,8 @@ impl Policy {
             limit: limit.min(largest_limit),
             largest_limit,
             earlier_limit: limit,
+            undone_raises: 0,
+            is_stuck: false,
             failures: 0,
             expects_refusals: false,
             is_plain: !args.incremental && args.follow.slot.is_none(),
@@ -89,7 +95,7 @@ impl Policy {
     }
 
     pub(super) fn limit(&self) -> usize {
-        self.limit
+        if self.is_stuck { 1 } else { self.limit }
     }
 
     pub(super) fn largest_limit(&self) -> usize {
@@ -116,6 +122,7 @@ impl Policy {
             (rows * 2).max(self.limit.saturating_mul(2).min(USUAL_ROWS))
         };
         self.failures = 0;
+        self.is_stuck = false;
         // Plain `run` has lowered its limit only for a search, which says nothing about sizes.
         self.earlier_limit = if self.is_plain {
             usize::MAX
@@ -164,24 +171,31 @@ impl Policy {
             }
             return Ok((Remedy::Shrink, retry));
         }
-        // Newer lines would only hide which one fails.
-        self.lower_limit(1);
         if let Some(dead_letters) = &mut self.dead_letters
             && cause == Cause::Refused
             && load.is_one_row
         {
             dead_letters.append(load.first_line)?;
             self.failures = 0;
+            self.is_stuck = false;
             return Ok((Remedy::SetAside, retry));
         }
+        self.is_stuck = true;
         Ok((Remedy::Stuck, retry))
     }
 
     /// Counts a failure whose status tells nothing. Returns whether runs should shrink.
     fn count_failure(&mut self, retry: &mut Retry) -> bool {
-        self.lower_limit(self.earlier_limit);
         self.failures = self.failures.saturating_add(1);
         let shrinks = !self.is_plain && self.failures > OUTAGE_FAILURES;
+        // A rate limit fails each raised run too, and would keep the runs small for ever. To tell it from a limit on sizes, a
+        // raise gets all its attempts after 4, 16, 64 and so on were undone.
+        let keeps_raise =
+            self.undone_raises >= 4 && self.undone_raises == 4_u32.pow(self.undone_raises.ilog(4));
+        if self.earlier_limit < self.limit && (shrinks || !keeps_raise) {
+            self.lower_limit(self.earlier_limit);
+            self.undone_raises = self.undone_raises.saturating_add(1);
+        }
         if self.failures == OUTAGE_FAILURES + 1 {
             say(ADVICE);
             if shrinks {

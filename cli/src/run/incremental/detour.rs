@@ -6,9 +6,9 @@
 //! | the trial | the first row succeeds | the first row fails |
 //! | --- | --- | --- |
 //! | the key's next delete, or else its newest value | all rows come in order | the key's earlier lines go |
-//! | in a difference: a later row of the table | the same | the rows before the trial move to the end of their table |
+//! | in a difference: a later row of the table | the same | the trial's row is done, and those before it move to the end of their table |
 //!
-//! The trial's row always comes again in its place. **A trial may neither be nor pass a delete that can cascade,** because
+//! **A trial may neither be nor pass a delete that can cascade,** because
 //! an earlier line may move a row away from that parent.
 
 #[cfg(test)]
@@ -98,7 +98,12 @@ impl Detour {
         }
         // A migration may have changed the references since the trial.
         let end = movable_rows(queue, tables);
-        queue.postpone(trial.min(end), end);
+        if trial >= end {
+            return None;
+        }
+        queue.postpone(trial, end);
+        // Each postponement shortens the queue, so that the rows cannot rotate for ever.
+        queue.remove_first(1);
         Some(Exit::Postponed)
     }
 
@@ -148,12 +153,19 @@ fn movable_rows(queue: &Queue, tables: &Tables) -> usize {
     }
     let table = tables.prefix(queue.key(0));
     let is_referenced = tables.is_referenced(table);
-    let mut may_change_parent = false;
+    let mut has_replace = false;
+    let mut has_delete = false;
     let is_movable = |index: &usize| {
-        // No cascade can take a row that the copy lacks, so a delete may pass an insert.
         let edit = queue.edit(*index);
-        may_change_parent |= is_referenced && edit == Edit::Replace;
-        tables.prefix(queue.key(*index)) == table && !(may_change_parent && edit == Edit::Delete)
+        // No cascade can take a row that the copy lacks, so a delete may pass an insert.
+        let is_unsafe = if edit == Edit::Delete {
+            has_replace
+        } else {
+            has_delete
+        };
+        has_replace |= edit == Edit::Replace;
+        has_delete |= edit == Edit::Delete;
+        tables.prefix(queue.key(*index)) == table && !(is_referenced && is_unsafe)
     };
     queue.rest_of_group(0).take_while(is_movable).count()
 }

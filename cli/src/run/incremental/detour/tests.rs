@@ -232,9 +232,9 @@ fn nothing_overtakes_an_uncorrected_row() {
 #[test]
 fn refused_row_moves_to_its_tables_end() {
     for (is_tree, first, place) in [
-        (false, Edit::Replace, 2),
-        (true, Edit::Insert, 2),
-        (true, Edit::Replace, 1),
+        (false, Edit::Replace, 1),
+        (true, Edit::Insert, 1),
+        (true, Edit::Replace, 0),
     ] {
         let tables = tables(is_tree);
         let mut queue = Queue::default();
