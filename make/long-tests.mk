@@ -46,8 +46,8 @@ failure-histories: ## 500 histories of outages, refusals and kills in each mode 
 	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0' $(MAKE) ui-test T=test_failures_random.py
 
 .PHONY: slot-histories
-slot-histories: ## 300 histories of `run --slot` with failures, kills, crashes, migrations and a spare (HISTORIES=n, SEED=n, KVWATCH_PG_BIN=directory)
-	HISTORIES=$(or $(HISTORIES),300) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_slot_random.py
+slot-histories: ## 300 histories of `run --slot` with failures, kills, crashes, migrations and a spare, and 300 of a load (HISTORIES=n, SEED=n, KVWATCH_PG_BIN=directory)
+	HISTORIES=$(or $(HISTORIES),300) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_slot_random
 
 .PHONY: rocksdb-test
 rocksdb-test: | $(ROCKSDB_DIR) ## 200 random histories of each kind on RocksDB (HISTORIES=n, SEED=n)

@@ -1,4 +1,4 @@
-"""The command that KVWATCH names, on PostgreSQL: bench.py [peers|cost|polls|idle|memory|refusal|bulk|slot|far].
+"""The command that KVWATCH names, on PostgreSQL: bench.py [peers|cost|polls|idle|memory|refusal|bulk|slot|load|far].
 
 ROUNDS=n sets the rounds, and ROWS=n the largest table. A row has an integer key and 100 bytes of text.
 BASELINE=path measures a second command in turns with the first, except in `far`.
@@ -89,8 +89,8 @@ def measure_peer(database: Database, process: Process) -> tuple[float, float]:
     return backlog(commits), median(delay(nth) for nth in range(300))
 
 
-def install_slot(database: Database, table: str) -> None:
-    line = [KVWATCH, "install", database.url, "--slot=peer", "--table", table, "--allow-unlimited-wal"]
+def install_slot(database: Database, table: str, *flags: str) -> None:
+    line = [KVWATCH, "install", database.url, "--slot=peer", "--table", table, "--allow-unlimited-wal", *flags]
     subprocess.run(line, capture_output=True, check=True)
 
 
@@ -117,6 +117,20 @@ def slot(database: Database) -> None:
         wait(lambda: not database.sql("SELECT 1 FROM pg_replication_slots WHERE active"))
 
 
+def load(database: Database) -> None:
+    """Measures the load of 3 * ROWS existing rows."""
+    table = database.table(3 * ROWS)
+    for command, words in {"tail": [], "run": ["--", "tail", "-n", "1"]}.items():
+        install_slot(database, table, "--state")
+        start = time.perf_counter()
+        with started(KVWATCH, command, database.url, "--slot=peer", *words) as process:
+            read_until(process, b'"type":"ready"')
+            rate = 3 * ROWS / (time.perf_counter() - start)
+            [retained] = database.sql("SELECT pg_size_pretty(pg_current_wal_lsn() - restart_lsn) FROM pg_replication_slots")
+            print(f"  {command}: {rate:,.0f} rows/s, {mebibytes(process.pid, 'VmHWM'):.0f} MiB, {retained} of log retained")
+        database.drop_slots()
+
+
 def retains_log(database: Database) -> bool:
     # A slot advances at a record of the running transactions, which a checkpoint writes.
     database.sql("CHECKPOINT")
@@ -130,7 +144,7 @@ def peers(database: Database) -> None:
     followers = {
         "pg_recvlogical": ("pgoutput", [*receive, "-o", "proto_version=1", "-o", "publication_names=peer"]),
         **{f"{name} tail": (None, [path, "tail", database.url, "--table", "stream"]) for name, path in PROGRAMS.items()},
-        "kvwatch tail --slot": ("kvwatch", [KVWATCH, "tail", database.url, "--slot=peer"]),
+        **{f"{name} tail --slot": ("kvwatch", [path, "tail", database.url, "--slot=peer"]) for name, path in PROGRAMS.items()},
         "wal2json": ("wal2json", [*receive, "-o", "format-version=2"]),
         "pg-logical-replication": ("pgoutput", ["node", "-e", NPM_CLIENT, database.url]),
     }
@@ -327,7 +341,7 @@ def far(database: Database) -> None:
 
 if __name__ == "__main__":
     # The refusal comes before `memory` fills their table with dead rows.
-    parts = {part.__name__: part for part in (peers, cost, polls, idle, refusal, memory, bulk, slot, far)}
+    parts = {part.__name__: part for part in (peers, cost, polls, idle, refusal, memory, bulk, slot, load, far)}
     if not set(sys.argv[1:]) <= set(parts):
         sys.exit(__doc__)
     with Cluster("wal_level = logical", "autovacuum = off", "max_wal_size = 4GB") as cluster:

@@ -65,6 +65,9 @@ pub(crate) enum Command {
         /// Check this table, also if it is not installed. May be repeated
         #[arg(long = "table", value_name = "NAME")]
         tables: Vec<String>,
+        /// Check only this slot of PostgreSQL, and exit with 1 if it has missed changes
+        #[arg(long, value_name = "NAME", conflicts_with = "tables")]
+        slot: Option<String>,
     },
     /// Undo `install`. A SQLite file loses its log and its choices of columns
     #[command(help_template = help::TEMPLATE, before_help = help::REMOVE)]

@@ -31,6 +31,10 @@ pub(crate) fn status(database: &Path, tables: &[String]) -> Result<(), Error> {
     }
 }
 
+pub(crate) fn probe(database: &Path, slot: &str) -> Result<(), Error> {
+    postgres::probe(connection(database).ok_or(SLOT_IS_FOR_POSTGRES)?, slot)
+}
+
 pub(crate) fn remove(args: &Remove) -> Result<(), Error> {
     match connection(&args.file) {
         Some(connection) => postgres::remove(connection, args),

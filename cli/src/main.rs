@@ -88,7 +88,12 @@ fn main() -> ExitCode {
         Command::Run(args) => until_stopped(0, |stop| run::run(args, stop)),
         Command::Serve(args) => until_stopped(0, |stop| serve::run(*args, stop)),
         Command::Install(args) => install::install(&args),
-        Command::Status { file, tables } => install::status(&file, &tables),
+        Command::Status {
+            file,
+            slot: Some(slot),
+            ..
+        } => install::probe(&file, &slot),
+        Command::Status { file, tables, .. } => install::status(&file, &tables),
         Command::Remove(args) => install::remove(&args),
         Command::Migrate { file, command } => match migrate::run(&file, &command) {
             Ok(status) => return status,

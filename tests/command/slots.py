@@ -1,6 +1,8 @@
 """A database with the table `events` and the slot `mail`."""
 
 import json
+import pathlib
+import re
 import subprocess
 from typing import Any
 
@@ -9,6 +11,18 @@ from cluster import Cluster
 from processes import KVWATCH, LIMIT, CommandTest, Process, eventually
 
 LIMITED = "max_slot_wal_keep_size = '10GB'"
+# Text that PostgreSQL cannot compress, and therefore stores apart.
+LARGE = "(SELECT string_agg(md5(i::text), '') FROM generate_series(1, 500) i)"
+HELD = 'cat; until [ -e "$0/go" ]; do sleep 0.05; done'
+
+
+def summary(lines: list[dict[str, Any]]) -> list[str]:
+    return [f"{line['type']} {line.get('key') or line.get('table', '')}".strip() for line in lines]
+
+
+def peak_mebibytes(process: Process) -> int:
+    [kibibytes] = re.findall(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{process.process.pid}/status").read_text())
+    return int(kibibytes) >> 10
 
 
 class SlotTest(CommandTest):
@@ -33,6 +47,12 @@ class SlotTest(CommandTest):
 
     def install(self, *tables: str, status: int = 0) -> str:
         return self.kvwatch("install", self.url, "--slot=mail", *(f"--table={table}" for table in tables or ["events"]), status=status)
+
+    def order_load(self, *tables: str, status: int = 0) -> str:
+        return self.kvwatch("install", self.url, "--slot=mail", "--state", *(f"--table={table}" for table in tables), status=status)
+
+    def record(self) -> Any:
+        return json.loads(self.execute("SELECT obj_description(oid, 'pg_publication') FROM pg_publication"))
 
     def drain(self, *flags: str, url: str | None = None) -> list[dict[str, Any]]:
         """Consumes the backlog, and returns its lines."""

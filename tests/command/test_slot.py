@@ -3,26 +3,13 @@
 import concurrent.futures
 import contextlib
 import json
-import pathlib
 import re
 import subprocess
 
 import psycopg
 from cluster import Cluster
 from processes import KVWATCH, LIMIT, eventually
-from slots import SlotTest
-
-# Text that PostgreSQL cannot compress, and therefore stores apart.
-LARGE = "(SELECT string_agg(md5(i::text), '') FROM generate_series(1, 500) i)"
-HELD = 'cat; until [ -e "$0/go" ]; do sleep 0.05; done'
-
-
-def summary(lines):
-    return [f"{line['type']} {line.get('key') or line.get('table', '')}".strip() for line in lines]
-
-
-def peak_mebibytes(process):
-    return int(re.search(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{process.process.pid}/status").read_text())[1]) >> 10
+from slots import HELD, LARGE, SlotTest, peak_mebibytes, summary
 
 
 class LineTest(SlotTest):
@@ -90,7 +77,7 @@ class LineTest(SlotTest):
         self.assertIn("all columns as their key", self.messages)
 
     def test_flags_without_a_meaning_are_refused(self):
-        for flag in ["--state", "--prev", "--where=id=1", "--key=events=body", "--table=events", f"--position={self.directory}/p"]:
+        for flag in ["--state", "--where=id=1", "--key=events=body", "--table=events", f"--position={self.directory}/p"]:
             self.assertIn(f"leave out {flag.split('=')[0]} with --slot: ", self.refusal(flag))
         self.assertIn("no current rows", self.kvwatch("run", self.url, "--slot=mail", "--whole-state", "--", "true", status=1))
         self.assertIn("--slot is for PostgreSQL", self.refusal(url=self.file))
@@ -361,8 +348,8 @@ class UpkeepTest(SlotTest):
     def test_a_new_publication_reports_missed_changes(self):
         self.install()
         self.execute("DROP PUBLICATION slot_mail_kvwatch; CREATE PUBLICATION slot_mail_kvwatch FOR TABLE events")
-        for said in [self.refusal(), self.install(status=1)]:
-            self.assertRegex(said, "missed changes.*remove URL --slot mail")
+        self.assertRegex(self.refusal(), "missed changes.*install URL --slot mail")
+        self.assertIn("has lost any changes", self.install())
 
     def test_a_new_table_waits_for_open_writers(self):
         self.execute("CREATE TABLE notes(id integer PRIMARY KEY)")

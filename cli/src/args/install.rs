@@ -28,8 +28,13 @@ pub(crate) struct Install {
     /// For PostgreSQL: keep each change in this slot, until `run` or `tail` consumes it
     ///
     /// The server keeps its log for the slot, so remove a slot that you no longer consume.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["sql", "columns"])]
+    #[arg(long, value_name = "NAME", conflicts_with = "columns")]
     pub(crate) slot: Option<String>,
+    /// Let the slot's consumer load the existing rows too
+    ///
+    /// Each time that you give this flag, the consumer gets a `reset`, all rows as `state`, and `ready`.
+    #[arg(long, requires = "slot", conflicts_with = "sql")]
+    pub(crate) state: bool,
     /// Create the slot although the server has no max_slot_wal_keep_size
     ///
     /// A slot that nobody consumes then fills the server's disk.

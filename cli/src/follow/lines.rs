@@ -1,14 +1,17 @@
 //! The lines of `tail` and `run`: columns on a terminal, and JSON elsewhere.
 
+mod commit_text;
+mod slot;
+
 use std::io::{self, Write};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvwatch::mirror::View;
 use kvwatch::{Batch, EventRef, PrevValue, Revision};
-use kvwatch_postgres::SlotEvent;
 use serde::de::IgnoredAny;
 
+use self::commit_text::CommitText;
 use crate::args;
 use crate::error::Error;
 use crate::terminal::Escaped;
@@ -32,7 +35,9 @@ pub(crate) struct Lines<W> {
     pub(crate) out: W,
     is_terminal: bool,
     has_commits: bool,
+    wants_prev: bool,
     text: Vec<u8>,
+    commit_text: CommitText,
 }
 
 impl<W: Write> Lines<W> {
@@ -41,7 +46,9 @@ impl<W: Write> Lines<W> {
             out,
             is_terminal,
             has_commits: args.commits,
+            wants_prev: args.prev,
             text: Vec::new(),
+            commit_text: CommitText::default(),
         }
     }
 
@@ -65,73 +72,6 @@ impl<W: Write> Lines<W> {
             more: "",
         };
         self.key(&line, has_rows).map_err(Error::output)
-    }
-
-    pub(crate) fn slot_event(&mut self, event: &SlotEvent) -> Result<(), Error> {
-        // The position is spelled as PostgreSQL does.
-        let id = |commit: &u64, ordinal| {
-            format!(
-                r#","id":"{:X}/{:X}:{ordinal}""#,
-                commit >> 32,
-                *commit as u32
-            )
-        };
-        let (revision, key, row, more) = match event {
-            SlotEvent::Put {
-                commit,
-                ordinal,
-                key,
-                row,
-                is_insert,
-                unchanged,
-                ..
-            } => {
-                let mut more = id(commit, ordinal);
-                more.push_str(if *is_insert {
-                    r#","insert":true"#
-                } else {
-                    r#","insert":false"#
-                });
-                if !unchanged.is_empty() {
-                    more += &field("unchanged", &serde_json::json!(unchanged));
-                }
-                (*commit, key, Some(&row[..]), more)
-            }
-            SlotEvent::Delete {
-                commit,
-                ordinal,
-                key,
-                ..
-            } => (*commit, key, None, id(commit, ordinal)),
-            SlotEvent::Truncate {
-                commit,
-                ordinal,
-                table,
-                ..
-            } => {
-                let line = if self.is_terminal {
-                    format!("{commit:>8}  truncate  {}", Escaped(table.as_bytes()))
-                } else {
-                    let table = field("table", &serde_json::json!(table));
-                    format!(
-                        r#"{{"type":"truncate","revision":"{commit}"{table}{}}}"#,
-                        id(commit, ordinal)
-                    )
-                };
-                return writeln!(self.out, "{line}").map_err(Error::output);
-            }
-            SlotEvent::Commit { commit, .. } => return self.commit(*commit),
-            _ => return Ok(()),
-        };
-        let line = Line {
-            kind: row.map_or("delete", |_| "put"),
-            revision,
-            key,
-            value: row,
-            prev: PrevValue::Unavailable,
-            more: &more,
-        };
-        self.key(&line, true).map_err(Error::output)
     }
 
     /// Repeats the JSON of a change. A `put` becomes a line of this kind.
@@ -285,13 +225,6 @@ impl Line<'_> {
         }
         writeln!(out, "{}}}", self.more)
     }
-}
-
-/// Returns a field, after its comma.
-fn field(name: &str, value: &serde_json::Value) -> String {
-    let mut text = Vec::new();
-    write_raw(&mut text, name, &value.to_string()).expect("a vector takes all bytes");
-    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Returns the value if it is a JSON object on one line. A remote server may send anything.

@@ -22,7 +22,8 @@ const LASTING: Duration = Duration::from_secs(5);
 /// The time that `--once` gives an earlier consumer to leave the slot.
 const HANDOVER: Duration = Duration::from_secs(5);
 
-const NO_STATE: &str = "a slot has only changes, and no current rows";
+const NO_STATE: &str =
+    "a consumer keeps no current rows. To load them, run `kvwatch install --slot NAME --state`";
 const NO_COPY: &str = "that needs a copy of the rows, which a slot does not have";
 const ALL_TABLES: &str =
     "a consumer gets all tables of its slot, and `install --slot` chooses them";
@@ -31,6 +32,9 @@ pub(crate) struct SlotSource<'a> {
     name: &'a str,
     connection: &'a str,
     keys: &'a Keys,
+    wants_prev: bool,
+    /// Replaces the default size of a load's pages.
+    pub(crate) page_rows: Option<usize>,
     is_once: bool,
     has_connected: bool,
     /// The failures since the last connection that has lasted.
@@ -61,7 +65,6 @@ impl<'a> SlotSource<'a> {
                 "--position",
                 "the slot itself is the position",
             ),
-            (flags.prev, "--prev", NO_COPY),
             (!keys.conditions.is_empty(), "--where", NO_COPY),
             (!keys.key_columns.is_empty(), "--key", NO_COPY),
             (
@@ -69,7 +72,7 @@ impl<'a> SlotSource<'a> {
                 "--max-size",
                 "a slot keeps no rows in memory",
             ),
-            (keys.stale_after.is_some(), "--stale-after", NO_STATE),
+            (keys.stale_after.is_some(), "--stale-after", NO_COPY),
             (!keys.tables.is_empty(), "--table", ALL_TABLES),
             (!keys.prefixes.is_empty(), "--prefix", ALL_TABLES),
         ];
@@ -80,6 +83,8 @@ impl<'a> SlotSource<'a> {
             name,
             connection: connection(&keys.source).ok_or(SLOT_IS_FOR_POSTGRES)?,
             keys,
+            wants_prev: flags.prev,
+            page_rows: None,
             is_once,
             has_connected: false,
             failures: 0,
@@ -96,7 +101,14 @@ impl<'a> SlotSource<'a> {
                 sleep(BACKOFF.delay(self.failures)).await;
             }
             let consumed = match self.choose()? {
-                Ok(slot) => slot.consume_async().await,
+                Ok(slot) => {
+                    self.page_rows
+                        .into_iter()
+                        .fold(slot, Slot::page_rows)
+                        .prev_values(self.wants_prev)
+                        .consume_async()
+                        .await
+                }
                 Err(error) => Err(error),
             };
             let error = match consumed {
@@ -188,10 +200,9 @@ impl<'a> SlotSource<'a> {
                 Ok(table) => table,
                 Err(error) => return Ok(Err(error)),
             };
-            let known = match choose(self.connection, std::slice::from_ref(&table))?.status() {
-                Ok(report) => {
-                    Vec::from_iter(report.tables.into_iter().flat_map(|table| table.columns))
-                }
+            let slot = choose(self.connection, std::slice::from_ref(&table))?.slot(self.name);
+            let known = match slot.and_then(|slot| slot.column_names()) {
+                Ok(known) => known,
                 Err(error) => return Ok(Err(error)),
             };
             let columns = Vec::from_iter(flag.columns.iter().map(|name| {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use kvwatch_postgres::{Error as PostgresError, Mode, Report};
+use kvwatch_postgres::{Error as PostgresError, Mode, Report, SlotReport};
 
 use crate::args::{Install, Remove};
 use crate::database::postgres::{choose, explain};
@@ -22,7 +22,15 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
     let watched = choose(connection, &args.tables)?;
     if let Some(name) = &args.slot {
         let slot = watched.slot(name).map_err(explain)?;
+        if args.sql {
+            let sql = slot.install_sql().map_err(explain)?;
+            say(format_args!(
+                "this creates only the publication. Afterwards, run `kvwatch install URL --slot {name}` as a role that may replicate"
+            ));
+            return print_sql(&sql);
+        }
         slot.allow_unlimited_wal(args.allow_unlimited_wal)
+            .with_state(args.state)
             .install()
             .map_err(explain)?;
         describe_slots(connection, "")?;
@@ -53,8 +61,53 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
 }
 
 pub(super) fn status(connection: &str, tables: &[String]) -> Result<(), Error> {
-    describe(&choose(connection, tables)?.status().map_err(explain)?)?;
+    let report = choose(connection, tables)?.status().map_err(explain)?;
+    // Without a table for followers, the slots are all that is installed.
+    if report.tables.is_empty() {
+        describe_slots(connection, "")?;
+        return describe(&report);
+    }
+    describe(&report)?;
     describe_slots(connection, "")
+}
+
+/// Fails unless the slot has every change, and can be consumed.
+pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
+    let mut slots = choose(connection, &[])?
+        .slots()
+        .map_err(explain)?
+        .into_iter();
+    let slot = slots.find(|slot| slot.name.eq_ignore_ascii_case(name.trim()));
+    let slot = slot.ok_or_else(|| {
+        format!("slot {name} does not exist: `kvwatch status` without --slot lists the slots")
+    })?;
+    let printed = print(&summarize(&slot));
+    // A role for monitoring need not be one that may consume.
+    slot.error
+        .filter(|error| !error.is_refusal())
+        .map_or(printed, |error| Err(explain(error)))
+}
+
+fn summarize(slot: &SlotReport) -> String {
+    let consumer = if slot.is_consumed {
+        "a consumer"
+    } else {
+        "no consumer"
+    };
+    let limit = slot
+        .allowed_bytes
+        .map_or("without a limit".to_owned(), |bytes| {
+            format!("of {bytes} allowed")
+        });
+    let tables = if slot.tables.is_empty() {
+        String::new()
+    } else {
+        format!(". Its tables: {}", slot.tables.join(", "))
+    };
+    format!(
+        "slot {}: has {consumer}, and retains {} bytes of WAL, {limit}{tables}",
+        slot.name, slot.retained_bytes
+    )
 }
 
 pub(super) fn remove(connection: &str, args: &Remove) -> Result<(), Error> {
@@ -107,25 +160,7 @@ fn describe_slots(connection: &str, lead: &str) -> Result<(), Error> {
         if !lead.is_empty() && matches!(slot.error, Some(PostgresError::Invalid { .. })) {
             continue;
         }
-        let consumer = if slot.is_consumed {
-            "a consumer"
-        } else {
-            "no consumer"
-        };
-        let limit = if slot.is_limited {
-            ""
-        } else {
-            ", without a limit"
-        };
-        let tables = if slot.tables.is_empty() {
-            String::new()
-        } else {
-            format!(". Its tables: {}", slot.tables.join(", "))
-        };
-        print(&format!(
-            "{lead}slot {}: has {consumer}, and retains {} bytes of WAL{limit}{tables}",
-            slot.name, slot.retained_bytes
-        ))?;
+        print(&format!("{lead}{}", summarize(&slot)))?;
         if let Some(error) = slot.error {
             print(&format!("  {error}"))?;
         }

@@ -71,7 +71,8 @@ impl Cutter {
         self.is_splitting |= splits;
         let load = Load {
             rows: part.rows,
-            is_divisible: part.groups > 1 || (self.is_splitting && part.rows > 1),
+            is_divisible: part.groups > 1
+                || ((self.is_splitting || part.starts_in_state) && part.rows > 1),
             first_line: &self.first_line,
             is_one_row: part.rows == 1 && part.starts_with_row,
         };

@@ -42,8 +42,9 @@ impl Head {
 
     fn continues(self, previous: Self) -> bool {
         match previous.kind {
+            _ if self.kind == Kind::Commit => true,
             Kind::Reset => matches!(self.kind, Kind::State | Kind::Ready),
-            Kind::Ready | Kind::Commit => self.kind == Kind::Commit,
+            Kind::Ready | Kind::Commit => false,
             Kind::Change | Kind::Truncate | Kind::State => self.revision == previous.revision,
         }
     }
@@ -84,10 +85,12 @@ pub(super) struct Part {
     pub(super) next_revision: Option<Revision>,
     /// Whether its first line is a row of a table, or a key.
     pub(super) starts_with_row: bool,
+    /// Whether its first line belongs to a state, which may be cut anywhere.
+    pub(super) starts_in_state: bool,
 }
 
 impl Part {
-    /// Takes whole groups up to `limit` rows, or else up to `first_limit` rows of the first group. Also returns the first line.
+    /// Takes whole groups up to `limit` rows, or else up to `first_limit` rows of the first transaction. Also returns the first line.
     pub(super) fn measure(
         mut lines: impl BufRead,
         limit: usize,
@@ -101,7 +104,13 @@ impl Part {
         let mut head = Head::parse(&line);
         let mut part = Self {
             starts_with_row: matches!(head.kind, Kind::Change | Kind::State),
+            starts_in_state: matches!(head.kind, Kind::Reset | Kind::State),
             ..Self::default()
+        };
+        let first_limit = if part.starts_in_state {
+            limit
+        } else {
+            first_limit
         };
         let mut whole = None;
         loop {

@@ -42,6 +42,7 @@ pub(super) async fn run(args: &Run, name: &str, stop: Stop) -> Result<End, Error
         .then_some("--incremental")
         .or(args.whole_state.then_some("--whole-state"));
     let mut source = SlotSource::new(&args.follow, name, args.once, state_flag)?;
+    source.page_rows = Some(args.max_rows.map_or(USUAL_ROWS, NonZeroUsize::get));
     let mut launcher = Launcher::new(args, None, stop)?;
     let mut cutter = Cutter::new(args)?;
     while let Some(consumer) = launcher.idle(source.connect()).await {
@@ -129,12 +130,16 @@ impl<'a> Feeder<'a> {
             let commit = match &event {
                 SlotEvent::Put { commit, .. }
                 | SlotEvent::Delete { commit, .. }
-                | SlotEvent::Truncate { commit, .. } => *commit,
-                SlotEvent::Commit { .. } => {
+                | SlotEvent::Truncate { commit, .. }
+                | SlotEvent::Reset { commit, .. }
+                | SlotEvent::State { commit, .. }
+                | SlotEvent::Ready { commit, .. } => *commit,
+                SlotEvent::Commit { ends_page, .. } => {
                     self.write(&event)?;
                     self.committed = self.end();
                     self.schedule.note_change();
-                    if self.rows >= max_rows.unwrap_or(USUAL_ROWS)
+                    if *ends_page
+                        || self.rows >= max_rows.unwrap_or(USUAL_ROWS)
                         || self.committed.bytes >= USUAL_BYTES
                     {
                         return Ok(self.committed);

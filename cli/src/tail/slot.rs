@@ -61,7 +61,12 @@ async fn print_until_end(
             Ok(Ok(SlotEvent::CaughtUp)) if is_once => return Ok(None),
             Ok(Ok(event)) => {
                 lines.slot_event(&event)?;
-                if let SlotEvent::Commit { .. } = event {
+                if let SlotEvent::Commit {
+                    ends_page: true, ..
+                } = event
+                {
+                    confirm(consumer, lines)?;
+                } else if let SlotEvent::Commit { .. } = event {
                     confirm_at.get_or_insert_with(|| Instant::now() + CONFIRM_AFTER);
                 }
             }

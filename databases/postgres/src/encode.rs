@@ -9,8 +9,8 @@ use kvwatch_rows::schema::{Column, Kind};
 use serde_json::value::RawValue;
 
 use crate::catalog::table::Table;
-use crate::connection::fields::Fields;
 use crate::error::Error;
+use crate::pgoutput::Datum;
 
 /// The text of a value depends on these settings. `row_security` makes a filtered read fail.
 pub(crate) const SETTINGS: [&str; 9] = [
@@ -57,31 +57,6 @@ fn kind_of(oid: u32) -> Kind {
         _ if oid == BYTEA || FLOATS.contains(&oid) => Kind::Other,
         _ => Kind::Text,
     }
-}
-
-/// A column as the server sends it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Datum<'a> {
-    Null,
-    /// A large value that an update did not touch.
-    Unchanged,
-    Text(&'a [u8]),
-}
-
-/// Reads a tuple that must have at least `width` columns.
-pub(crate) fn tuple<'a>(message: &mut Fields<'a>, width: usize) -> Result<Vec<Datum<'a>>, Error> {
-    let mut data = Vec::with_capacity(width);
-    for _ in 0..message.u16()? {
-        data.push(match message.u8()? {
-            b'n' => Datum::Null,
-            b'u' => Datum::Unchanged,
-            b't' => message.value()?.map_or(Datum::Null, Datum::Text),
-            _ => return Err(Error::malformed()),
-        });
-    }
-    Some(data)
-        .filter(|it| it.len() >= width)
-        .ok_or_else(Error::malformed)
 }
 
 /// A row as its key and value.

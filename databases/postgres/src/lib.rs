@@ -63,6 +63,7 @@ mod driver;
 mod encode;
 mod error;
 mod follow;
+mod pgoutput;
 mod plan;
 mod report;
 mod script;

@@ -110,3 +110,43 @@ END",
     }
     format!("DO {quote}\n{body}\n{quote};")
 }
+
+/// Returns a statement that creates the publication of a slot with its `record`, or adds tables to it.
+///
+/// An existing record stays, because a new one would accept missed changes in silence.
+pub(crate) fn install_for_slot(plan: &Plan, publication: &str, record: &str) -> String {
+    let tables = tables(plan, "regclass");
+    let key_index = key_index("c.oid", &Preference::default());
+    let identifies_rows = identifies_rows("member");
+    let variables = format!(
+        "watched regclass;\n    is_new bool = NOT EXISTS(SELECT FROM pg_publication WHERE pubname = '{publication}')"
+    );
+    block(plan, &variables, &format!(
+        "IF is_new THEN
+        EXECUTE concat('CREATE PUBLICATION {publication} WITH (publish_via_partition_root',
+            CASE WHEN current_setting('server_version_num')::int >= 180000
+                THEN ', publish_generated_columns = stored' END, ')');
+    END IF;
+    FOREACH watched IN ARRAY {tables} LOOP
+        CONTINUE WHEN EXISTS(SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
+            WHERE pubname = '{publication}' AND prrelid = watched);
+        PERFORM FROM pg_class c LEFT JOIN LATERAL {key_index} key_index ON true
+        WHERE c.oid = watched AND indimmediate IS NOT FALSE AND (indisprimary IS NOT FALSE OR relkind <> 'p')
+            AND (relkind = 'p' OR NOT EXISTS(SELECT FROM pg_inherits WHERE inhparent = c.oid))
+            AND NOT EXISTS(SELECT FROM pg_class member
+                WHERE member.oid IN (SELECT watched UNION SELECT relid FROM pg_partition_tree(watched))
+                    AND NOT coalesce({identifies_rows}, member.relkind = 'p'));
+        IF NOT FOUND THEN
+            RAISE USING MESSAGE = concat('table ', watched, ' needs a primary key that is not deferrable, ',
+                'or replica identity FULL on each partition, and no inheriting tables');
+        END IF;
+        EXECUTE concat('ALTER PUBLICATION {publication} ADD TABLE ONLY ', watched);
+        /* Deletes nothing. Fails if the publication would make updates and deletes fail. */
+        EXECUTE concat('EXPLAIN DELETE FROM ', watched);
+    END LOOP;
+    IF is_new THEN
+        EXECUTE concat('COMMENT ON PUBLICATION {publication} IS ', quote_literal((
+            {record})));
+    END IF;"
+    ))
+}

@@ -5,29 +5,45 @@
 //! ```text
 //!   consumer   the caller's end: events and confirmations
 //!   session    its thread: the two connections, and the checks of each second
+//!   outbox     the events that wait, also for their large values
 //!   decoder    the messages of pgoutput, as events
+//!   load       the place of a load, as messages in the log
+//!   reader     current rows, by the queries of a layout
+//!   shape      the key and the columns of events
 //!   rights     keeps the access to each table current
 //!   access     the columns that the role may read
-//!   upkeep     installing and removing
+//!   install    the publication, the slot, and the order of a load
+//!   upkeep     listing and removing
 //!   state      the slot and its publication in the catalog
+//!   record     the publication's comment
 //! ```
 
 mod access;
 mod consumer;
 mod decoder;
 mod event;
+mod install;
+mod layout;
+mod load;
+mod outbox;
+mod reader;
+mod record;
 mod rights;
 mod session;
+mod shape;
 mod state;
 pub(crate) mod upkeep;
 
 pub use self::consumer::Consumer;
 pub use self::event::SlotEvent;
+use self::install::Wishes;
+use self::record::{Order, Record};
+use self::session::Options;
 use self::state::SlotName;
 pub use self::upkeep::SlotReport;
 use crate::error::Error;
 use crate::plan::Plan;
-use crate::thread;
+use crate::{script, thread};
 
 /// A named slot that keeps every change of its tables, also while nothing consumes it: from
 /// [`Watched::slot`](crate::Watched::slot).
@@ -54,7 +70,8 @@ use crate::thread;
 pub struct Slot {
     plan: Plan,
     name: SlotName,
-    allows_unlimited_wal: bool,
+    wishes: Wishes,
+    options: Options,
 }
 
 impl Slot {
@@ -62,19 +79,63 @@ impl Slot {
         Ok(Self {
             plan,
             name: SlotName::parse(name)?,
-            allows_unlimited_wal: false,
+            wishes: Wishes::default(),
+            options: Options {
+                wants_prev: false,
+                page_rows: 10_000,
+            },
         })
     }
 
     /// Lets [`install`](Self::install) create the slot on a server without `max_slot_wal_keep_size`. A slot that nobody
     /// consumes then fills that server's disk.
     pub fn allow_unlimited_wal(mut self, is_allowed: bool) -> Self {
-        self.allows_unlimited_wal = is_allowed;
+        self.wishes.allows_unlimited_wal = is_allowed;
         self
     }
 
+    /// Lets [`install`](Self::install) order a load of the existing rows, **each time that it runs**. Each table needs a key.
+    ///
+    /// The consumer gets [`Reset`](SlotEvent::Reset), each row as [`State`](SlotEvent::State), and [`Ready`](SlotEvent::Ready). The rows
+    /// come in pages, between the changes. Each page is a transaction, and must be confirmed before the next one comes.
+    pub fn with_state(mut self, wants_state: bool) -> Self {
+        self.wishes.wants_state = wants_state;
+        self
+    }
+
+    /// Limits the rows in a page of a load, to at least 1. Default: 10,000. A page also ends after about 2 MiB.
+    pub fn page_rows(mut self, rows: usize) -> Self {
+        self.options.page_rows = rows.max(1);
+        self
+    }
+
+    /// Gives updates and deletes their old rows. That needs `REPLICA IDENTITY FULL`, and other tables get a `tracing` warning.
+    pub fn prev_values(mut self, wants_prev: bool) -> Self {
+        self.options.wants_prev = wants_prev;
+        self
+    }
+
+    /// Returns one SQL statement that creates the publication, or adds the named tables to it. It does not connect.
+    ///
+    /// No transaction that writes can create a slot, so [`install`](Self::install) must follow, as any role that may replicate.
+    ///
+    /// # Errors
+    /// [`NothingWatched`](Error::NothingWatched) if no table is named.
+    pub fn install_sql(&self) -> Result<String, Error> {
+        if self.plan.requests.is_empty() {
+            return Err(Error::NothingWatched);
+        }
+        let publication = self.name.publication();
+        Ok(script::install_for_slot(
+            &self.plan,
+            &publication,
+            &Record::query(&publication, Order::Never),
+        ))
+    }
+
     /// Creates the slot and its publication unless they exist, and adds the named tables. It needs their owner, with
-    /// `CREATE` on the database and the right to replicate. It waits for every open write transaction.
+    /// `CREATE` on the database and the right to replicate. It waits for every open write transaction. If two roles share
+    /// these rights, each does its part, and gets an error that names the next one.
     ///
     /// After [`Missed`](Error::Missed), this accepts the gap with a `tracing` warning, so that consumers can continue.
     ///
@@ -82,10 +143,10 @@ impl Slot {
     /// [`NoSlot`](Error::NoSlot) if the server or a table does not suit, [`Missed`](Error::Missed) if the slot must be
     /// removed first, and the errors of connecting.
     pub fn install(&self) -> Result<(), Error> {
-        thread::run(upkeep::install(
+        thread::run(install::install(
             self.plan.detached(),
             self.name.clone(),
-            self.allows_unlimited_wal,
+            self.wishes,
         ))
     }
 
@@ -96,6 +157,12 @@ impl Slot {
     /// [`SlotInUse`](Error::SlotInUse) while the slot has a consumer, and the errors of connecting.
     pub fn remove(&self) -> Result<bool, Error> {
         thread::run(upkeep::remove(self.plan.detached(), self.name.clone()))
+    }
+
+    /// The readable columns of the named tables, also of those without a key. The command matches typed names with them.
+    #[doc(hidden)]
+    pub fn column_names(&self) -> Result<Vec<String>, Error> {
+        thread::run(upkeep::column_names(self.plan.detached()))
     }
 
     /// Starts to receive the changes after the last confirmed commit.
@@ -115,6 +182,6 @@ impl Slot {
     /// # Errors
     /// As [`consume`](Self::consume).
     pub async fn consume_async(&self) -> Result<Consumer, Error> {
-        Consumer::start(self.plan.detached(), self.name.clone()).await
+        Consumer::start(self.plan.detached(), self.name.clone(), self.options).await
     }
 }

@@ -64,7 +64,7 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
             "driver report script slot",
             "follow table_watcher upkeep",
             "copy encode plan",
-            "catalog",
+            "catalog pgoutput",
             "connection thread",
             "error warning",
         ],

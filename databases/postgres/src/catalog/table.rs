@@ -15,6 +15,8 @@ use crate::connection::wire::{Connection, Encoding};
 use crate::error::{Error, Obstacle};
 use crate::warning::warn_once;
 
+const NO_KEY: &str = "it has no primary key, which names its rows in events: add one, or a unique index on NOT NULL columns";
+
 #[derive(Debug)]
 pub(crate) struct Column {
     pub(crate) name: String,
@@ -37,6 +39,7 @@ pub(crate) struct Table {
     /// The partitions or inheriting tables, at any depth.
     pub(crate) descendants: Vec<u32>,
     pub(crate) is_inherited: bool,
+    pub(crate) is_partitioned: bool,
     /// Whether only this server's transactions change its rows, unlike those of a foreign or distributed table.
     pub(crate) is_local: bool,
     pub(crate) columns: Vec<Column>,
@@ -88,7 +91,25 @@ pub(crate) async fn describe_all(
     choices: &[Choice],
     known: &[KnownKey],
 ) -> Result<Vec<Table>, Error> {
-    let described = describe_each(db, choices, known).await?;
+    require_all(describe_each(db, choices, known).await?)
+}
+
+/// Like [`describe_all`], but a table whose replica identity is `FULL` may have an empty key.
+pub(crate) async fn describe_for_slot(
+    db: &mut Connection,
+    choices: &[Choice],
+) -> Result<Vec<Table>, Error> {
+    require_all(describe(db, choices, &[], Keyless::IfFull).await?)
+}
+
+/// Whether a table may lack a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keyless {
+    Never,
+    IfFull,
+}
+
+fn require_all(described: Vec<Result<Table, Error>>) -> Result<Vec<Table>, Error> {
     let tables = described.into_iter().collect::<Result<Vec<_>, _>>()?;
     // The stream would report the partition's changes for the parent only.
     for table in &tables {
@@ -108,6 +129,15 @@ pub(crate) async fn describe_each(
     choices: &[Choice],
     known: &[KnownKey],
 ) -> Result<Vec<Result<Table, Error>>, Error> {
+    describe(db, choices, known, Keyless::Never).await
+}
+
+async fn describe(
+    db: &mut Connection,
+    choices: &[Choice],
+    known: &[KnownKey],
+    keyless: Keyless,
+) -> Result<Vec<Result<Table, Error>>, Error> {
     if choices.is_empty() {
         return Ok(Vec::new());
     }
@@ -115,7 +145,8 @@ pub(crate) async fn describe_each(
     let preference = &Preference { known, left_out };
     let relations = db.query(&relations_query(choices, preference)).await?;
     let described = choices.iter().zip(relations);
-    let tables = Vec::from_iter(described.map(|(choice, row)| parse_relation(&choice.name, row)));
+    let tables =
+        Vec::from_iter(described.map(|(choice, row)| parse_relation(&choice.name, row, keyless)));
     let mut columns = HashMap::<u32, Vec<ColumnRow>>::new();
     for [oid, column @ ..] in db
         .query::<14>(&columns_query(tables.iter().flatten(), preference))
@@ -155,7 +186,7 @@ fn relations_query(choices: &[Choice], preference: &Preference<'_>) -> String {
             SELECT c.oid, relkind, (SELECT string_agg(oid::text, ' ') FROM tree WHERE oid <> c.oid),
                 (SELECT min(pubname::text) FROM ours WHERE prrelid = c.oid AND is_complete),
                 (SELECT min(oid::regclass::text) FROM members WHERE relpersistence <> 'p'),
-                (SELECT min(oid::regclass::text) FROM members WHERE NOT {identifies_rows}),
+                (SELECT min(oid::regclass::text) FROM members WHERE NOT coalesce({identifies_rows}, relkind = 'p')),
                 NOT indimmediate, indisprimary,
                 EXISTS(SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
                     WHERE prrelid = c.oid AND starts_with(pubname, '{PREFIX}') AND prattrs IS NOT NULL),
@@ -188,7 +219,7 @@ fn columns_query<'a>(
                 SELECT typelem FROM pg_type WHERE oid = kind AND typoutput = 'array_out'::regproc
                 UNION ALL SELECT typbasetype FROM pg_type JOIN chain USING (oid)
             ) SELECT oid FROM chain JOIN pg_type USING (oid) WHERE typbasetype = 0), {FOREIGN_KEYS}
-        FROM (SELECT DISTINCT unnest('{{{oids}}}'::oid[])) chosen(root), LATERAL {key_index} key_index, pg_attribute,
+        FROM (SELECT DISTINCT unnest('{{{oids}}}'::oid[])) chosen(root) LEFT JOIN LATERAL {key_index} key_index ON true, pg_attribute,
             LATERAL (WITH RECURSIVE chain(oid, base) AS (
                 SELECT oid, typbasetype FROM pg_type WHERE oid = atttypid
                 UNION ALL SELECT t.oid, typbasetype FROM pg_type t JOIN chain ON t.oid = base
@@ -198,7 +229,7 @@ fn columns_query<'a>(
 }
 
 /// Turns a row of [`relations_query`] into a table without columns.
-fn parse_relation(name: &Name, row: [String; 11]) -> Result<Table, Error> {
+fn parse_relation(name: &Name, row: [String; 11], keyless: Keyless) -> Result<Table, Error> {
     let [
         oid,
         kind,
@@ -225,6 +256,7 @@ fn parse_relation(name: &Name, row: [String; 11]) -> Result<Table, Error> {
             .map(number)
             .collect::<Result<_, _>>()?,
         is_inherited: kind == "r" && !descendants.is_empty(),
+        is_partitioned: kind == "p",
         is_local: is_local == "t",
         columns: Vec::new(),
         is_partial: false,
@@ -243,11 +275,17 @@ fn parse_relation(name: &Name, row: [String; 11]) -> Result<Table, Error> {
             table.unfit("it is a view or another kind of relation: watch the tables behind it")
         );
     }
-    if is_primary.is_empty() {
-        return Err(table.unfit("it has no primary key, which names its rows in events: add one, or a unique index on NOT NULL columns"));
+    let has_key = !is_primary.is_empty();
+    if !has_key && keyless == Keyless::Never {
+        return Err(table.unfit(NO_KEY));
+    }
+    if !has_key && !unidentified.is_empty() {
+        return Err(table.unfit(format!(
+            "{NO_KEY}, or run `ALTER TABLE {unidentified} REPLICA IDENTITY FULL`"
+        )));
     }
     table.obstacle = table.find_obstacle(&unlogged, &unidentified, is_deferrable == "t");
-    if kind == "p" && !table.has_primary_key {
+    if kind == "p" && has_key && !table.has_primary_key {
         // A new partition inherits no replica identity, so a publication would make its updates and deletes fail.
         table.obstacle = Some(Obstacle::new(
             format!("the partitioned table {name} has no primary key"),
@@ -454,7 +492,7 @@ impl Table {
     pub(crate) fn example() -> Self {
         let name = Name::parse("t", "public").unwrap();
         let row = ["0", "r", "", "", "", "", "f", "t", "f", "t", "f"].map(String::from);
-        let mut table = parse_relation(&name, row).unwrap();
+        let mut table = parse_relation(&name, row, Keyless::Never).unwrap();
         let columns = [("id", "1", "1"), ("v", "2", "")].map(|(name, number, in_key)| {
             [
                 name, number, in_key, "f", "t", "", "", "25", "[]", "0", "text", "", "[]",

@@ -220,6 +220,16 @@ impl Connection {
         self.rows().await
     }
 
+    /// Runs statements, and visits the values of each row as it arrives.
+    pub(crate) async fn visit_rows(
+        &mut self,
+        sql: &str,
+        mut visit: impl FnMut(Fields<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.send(|out| frontend::query(sql, out)).await?;
+        self.response(|_, row| visit(row)).await
+    }
+
     /// As [`query`](Self::query), and then runs `next`, even after an error of the server. Both go out in one write.
     pub(crate) async fn query_then<const N: usize>(
         &mut self,

@@ -219,8 +219,9 @@ fn translate(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::encode::{Datum, Encoder};
+    use crate::encode::Encoder;
     use crate::follow::blocks::Blocks;
+    use crate::pgoutput::Datum;
 
     /// Applies one batch of five updates that leave 400 kB unchanged, and that each took `bytes` in the stream.
     fn apply_updates(bytes: usize) -> Result<Applied, Error> {

@@ -11,8 +11,9 @@ use super::traffic::Traffic;
 use super::transaction::{Layout, Layouts, Open, Transaction, Write, exceeds_limit, truncated};
 use crate::catalog::table::Table;
 use crate::connection::fields::Fields;
-use crate::encode::{Datum, Encoder, tuple};
+use crate::encode::Encoder;
 use crate::error::Error;
+use crate::pgoutput::{Change, Datum, Message, Relation};
 
 /// Turns tuples into rows, by one description of the tables.
 pub(super) struct Encoders<'t> {
@@ -81,45 +82,43 @@ impl Decoder {
     pub(super) fn push(
         &mut self,
         encoders: &mut Encoders<'_>,
-        mut message: Fields<'_>,
+        message: Fields<'_>,
     ) -> Result<Option<Transaction>, Error> {
-        match message.u8()? {
-            b'B' => {
-                // The position and the time of the commit.
-                message.bytes(16)?;
-                self.open.xid = message.u32()?;
-            }
-            b'S' => {
-                self.resume(message.u32()?);
+        let (message, writer) = Message::parse(message, self.is_in_block)?;
+        match message {
+            Message::Begin(begin) => self.open.xid = begin.xid,
+            Message::BlockStart { xid } => {
+                self.resume(xid);
                 self.is_in_block = true;
             }
-            b'E' => {
+            Message::BlockEnd => {
                 self.pause();
                 self.is_in_block = false;
             }
-            b'A' => {
-                self.resume(message.u32()?);
-                let aborted = message.u32()?;
-                if aborted == self.open.xid {
+            Message::Abort {
+                xid,
+                subtransaction,
+            } => {
+                self.resume(xid);
+                if subtransaction == xid {
                     self.open = Open::default();
                 } else {
-                    self.open.roll_back(aborted);
+                    self.open.roll_back(subtransaction);
                     self.pause();
                 }
             }
-            kind @ (b'C' | b'c') => {
-                if kind == b'c' {
-                    self.resume(message.u32()?);
+            Message::Commit { streamed, end } => {
+                if let Some(xid) = streamed {
+                    self.resume(xid);
                 }
-                // Flags, and the start of the commit record.
-                message.bytes(9)?;
-                let open = mem::take(&mut self.open);
-                return open.commit(message.u64()?, &mut self.layouts).map(Some);
+                return mem::take(&mut self.open)
+                    .commit(end, &mut self.layouts)
+                    .map(Some);
             }
-            kind @ (b'R' | b'I' | b'U' | b'D' | b'T') => self.change(encoders, kind, message)?,
-            // Types and origins.
-            b'Y' | b'O' => {}
-            _ => return Err(Error::malformed()),
+            Message::Relation(_) | Message::Change(_) | Message::Truncate(_) => {
+                self.change(encoders, writer, message)?;
+            }
+            Message::Type { .. } | Message::Emitted { .. } | Message::Origin => {}
         }
         Ok(None)
     }
@@ -141,26 +140,27 @@ impl Decoder {
     fn change(
         &mut self,
         encoders: &mut Encoders<'_>,
-        kind: u8,
-        mut message: Fields<'_>,
+        writer: Option<u32>,
+        message: Message<'_>,
     ) -> Result<(), Error> {
         if self.open.is_discarded {
             return Ok(());
         }
-        if self.is_in_block {
-            self.open.enter(message.u32()?);
+        if let Some(writer) = writer {
+            self.open.enter(writer);
         }
         self.open.generation.get_or_insert(encoders.generation);
-        match kind {
-            b'R' => self.relation(encoders, message)?,
-            b'T' => self.truncate(encoders, message)?,
-            _ => {
-                let table = encoders.find(message.u32()?)?;
-                self.traffic.count_write(table, kind, message.0.len());
+        match message {
+            Message::Relation(relation) => self.relation(encoders, &relation),
+            Message::Truncate(oids) => self.truncate(encoders, &oids)?,
+            Message::Change(change) => {
+                let table = encoders.find(change.oid)?;
+                self.traffic.count_write(table, change.kind, change.size());
                 if !self.open.has_truncated(table) {
-                    self.write(encoders, table, kind, message)?;
+                    self.write(encoders, table, change)?;
                 }
             }
+            _ => {}
         }
         self.keep_limit();
         // Outside a block, the transaction has committed already.
@@ -170,11 +170,9 @@ impl Decoder {
         Ok(())
     }
 
-    fn truncate(&mut self, encoders: &Encoders<'_>, mut message: Fields<'_>) -> Result<(), Error> {
-        let count = message.u32()?;
-        let _options = message.u8()?;
-        for _ in 0..count {
-            let table = encoders.find(message.u32()?)?;
+    fn truncate(&mut self, encoders: &Encoders<'_>, oids: &[u32]) -> Result<(), Error> {
+        for oid in oids {
+            let table = encoders.find(*oid)?;
             self.traffic.count_truncation(table);
             self.open.truncate(table);
         }
@@ -190,13 +188,12 @@ impl Decoder {
         &mut self,
         encoders: &mut Encoders<'_>,
         table: usize,
-        kind: u8,
-        message: Fields<'_>,
+        change: Change<'_>,
     ) -> Result<(), Error> {
         let own = self.open.layouts.get(&table);
         let layout = own.or_else(|| self.layouts.get(&table));
         let layout = layout.ok_or_else(Error::malformed)?;
-        let write = match encoders.write(table, layout, kind, message, &mut self.open.new_labels) {
+        let write = match encoders.write(table, layout, change, &mut self.open.new_labels) {
             Err(Error::Reloading { .. }) => Write::unknown(table),
             write => write?,
         };
@@ -217,28 +214,26 @@ impl Decoder {
         }
     }
 
-    fn relation(&mut self, encoders: &Encoders<'_>, mut message: Fields<'_>) -> Result<(), Error> {
+    fn relation(&mut self, encoders: &Encoders<'_>, relation: &Relation<'_>) {
         self.open.has_relation = true;
-        let oid = message.u32()?;
+        let oid = relation.oid;
         let Ok(table) = encoders.find(oid) else {
             // A partition is described too, though its changes come under the parent.
             if !self.open.partitions.contains(&oid) {
                 self.open.partitions.push(oid);
             }
-            return Ok(());
+            return;
         };
-        let (_schema, _name, _identity) = (message.text()?, message.text()?, message.u8()?);
-        let mut columns = Vec::new();
-        for _ in 0..message.u16()? {
-            let _flags = message.u8()?;
-            columns.push((message.text()?.to_vec(), message.u32()?));
-            let _modifier = message.u32()?;
-        }
+        let columns = Vec::from_iter(
+            relation
+                .columns
+                .iter()
+                .map(|column| (column.name.to_vec(), column.kind)),
+        );
         let positions = positions(&encoders.tables[table], &columns);
         self.open
             .layouts
             .insert(table, Layout { columns, positions });
-        Ok(())
     }
 }
 
@@ -275,8 +270,7 @@ impl Encoders<'_> {
         &mut self,
         table: usize,
         layout: &Layout,
-        kind: u8,
-        mut message: Fields<'_>,
+        change: Change<'_>,
         new_labels: &mut BTreeSet<NewLabel>,
     ) -> Result<Write, Error> {
         let encoder = &mut self.each[table];
@@ -285,15 +279,8 @@ impl Encoders<'_> {
             .as_ref()
             .ok_or_else(Error::schema_changed)?;
         let width = positions.iter().max().ok_or_else(Error::malformed)? + 1;
-        let (mut old, mut new) = (None, None);
-        while !message.0.is_empty() {
-            let place = if message.u8()? == b'N' {
-                &mut new
-            } else {
-                &mut old
-            };
-            *place = Some(tuple(&mut message, width)?);
-        }
+        let is_update = change.kind == b'U';
+        let [old, new] = change.tuples(width)?;
         for nth in &self.enum_columns[table] {
             let column = &self.tables[table].columns[*nth];
             for tuple in old.iter().chain(&new) {
@@ -315,8 +302,8 @@ impl Encoders<'_> {
             Some(old) => Some(encoder.key(|nth| old[positions[nth]])?),
             None => new
                 .as_ref()
-                .filter(|_| kind == b'U')
-                .map(|it| it.key.clone()),
+                .filter(|_| is_update)
+                .map(|row| row.key.clone()),
         };
         Ok(Write {
             table,

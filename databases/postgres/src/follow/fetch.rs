@@ -11,8 +11,9 @@ use super::state::{Content, Read};
 use crate::catalog::table::{Table, number};
 use crate::connection::fields::Fields;
 use crate::connection::wire::Connection;
-use crate::encode::{Datum, Encoded, Encoder};
+use crate::encode::{Encoded, Encoder};
 use crate::error::Error;
+use crate::pgoutput::Datum;
 
 /// The server stores the result of a `FETCH` before it sends it. Pages avoid a second copy of a whole table.
 const PAGE_ROWS: usize = 1000;

@@ -271,6 +271,11 @@ pub(super) fn timeouts(db: &Connection) -> Vec<String> {
 }
 
 fn begin(db: &Connection) -> String {
+    begin_reading(db, "REPEATABLE READ")
+}
+
+/// Starts a transaction that spells values as the stream does, and fails rather than wait for a lock.
+pub(crate) fn begin_reading(db: &Connection, isolation: &str) -> String {
     let mut settings = timeouts(db);
     settings.push(format!("tcp_user_timeout = {}", db.timeout.as_millis()));
     let own = [
@@ -280,7 +285,7 @@ fn begin(db: &Connection) -> String {
     ];
     settings.extend(SETTINGS.into_iter().chain(own).map(str::to_owned));
     let settings = settings.join("; SET LOCAL ");
-    format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL {settings};")
+    format!("BEGIN ISOLATION LEVEL {isolation} READ ONLY; SET LOCAL {settings};")
 }
 
 /// A table, schema or column that has just been described can be missing or locked only because of a migration.

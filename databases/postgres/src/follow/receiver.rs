@@ -16,6 +16,7 @@ use super::description::Description;
 use super::transaction::{MAX_BYTES, Transaction};
 use crate::connection::wire::Connection;
 use crate::error::Error;
+use crate::pgoutput::Frame;
 
 pub(super) const QUEUE_BYTES: usize = 1 << 20;
 const TICK: Duration = Duration::from_secs(1);
@@ -124,10 +125,8 @@ async fn receive_until_described(
     while !descriptions.has_changed().unwrap_or(false) {
         while stream.has_message()? {
             match stream.take()? {
-                (b'd', mut data) => match data.u8()? {
-                    b'w' => {
-                        // Two positions and a time.
-                        data.bytes(24)?;
+                (b'd', data) => match Frame::parse(data)? {
+                    Frame::Data(data) => {
                         if let Some(transaction) = decoder.push(&mut encoders, data)? {
                             // A streamed transaction arrives even if it has touched no watched table.
                             let is_relevant =
@@ -135,14 +134,15 @@ async fn receive_until_described(
                             queue.advance(transaction.end, is_relevant.then_some(transaction));
                         }
                     }
-                    b'k' => {
-                        let (position, _time, wants_reply) = (data.u64()?, data.u64()?, data.u8()?);
+                    Frame::Keepalive {
+                        position,
+                        wants_reply,
+                    } => {
                         queue.advance(position, None);
-                        if wants_reply == 1 {
+                        if wants_reply {
                             stream.confirm(queue.passed(), false).await?;
                         }
                     }
-                    _ => return Err(Error::malformed()),
                 },
                 (b'c' | b'C', _) => return Err(stream.shuts_down()),
                 _ => {}

@@ -22,14 +22,32 @@ pub(super) struct Access {
     reads_all: bool,
     has_row_security: bool,
     pub(super) has_primary_key: bool,
+    /// The oid of the key's index.
+    pub(super) index: Option<u32>,
     role: String,
     /// Empty if the table is gone.
     columns: Vec<CurrentColumn>,
+    /// The dropped columns that the slot's changes may still have: each number, with the transaction that has dropped it.
+    dropped: Vec<(u16, u32)>,
+}
+
+/// What has become of a chosen column whose name a change lacks.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// It was added later, was dropped, or is hidden.
+    Absent,
+    /// It is at this position, under another name.
+    Renamed(usize),
+    /// It has another name, and dropped columns hide which.
+    Lost,
+    /// It seems to be new, but a column that was dropped at about the same time may hide a rename.
+    Unsure,
 }
 
 #[derive(Deserialize)]
 struct CurrentColumn {
     name: String,
+    number: u16,
     is_readable: bool,
     is_generated: bool,
     /// Whether a column before it was ever dropped, or the table was replaced.
@@ -81,7 +99,12 @@ impl Access {
                 ),
             });
         }
-        let key = self.columns.iter().filter(|column| column.in_key.is_some());
+        // A table without a key needs any column.
+        let reads_none = !self.columns.iter().any(|column| column.is_readable);
+        let key = self
+            .columns
+            .iter()
+            .filter(|column| column.in_key.is_some() || (reads_none && self.index.is_none()));
         self.require_key(table, key.map(|column| &*column.name))
     }
 
@@ -122,6 +145,54 @@ impl Access {
             None => {
                 (self.reads_all && self.stored().all(|column| column.is_readable)).then_some(true)
             }
+        }
+    }
+
+    /// Looks for a chosen column among the `names` of transaction `xid`. It had this `number` at the consumer's start.
+    ///
+    /// The stream has no numbers, but lists the columns in their order, and a new column always comes last.
+    pub(super) fn trace(&self, chosen: &str, number: u16, names: &[&str], xid: u32) -> Fate {
+        let column = self
+            .column(chosen)
+            .or_else(|| self.stored().find(|column| column.number == number));
+        let Some(column) = column.filter(|column| column.is_readable && !column.is_generated)
+        else {
+            return Fate::Absent;
+        };
+        let earlier = self
+            .stored()
+            .filter(|other| other.number < column.number)
+            .count();
+        let drops = Vec::from_iter(
+            self.dropped
+                .iter()
+                .filter(|(number, _)| *number < column.number),
+        );
+        let is_stored = |position: &usize| {
+            self.column(names[*position])
+                .is_none_or(|other| !other.is_generated)
+        };
+        let rest = Vec::from_iter((0..names.len()).filter(is_stored).skip(earlier));
+        let candidates = &rest[..rest.len().min(drops.len() + 1)];
+        if let Some(position) = candidates
+            .iter()
+            .find(|position| names[**position] == column.name)
+        {
+            return Fate::Renamed(*position);
+        }
+        let is_earlier = |position: &usize| {
+            self.column(names[*position])
+                .is_some_and(|other| other.number < column.number)
+        };
+        // Ids are assigned at a transaction's first write, so this order is only likely.
+        let later_drops = drops
+            .iter()
+            .filter(|(_, by)| by.wrapping_sub(xid).cast_signed() >= 0);
+        match *candidates {
+            _ if rest.last().is_none_or(is_earlier) => Fate::Absent,
+            [only] if drops.is_empty() && !self.has_column(names[only]) => Fate::Renamed(only),
+            _ if rest.len() > later_drops.count() => Fate::Lost,
+            _ => Fate::Unsure,
         }
     }
 
@@ -168,11 +239,13 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
     let unlisted_by = unlisted_by();
     format!(
         "SELECT json_build_object('role', quote_ident(current_user),
-            'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
+            'dropped', ARRAY(SELECT json_build_array(attnum, a.xmin::text::int8) FROM pg_attribute a WHERE attrelid = c.oid
+                AND attisdropped AND age(a.xmin) <= (SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = '{slot}')),
+            'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
             'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
                 pg_has_role('pg_read_all_data', 'USAGE')
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
-            'columns', ARRAY(SELECT json_build_object('name', attname, 'is_generated', attgenerated <> '',
+            'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'is_generated', attgenerated <> '',
                     'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
                     'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
                         AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::event::SlotEvent;
-use super::session::{Batch, Session};
+use super::outbox::Batch;
+use super::session::{Options, Session};
 use super::state::SlotName;
 use crate::error::Error;
 use crate::plan::Plan;
@@ -18,12 +19,12 @@ use crate::thread;
 
 const WAITING_BATCHES: usize = 4;
 
-/// One connection to a [`Slot`](crate::Slot). It holds about a megabyte of events, and the slot holds the rest.
+/// One connection to a [`Slot`](crate::Slot). It holds about a megabyte of events, or a few with a state, and the slot holds the rest.
 ///
 /// After an error, [consume](crate::Slot::consume) again. All that was not confirmed then comes again, from the start of
 /// its transaction. A crash of the server can also repeat confirmed transactions.
 ///
-/// Dropping it waits up to two seconds until the server has the last confirmation.
+/// Dropping it waits up to two seconds until the server has the last confirmation, and has freed the log before it.
 pub struct Consumer {
     batches: mpsc::Receiver<Batch>,
     events: VecDeque<(SlotEvent, u64)>,
@@ -36,7 +37,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    pub(super) async fn start(plan: Plan, name: SlotName) -> Result<Self, Error> {
+    pub(super) async fn start(plan: Plan, name: SlotName, options: Options) -> Result<Self, Error> {
         let (sender, batches) = mpsc::channel(WAITING_BATCHES);
         let (confirmed, confirmations) = watch::channel(0);
         let (report, opened) = oneshot::channel();
@@ -44,7 +45,7 @@ impl Consumer {
         let failure = Arc::clone(&error);
         let thread = thread::spawn(async move {
             let opened = tokio::select! {
-                opened = Session::open(plan, name, confirmations) => opened,
+                opened = Session::open(plan, name, options, confirmations) => opened,
                 () = sender.closed() => return,
             };
             let mut session = match opened {

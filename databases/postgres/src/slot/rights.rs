@@ -3,13 +3,13 @@
 //! They expire each second. The next change then reads them for all tables at once, so that a slow link costs one round
 //! trip per second, however many tables are busy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::{Access, Subject};
 use super::state::{Member, Publication, SlotName};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
-use crate::catalog::table::describe_all;
+use crate::catalog::table::describe_for_slot;
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::plan::Plan;
@@ -21,6 +21,18 @@ struct Chosen {
     oids: Vec<u32>,
     name: Name,
     columns: Columns,
+    /// The number of each of these in the table itself, which outlasts a new name.
+    numbers: Vec<(String, u16)>,
+}
+
+/// All that decides which columns of a table a consumer gets.
+pub(super) struct Grant<'a> {
+    pub(super) access: &'a Access,
+    pub(super) chosen: &'a Columns,
+    /// Each chosen column with its number, if the user has chosen them for this very table.
+    pub(super) numbers: &'a [(String, u16)],
+    /// Whether the table was installed without a key.
+    pub(super) is_keyless: bool,
 }
 
 pub(super) struct Rights {
@@ -29,6 +41,9 @@ pub(super) struct Rights {
     /// The tables that have had changes, with their names in the stream.
     tables: BTreeMap<u32, Name>,
     current: BTreeMap<u32, Access>,
+    /// The tables whose rights were read after the last snapshot. They are newer than any transaction that it sees.
+    covered: BTreeSet<u32>,
+    keyless: Vec<u32>,
 }
 
 impl Rights {
@@ -44,6 +59,8 @@ impl Rights {
             chosen: find_chosen(db, plan, publication, slot).await?,
             tables: BTreeMap::new(),
             current: BTreeMap::new(),
+            covered: BTreeSet::new(),
+            keyless: publication.keyless(),
         };
         let members = publication
             .members
@@ -61,22 +78,32 @@ impl Rights {
         Ok(rights)
     }
 
-    pub(super) fn expire(&mut self) {
+    pub(super) fn expire(&mut self, publication: &Publication) {
         self.current.clear();
+        self.keyless = publication.keyless();
     }
 
-    /// Notes a new description of a table. The last read may lack its columns.
+    pub(super) fn note_snapshot(&mut self) {
+        self.covered.clear();
+    }
+
+    /// Notes the stream's description of a table, which it repeats for each partition. An older read may lack its columns.
+    pub(super) fn note_description(&mut self, oid: u32) {
+        if !self.covered.contains(&oid) {
+            self.expire_table(oid);
+        }
+    }
+
     pub(super) fn expire_table(&mut self, oid: u32) {
         self.current.remove(&oid);
     }
 
-    /// Returns the rights to a table, and its chosen columns.
     pub(super) async fn get(
         &mut self,
         db: &mut Connection,
         oid: u32,
         name: &Name,
-    ) -> Result<(&Access, &Columns), Error> {
+    ) -> Result<Grant<'_>, Error> {
         if !self.current.contains_key(&oid) {
             self.tables.insert(oid, name.clone());
             let expired = self
@@ -86,10 +113,17 @@ impl Rights {
             let subjects = Vec::from_iter(expired.map(|(oid, name)| self.subject(*oid, name)));
             let oids = Vec::from_iter(subjects.iter().map(|subject| subject.oid));
             let read = Access::read(db, &subjects, &self.slot).await?;
+            self.covered.extend(&oids);
             self.current.extend(oids.into_iter().zip(read));
         }
         let access = self.current.get(&oid).ok_or_else(Error::malformed)?;
-        Ok((access, self.chosen(oid, name)))
+        let own = self.chosen.iter().find(|chosen| chosen.oids[0] == oid);
+        Ok(Grant {
+            access,
+            chosen: self.chosen(oid, name),
+            numbers: own.map_or(&[], |chosen| &chosen.numbers),
+            is_keyless: self.keyless.contains(&oid),
+        })
     }
 
     fn subject<'a>(&'a self, oid: u32, name: &'a Name) -> Subject<'a> {
@@ -113,7 +147,7 @@ async fn find_chosen(
 ) -> Result<Vec<Chosen>, Error> {
     let plan = plan.resolve(db).await?;
     let mut chosen = Vec::new();
-    for (table, choice) in describe_all(db, &plan.tables, &[])
+    for (table, choice) in describe_for_slot(db, &plan.tables)
         .await?
         .into_iter()
         .zip(plan.tables)
@@ -134,7 +168,13 @@ async fn find_chosen(
                 "slot {slot} does not have it: check its schema, or install it there"
             )));
         }
+        let named = table.columns.iter().filter(|column| {
+            choice.columns != Columns::All && choice.columns.contains(&column.name)
+        });
         chosen.push(Chosen {
+            numbers: named
+                .map(|column| (column.name.clone(), column.number))
+                .collect(),
             oids: [&[table.oid], &table.descendants[..]].concat(),
             name: table.name,
             columns: choice.columns,

@@ -4,8 +4,9 @@
 //! timeout on the stream, which may be silent for as long as the server decodes. It also ends the stream when the server
 //! shuts down, which would otherwise wait for the confirmation of each commit.
 
+mod rows;
+
 use std::convert::Infallible;
-use std::mem;
 use std::time::{Duration, Instant};
 
 use postgres_protocol::message::frontend;
@@ -14,12 +15,15 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::decoder::Decoder;
 use super::event::SlotEvent;
+use super::load::{Load, Request};
+use super::outbox::{Batch, Outbox};
+use super::reader::Reader;
+use super::record::Order;
 use super::rights::Rights;
 use super::state::{SlotName, State, in_use, useless};
 use crate::catalog::PREAMBLE;
 use crate::catalog::obstacles;
 use crate::catalog::table::number;
-use crate::connection::fields::Fields;
 use crate::connection::open::connect;
 use crate::connection::wire::{Connection, server_error};
 use crate::error::{Error, Obstacle};
@@ -27,17 +31,20 @@ use crate::follow::read::END_OF_LOG;
 use crate::follow::slot::{flush_log, prepare};
 use crate::follow::visibility::Visible;
 use crate::follow::waiting::pause;
+use crate::pgoutput::{Begin, Frame, Message};
 use crate::plan::Plan;
 use crate::warning::warn_once;
 
 const CHECK: Duration = Duration::from_secs(1);
-/// A batch takes no further message after this many bytes of the stream.
-const BATCH_BYTES: usize = 256 << 10;
 /// The longest wait for the server to take the last confirmation.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// Events, each with the position that confirms it. Only a commit has one.
-pub(super) type Batch = Vec<(SlotEvent, u64)>;
+/// The choices of a consumer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Options {
+    pub(super) wants_prev: bool,
+    pub(super) page_rows: usize,
+}
 
 pub(super) struct Session {
     db: Connection,
@@ -50,8 +57,16 @@ pub(super) struct Session {
     /// A snapshot from after the last check. An older one could not widen the ids of the stream.
     visible: Option<Visible>,
     checked: Instant,
-    batch: Batch,
-    batch_bytes: usize,
+    state: State,
+    /// Whether `state` was read after the last snapshot, and so shows the current transaction.
+    is_state_current: bool,
+    has_state: bool,
+    load: Load,
+    reader: Reader,
+    page_rows: usize,
+    /// The request in the current transaction.
+    request: Option<Request>,
+    outbox: Outbox,
     is_in_transaction: bool,
     /// Every commit before this position has become events.
     passed: u64,
@@ -69,11 +84,13 @@ impl Session {
     pub(super) async fn open(
         plan: Plan,
         name: SlotName,
+        options: Options,
         confirmed: watch::Receiver<u64>,
     ) -> Result<Self, Error> {
         let mut db = connect(&plan.config, plan.timeout).await?;
         let state = State::read(&mut db, &name).await?;
         let (slot, publication) = state.require_complete(&name)?;
+        state.warn_near_limit(&name);
         state.require_permission()?;
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
@@ -83,63 +100,50 @@ impl Session {
             .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
             .await?;
         flush_log(&mut db, true).await?;
-        let (mut stream, process) = match prepare(&plan.config, &db).await {
-            Ok(prepared) => prepared,
-            Err(error) => {
-                return Err(Error::NoSlot(obstacles::of_refusal(
-                    error,
-                    &plan.config.user,
-                )?));
-            }
-        };
-        let start = format!(
-            "START_REPLICATION SLOT \"{name}\" LOGICAL 0/0 (proto_version '1', publication_names '{}')",
-            name.publication()
-        );
-        let started = stream.execute(&start).await;
-        // Another consumer may have come or gone since the first read, and the catalog explains a failure best.
-        let state = State::read(&mut db, &name).await?;
-        let (slot, _) = state.require_complete(&name)?;
-        if let Some(other) = slot.process.filter(|other| *other != process) {
-            return Err(in_use(&name, other));
-        }
-        started?;
+        let has_state = publication.order() != Order::Never;
+        let (stream, process, state) = start(&plan, &mut db, &name, has_state).await?;
+        let position = state.require_complete(&name)?.0.confirmed;
         Ok(Self {
             db,
             stream,
             name,
             process,
             rights,
-            decoder: Decoder::default(),
+            decoder: Decoder::new(options.wants_prev),
             visible: None,
             checked: Instant::now(),
-            batch: Batch::new(),
-            batch_bytes: 0,
+            state,
+            is_state_current: false,
+            has_state,
+            load: Load::new(position),
+            reader: Reader::default(),
+            page_rows: options.page_rows,
+            request: None,
+            outbox: Outbox::default(),
             is_in_transaction: false,
-            passed: slot.confirmed,
+            passed: position,
             delivered: 0,
             confirmed,
-            reported: slot.confirmed,
+            reported: position,
             present: Some(number(&present)?),
         })
     }
 
     pub(super) async fn run(&mut self, batches: &mpsc::Sender<Batch>) -> Result<Infallible, Error> {
         loop {
-            while self.batch_bytes < BATCH_BYTES && self.stream.has_message()? {
-                self.take_message()
-                    .await
-                    .map_err(|error| self.explain(error))?;
+            while !self.outbox.is_full() && self.stream.has_message()? {
+                self.take_message().await?;
             }
+            self.load.request_next(&mut self.db, &self.name).await?;
             tokio::select! {
                 biased;
                 () = sleep_until((self.checked + CHECK).into()) => self.check().await?,
                 Ok(()) = self.confirmed.changed() => self.report(false).await?,
-                permit = batches.reserve(), if !self.batch.is_empty() => {
-                    permit.map_err(|_| Error::Stopped)?.send(mem::take(&mut self.batch));
-                    self.batch_bytes = 0;
+                permit = batches.reserve(), if !self.outbox.is_empty() => {
+                    self.fill_gaps().await?;
+                    permit.map_err(|_| Error::Stopped)?.send(self.outbox.take());
                 }
-                filled = self.stream.fill(), if self.batch_bytes < BATCH_BYTES => filled?,
+                filled = self.stream.fill(), if !self.outbox.is_full() => filled?,
             }
         }
     }
@@ -156,29 +160,35 @@ impl Session {
                 .await?;
             // The server handles our messages in order.
             while self.stream.receive().await?.0 != b'c' {}
+            if self.present.is_none() {
+                self.free_log().await?;
+            }
             Ok::<_, Error>(())
         };
         // At worst, the next consumer repeats some changes.
         let _unconfirmed = timeout(FAREWELL, farewell).await;
     }
 
-    fn explain(&self, error: Error) -> Error {
-        match error.code() {
-            "42704" => useless(
-                &self.name,
-                &format!("its publication was missing for a while ({error})"),
-            ),
-            "22P05" | "22021" => useless(
-                &self.name,
-                &format!("the server cannot send its next change ({error})"),
-            ),
-            _ => error,
-        }
+    /// Lets the slot give up the log before its own position. The server finishes this also after we have left.
+    ///
+    /// A stream moves the start of the retained log only one step per confirmation, so most of a backlog would stay until the
+    /// next consumer comes. This confirms nothing, and fails without harm if a spare has taken the slot.
+    async fn free_log(&mut self) -> Result<(), Error> {
+        // The stream has released the slot once it is ready for a query.
+        while self.stream.receive().await?.0 != b'Z' {}
+        let sql = format!(
+            "SET client_connection_check_interval = 0; SELECT pg_replication_slot_advance(slot_name, confirmed_flush_lsn)
+            FROM pg_replication_slots WHERE slot_name = '{}' AND NOT active",
+            self.name
+        );
+        self.stream.execute(&sql).await
     }
 
-    async fn check(&mut self) -> Result<(), Error> {
+    async fn read_state(&mut self) -> Result<(), Error> {
         let state = State::read(&mut self.db, &self.name).await?;
-        let (slot, _) = state.require_complete(&self.name)?;
+        let (slot, publication) = state.require_complete(&self.name)?;
+        state.warn_near_limit(&self.name);
+        require_same_kind(&state, self.has_state)?;
         state.require_permission()?;
         if slot.process != Some(self.process) {
             return Err(Error::NoSlot(Obstacle::new(
@@ -186,7 +196,14 @@ impl Session {
                 "check the server's log",
             )));
         }
-        self.rights.expire();
+        self.rights.expire(publication);
+        self.state = state;
+        self.is_state_current = true;
+        Ok(())
+    }
+
+    async fn check(&mut self) -> Result<(), Error> {
+        self.read_state().await?;
         self.decoder.forget_grants();
         self.visible = None;
         self.checked = Instant::now();
@@ -201,12 +218,18 @@ impl Session {
         } else {
             confirmed
         };
-        self.reported = self.reported.max(position);
+        self.reported = self
+            .reported
+            .max(position.min(self.load.note_confirmation(confirmed)));
         self.stream.confirm(self.reported, wants_reply).await
     }
 
     async fn take_message(&mut self) -> Result<(), Error> {
-        let mut data = match self.stream.take()? {
+        let data = match self
+            .stream
+            .take()
+            .map_err(|error| explain(&self.name, error))?
+        {
             (b'd', data) => data,
             (b'c' | b'C', _) => return Err(self.stream.shuts_down()),
             (b'N', notice) => {
@@ -216,58 +239,86 @@ impl Session {
             }
             _ => return Ok(()),
         };
-        if data.u8()? == b'k' {
-            let (position, _time, wants_reply) = (data.u64()?, data.u64()?, data.u8()?);
-            self.pass(position);
-            return if wants_reply == 1 {
-                self.report(false).await
-            } else {
-                Ok(())
-            };
-        }
-        // Two positions and a time.
-        data.bytes(24)?;
-        let size = data.0.len();
-        let emit = |event| {
-            self.batch.push((event, 0));
-            self.batch_bytes += size;
+        let data = match Frame::parse(data)? {
+            Frame::Data(data) => data,
+            Frame::Keepalive {
+                position,
+                wants_reply,
+            } => {
+                self.pass(position);
+                return if wants_reply {
+                    self.report(false).await
+                } else {
+                    Ok(())
+                };
+            }
         };
-        match data.u8()? {
-            b'B' => {
-                let (commit, _time, xid) = (data.u64()?, data.u64()?, data.u32()?);
-                self.decoder.begin(commit);
+        let size = data.0.len();
+        match Message::parse(data, false)?.0 {
+            Message::Begin(begin) => {
+                self.decoder.begin(begin);
                 self.is_in_transaction = true;
-                self.wait_until_visible(xid).await?;
+                self.wait_until_visible(begin.xid).await?;
             }
-            b'C' => {
-                let end = end_of_commit(data)?;
-                self.end_transaction(end);
-            }
-            kind @ (b'I' | b'U' | b'D') => {
-                let oid = data.u32()?;
+            Message::Commit { end, .. } => self.end_transaction(end).await?,
+            Message::Change(change) => {
+                let oid = change.oid;
                 if let Some(name) = self.decoder.ungranted(oid) {
-                    let (access, chosen) = self.rights.get(&mut self.db, oid, name).await?;
-                    self.decoder.grant(oid, access, chosen)?;
+                    let grant = self.rights.get(&mut self.db, oid, name).await?;
+                    self.decoder.grant(oid, &grant)?;
                 }
-                self.decoder.change(oid, kind == b'I', data, emit)?;
+                let incomplete = self
+                    .decoder
+                    .change(change, |event| self.outbox.push(event, size))?;
+                if let Some(key) = incomplete.filter(|_| self.has_state) {
+                    self.outbox
+                        .push_gap(oid, self.decoder.transaction.commit, key);
+                }
             }
-            b'T' => self.decoder.truncate(data, emit)?,
-            b'R' => self.rights.expire_table(self.decoder.add_relation(data)?),
-            b'Y' => self.decoder.add_type(data)?,
-            // The origin of a replicated transaction.
-            b'O' => {}
+            Message::Truncate(oids) => {
+                for oid in oids {
+                    self.outbox.push(self.decoder.truncate(oid)?, size);
+                }
+            }
+            Message::Relation(relation) => {
+                self.decoder.add_relation(&relation);
+                self.rights.note_description(relation.oid);
+            }
+            Message::Type { oid, builtin } => self.decoder.add_type(oid, builtin),
+            Message::Emitted {
+                position,
+                prefix,
+                content,
+            } if self.is_in_transaction && prefix == self.name.publication().as_bytes() => {
+                let request = Request::parse(content);
+                self.note_request(request, position).await?;
+            }
+            Message::Emitted { .. } | Message::Origin => {}
             _ => return Err(Error::malformed()),
         }
         Ok(())
     }
 
-    fn end_transaction(&mut self, end: u64) {
-        if let Some(event) = self.decoder.commit() {
-            self.batch.push((event, end));
+    async fn end_transaction(&mut self, end: u64) -> Result<(), Error> {
+        let ends_page = self.request.is_some();
+        if let Some(request) = self.request.take() {
+            self.push_page(request, end).await?;
+        }
+        if ends_page || self.decoder.count > 0 {
+            let Begin { commit, time, .. } = self.decoder.transaction;
+            self.outbox.push_commit(
+                SlotEvent::Commit {
+                    commit,
+                    time,
+                    ends_page,
+                },
+                end,
+            );
             self.delivered = end;
         }
         self.is_in_transaction = false;
         self.pass(end);
+        Ok(())
     }
 
     /// Notes a position of the stream, unless it is within a transaction.
@@ -278,10 +329,10 @@ impl Session {
         self.passed = self.passed.max(position);
         if self
             .present
-            .take_if(|present| *present <= self.passed)
+            .take_if(|present| *present <= self.passed && !self.load.is_open())
             .is_some()
         {
-            self.batch.push((SlotEvent::CaughtUp, 0));
+            self.outbox.push(SlotEvent::CaughtUp, 0);
         }
     }
 
@@ -301,14 +352,68 @@ impl Session {
                 self.check().await?;
             }
             self.visible = Some(Visible::read(&mut self.db).await?);
+            self.rights.note_snapshot();
+            self.is_state_current = false;
             attempts += 1;
         }
         Ok(())
     }
 }
 
-fn end_of_commit(mut message: Fields<'_>) -> Result<u64, Error> {
-    // Flags, and the start of the commit record.
-    message.bytes(9)?;
-    message.u64()
+/// Starts the stream. Returns it with the server's process, and with the state from after that start.
+async fn start(
+    plan: &Plan,
+    db: &mut Connection,
+    name: &SlotName,
+    has_state: bool,
+) -> Result<(Connection, u32, State), Error> {
+    let (mut stream, process) = match prepare(&plan.config, db).await {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            return Err(Error::NoSlot(obstacles::of_refusal(
+                error,
+                &plan.config.user,
+            )?));
+        }
+    };
+    let start = format!(
+        "START_REPLICATION SLOT \"{name}\" LOGICAL 0/0 (proto_version '1', publication_names '{}', messages '{has_state}')",
+        name.publication()
+    );
+    let started = stream.execute(&start).await;
+    // Another consumer may have come or gone since the first read, and the catalog explains a failure best.
+    let state = State::read(db, name).await?;
+    let (slot, _) = state.require_complete(name)?;
+    if let Some(other) = slot.process.filter(|other| *other != process) {
+        return Err(in_use(name, other));
+    }
+    started?;
+    require_same_kind(&state, has_state)?;
+    Ok((stream, process, state))
+}
+
+/// A stream without messages would confirm past a load.
+fn require_same_kind(state: &State, has_state: bool) -> Result<(), Error> {
+    if has_state == (state.order() == Order::Never) {
+        return Err(Error::NoSlot(Obstacle::new(
+            "`install` has given the slot a state, or has taken it away",
+            "consume it again",
+        )));
+    }
+    Ok(())
+}
+
+/// Explains the errors of the stream that no retry heals.
+fn explain(name: &SlotName, error: Error) -> Error {
+    match error.code() {
+        "42704" => useless(
+            name,
+            &format!("its publication was missing for a while ({error})"),
+        ),
+        "22P05" | "22021" => useless(
+            name,
+            &format!("the server cannot send its next change ({error})"),
+        ),
+        _ => error,
+    }
 }

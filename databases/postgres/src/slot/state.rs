@@ -3,25 +3,27 @@
 //! The stream says nothing when a table leaves the publication. Its return gives the membership a new oid, so the
 //! publication's comment records those oids, and any other one means that changes may be missing.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use postgres_protocol::escape::escape_literal;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
+use super::record::{Order, Record};
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
 use crate::catalog::rights::{MAY_LOG_IN, login_refusal};
 use crate::catalog::{PREAMBLE, PREFIX};
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
+use crate::warning::warn_once;
 
 /// These surround the name of a slot in that of its publication. Earlier releases drop what starts with `kvwatch_`.
 const BEFORE: &str = "slot_";
 const AFTER: &str = "_kvwatch";
 const MAX_NAME: usize = 63 - BEFORE.len() - AFTER.len();
 
-const FORMAT: u32 = 1;
+pub(super) const NO_RECORD: &str =
+    "its publication was created anew, as by pg_upgrade, or its comment was edited";
 
 /// A name that needs no quotes within a statement's text.
 #[derive(Clone, Debug)]
@@ -68,7 +70,10 @@ impl fmt::Display for SlotName {
 pub(super) struct State {
     pub(super) slot: Option<ServerSlot>,
     pub(super) publication: Option<Publication>,
-    pub(super) has_wal_limit: bool,
+    /// The limit on the log that a slot retains.
+    pub(super) allowed_bytes: Option<u64>,
+    /// The statement that lets this role write messages, if it may not.
+    missing_grant: Option<String>,
     is_standby: bool,
     is_synchronous: bool,
     may_log_in: bool,
@@ -98,6 +103,9 @@ pub(super) struct Publication {
     /// The transaction that has last changed its options or its owner.
     xmin: String,
     comment: Option<String>,
+    pub(super) owner: String,
+    /// Whether this role may alter it.
+    pub(super) is_own: bool,
     pub(super) members: Vec<Member>,
     /// A table that has the recorded name of a member, and is none itself.
     #[serde(skip)]
@@ -107,7 +115,7 @@ pub(super) struct Publication {
 #[derive(Deserialize)]
 pub(super) struct Member {
     /// The oid of its row in `pg_publication_rel`.
-    membership: u32,
+    pub(super) membership: u32,
     pub(super) oid: u32,
     schema: String,
     table: String,
@@ -125,45 +133,25 @@ impl Member {
     }
 }
 
-/// The content of the comment.
-#[derive(Deserialize, Serialize)]
-struct Record {
-    version: u32,
-    publication: u32,
-    xmin: String,
-    /// The name of each table at that time, by its membership.
-    tables: BTreeMap<u32, String>,
-}
-
 impl Publication {
-    fn record(&self) -> Option<Record> {
-        let record: Record = serde_json::from_str(self.comment.as_ref()?).ok()?;
-        (record.version == FORMAT && record.publication == self.oid).then_some(record)
+    pub(super) fn record(&self) -> Option<Record> {
+        Record::parse(self.comment.as_ref()?).filter(|record| record.publication == self.oid)
+    }
+
+    pub(super) fn order(&self) -> Order {
+        self.record().map_or(Order::Never, |record| record.order())
+    }
+
+    /// The tables that were installed without a key.
+    pub(super) fn keyless(&self) -> Vec<u32> {
+        self.record()
+            .map(|record| record.keyless)
+            .unwrap_or_default()
     }
 
     /// Whether its slot was ever complete.
     pub(super) fn was_recorded(&self) -> bool {
         self.comment.is_some()
-    }
-
-    /// Returns the statement that records the publication as it is now.
-    pub(super) fn record_sql(&self, slot: &SlotName) -> String {
-        let tables = self
-            .members
-            .iter()
-            .map(|member| (member.membership, member.name().to_string()));
-        let record = Record {
-            version: FORMAT,
-            publication: self.oid,
-            xmin: self.xmin.clone(),
-            tables: tables.collect(),
-        };
-        let text = serde_json::to_string(&record).expect("a record is plain data");
-        format!(
-            "COMMENT ON PUBLICATION {} IS {};",
-            slot.publication(),
-            escape_literal(&text)
-        )
     }
 
     /// A migration may rename a table away, and give its name to a new one.
@@ -226,7 +214,10 @@ impl State {
         let publication = name.publication();
         let sql = format!(
             "{PREAMBLE} SELECT json_build_object(
-                'has_wal_limit', current_setting('max_slot_wal_keep_size') <> '-1', 'is_standby', pg_is_in_recovery(),
+                'missing_grant', (SELECT min(format('GRANT EXECUTE ON FUNCTION %s TO %I', oid::regprocedure, current_user)) FROM pg_proc
+                    WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace
+                        AND proargtypes[2] = 'text'::regtype AND NOT has_function_privilege(oid, 'EXECUTE')),
+                'allowed_bytes', pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')), 'is_standby', pg_is_in_recovery(),
                 'is_synchronous', {IS_SYNCHRONOUS}, 'may_log_in', {MAY_LOG_IN},
                 'slot', (SELECT json_build_object(
                     'fits', (database = current_database() AND plugin = 'pgoutput' AND NOT temporary) IS TRUE,
@@ -237,6 +228,7 @@ impl State {
                     FROM pg_replication_slots WHERE slot_name = '{name}'),
                 'publication', (SELECT json_build_object(
                     'oid', p.oid::int8, 'xmin', p.xmin, 'comment', obj_description(p.oid, 'pg_publication'),
+                    'owner', pubowner::regrole, 'is_own', pg_has_role(pubowner, 'USAGE'),
                     'members', ARRAY(SELECT json_build_object(
                         'membership', r.oid::int8, 'oid', c.oid::int8, 'schema', nspname, 'table', relname,
                         'partitions', partitions, 'unfit_partition', (SELECT min(oid::regclass::text) FROM pg_class
@@ -255,6 +247,18 @@ impl State {
             publication.usurper = publication.find_usurper(db).await?;
         }
         Ok(state)
+    }
+
+    pub(super) fn members(&self) -> &[Member] {
+        self.publication
+            .as_ref()
+            .map_or(&[], |publication| &publication.members)
+    }
+
+    pub(super) fn order(&self) -> Order {
+        self.publication
+            .as_ref()
+            .map_or(Order::Never, Publication::order)
     }
 
     /// A standby has no slot of ours, or one that it cannot use.
@@ -283,20 +287,72 @@ impl State {
         }
     }
 
-    /// Fails if an existing slot can never deliver again.
+    /// Fails if no `install` of this release can make the slot deliver again.
     pub(super) fn require_intact(&self, name: &SlotName) -> Result<(), Error> {
-        let Some((slot, publication)) = self.slot.as_ref().zip(self.publication.as_ref()) else {
+        let comment = self
+            .publication
+            .as_ref()
+            .and_then(|publication| publication.comment.as_deref());
+        if let Some(version) = comment.and_then(Record::later_version) {
+            return Err(Error::invalid(format!(
+                "slot {name} has a record of version {version}, which needs a later release of kvwatch: upgrade"
+            )));
+        }
+        if self.slot.as_ref().is_some_and(|slot| slot.is_lost) {
+            return Err(useless(
+                name,
+                "the server has given it up, as it does above max_slot_wal_keep_size",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Fails if nothing tells whether the publication has been the same all along.
+    pub(super) fn require_record(&self, name: &SlotName) -> Result<(), Error> {
+        if self.slot.is_none()
+            || self
+                .publication
+                .as_ref()
+                .is_none_or(|publication| publication.record().is_some())
+        {
+            return Ok(());
+        }
+        Err(missed(
+            name,
+            format!(
+                "{NO_RECORD}. Run `kvwatch install URL --slot {name}` to continue with the changes that the slot has"
+            ),
+        ))
+    }
+
+    /// Fails if this role cannot write the requests of a load.
+    pub(super) fn require_messages(&self) -> Result<(), Error> {
+        let Some(grant) = &self.missing_grant else {
             return Ok(());
         };
-        let cause = if slot.is_lost {
-            "the server has given it up, as it does above max_slot_wal_keep_size"
-        } else if publication.record().is_some() {
-            return Ok(());
-        } else {
-            // The stream would jam on PostgreSQL 15, and skip rows on 18.
-            "its publication was created anew, or has lost its comment"
+        Err(Error::NoSlot(Obstacle::new(
+            "a load keeps its place in messages, which the role may not write",
+            format!("run `{grant}`"),
+        )))
+    }
+
+    /// Warns at each tenth of the limit, from its half on.
+    pub(super) fn warn_near_limit(&self, name: &SlotName) {
+        let Some((slot, allowed)) = self.slot.as_ref().zip(self.allowed_bytes) else {
+            return;
         };
-        Err(useless(name, cause))
+        let tenths = slot
+            .retained_bytes
+            .saturating_mul(10)
+            .checked_div(allowed)
+            .unwrap_or(10)
+            .min(10);
+        if tenths >= 5 {
+            warn_once(&format!(
+                "slot {name} retains over {tenths}0% of the {allowed} bytes of WAL beyond which it is lost: let its consumer \
+                 catch up, end long transactions, or raise max_slot_wal_keep_size"
+            ));
+        }
     }
 
     /// Returns the slot and its publication if they have every change, and may be consumed.
@@ -307,6 +363,7 @@ impl State {
         self.require_primary()?;
         self.require_own(name)?;
         self.require_intact(name)?;
+        self.require_record(name)?;
         let install = format!("`kvwatch install URL --slot {name} --table NAME`");
         let Some((slot, publication)) = self.slot.as_ref().zip(self.publication.as_ref()) else {
             let cause = "it does not exist: it was never installed, or a failover, a restore or somebody has removed it";
@@ -333,6 +390,15 @@ impl State {
                  REPLICA IDENTITY DEFAULT`"
                 ),
             ));
+        }
+        if publication.order() == Order::Owed {
+            return Err(Error::NoSlot(Obstacle::new(
+                format!("the load of slot {name} is not ordered yet"),
+                format!(
+                    "let `kvwatch install URL --slot {name} --state` finish, as role {}",
+                    publication.owner
+                ),
+            )));
         }
         Ok((slot, publication))
     }

@@ -1,0 +1,396 @@
+//! Installing a slot, in three steps. Each role takes those that it may, and is told the next.
+//!
+//! | step | role |
+//! | --- | --- |
+//! | the publication and its record | the owner of the tables |
+//! | the slot | one that may replicate |
+//! | with a state: the order of a load | the owner again |
+
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::load::Request;
+use super::record::{Order, Record};
+use super::state::{NO_RECORD, Publication, ServerSlot, SlotName, State};
+use super::upkeep::{drop_slot, warn_of_gap};
+use crate::catalog::choice::{Choice, Columns};
+use crate::catalog::table::{Table, describe_for_slot};
+use crate::catalog::{PREAMBLE, obstacles};
+use crate::connection::open::connect;
+use crate::connection::wire::Connection;
+use crate::error::{Error, Obstacle};
+use crate::follow::slot::prepare;
+use crate::follow::waiting::{pause, wait_for_writers};
+use crate::plan::Plan;
+use crate::upkeep::{LOCK_TIMEOUT, publication_options, publish};
+use crate::warning::warn_once;
+
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Wishes {
+    pub(super) allows_unlimited_wal: bool,
+    pub(super) wants_state: bool,
+}
+
+struct Installer {
+    db: Connection,
+    name: SlotName,
+    /// The named tables that the publication lacks.
+    new_tables: Vec<Table>,
+    earlier: State,
+    orders_load: bool,
+}
+
+pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Result<(), Error> {
+    let mut db = connect(&plan.config, plan.timeout).await?;
+    let plan = plan.resolve(&mut db).await?;
+    let mut new_tables = describe_for_slot(&mut db, &plan.tables).await?;
+    new_tables.iter().try_for_each(check_table)?;
+    let earlier = explain_wait(after_other_install(&mut db, &name)).await?;
+    earlier.require_primary()?;
+    earlier.require_own(&name)?;
+    earlier.require_intact(&name)?;
+    if new_tables.is_empty() && earlier.publication.is_none() {
+        return Err(Error::NothingWatched);
+    }
+    new_tables.retain(|table| {
+        earlier
+            .members()
+            .iter()
+            .all(|member| member.oid != table.oid)
+    });
+    let is_load_due = is_load_due(&earlier, &new_tables);
+    let mut installer = Installer {
+        db,
+        name,
+        new_tables,
+        earlier,
+        orders_load: wishes.wants_state || is_load_due,
+    };
+    if installer.orders_load {
+        installer.require_loadable().await?;
+    }
+    if installer.earlier.slot.is_none() {
+        installer.create(&plan, wishes).await?;
+    } else {
+        installer.publish().await?;
+        if !plan.tables.is_empty() {
+            // The slot lacks the earlier changes of open transactions to new tables. An interrupted `install` may have added them.
+            explain_wait(wait_for_writers(&mut installer.db)).await?;
+        }
+    }
+    if installer.orders_load {
+        installer.order_load().await?;
+    }
+    if is_load_due && !wishes.wants_state {
+        tracing::warn!(
+            "slot {} has a state, so its consumer gets a reset and all rows",
+            installer.name
+        );
+    }
+    Ok(())
+}
+
+fn check_table(table: &Table) -> Result<(), Error> {
+    table.warn_of_rival_key();
+    if table.key.is_empty() && table.is_partitioned {
+        tracing::warn!(
+            "table {} has no key, and a new partition inherits no replica identity: give each REPLICA IDENTITY FULL, or its \
+             updates and deletes fail",
+            table.name
+        );
+    }
+    table
+        .obstacle
+        .clone()
+        .map_or(Ok(()), |obstacle| Err(Error::NoSlot(obstacle)))
+}
+
+/// Whether the slot has a state that its consumer cannot have in full.
+fn is_load_due(state: &State, new_tables: &[Table]) -> bool {
+    let Some(record) = state.publication.as_ref().and_then(Publication::record) else {
+        return false;
+    };
+    // A migration or an interrupted `install` may have added a table.
+    let is_recorded = state
+        .members()
+        .iter()
+        .all(|member| record.tables.contains_key(&member.membership));
+    match record.order() {
+        Order::Never => false,
+        Order::Owed => true,
+        Order::At(_) => state.slot.is_none() || !is_recorded || !new_tables.is_empty(),
+    }
+}
+
+impl Installer {
+    async fn require_loadable(&mut self) -> Result<(), Error> {
+        self.earlier.require_messages()?;
+        let members = self.earlier.members().iter().map(|member| Choice {
+            name: member.name(),
+            columns: Columns::All,
+        });
+        let members = describe_for_slot(&mut self.db, &Vec::from_iter(members)).await?;
+        match members.iter().chain(&self.new_tables).find(|table| table.key.is_empty()) {
+            Some(table) => Err(table.unfit("it has no key, which a slot with a state needs: add a primary key, or give it a slot without --state")),
+            None => Ok(()),
+        }
+    }
+
+    /// Creates the slot, after its publication.
+    async fn create(&mut self, plan: &Plan, wishes: Wishes) -> Result<(), Error> {
+        require_fit_server(
+            &mut self.db,
+            self.earlier.allowed_bytes.is_some() || wishes.allows_unlimited_wal,
+        )
+        .await?;
+        let mut stream = match prepare(&plan.config, &self.db).await {
+            Ok((stream, _)) => Ok(stream),
+            Err(error) if error.code() == INSUFFICIENT_PRIVILEGE => {
+                Err(obstacles::of_refusal(error, &plan.config.user)?)
+            }
+            Err(error) => {
+                return Err(Error::NoSlot(obstacles::of_refusal(
+                    error,
+                    &plan.config.user,
+                )?));
+            }
+        };
+        let is_new = self.earlier.publication.is_none();
+        let publication = self.name.publication();
+        if is_new {
+            let sql = format!(
+                "CREATE PUBLICATION {publication} WITH ({})",
+                publication_options(&self.db)
+            );
+            self.db
+                .execute(&sql)
+                .await
+                .map_err(|error| self.explain_refusal(error))?;
+        }
+        let mut created = self.publish().await;
+        if let (Ok(()), Ok(stream)) = (&created, &mut stream) {
+            created = self.create_slot(stream).await;
+        }
+        if created.is_err() && is_new && State::read(&mut self.db, &self.name).await?.slot.is_none()
+        {
+            // It would only restrict the application's migrations.
+            self.db
+                .execute(&format!(
+                    "{LOCK_TIMEOUT} DROP PUBLICATION IF EXISTS {publication}"
+                ))
+                .await?;
+        }
+        created?;
+        if let Err(Obstacle { cause, remedy }) = stream {
+            return Err(Error::NoSlot(Obstacle::new(
+                format!(
+                    "only the publication of slot {} is installed, and {cause}",
+                    self.name
+                ),
+                format!("run the same command as a role that may replicate, or first {remedy}"),
+            )));
+        }
+        let was_gone = self
+            .earlier
+            .publication
+            .as_ref()
+            .is_some_and(Publication::was_recorded);
+        warn_of_gap(
+            &self.name,
+            was_gone.then(|| "it did not exist until now".to_owned()),
+        );
+        Ok(())
+    }
+
+    async fn create_slot(&mut self, stream: &mut Connection) -> Result<(), Error> {
+        let name = &self.name;
+        let failover = if stream.version >= 17 {
+            ", failover => true"
+        } else {
+            ""
+        };
+        let sql =
+            format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput'{failover})");
+        stream.timeout = Duration::MAX;
+        explain_wait(stream.execute(&sql)).await?;
+        // The creation has waited for a `remove` that did not see the slot yet.
+        if State::read(&mut self.db, name).await?.publication.is_none() {
+            stream.execute(&drop_slot(name)).await?;
+            return Err(Error::invalid(format!(
+                "slot {name} was removed meanwhile: install it again"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Adds the tables, and records the publication. Another role only checks that the owner has done that.
+    async fn publish(&mut self) -> Result<(), Error> {
+        let earlier = self.earlier.publication.as_ref();
+        let gap = earlier.and_then(Publication::gap);
+        let lacks_record = earlier.is_some_and(|publication| publication.record().is_none());
+        if earlier.is_some_and(|publication| !publication.is_own) {
+            let is_done = self.new_tables.is_empty() && gap.is_none() && !lacks_record;
+            return if is_done {
+                Ok(())
+            } else {
+                Err(self.ask_owner("the publication lacks a table, or has changed"))
+            };
+        }
+        for table in &self.new_tables {
+            let sql = format!(
+                "ALTER PUBLICATION {} ADD TABLE {}",
+                self.name.publication(),
+                table.name.sql()
+            );
+            publish(&mut self.db, table, &sql)
+                .await
+                .map_err(|error| self.explain_refusal(error))?;
+        }
+        if self.earlier.slot.is_none() {
+            return self
+                .record(if self.orders_load {
+                    Order::Owed
+                } else {
+                    Order::Never
+                })
+                .await;
+        }
+        warn_of_gap(&self.name, gap);
+        if lacks_record {
+            tracing::warn!(
+                "slot {} is accepted, although {NO_RECORD}. It has lost any changes from while it had no publication. If it had a \
+                 state, --state must be given again",
+                self.name
+            );
+        }
+        // The order of a load brings its own record. Until then, new tables stay unrecorded, and so due for a load.
+        if self.orders_load {
+            Ok(())
+        } else {
+            self.record(self.earlier.order()).await
+        }
+    }
+
+    async fn record(&mut self, order: Order) -> Result<(), Error> {
+        self.db
+            .execute(&format!("BEGIN; {PREAMBLE} {LOCK_TIMEOUT}"))
+            .await?;
+        let written = Record::write(&mut self.db, &self.name.publication(), order).await;
+        // This rolls a failed transaction back.
+        written.and(self.db.execute("COMMIT").await)
+    }
+
+    async fn order_load(&mut self) -> Result<(), Error> {
+        if self
+            .earlier
+            .publication
+            .as_ref()
+            .is_some_and(|publication| !publication.is_own)
+        {
+            return Err(self.ask_owner(
+                "the slot is installed, but only the owner of its publication can order a load",
+            ));
+        }
+        // The first page must see each commit that the slot lacks.
+        explain_wait(wait_for_writers(&mut self.db)).await?;
+        if !matches!(self.earlier.order(), Order::At(_)) {
+            // A consumer that has not asked for messages would confirm past the request. This record makes it leave.
+            self.record(Order::Owed).await?;
+            let start = Instant::now();
+            while State::read(&mut self.db, &self.name)
+                .await?
+                .slot
+                .is_some_and(|slot| slot.process.is_some())
+            {
+                if start.elapsed() > 2 * EXPLAIN_AFTER {
+                    warn_once(
+                        "the load waits until the slot's consumer has left: see pg_replication_slots",
+                    );
+                }
+                sleep(pause(start)).await;
+            }
+        }
+        self.db.execute(&format!("BEGIN; {LOCK_TIMEOUT}")).await?;
+        let position = Request::First.write(&mut self.db, &self.name).await?;
+        Record::write(&mut self.db, &self.name.publication(), Order::At(position)).await?;
+        // Unlike later requests, this one must outlast a failover.
+        self.db
+            .execute("SET LOCAL synchronous_commit = on; COMMIT")
+            .await
+    }
+
+    fn explain_refusal(&self, error: Error) -> Error {
+        match error {
+            Error::Server { code, message } if code == INSUFFICIENT_PRIVILEGE => {
+                let message = format!(
+                    "{message}. Run the same command as the owner first, or put the output of --sql into a migration"
+                );
+                Error::Server { code, message }
+            }
+            other => other,
+        }
+    }
+
+    fn ask_owner(&self, cause: &str) -> Error {
+        let owner = self
+            .earlier
+            .publication
+            .as_ref()
+            .map_or("", |publication| &publication.owner);
+        Error::NoSlot(Obstacle::new(
+            cause,
+            format!("run the same command as role {owner}"),
+        ))
+    }
+}
+
+/// Reads the state once nobody is creating the slot.
+async fn after_other_install(db: &mut Connection, name: &SlotName) -> Result<State, Error> {
+    let start = Instant::now();
+    loop {
+        let state = State::read(db, name).await?;
+        if !state
+            .slot
+            .as_ref()
+            .is_some_and(ServerSlot::is_being_created)
+        {
+            return Ok(state);
+        }
+        sleep(pause(start)).await;
+    }
+}
+
+async fn require_fit_server(db: &mut Connection, is_safe: bool) -> Result<(), Error> {
+    if let Some(obstacle) = obstacles::judge(db, &[])
+        .await?
+        .of_server
+        .into_iter()
+        .next()
+    {
+        return Err(Error::NoSlot(obstacle));
+    }
+    if !is_safe {
+        return Err(Error::NoSlot(Obstacle::new(
+            "the server has no max_slot_wal_keep_size, so a slot that nobody consumes would fill its disk",
+            "run `ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'` with a size that the disk can spare, and `SELECT \
+             pg_reload_conf()`. Or accept that risk with --allow-unlimited-wal",
+        )));
+    }
+    Ok(())
+}
+
+async fn explain_wait<T>(wait: impl Future<Output = T>) -> T {
+    let explain = async {
+        sleep(EXPLAIN_AFTER).await;
+        tracing::warn!("the slot waits for the open write transactions: see pg_stat_activity");
+        std::future::pending().await
+    };
+    tokio::select! {
+        waited = wait => waited,
+        never = explain => never,
+    }
+}
