@@ -286,12 +286,23 @@ class IncrementalTest(Modes, FileTest):
         self.insert(a="bad", b=1, c=1)
         self.assertEqual(set(keys(self.follow(REFUSE, "--columns=name,value"), 2)), {"b", "c"})
 
-    def test_flaky_service_rotates_no_rows_for_ever(self):
+    def test_flaky_service_keeps_no_run_small(self):
         self.position.unlink()
-        self.insert(a=1, b=1, c=1)
-        run = self.follow("[ $run -ge 8 ] && [ $((run % 3)) = 2 ] || exit 1")
+        self.fill(200)
+        run = self.follow("[ $run -ge 11 ] && [ $((run % 3)) = 2 ] || exit 1")
         while "ready" not in summary(run.line()):
-            self.assertLess(self.runs(), 40)
+            self.assertLess(self.runs(), 76)
+
+    def test_strict_copy_of_a_tree_catches_up(self):
+        self.sql("CREATE TABLE folders(id integer PRIMARY KEY, parent integer REFERENCES folders)")
+        self.sql("INSERT INTO folders VALUES(1, NULL), (2, NULL), (3, 2)")
+        self.flags = [self.file, "--table=folders", "--incremental", "--position=tree"]
+        self.catch_up("true")
+        for statement in ["INSERT INTO folders VALUES(4, NULL)", "UPDATE folders SET parent = 4 WHERE id IN(1, 3)", "DELETE FROM folders WHERE id = 2"]:
+            self.sql(statement)
+        # Rows 1 and 3 need row 4, and the delete needs the move of row 3.
+        condition = "key=$(jq -r .key < input | cut -c 9-); case $key in 1|3) [ -e 4 ];; 2) [ -e 3 ];; esac && touch $key || exit 65"
+        self.assertEqual(list(dict.fromkeys(keys(self.follow(condition, "--max-rows=1"), 4))), list("4132"))
 
 
 class SlotModeTest(Modes, SlotTest):

@@ -52,6 +52,16 @@ pub(super) enum Remedy {
     SetAside,
 }
 
+/// Whether a status that tells nothing counts as a refusal. That only saves the wait for an outage to end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Unexpected,
+    /// The command has refused a row with such a status.
+    Expected,
+    /// A run has failed since, and this many of its rows are left. If all pass, it was no refusal.
+    Among(usize),
+}
+
 pub(super) struct Policy {
     /// The most rows in the next run.
     limit: usize,
@@ -64,8 +74,7 @@ pub(super) struct Policy {
     is_stuck: bool,
     /// The failures since the last success whose status has told nothing.
     failures: u32,
-    /// Set while the command is known to refuse rows without status 65.
-    pub(super) expects_refusals: bool,
+    pub(super) refusal: Refusal,
     is_plain: bool,
     /// Whether a flag allows a transaction to come in parts.
     pub(super) may_split: bool,
@@ -85,7 +94,7 @@ impl Policy {
             undone_raises: 0,
             is_stuck: false,
             failures: 0,
-            expects_refusals: false,
+            refusal: Refusal::Unexpected,
             is_plain: !args.incremental && args.follow.slot.is_none(),
             may_split: args.max_rows.is_some() || args.dead_letters.is_some(),
             timeout: args.timeout,
@@ -121,8 +130,12 @@ impl Policy {
             // Outages lower the limit too, so even small runs raise it.
             (rows * 2).max(self.limit.saturating_mul(2).min(USUAL_ROWS))
         };
-        self.failures = 0;
-        self.is_stuck = false;
+        self.forget_failures();
+        self.refusal = match self.refusal {
+            Refusal::Among(left) if left > rows => Refusal::Among(left - rows),
+            Refusal::Among(_) => Refusal::Unexpected,
+            other => other,
+        };
         // Plain `run` has lowered its limit only for a search, which says nothing about sizes.
         self.earlier_limit = if self.is_plain {
             usize::MAX
@@ -132,9 +145,15 @@ impl Policy {
         self.limit = grown.clamp(self.limit, self.largest_limit);
     }
 
+    /// Notes that another row comes first now.
+    pub(super) fn forget_failures(&mut self) {
+        self.failures = 0;
+        self.is_stuck = false;
+    }
+
     /// Whether the command has refused a row, so that a different run may follow at once.
     pub(super) fn is_refusal(&self, cause: Cause) -> bool {
-        cause == Cause::Refused || (cause == Cause::Unknown && self.expects_refusals)
+        cause == Cause::Refused || (cause == Cause::Unknown && self.refusal != Refusal::Unexpected)
     }
 
     /// Decides what follows, and adjusts the limit. It fails if a dead letter cannot be written.
@@ -148,7 +167,7 @@ impl Policy {
             Cause::TryLater => return Ok((Remedy::Repeat, retry)),
             Cause::Refused => !self.is_plain || self.may_split,
             Cause::TimedOut => !self.is_plain,
-            Cause::Unknown => self.expects_refusals || self.count_failure(&mut retry),
+            Cause::Unknown => self.suspect(load.rows) || self.count_failure(&mut retry),
         };
         if load.is_one_row || (blames_input && !load.is_divisible) {
             retry.detail = match load.rows {
@@ -176,12 +195,21 @@ impl Policy {
             && load.is_one_row
         {
             dead_letters.append(load.first_line)?;
-            self.failures = 0;
-            self.is_stuck = false;
+            self.forget_failures();
             return Ok((Remedy::SetAside, retry));
         }
         self.is_stuck = true;
         Ok((Remedy::Stuck, retry))
+    }
+
+    /// Returns whether a refusal is expected among the rows of a failed run.
+    fn suspect(&mut self, rows: usize) -> bool {
+        self.refusal = match self.refusal {
+            Refusal::Unexpected => return false,
+            Refusal::Expected => Refusal::Among(rows),
+            Refusal::Among(left) => Refusal::Among(left.min(rows)),
+        };
+        true
     }
 
     /// Counts a failure whose status tells nothing. Returns whether runs should shrink.
@@ -192,7 +220,8 @@ impl Policy {
         // raise gets all its attempts after 4, 16, 64 and so on were undone.
         let keeps_raise =
             self.undone_raises >= 4 && self.undone_raises == 4_u32.pow(self.undone_raises.ilog(4));
-        if self.earlier_limit < self.limit && (shrinks || !keeps_raise) {
+        let undoes_raise = self.earlier_limit < self.limit && (shrinks || !keeps_raise);
+        if undoes_raise {
             self.lower_limit(self.earlier_limit);
             self.undone_raises = self.undone_raises.saturating_add(1);
         }
@@ -203,6 +232,6 @@ impl Policy {
                 retry.pause = Pause::Shortest;
             }
         }
-        shrinks
+        shrinks && !undoes_raise
     }
 }

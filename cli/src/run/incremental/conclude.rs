@@ -1,16 +1,17 @@
 //! The end of one run: what leaves the queue, and what the next run tries.
 
-use super::detour::{Detour, Exit, Step, may_cascade, needs_restart};
+use super::detour::{Detour, Exit, Step, may_cascade, needs_restart, withholds_delete};
 use super::ledger::{Phase, Update};
 use super::queue::Change;
 use super::{Attempt, Incremental, Split, State, explain};
-use crate::run::policy::{Load, Remedy};
+use crate::run::policy::{Load, Refusal, Remedy};
 use crate::run::schedule::{Pause, Retry};
 use crate::run::supervisor::Cause;
 use crate::run::work::{Rest, WorkError};
 use crate::terminal::{Escaped, say};
 
 const RESTART_ADVICE: &str = ". If it refuses that value, restart `run`, because the newer one waits for a delete that may cascade";
+const DELETE_ADVICE: &str = ". If it conflicts with a deleted row, delete that in your copy, because a delete that may cascade cannot come early";
 
 impl Incremental {
     pub(super) fn note_success(&mut self, attempt: &Attempt) -> Result<Rest, WorkError> {
@@ -43,7 +44,7 @@ impl Incremental {
         } else if attempt.step == Step::First {
             return self.note_failure_of_first(attempt, cause);
         } else {
-            self.policy.expects_refusals = false;
+            self.policy.refusal = Refusal::Unexpected;
             self.detour.note_failure(&mut self.queue, &self.tables);
         }
         Ok(Rest::Retry(Retry::default()))
@@ -109,18 +110,24 @@ impl Incremental {
         self.tables.refresh();
         let key = self.queue.key(0).clone();
         let exit = self.detour.note_failure(&mut self.queue, &self.tables);
-        if exit.is_some() {
-            // One statement often spoils many rows, and each would otherwise wait out an outage first.
-            self.policy.expects_refusals = true;
-        } else if needs_restart(&self.queue, &self.tables) {
-            retry.detail += RESTART_ADVICE;
-        }
-        if exit == Some(Exit::Replaced) {
-            say(format_args!(
-                "skipping a change of {} that the command refuses: a later one replaces it",
-                Escaped(&key)
-            ));
-            self.renew_difference();
+        match exit {
+            Some(Exit::Replaced) => {
+                say(format_args!(
+                    "skipping a change of {} that the command refuses: a later one replaces it",
+                    Escaped(&key)
+                ));
+                // One statement often spoils many rows, and each would otherwise wait out an outage first.
+                self.policy.refusal = Refusal::Expected;
+                self.renew_difference();
+            }
+            // A rate limit can look the same, for each row of a load.
+            Some(Exit::Postponed) => {
+                self.policy.refusal = Refusal::Unexpected;
+                self.policy.forget_failures();
+            }
+            None if needs_restart(&self.queue, &self.tables) => retry.detail += RESTART_ADVICE,
+            None if withholds_delete(&self.queue, &self.tables) => retry.detail += DELETE_ADVICE,
+            None => {}
         }
         let has_other_row = exit.is_some()
             || matches!(
@@ -159,7 +166,9 @@ impl Incremental {
     fn remove_first(&mut self, attempt: &Attempt) {
         self.queue.remove_first(attempt.updates.len());
         self.detour = Detour::default();
-        self.policy.expects_refusals &= attempt.updates.len() < attempt.waiting;
+        if attempt.updates.len() >= attempt.waiting {
+            self.policy.refusal = Refusal::Unexpected;
+        }
         if attempt.phase == Phase::Ready && self.queue.difference_len() == 0 {
             self.state = None;
         }

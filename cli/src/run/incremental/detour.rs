@@ -8,8 +8,8 @@
 //! | the key's next delete, or else its newest value | all rows come in order | the key's earlier lines go |
 //! | in a difference: a later row of the table | the same | the trial's row is done, and those before it move to the end of their table |
 //!
-//! **A trial may neither be nor pass a delete that can cascade,** because
-//! an earlier line may move a row away from that parent.
+//! **A delete that can cascade passes no update,** because that may move a row away from the deleted parent. A later line of the
+//! key may not pass such a delete either.
 
 #[cfg(test)]
 mod tests;
@@ -65,10 +65,14 @@ impl Detour {
                     .filter(|line| !may_cascade(queue, tables, line + 1))
                     .map(Step::Trial),
                 Turn::SameTable => {
-                    let others = movable_rows(queue, tables).saturating_sub(1);
-                    self.passed
-                        .checked_rem(others)
-                        .map(|nth| Step::Trial(nth + 1))
+                    let rows = Unordered::find(queue, tables);
+                    let may_be_early =
+                        |index: &usize| *index < rows.movable || queue.edit(*index) != Edit::Delete;
+                    (1..rows.all)
+                        .filter(may_be_early)
+                        .cycle()
+                        .nth(self.passed)
+                        .map(Step::Trial)
                 }
                 Turn::Rejoined => (queue.rest_of_group(0).len() > 1).then_some(Step::Rejoined),
             };
@@ -96,14 +100,10 @@ impl Detour {
             queue.remove_first_key(trial);
             return Some(Exit::Replaced);
         }
-        // A migration may have changed the references since the trial.
-        let end = movable_rows(queue, tables);
-        if trial >= end {
-            return None;
-        }
-        queue.postpone(trial, end);
         // Each postponement shortens the queue, so that the rows cannot rotate for ever.
-        queue.remove_first(1);
+        queue.remove(trial);
+        let end = Unordered::find(queue, tables).movable;
+        queue.postpone(trial.min(end), end);
         Some(Exit::Postponed)
     }
 
@@ -120,6 +120,12 @@ impl Detour {
 /// Whether the first row has a later line that no trial may pass on.
 pub(super) fn needs_restart(queue: &Queue, tables: &Tables) -> bool {
     later_line(queue).is_some_and(|line| may_cascade(queue, tables, line + 1))
+}
+
+/// Whether the first row's difference has a delete that no trial may pass on.
+pub(super) fn withholds_delete(queue: &Queue, tables: &Tables) -> bool {
+    let rows = Unordered::find(queue, tables);
+    rows.movable < rows.all
 }
 
 /// Whether a delete before `end` may cascade in a copy.
@@ -146,26 +152,29 @@ fn later_line(queue: &Queue) -> Option<usize> {
     newest
 }
 
-/// The number of first rows that may come in any order.
-fn movable_rows(queue: &Queue, tables: &Tables) -> usize {
-    if queue.change(0).is_some_and(|change| !change.is_merged) {
-        return 0;
-    }
-    let table = tables.prefix(queue.key(0));
-    let is_referenced = tables.is_referenced(table);
-    let mut has_replace = false;
-    let mut has_delete = false;
-    let is_movable = |index: &usize| {
-        let edit = queue.edit(*index);
+/// The first rows, as far as they are of one table and one difference.
+#[derive(Default)]
+struct Unordered {
+    all: usize,
+    /// The rows before the first delete that must stay behind an update.
+    movable: usize,
+}
+
+impl Unordered {
+    fn find(queue: &Queue, tables: &Tables) -> Self {
+        if queue.change(0).is_some_and(|change| !change.is_merged) {
+            return Self::default();
+        }
+        let table = tables.prefix(queue.key(0));
+        let is_of_table = |index: &usize| tables.prefix(queue.key(*index)) == table;
+        let all = queue.rest_of_group(0).take_while(is_of_table).count();
         // No cascade can take a row that the copy lacks, so a delete may pass an insert.
-        let is_unsafe = if edit == Edit::Delete {
-            has_replace
-        } else {
-            has_delete
-        };
-        has_replace |= edit == Edit::Replace;
-        has_delete |= edit == Edit::Delete;
-        tables.prefix(queue.key(*index)) == table && !(is_referenced && is_unsafe)
-    };
-    queue.rest_of_group(0).take_while(is_movable).count()
+        let late_delete = (0..all)
+            .skip_while(|index| queue.edit(*index) != Edit::Replace)
+            .find(|index| queue.edit(*index) == Edit::Delete);
+        let movable = late_delete
+            .filter(|_| tables.is_referenced(table))
+            .unwrap_or(all);
+        Self { all, movable }
+    }
 }

@@ -84,6 +84,14 @@ impl Queue {
         }
     }
 
+    pub(super) fn remove(&mut self, index: usize) {
+        if index < self.difference.len() {
+            self.difference.remove(index);
+        } else if let Some(change) = self.changes.remove(index - self.difference.len()) {
+            self.bytes -= change.line.len();
+        }
+    }
+
     /// Removes the first row, and the other changes of its key before `end`.
     pub(super) fn remove_first_key(&mut self, end: usize) {
         let key = self.key(0).clone();
