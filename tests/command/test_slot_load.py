@@ -142,6 +142,21 @@ class DangerTest(LoadTest):
         run = self.hold_first_page()
         self.execute("ALTER TABLE events DROP CONSTRAINT events_pkey, ALTER body TYPE integer USING -id, ADD PRIMARY KEY(body)")
         self.assertEqual(self.finish(run)[4:-1], [f"state events/{key}" for key in range(-10, 0)])
+        run.says("another name or key")
+
+    def test_only_a_wrong_copy_is_loaded_again(self):
+        self.execute("CREATE TABLE notes(id integer PRIMARY KEY)")
+        self.order_load("events", "notes")
+        self.execute("ALTER TABLE events ALTER id TYPE bigint, ADD later text; ALTER TABLE events RENAME id TO number")
+        self.assertNotIn("reset", self.install())
+        self.execute("ALTER TABLE events RENAME TO mails")
+        self.kvwatch("remove", self.url, "--slot=mail", "--table=notes")
+        self.drain()
+        self.assertIn("another name or key", self.messages)
+        self.assertIn("a reset and all rows", self.install("mails"))
+        self.assertEqual((len(self.drain()), self.messages), (len(LOAD), ""))
+        self.execute("ALTER PUBLICATION slot_mail_kvwatch SET(publish_via_partition_root)")
+        self.assertIn("a reset and all rows", self.install("mails"))
 
     def test_removed_table_is_passed_over(self):
         self.execute("CREATE TABLE notes(id integer PRIMARY KEY); INSERT INTO notes VALUES(1)")

@@ -4,6 +4,7 @@ import datetime
 import json
 import subprocess
 
+from cluster import program
 from link import Link
 from processes import KVWATCH, eventually
 from slots import HELD, LARGE, SlotTest, summary
@@ -36,6 +37,17 @@ class LogTest(SlotTest):
         self.write_segments(2)
         self.kvwatch("run", self.url, "--slot=mail", "--once", "--", "false", status=1)
         self.assertEqual(len(self.drain()), 2)
+
+    def test_remove_waits_while_the_log_is_freed(self):
+        self.configure("log_statement", "all")
+        url = f"{self.url}?application_name=kvwatch%20frees%20the%20log"
+        options = ["-o", "proto_version=1", "-o", "publication_names=slot_mail_kvwatch"]
+        stand_in = self.start(program("pg_recvlogical"), "-d", url, "--slot=mail", "--start", "--file=/dev/null", *options)
+        eventually(lambda: self.slot("active"))
+        remove = self.start(KVWATCH, "remove", self.url, "--slot=mail")
+        eventually(lambda: remove.process.poll() or self.cluster.log().count("SELECT application_name") > 1)
+        stand_in.kill()
+        self.assertEqual((remove.wait(), self.cluster.slots()), (0, 0))
 
     def test_stuck_consumer_warns_at_half_the_limit(self):
         run = self.consume(HELD)
@@ -161,6 +173,14 @@ class RolesTest(SlotTest):
         self.install_as("app", "--state")
         self.assertEqual(summary(self.drain(url=self.reader)), ["reset", "state events/1", "ready"])
 
+    def test_vanished_slot_gets_a_new_load(self):
+        for role, status in [("app", 1), ("reader", 1), ("app", 0)]:
+            self.install_as(role, "--state", status=status)
+        self.execute("SELECT pg_drop_replication_slot('mail')")
+        for role, status in [("reader", 1), ("app", 1), ("reader", 1), ("app", 0)]:
+            self.install_as(role, status=status)
+        self.assertEqual(summary(self.drain(url=self.reader)), ["reset", "state events/1", "ready"])
+
 
 class AuditTest(SlotTest):
     def old_rows(self, *flags, **options):
@@ -183,6 +203,13 @@ class AuditTest(SlotTest):
             self.execute(f"INSERT INTO {table} VALUES(1, 'a'); UPDATE {table} SET id = 2; DELETE FROM {table}")
             self.assertEqual(self.old_rows(), [None, "missing", "missing", "missing"])
             self.assertIn(f"ALTER TABLE {table} REPLICA IDENTITY FULL", self.messages)
+
+    def test_former_key_is_no_old_row(self):
+        self.execute("""CREATE TABLE parts(id integer, n integer, body text, PRIMARY KEY(id, n)) PARTITION BY LIST(id);
+            ALTER TABLE parts REPLICA IDENTITY FULL; CREATE TABLE rest PARTITION OF parts DEFAULT; INSERT INTO parts VALUES(1, 2, 'a')""")
+        self.install("parts")
+        self.execute("DELETE FROM parts; ALTER TABLE parts DROP CONSTRAINT parts_pkey, ADD PRIMARY KEY(id)")
+        self.assertEqual(self.old_rows(), ["missing"])
 
     def test_lines_have_the_time_of_their_commit(self):
         self.install()

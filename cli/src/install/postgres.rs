@@ -33,6 +33,9 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
             .with_state(args.state)
             .install()
             .map_err(explain)?;
+        if args.state {
+            print("a load is ordered: the consumer gets a reset and all rows")?;
+        }
         describe_slots(connection, "")?;
         return print(
             "The server keeps its log until a slot's changes are consumed. Run `kvwatch remove URL --slot NAME` when you no \

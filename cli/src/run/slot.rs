@@ -21,7 +21,7 @@ use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Lines, SlotSource};
 use crate::os::stop::Stop;
-use crate::terminal::say;
+use crate::terminal::{notify, say};
 
 /// A batch takes no further transaction once it has this size.
 const USUAL_BYTES: u64 = 16 << 20;
@@ -192,6 +192,11 @@ impl<'a> Feeder<'a> {
     }
 
     fn write(&mut self, event: &SlotEvent) -> Result<(), Break> {
+        match event {
+            SlotEvent::Reset { .. } => notify("loading the existing rows"),
+            SlotEvent::Ready { .. } => notify("the load has read its last page"),
+            _ => {}
+        }
         self.lines.slot_event(event).map_err(Break::Failed)
     }
 

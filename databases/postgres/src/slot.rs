@@ -15,6 +15,7 @@
 //!   install    the publication, the slot, and the order of a load
 //!   upkeep     listing and removing
 //!   state      the slot and its publication in the catalog
+//!   retention  the log that the server keeps
 //!   record     the publication's comment
 //! ```
 
@@ -28,6 +29,7 @@ mod load;
 mod outbox;
 mod reader;
 mod record;
+mod retention;
 mod rights;
 mod session;
 mod shape;
@@ -37,7 +39,7 @@ pub(crate) mod upkeep;
 pub use self::consumer::Consumer;
 pub use self::event::SlotEvent;
 use self::install::Wishes;
-use self::record::{Order, Record};
+use self::record::Record;
 use self::session::Options;
 use self::state::SlotName;
 pub use self::upkeep::SlotReport;
@@ -129,7 +131,7 @@ impl Slot {
         Ok(script::install_for_slot(
             &self.plan,
             &publication,
-            &Record::query(&publication, Order::Never),
+            &Record::query(&publication),
         ))
     }
 

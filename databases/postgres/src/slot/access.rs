@@ -38,9 +38,9 @@ pub(super) enum Fate {
     Absent,
     /// It is at this position, under another name.
     Renamed(usize),
-    /// It has another name, and dropped columns hide which.
+    /// It has another name, and other migrations hide which.
     Lost,
-    /// It seems to be new, but a column that was dropped at about the same time may hide a rename.
+    /// It seems to be new, but another migration at about the same time may hide a rename.
     Unsure,
 }
 
@@ -159,41 +159,46 @@ impl Access {
         else {
             return Fate::Absent;
         };
-        let earlier = self
+        let number_at = |position: usize| Some(self.column(names.get(position)?)?.number);
+        // It can only be among the names after the last one that is known to precede it.
+        let anchor = (0..names.len())
+            .rfind(|position| number_at(*position).is_some_and(|number| number < column.number));
+        let start = anchor.map_or(0, |anchor| anchor + 1);
+        if start == names.len() {
+            return Fate::Absent;
+        }
+        let named = (start..names.len()).find(|position| names[*position] == column.name);
+        if let Some(position) = named.or_else(|| self.certain_position(column, names)) {
+            return Fate::Renamed(position);
+        }
+        let between = anchor.and_then(number_at).unwrap_or(0) + 1..column.number;
+        let renames = self
             .stored()
-            .filter(|other| other.number < column.number)
-            .count();
-        let drops = Vec::from_iter(
-            self.dropped
-                .iter()
-                .filter(|(number, _)| *number < column.number),
-        );
-        let is_stored = |position: &usize| {
-            self.column(names[*position])
-                .is_none_or(|other| !other.is_generated)
-        };
-        let rest = Vec::from_iter((0..names.len()).filter(is_stored).skip(earlier));
-        let candidates = &rest[..rest.len().min(drops.len() + 1)];
-        if let Some(position) = candidates
-            .iter()
-            .find(|position| names[**position] == column.name)
-        {
-            return Fate::Renamed(*position);
-        }
-        let is_earlier = |position: &usize| {
-            self.column(names[*position])
-                .is_some_and(|other| other.number < column.number)
-        };
+            .filter(|other| between.contains(&other.number));
         // Ids are assigned at a transaction's first write, so this order is only likely.
-        let later_drops = drops
-            .iter()
-            .filter(|(_, by)| by.wrapping_sub(xid).cast_signed() >= 0);
-        match *candidates {
-            _ if rest.last().is_none_or(is_earlier) => Fate::Absent,
-            [only] if drops.is_empty() && !self.has_column(names[only]) => Fate::Renamed(only),
-            _ if rest.len() > later_drops.count() => Fate::Lost,
-            _ => Fate::Unsure,
+        let later_drops = self.dropped.iter().filter(|(number, by)| {
+            between.contains(number) && by.wrapping_sub(xid).cast_signed() >= 0
+        });
+        if names.len() - start > renames.count() + later_drops.count() {
+            Fate::Lost
+        } else {
+            Fate::Unsure
         }
+    }
+
+    /// Finds a column by its place. The stream leaves some columns out, and a wrong guess would show a hidden one.
+    ///
+    /// The place is certain if no column is gone, and the stream has all of them, or all up to a later one.
+    fn certain_position(&self, column: &CurrentColumn, names: &[&str]) -> Option<usize> {
+        let position = self
+            .columns
+            .iter()
+            .position(|other| other.number == column.number)?;
+        let mut later = self.columns.iter().zip(names).skip(position + 1);
+        let is_aligned =
+            names.len() == self.columns.len() || later.any(|(other, name)| other.name == *name);
+        (is_aligned && self.dropped.is_empty() && !self.has_column(names[position]))
+            .then_some(position)
     }
 
     /// Puts the flagged columns of a key into the order of today's key, if that has as many.

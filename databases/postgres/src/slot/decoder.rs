@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -21,16 +21,16 @@ use crate::warning::warn_once;
 struct Table {
     relation: Relation,
     shape: Option<Shape>,
-    /// For a partitioned table: the partitions that have had changes, and whose replica identity is not `FULL`.
-    partial_partitions: Option<HashSet<u32>>,
+    /// For a partitioned table: the identity's columns of each partition that has had changes, unless it is `FULL`.
+    partial_partitions: Option<HashMap<u32, Vec<String>>>,
     has_warned_of_identity: bool,
 }
 
 pub(super) struct Decoder {
     wants_prev: bool,
     tables: HashMap<u32, Table>,
-    /// The oid and the replica identity in the last description, until the next change.
-    described: Option<(u32, u8)>,
+    /// The oid in the last description, until the next change.
+    described: Option<u32>,
     base_types: HashMap<u32, u32>,
     pub(super) transaction: Begin,
     /// The number of changes of the current transaction.
@@ -95,7 +95,7 @@ impl Decoder {
                 has_warned_of_identity: false,
             },
         );
-        self.described = Some((message.oid, message.identity));
+        self.described = Some(message.oid);
     }
 
     /// Returns the name of a table whose changes must wait for [`grant`](Self::grant).
@@ -133,16 +133,17 @@ impl Decoder {
         change: Change<'_>,
         mut emit: impl FnMut(SlotEvent),
     ) -> Result<Option<KeyValues>, Error> {
+        // The server describes a partition right before its first change, which then comes as the parent's.
+        if let Some(oid) = self.described.take().filter(|oid| *oid != change.oid)
+            && let [Some(parent), Some(partition)] =
+                self.tables.get_disjoint_mut([&change.oid, &oid])
+        {
+            parent.note_partition(oid, &partition.relation);
+        }
         let table = self
             .tables
             .get_mut(&change.oid)
             .ok_or_else(Error::malformed)?;
-        // The server describes a partition right before its first change, which then comes as the parent's.
-        if let Some((partition, identity)) =
-            self.described.take().filter(|(oid, _)| *oid != change.oid)
-        {
-            table.note_partition(partition, identity);
-        }
         let is_insert = change.kind == b'I';
         let [old, mut new] = change.tuples(table.relation.columns.len())?;
         let buffer = &mut self.buffer;
@@ -198,12 +199,13 @@ impl Decoder {
 }
 
 impl Table {
-    fn note_partition(&mut self, partition: u32, identity: u8) {
+    fn note_partition(&mut self, oid: u32, partition: &Relation) {
         let partial = self.partial_partitions.get_or_insert_default();
-        if identity == b'f' {
-            partial.remove(&partition);
+        if partition.identity == b'f' {
+            partial.remove(&oid);
         } else {
-            partial.insert(partition);
+            let identity = partition.columns.iter().filter(|column| column.is_flagged);
+            partial.insert(oid, identity.map(|column| column.name.clone()).collect());
         }
     }
 
@@ -216,7 +218,9 @@ impl Table {
             Some(partial) => {
                 partial.is_empty()
                     || (0..old.len()).any(|position| {
-                        matches!(old[position], Datum::Text(_)) && !shape.key.contains(&position)
+                        let name = &self.relation.columns[position].name;
+                        matches!(old[position], Datum::Text(_))
+                            && partial.values().all(|identity| !identity.contains(name))
                     })
             }
         };

@@ -111,18 +111,14 @@ fn check_table(table: &Table) -> Result<(), Error> {
 
 /// Whether the slot has a state that its consumer cannot have in full.
 fn is_load_due(state: &State, new_tables: &[Table]) -> bool {
-    let Some(record) = state.publication.as_ref().and_then(Publication::record) else {
+    let Some(publication) = &state.publication else {
         return false;
     };
-    // A migration or an interrupted `install` may have added a table.
-    let is_recorded = state
-        .members()
-        .iter()
-        .all(|member| record.tables.contains_key(&member.membership));
-    match record.order() {
+    let has_gap = state.slot.is_none() || publication.gap().is_some();
+    match publication.order() {
         Order::Never => false,
         Order::Owed => true,
-        Order::At(_) => state.slot.is_none() || !is_recorded || !new_tables.is_empty(),
+        Order::At(_) => has_gap || publication.unloaded().is_some() || !new_tables.is_empty(),
     }
 }
 
@@ -201,7 +197,7 @@ impl Installer {
             .is_some_and(Publication::was_recorded);
         warn_of_gap(
             &self.name,
-            was_gone.then(|| "it did not exist until now".to_owned()),
+            was_gone.then(|| "it starts only now, later than its publication".to_owned()),
         );
         Ok(())
     }
@@ -233,6 +229,11 @@ impl Installer {
         let gap = earlier.and_then(Publication::gap);
         let lacks_record = earlier.is_some_and(|publication| publication.record().is_none());
         if earlier.is_some_and(|publication| !publication.is_own) {
+            if self.earlier.slot.is_none() && matches!(self.earlier.order(), Order::At(_)) {
+                return Err(self.ask_owner(
+                    "the slot is gone, and its publication must first record that a load is due",
+                ));
+            }
             let is_done = self.new_tables.is_empty() && gap.is_none() && !lacks_record;
             return if is_done {
                 Ok(())
@@ -251,13 +252,7 @@ impl Installer {
                 .map_err(|error| self.explain_refusal(error))?;
         }
         if self.earlier.slot.is_none() {
-            return self
-                .record(if self.orders_load {
-                    Order::Owed
-                } else {
-                    Order::Never
-                })
-                .await;
+            return self.record(self.orders_load.then_some(Order::Owed)).await;
         }
         warn_of_gap(&self.name, gap);
         if lacks_record {
@@ -267,15 +262,15 @@ impl Installer {
                 self.name
             );
         }
-        // The order of a load brings its own record. Until then, new tables stay unrecorded, and so due for a load.
+        // The order of a load brings its own record. Until then, a gap stays, and keeps the load due.
         if self.orders_load {
             Ok(())
         } else {
-            self.record(self.earlier.order()).await
+            self.record(None).await
         }
     }
 
-    async fn record(&mut self, order: Order) -> Result<(), Error> {
+    async fn record(&mut self, order: Option<Order>) -> Result<(), Error> {
         self.db
             .execute(&format!("BEGIN; {PREAMBLE} {LOCK_TIMEOUT}"))
             .await?;
@@ -299,7 +294,7 @@ impl Installer {
         explain_wait(wait_for_writers(&mut self.db)).await?;
         if !matches!(self.earlier.order(), Order::At(_)) {
             // A consumer that has not asked for messages would confirm past the request. This record makes it leave.
-            self.record(Order::Owed).await?;
+            self.record(Some(Order::Owed)).await?;
             let start = Instant::now();
             while State::read(&mut self.db, &self.name)
                 .await?
@@ -316,7 +311,12 @@ impl Installer {
         }
         self.db.execute(&format!("BEGIN; {LOCK_TIMEOUT}")).await?;
         let position = Request::First.write(&mut self.db, &self.name).await?;
-        Record::write(&mut self.db, &self.name.publication(), Order::At(position)).await?;
+        Record::write(
+            &mut self.db,
+            &self.name.publication(),
+            Some(Order::At(position)),
+        )
+        .await?;
         // Unlike later requests, this one must outlast a failover.
         self.db
             .execute("SET LOCAL synchronous_commit = on; COMMIT")
@@ -341,10 +341,7 @@ impl Installer {
             .publication
             .as_ref()
             .map_or("", |publication| &publication.owner);
-        Error::NoSlot(Obstacle::new(
-            cause,
-            format!("run the same command as role {owner}"),
-        ))
+        Error::invalid(format!("{cause}: run the same command as role {owner}"))
     }
 }
 

@@ -84,6 +84,14 @@ impl Reader {
         let found = match found {
             // A lock, a deadlock, or a name that is gone.
             Err(error) if matches!(error.code(), "55P03" | "40P01" | "42P01" | "3F000") => None,
+            Err(error) if error.code() == "22P05" => {
+                return Err(Error::Table {
+                    table: member.name().to_string(),
+                    reason: format!(
+                        "one of its rows cannot be read ({error}): correct that value, or leave its column out"
+                    ),
+                });
+            }
             found => found?,
         };
         db.execute("ROLLBACK").await?;

@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 
 use postgres_protocol::escape::escape_literal;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
+use crate::catalog::PREAMBLE;
 use crate::catalog::key::{Preference, key_index};
 use crate::connection::wire::Connection;
 use crate::error::Error;
@@ -28,7 +29,10 @@ pub(super) enum Order {
     At(u64),
 }
 
-#[derive(Deserialize)]
+/// The name of each table, with the columns and types of its key, by its membership.
+type Keys = BTreeMap<u32, String>;
+
+#[derive(Deserialize, Serialize)]
 pub(super) struct Record {
     version: u64,
     pub(super) publication: u32,
@@ -38,7 +42,11 @@ pub(super) struct Record {
     /// The oids of the tables that had no key.
     #[serde(default)]
     pub(super) keyless: Vec<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     load: Option<u64>,
+    /// The keys when that load was ordered.
+    #[serde(default, skip_serializing_if = "Keys::is_empty")]
+    loaded: Keys,
 }
 
 impl Record {
@@ -63,16 +71,35 @@ impl Record {
         self.load.map_or(Order::Owed, Order::At)
     }
 
-    /// Returns a query for the record of a publication as it is now.
-    pub(super) fn query(publication: &str, order: Order) -> String {
-        let version = match order {
-            Order::Never => WITHOUT_STATE.to_string(),
-            Order::Owed => WITH_STATE.to_string(),
-            Order::At(position) => format!("{WITH_STATE}, 'load', {position}"),
-        };
+    /// Returns the membership of a table whose rows the newest load lacks, or has under other keys.
+    pub(super) async fn find_unloaded(&self, db: &mut Connection) -> Result<Option<u32>, Error> {
+        if self.load.is_none() {
+            return Ok(None);
+        }
+        let mut keys = self.read_keys(db).await?.into_iter();
+        let unloaded = keys.find(|(membership, key)| self.loaded.get(membership) != Some(key));
+        Ok(unloaded.map(|(membership, _)| membership))
+    }
+
+    async fn read_keys(&self, db: &mut Connection) -> Result<Keys, Error> {
+        let key_index = key_index("prrelid", &Preference::default());
+        // A wider integer has the same category, and the same keys.
+        let sql = format!(
+            "{PREAMBLE} SELECT coalesce(json_object_agg(r.oid, concat(prrelid::regclass, ARRAY(
+                SELECT concat(attnum, typcategory) FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+                WHERE attrelid = prrelid AND attnum = ANY(key) ORDER BY array_position(key, attnum)))), json_build_object())
+            FROM pg_publication_rel r LEFT JOIN LATERAL {key_index} key_index ON true WHERE prpubid = {}",
+            self.publication
+        );
+        let [json] = db.query_one(&sql).await?;
+        serde_json::from_str(&json).map_err(|_| Error::malformed())
+    }
+
+    /// Returns a query for the record of a publication as it is now, without a state.
+    pub(super) fn query(publication: &str) -> String {
         let key_index = key_index("prrelid", &Preference::default());
         format!(
-            "SELECT json_build_object('version', {version}, 'publication', p.oid::int8, 'xmin', p.xmin,
+            "SELECT json_build_object('version', {WITHOUT_STATE}, 'publication', p.oid::int8, 'xmin', p.xmin,
             'keyless', ARRAY(SELECT prrelid::int8 FROM pg_publication_rel WHERE prpubid = p.oid AND NOT EXISTS{key_index}),
             'tables', (SELECT coalesce(json_object_agg(r.oid, concat_ws('.', quote_ident(nullif(nspname, 'public')),
                 quote_ident(relname))), json_build_object()) FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid
@@ -81,18 +108,64 @@ impl Record {
         )
     }
 
-    /// Records the publication as it is now. The caller has begun a transaction with our settings.
+    /// Records the publication as it is now. Without an `order`, the recorded one stays.
+    ///
+    /// The caller has begun a transaction with our settings.
     pub(super) async fn write(
         db: &mut Connection,
         publication: &str,
-        order: Order,
+        order: Option<Order>,
     ) -> Result<(), Error> {
-        let found = db.query(&Self::query(publication, order)).await?.pop();
-        let [text] = found.ok_or_else(Error::schema_changed)?;
+        let mut record = Self::renewed(db, publication).await?;
+        if order.unwrap_or(record.order()) != Order::Never {
+            // An older order must not overwrite that of another `install`.
+            db.execute(&format!(
+                "SELECT pg_advisory_xact_lock(hashtextextended('{publication}', 0))"
+            ))
+            .await?;
+            record = Self::renewed(db, publication).await?;
+        }
+        if let Some(order) = order {
+            (record.version, record.load, record.loaded) = match order {
+                Order::Never => (WITHOUT_STATE, None, Keys::new()),
+                Order::Owed => (WITH_STATE, None, Keys::new()),
+                Order::At(position) => (WITH_STATE, Some(position), record.read_keys(db).await?),
+            };
+        }
+        let text = serde_json::to_string(&record).expect("a record is plain data");
         db.execute(&format!(
             "COMMENT ON PUBLICATION {publication} IS {}",
             escape_literal(&text)
         ))
         .await
+    }
+
+    /// Returns the record of the publication as it is now, with the recorded order.
+    async fn renewed(db: &mut Connection, publication: &str) -> Result<Self, Error> {
+        let sql = format!(
+            "SELECT ({}), obj_description(oid, 'pg_publication') FROM pg_publication WHERE pubname = '{publication}'",
+            Self::query(publication)
+        );
+        let [current, comment] = db
+            .query(&sql)
+            .await?
+            .pop()
+            .ok_or_else(Error::schema_changed)?;
+        let current = Self::parse(&current).ok_or_else(Error::malformed)?;
+        Ok(match Self::parse(&comment) {
+            Some(Self {
+                publication,
+                version,
+                load,
+                loaded,
+                ..
+            }) if publication == current.publication => Self {
+                version,
+                load,
+                loaded,
+                ..current
+            },
+            _ => current,
+        })
     }
 }

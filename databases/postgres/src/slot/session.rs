@@ -19,6 +19,7 @@ use super::load::{Load, Request};
 use super::outbox::{Batch, Outbox};
 use super::reader::Reader;
 use super::record::Order;
+use super::retention::{after_freeing, free_log, warn_near_limit};
 use super::rights::Rights;
 use super::state::{SlotName, State, in_use, useless};
 use crate::catalog::PREAMBLE;
@@ -88,9 +89,10 @@ impl Session {
         confirmed: watch::Receiver<u64>,
     ) -> Result<Self, Error> {
         let mut db = connect(&plan.config, plan.timeout).await?;
-        let state = State::read(&mut db, &name).await?;
+        let state = after_freeing(&mut db, &name).await?;
         let (slot, publication) = state.require_complete(&name)?;
-        state.warn_near_limit(&name);
+        warn_near_limit(&state, &name);
+        state.warn_of_unloaded_table(&name);
         state.require_permission()?;
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
@@ -161,7 +163,7 @@ impl Session {
             // The server handles our messages in order.
             while self.stream.receive().await?.0 != b'c' {}
             if self.present.is_none() {
-                self.free_log().await?;
+                free_log(&mut self.stream, &self.name).await?;
             }
             Ok::<_, Error>(())
         };
@@ -169,25 +171,11 @@ impl Session {
         let _unconfirmed = timeout(FAREWELL, farewell).await;
     }
 
-    /// Lets the slot give up the log before its own position. The server finishes this also after we have left.
-    ///
-    /// A stream moves the start of the retained log only one step per confirmation, so most of a backlog would stay until the
-    /// next consumer comes. This confirms nothing, and fails without harm if a spare has taken the slot.
-    async fn free_log(&mut self) -> Result<(), Error> {
-        // The stream has released the slot once it is ready for a query.
-        while self.stream.receive().await?.0 != b'Z' {}
-        let sql = format!(
-            "SET client_connection_check_interval = 0; SELECT pg_replication_slot_advance(slot_name, confirmed_flush_lsn)
-            FROM pg_replication_slots WHERE slot_name = '{}' AND NOT active",
-            self.name
-        );
-        self.stream.execute(&sql).await
-    }
-
     async fn read_state(&mut self) -> Result<(), Error> {
         let state = State::read(&mut self.db, &self.name).await?;
         let (slot, publication) = state.require_complete(&self.name)?;
-        state.warn_near_limit(&self.name);
+        warn_near_limit(&state, &self.name);
+        state.warn_of_unloaded_table(&self.name);
         require_same_kind(&state, self.has_state)?;
         state.require_permission()?;
         if slot.process != Some(self.process) {

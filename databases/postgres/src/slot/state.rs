@@ -110,6 +110,9 @@ pub(super) struct Publication {
     /// A table that has the recorded name of a member, and is none itself.
     #[serde(skip)]
     usurper: Option<Name>,
+    /// The membership of a table that needs a load.
+    #[serde(skip)]
+    unloaded: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -147,6 +150,13 @@ impl Publication {
         self.record()
             .map(|record| record.keyless)
             .unwrap_or_default()
+    }
+
+    /// A table that was added, was renamed or has got another key since the newest load was ordered.
+    pub(super) fn unloaded(&self) -> Option<&Member> {
+        self.members
+            .iter()
+            .find(|member| Some(member.membership) == self.unloaded)
     }
 
     /// Whether its slot was ever complete.
@@ -245,6 +255,9 @@ impl State {
         let mut state: Self = serde_json::from_str(&json).map_err(|_| Error::malformed())?;
         if let Some(publication) = &mut state.publication {
             publication.usurper = publication.find_usurper(db).await?;
+            if let Some(record) = publication.record() {
+                publication.unloaded = record.find_unloaded(db).await?;
+            }
         }
         Ok(state)
     }
@@ -320,7 +333,7 @@ impl State {
         Err(missed(
             name,
             format!(
-                "{NO_RECORD}. Run `kvwatch install URL --slot {name}` to continue with the changes that the slot has"
+                "{NO_RECORD}. Run `kvwatch install URL --slot {name}`, with --state if it had one, to continue with the changes that the slot has"
             ),
         ))
     }
@@ -336,21 +349,12 @@ impl State {
         )))
     }
 
-    /// Warns at each tenth of the limit, from its half on.
-    pub(super) fn warn_near_limit(&self, name: &SlotName) {
-        let Some((slot, allowed)) = self.slot.as_ref().zip(self.allowed_bytes) else {
-            return;
-        };
-        let tenths = slot
-            .retained_bytes
-            .saturating_mul(10)
-            .checked_div(allowed)
-            .unwrap_or(10)
-            .min(10);
-        if tenths >= 5 {
+    pub(super) fn warn_of_unloaded_table(&self, name: &SlotName) {
+        if let Some(member) = self.publication.as_ref().and_then(Publication::unloaded) {
             warn_once(&format!(
-                "slot {name} retains over {tenths}0% of the {allowed} bytes of WAL beyond which it is lost: let its consumer \
-                 catch up, end long transactions, or raise max_slot_wal_keep_size"
+                "table {} is new, or has another name or key, so a copy of its rows is wrong until you run \
+                 `kvwatch install URL --slot {name} --state`",
+                member.name()
             ));
         }
     }
@@ -428,7 +432,9 @@ pub(super) fn in_use(name: &SlotName, process: u32) -> Error {
 pub(super) fn useless(name: &SlotName, cause: &str) -> Error {
     missed(
         name,
-        format!("{cause}. Run `kvwatch remove URL --slot {name}`, and install it again"),
+        format!(
+            "{cause}. Run `kvwatch remove URL --slot {name}`, and install it again, with --state if it had one"
+        ),
     )
 }
 

@@ -2,7 +2,8 @@
 //!
 //! A publication is older than its slot, and outlasts it. In between, it is only altered.
 
-use super::record::Record;
+use super::record::{Order, Record};
+use super::retention::after_freeing;
 use super::state::{Publication, SlotName, State, in_use};
 use crate::catalog::PREAMBLE;
 use crate::catalog::table::describe_for_slot;
@@ -37,6 +38,7 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
     let mut reports = Vec::new();
     for name in SlotName::all(&mut db).await? {
         let state = State::read(&mut db, &name).await?;
+        state.warn_of_unloaded_table(&name);
         let members = state.members().iter();
         reports.push(SlotReport {
             name: name.to_string(),
@@ -68,12 +70,22 @@ pub(super) async fn column_names(plan: Plan) -> Result<Vec<String>, Error> {
 pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
     let mut db = connect(&plan.config, plan.timeout).await?;
     let chosen = plan.resolve(&mut db).await?.tables;
-    let state = State::read(&mut db, &name).await?;
+    let state = after_freeing(&mut db, &name).await?;
     state.require_primary()?;
     state.require_own(&name)?;
     if !chosen.is_empty() {
         state.require_intact(&name)?;
         state.require_record(&name)?;
+        if state.order() != Order::Never
+            && state
+                .publication
+                .as_ref()
+                .and_then(Publication::gap)
+                .is_some()
+        {
+            // Only `install` may accept this gap, because it orders a load.
+            state.require_complete(&name)?;
+        }
     }
     let Some(mut publication) = state.publication else {
         return Ok(false);
@@ -100,7 +112,7 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
         name.publication()
     ))
     .await?;
-    Record::write(&mut db, &name.publication(), publication.order()).await?;
+    Record::write(&mut db, &name.publication(), None).await?;
     db.execute("COMMIT").await?;
     warn_of_gap(&name, gap);
     Ok(true)

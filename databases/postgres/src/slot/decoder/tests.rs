@@ -132,6 +132,9 @@ fn renamed_column_is_found_or_reported() {
         ("id - chosen", "id old", 11, Fate::Lost),
         ("id - chosen", "id gone old", 9, Fate::Lost),
         ("id chosen old", "id old", 9, Fate::Lost),
+        ("id chosen body added", "id old body", 9, Fate::Renamed(1)),
+        ("id chosen -", "id hidden", 9, Fate::Lost),
+        ("id unlisted chosen secret", "id old hidden", 9, Fate::Lost),
     ] {
         let names = Vec::from_iter(streamed.split(' '));
         assert_eq!(

@@ -75,6 +75,8 @@ impl Session {
                 .push(SlotEvent::State { commit, key, row }, bytes);
         }
         if next.is_none() {
+            // This warns of a migration during the load, before `--once` ends.
+            self.read_state().await?;
             self.outbox.push(SlotEvent::Ready { commit }, 0);
         }
         self.load.note_page(commit, end, next);
