@@ -302,7 +302,7 @@ class IncrementalTest(Modes, FileTest):
             self.sql(statement)
         # Rows 1 and 3 need row 4, and the delete needs the move of row 3.
         condition = "key=$(jq -r .key < input | cut -c 9-); case $key in 1|3) [ -e 4 ];; 2) [ -e 3 ];; esac && touch $key || exit 65"
-        self.assertEqual(list(dict.fromkeys(keys(self.follow(condition, "--max-rows=1"), 4))), list("4132"))
+        self.assertEqual(keys(self.follow(condition, "--max-rows=1"), 6), list("413234"))
 
 
 class SlotModeTest(Modes, SlotTest):

@@ -16,10 +16,18 @@ const DELETE_ADVICE: &str = ". If it conflicts with a deleted row, delete that i
 impl Incremental {
     pub(super) fn note_success(&mut self, attempt: &Attempt) -> Result<Rest, WorkError> {
         if !attempt.first_line.is_empty() {
-            if !matches!(attempt.step, Step::Trial(_)) {
-                self.policy.note_success(attempt.updates.len());
+            let mut updates = &attempt.updates[..];
+            match attempt.step {
+                // The row stays unknown in the ledger, because a delete that it has passed may take it along.
+                Step::Trial(index)
+                    if attempt.is_outdated || may_cascade(&self.queue, &self.tables, index) =>
+                {
+                    updates = &[]
+                }
+                Step::Trial(_) => {}
+                Step::First | Step::Rejoined => self.policy.note_success(updates.len()),
             }
-            self.confirm(&attempt.updates, attempt.phase)?;
+            self.confirm(updates, attempt.phase)?;
         }
         self.owed_commit = None;
         match attempt.step {

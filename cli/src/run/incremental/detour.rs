@@ -9,7 +9,7 @@
 //! | in a difference: a later row of the table | the same | the trial's row is done, and those before it move to the end of their table |
 //!
 //! **A delete that can cascade passes no update,** because that may move a row away from the deleted parent. A later line of the
-//! key may not pass such a delete either.
+//! key may not pass such a delete either. Another row may, but that changes nothing in the queue: it comes again in its place.
 
 #[cfg(test)]
 mod tests;
@@ -54,6 +54,8 @@ pub(super) struct Detour {
     accepted: Option<usize>,
     /// The number of failed trials with other rows of the table.
     passed: usize,
+    /// The rows that have passed a delete which can cascade.
+    early: BTreeSet<usize>,
 }
 
 impl Detour {
@@ -70,6 +72,7 @@ impl Detour {
                         |index: &usize| *index < rows.movable || queue.edit(*index) != Edit::Delete;
                     (1..rows.all)
                         .filter(may_be_early)
+                        .filter(|index| !self.early.contains(index))
                         .cycle()
                         .nth(self.passed)
                         .map(Step::Trial)
@@ -95,6 +98,11 @@ impl Detour {
             self.advance();
             return None;
         };
+        if may_cascade(queue, tables, trial) {
+            self.early.insert(trial);
+            self.advance();
+            return None;
+        }
         *self = Self::default();
         if queue.key(trial) == queue.key(0) {
             queue.remove_first_key(trial);

@@ -260,3 +260,26 @@ fn refused_row_moves_to_its_tables_end() {
         assert_eq!(*queue.key(place), key_of(1));
     }
 }
+
+#[test]
+fn row_that_passes_a_delete_comes_again() {
+    let tables = tables(true);
+    let mut queue = Queue::default();
+    queue.set_difference(vec![
+        (key_of(1), Edit::Delete),
+        (key_of(2), Edit::Replace),
+        (key_of(3), Edit::Insert),
+    ]);
+    let mut detour = Detour::default();
+    detour.note_failure(&mut queue, &tables);
+    for trial in [1, 2] {
+        assert_eq!(detour.next_step(&queue, &tables), Step::Trial(trial));
+        detour.note_accepted(trial);
+        assert_eq!(detour.note_failure(&mut queue, &tables), None);
+    }
+    assert_eq!(detour.next_step(&queue, &tables), Step::Rejoined);
+    assert_eq!(
+        [0, 1, 2].map(|index| queue.key(index).clone()),
+        [1, 2, 3].map(key_of)
+    );
+}
