@@ -155,8 +155,9 @@ class DangerTest(LoadTest):
         self.assertIn("another name or key", self.messages)
         self.assertIn("a reset and all rows", self.install("mails"))
         self.assertEqual((len(self.drain()), self.messages), (len(LOAD), ""))
-        self.execute("ALTER PUBLICATION slot_mail_kvwatch SET(publish_via_partition_root)")
-        self.assertIn("a reset and all rows", self.install("mails"))
+        for change in ["PUBLICATION slot_mail_kvwatch SET(publish_via_partition_root)", "TABLE mails ALTER number TYPE numeric(9, 2)"]:
+            self.execute(f"ALTER {change}")
+            self.assertIn("a reset and all rows", self.install("mails"))
 
     def test_removed_table_is_passed_over(self):
         self.execute("CREATE TABLE notes(id integer PRIMARY KEY); INSERT INTO notes VALUES(1)")

@@ -4,6 +4,7 @@ import datetime
 import json
 import subprocess
 
+import psycopg
 from cluster import program
 from link import Link
 from processes import KVWATCH, eventually
@@ -37,6 +38,19 @@ class LogTest(SlotTest):
         self.write_segments(2)
         self.kvwatch("run", self.url, "--slot=mail", "--once", "--", "false", status=1)
         self.assertEqual(len(self.drain()), 2)
+
+    def test_freeing_the_log_spoils_no_open_write(self):
+        self.execute("CREATE TYPE pair AS (a integer, b integer); ALTER TABLE events ADD pair pair")
+        with psycopg.connect(self.url) as writer:
+            with psycopg.connect(self.url) as migration:
+                migration.execute("SELECT pg_current_xact_id()")
+                writer.execute("INSERT INTO events VALUES(1, 'a', (1, 2))")
+                migration.execute("ALTER TYPE pair DROP ATTRIBUTE b")
+            for _ in range(3):
+                self.execute("CHECKPOINT")
+                self.drain()
+        self.execute("VACUUM pg_attribute")
+        self.assertEqual(self.drain()[0]["row"]["pair"], "(1,2)")
 
     def test_remove_waits_while_the_log_is_freed(self):
         self.configure("log_statement", "all")
@@ -84,9 +98,17 @@ class MigrationTest(SlotTest):
         self.assertIn("body", self.refusal("--columns=events=body"))
         self.assertEqual(self.drain("--columns=events=text")[0]["row"], {"id": 1, "text": "a"})
 
+    def test_reused_name_shows_no_hidden_value(self):
+        self.execute("CREATE TABLE users(id integer PRIMARY KEY, twice integer GENERATED ALWAYS AS (id) STORED, a text, secret text, z text)")
+        self.kvwatch("remove", self.url, "--slot=mail")
+        self.install("users")
+        self.execute("INSERT INTO users VALUES(1, DEFAULT, 'shown', 'secret')")
+        self.execute("ALTER TABLE users RENAME a TO b; ALTER TABLE users RENAME z TO y; ALTER TABLE users RENAME secret TO z")
+        self.assertEqual(self.drain("--columns=b")[0]["row"], {"id": 1, "b": "shown"})
+
     def test_doubtful_rename_stops_before_its_change(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'b')")
-        self.execute("ALTER TABLE events DROP body; ALTER TABLE events RENAME secret TO text")
+        self.execute("ALTER TABLE events ADD later text; ALTER TABLE events RENAME secret TO text")
         self.assertIn("without a choice of columns", self.refusal("--columns=events=text"))
         self.assertEqual(self.drain()[0]["row"], {"id": 1, "body": "a", "secret": "b"})
 

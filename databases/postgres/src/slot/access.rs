@@ -3,6 +3,9 @@
 //! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
 //! a name must therefore be readable now.
 
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
@@ -21,6 +24,8 @@ pub(super) struct Access {
     /// Whether the role may read every column that the table has ever had.
     reads_all: bool,
     has_row_security: bool,
+    /// Whether the table is gone, and these are the rights to its successor.
+    is_replaced: bool,
     pub(super) has_primary_key: bool,
     /// The oid of the key's index.
     pub(super) index: Option<u32>,
@@ -50,6 +55,8 @@ struct CurrentColumn {
     number: u16,
     is_readable: bool,
     is_generated: bool,
+    /// Whether its definition is older than all changes of the slot, which therefore know it by this name.
+    is_settled: bool,
     /// Whether a column before it was ever dropped, or the table was replaced.
     may_have_moved: bool,
     /// Its place in the key.
@@ -159,6 +166,10 @@ impl Access {
         else {
             return Fate::Absent;
         };
+        if let Some(position) = self.certain_position(column, names) {
+            return Fate::Renamed(position);
+        }
+        // The rest shows no value. It only judges whether the column existed then.
         let number_at = |position: usize| Some(self.column(names.get(position)?)?.number);
         // It can only be among the names after the last one that is known to precede it.
         let anchor = (0..names.len())
@@ -166,10 +177,6 @@ impl Access {
         let start = anchor.map_or(0, |anchor| anchor + 1);
         if start == names.len() {
             return Fate::Absent;
-        }
-        let named = (start..names.len()).find(|position| names[*position] == column.name);
-        if let Some(position) = named.or_else(|| self.certain_position(column, names)) {
-            return Fate::Renamed(position);
         }
         let between = anchor.and_then(number_at).unwrap_or(0) + 1..column.number;
         let renames = self
@@ -186,19 +193,37 @@ impl Access {
         }
     }
 
-    /// Finds a column by its place. The stream leaves some columns out, and a wrong guess would show a hidden one.
+    /// Finds a column by elimination, because a wrong guess would show a hidden one.
     ///
-    /// The place is certain if no column is gone, and the stream has all of them, or all up to a later one.
+    /// Each name between two settled ones is that of a column between them which was altered or dropped. If those are as
+    /// many as the names, their order pairs them.
     fn certain_position(&self, column: &CurrentColumn, names: &[&str]) -> Option<usize> {
-        let position = self
-            .columns
+        if self.is_replaced {
+            return None;
+        }
+        let mut positions = 0..names.len();
+        let mut numbers = 0..u16::MAX;
+        for (position, name) in names.iter().enumerate() {
+            let Some(settled) = self.column(name).filter(|other| other.is_settled) else {
+                continue;
+            };
+            match settled.number.cmp(&column.number) {
+                Ordering::Less => (positions.start, numbers.start) = (position + 1, settled.number),
+                Ordering::Equal => return Some(position),
+                Ordering::Greater => {
+                    (positions.end, numbers.end) = (position, settled.number);
+                    break;
+                }
+            }
+        }
+        let altered = self.columns.iter().filter(|other| !other.is_settled);
+        let dropped = self.dropped.iter().map(|(number, _)| *number);
+        let mut candidates = BTreeSet::from_iter(altered.map(|other| other.number).chain(dropped));
+        candidates.retain(|number| numbers.contains(number));
+        let nth = candidates
             .iter()
-            .position(|other| other.number == column.number)?;
-        let mut later = self.columns.iter().zip(names).skip(position + 1);
-        let is_aligned =
-            names.len() == self.columns.len() || later.any(|(other, name)| other.name == *name);
-        (is_aligned && self.dropped.is_empty() && !self.has_column(names[position]))
-            .then_some(position)
+            .position(|number| *number == column.number)?;
+        (candidates.len() == positions.len()).then_some(positions.start + nth)
     }
 
     /// Puts the flagged columns of a key into the order of today's key, if that has as many.
@@ -242,15 +267,18 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
     let key_index = key_index("c.oid", &Preference::within("c.oid", tables[0].chosen));
     let publication = slot.publication();
     let unlisted_by = unlisted_by();
+    let horizon =
+        format!("(SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = '{slot}')");
     format!(
-        "SELECT json_build_object('role', quote_ident(current_user),
+        "SELECT json_build_object('role', quote_ident(current_user), 'is_replaced', c.oid IS DISTINCT FROM wanted.id,
             'dropped', ARRAY(SELECT json_build_array(attnum, a.xmin::text::int8) FROM pg_attribute a WHERE attrelid = c.oid
-                AND attisdropped AND age(a.xmin) <= (SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = '{slot}')),
+                AND attisdropped AND age(a.xmin) <= {horizon}),
             'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
             'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
                 pg_has_role('pg_read_all_data', 'USAGE')
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
             'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'is_generated', attgenerated <> '',
+                    'is_settled', (age(pg_attribute.xmin) > {horizon}) IS TRUE,
                     'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
                     'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
                         AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))

@@ -83,10 +83,11 @@ impl Record {
 
     async fn read_keys(&self, db: &mut Connection) -> Result<Keys, Error> {
         let key_index = key_index("prrelid", &Preference::default());
-        // A wider integer has the same category, and the same keys.
+        // A wider integer or text keeps its keys.
         let sql = format!(
             "{PREAMBLE} SELECT coalesce(json_object_agg(r.oid, concat(prrelid::regclass, ARRAY(
-                SELECT concat(attnum, typcategory) FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+                SELECT concat(attnum, CASE WHEN atttypid = ANY('{{int2,int4,int8}}'::regtype[]) THEN 'integer'
+                    WHEN atttypid = 'varchar'::regtype THEN 'text' ELSE format_type(atttypid, atttypmod) END) FROM pg_attribute
                 WHERE attrelid = prrelid AND attnum = ANY(key) ORDER BY array_position(key, attnum)))), json_build_object())
             FROM pg_publication_rel r LEFT JOIN LATERAL {key_index} key_index ON true WHERE prpubid = {}",
             self.publication

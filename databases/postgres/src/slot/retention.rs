@@ -14,6 +14,11 @@ use crate::warning::warn_once;
 /// The `application_name` of a process that has the slot, and is no consumer.
 const FREEING: &str = "kvwatch frees the log";
 
+/// Whether the server has the fix of 15.13, 16.9 and 17.5. Before it, an advance lets vacuum remove rows of the catalog that an open
+/// transaction needs, whose changes then have wrong values.
+const MAY_ADVANCE: &str = "(SELECT version % 10000 >= CASE version / 10000 WHEN 15 THEN 13 WHEN 16 THEN 9 WHEN 17 THEN 5 ELSE 0 END
+    FROM CAST(current_setting('server_version_num') AS integer) version)";
+
 /// Lets the slot give up the log before its own position. The server finishes this also after we have left.
 ///
 /// A stream moves the start of the retained log only one step per confirmation, so most of a backlog would stay until the
@@ -24,7 +29,7 @@ pub(super) async fn free_log(stream: &mut Connection, name: &SlotName) -> Result
     let sql = format!(
         "SET client_connection_check_interval = 0; SET application_name = '{FREEING}';
         SELECT pg_replication_slot_advance(slot_name, confirmed_flush_lsn)
-        FROM pg_replication_slots WHERE slot_name = '{name}' AND NOT active"
+        FROM pg_replication_slots WHERE slot_name = '{name}' AND NOT active AND {MAY_ADVANCE}"
     );
     stream.execute(&sql).await
 }

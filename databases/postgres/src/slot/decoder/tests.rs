@@ -14,13 +14,13 @@ fn access(names: &str) -> Access {
     let columns = Vec::from_iter(columns.iter().map(|(number, name)| {
         json!({
             "name": name, "number": number, "is_readable": *name != "secret", "is_generated": false,
-            "may_have_moved": false, "in_key": (*name == "id").then_some(1),
+            "is_settled": ["id", "body", "unlisted"].contains(name), "may_have_moved": false, "in_key": (*name == "id").then_some(1),
         })
     }));
     let dropped = Vec::from_iter(dropped.iter().map(|(number, _)| [*number, 10]));
     let access = json!({
         "reads_all": false, "has_row_security": false, "has_primary_key": true, "index": 1, "role": "app",
-        "columns": columns, "dropped": dropped,
+        "is_replaced": false, "columns": columns, "dropped": dropped,
     });
     serde_json::from_value(access).unwrap()
 }
@@ -130,11 +130,24 @@ fn renamed_column_is_found_or_reported() {
         ("id - body chosen", "id gone body", 9, Fate::Absent),
         ("id - chosen", "id gone", 9, Fate::Unsure),
         ("id - chosen", "id old", 11, Fate::Lost),
-        ("id - chosen", "id gone old", 9, Fate::Lost),
+        ("id - chosen", "id gone old", 9, Fate::Renamed(2)),
         ("id chosen old", "id old", 9, Fate::Lost),
         ("id chosen body added", "id old body", 9, Fate::Renamed(1)),
         ("id chosen -", "id hidden", 9, Fate::Lost),
-        ("id unlisted chosen secret", "id old hidden", 9, Fate::Lost),
+        (
+            "id unlisted chosen secret",
+            "id old hidden",
+            9,
+            Fate::Renamed(1),
+        ),
+        ("id chosen body -", "id old body gone", 9, Fate::Renamed(1)),
+        ("id reused -", "id old reused", 9, Fate::Renamed(1)),
+        (
+            "id unlisted chosen reused new",
+            "id old hidden reused",
+            9,
+            Fate::Renamed(1),
+        ),
     ] {
         let names = Vec::from_iter(streamed.split(' '));
         assert_eq!(
