@@ -133,7 +133,8 @@ class History:
     def wait_for_copy(self):
         """Ends with a row that shows that all earlier ones have arrived."""
         self.execute(self.put(99))
-        deadline = time.monotonic() + 4 * LIMIT
+        # Each planned failure can cause the longest pause.
+        deadline = time.monotonic() + 2 * LIMIT + 30 * len(os.listdir(self.directory / "plan"))
         while self.copy() != self.rows and time.monotonic() < deadline:
             self.revive()
             time.sleep(0.3)
