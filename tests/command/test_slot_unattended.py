@@ -114,8 +114,10 @@ class MigrationTest(SlotTest):
 
     def test_backlog_may_precede_a_chosen_column(self):
         for key, migration in enumerate(["ADD c0 text", "DROP c0, DROP secret, ADD c1 text"]):
-            self.execute(f"INSERT INTO events VALUES({key}, 'a', 'secret')")
-            self.execute(f"ALTER TABLE events {migration}")
+            with psycopg.connect(self.url) as earlier:
+                earlier.execute("SELECT pg_current_xact_id()")
+                self.execute(f"INSERT INTO events VALUES({key}, 'a', 'secret')")
+                earlier.execute(f"ALTER TABLE events {migration}")
             self.assertEqual(self.drain(f"--columns=events=c{key}")[0]["row"], {"id": key})
 
     def test_install_accepts_an_edited_comment(self):

@@ -57,6 +57,8 @@ struct CurrentColumn {
     is_generated: bool,
     /// Whether its definition is older than all changes of the slot, which therefore know it by this name.
     is_settled: bool,
+    /// The transaction that has added it, or last altered it.
+    altered_by: u32,
     /// Whether a column before it was ever dropped, or the table was replaced.
     may_have_moved: bool,
     /// Its place in the key.
@@ -182,11 +184,15 @@ impl Access {
         let renames = self
             .stored()
             .filter(|other| between.contains(&other.number));
-        // Ids are assigned at a transaction's first write, so this order is only likely.
-        let later_drops = self.dropped.iter().filter(|(number, by)| {
-            between.contains(number) && by.wrapping_sub(xid).cast_signed() >= 0
-        });
-        if names.len() - start > renames.count() + later_drops.count() {
+        // A change that lacks the column's name precedes that migration. For others, the order of the ids is only likely.
+        let is_later = |by: u32| by == column.altered_by || by.wrapping_sub(xid).cast_signed() >= 0;
+        let later_drops = self
+            .dropped
+            .iter()
+            .filter(|(number, by)| between.contains(number) && is_later(*by));
+        if names.contains(&&*column.name)
+            || names.len() - start > renames.count() + later_drops.count()
+        {
             Fate::Lost
         } else {
             Fate::Unsure
@@ -278,7 +284,7 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
                 pg_has_role('pg_read_all_data', 'USAGE')
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
             'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'is_generated', attgenerated <> '',
-                    'is_settled', (age(pg_attribute.xmin) > {horizon}) IS TRUE,
+                    'is_settled', (age(pg_attribute.xmin) > {horizon}) IS TRUE, 'altered_by', pg_attribute.xmin::text::int8,
                     'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
                     'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
                         AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
