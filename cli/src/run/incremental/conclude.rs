@@ -22,7 +22,7 @@ impl Incremental {
                 Step::Trial(index)
                     if attempt.is_outdated || may_cascade(&self.queue, &self.tables, index) =>
                 {
-                    updates = &[]
+                    updates = &[];
                 }
                 Step::Trial(_) => {}
                 Step::First | Step::Rejoined => self.policy.note_success(updates.len()),

@@ -14,7 +14,7 @@ fn access(names: &str) -> Access {
     let columns = Vec::from_iter(columns.iter().map(|(number, name)| {
         json!({
             "name": name, "number": number, "is_readable": *name != "secret", "is_generated": false,
-            "is_settled": ["id", "body", "unlisted"].contains(name), "altered_by": 12,
+            "is_settled": matches!(*name, "id" | "body" | "unlisted"), "altered_by": 12,
             "may_have_moved": false, "in_key": (*name == "id").then_some(1),
         })
     }));
