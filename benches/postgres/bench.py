@@ -120,15 +120,19 @@ def slot(database: Database) -> None:
 def load(database: Database) -> None:
     """Measures the load of 3 * ROWS existing rows."""
     table = database.table(3 * ROWS)
+    # Other parts have other tables in the slot, and no state.
+    forget_slot = "DROP PUBLICATION IF EXISTS slot_peer_kvwatch"
+    database.sql(forget_slot)
     for command, words in {"tail": [], "run": ["--", "tail", "-n", "1"]}.items():
         install_slot(database, table, "--state")
         start = time.perf_counter()
         with started(KVWATCH, command, database.url, "--slot=peer", *words) as process:
-            read_until(process, b'"type":"ready"')
+            read_until(process, b'"type":"ready"', may_reset=True)
             rate = 3 * ROWS / (time.perf_counter() - start)
             [retained] = database.sql("SELECT pg_size_pretty(pg_current_wal_lsn() - restart_lsn) FROM pg_replication_slots")
             print(f"  {command}: {rate:,.0f} rows/s, {mebibytes(process.pid, 'VmHWM'):.0f} MiB, {retained} of log retained")
         database.drop_slots()
+    database.sql(forget_slot)
 
 
 def retains_log(database: Database) -> bool:

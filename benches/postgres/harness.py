@@ -74,7 +74,7 @@ def has_output(process: Process, seconds: float) -> bool:
     return bool(select.select([process.stdout], [], [], seconds)[0])
 
 
-def read_until(process: Process, text: bytes) -> None:
+def read_until(process: Process, text: bytes, *, may_reset: bool = False) -> None:
     assert process.stdout
     seen = b""
     while text not in seen:
@@ -82,4 +82,4 @@ def read_until(process: Process, text: bytes) -> None:
         chunk = process.stdout.read(1 << 16)
         assert chunk, f"{process.args!r} has ended: run it to see why"
         seen = seen[-64:] + chunk
-        assert b'"reset"' not in seen, "kvwatch has skipped rows, so its time would not be comparable"
+        assert may_reset or b'"reset"' not in seen, "kvwatch has skipped rows, so its time would not be comparable"
