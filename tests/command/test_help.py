@@ -41,7 +41,7 @@ class HelpTest(CommandTest):
     def test_the_reference_lists_each_flag(self):
         offered = collections.defaultdict(set)
         for command in self.commands()[1:]:
-            for flag in re.findall(r"^ {6}(--[\w-]+)", self.help(*command, "--help"), re.MULTILINE):
+            for flag in re.findall(r"^  (?: {4}|-[^h], )(--[\w-]+)", self.help(*command, "--help"), re.MULTILINE):
                 offered[flag].add(command[0])
         text = (pathlib.Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
         listed = collections.defaultdict(set)
