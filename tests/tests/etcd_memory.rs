@@ -4,6 +4,7 @@
 //! stream, one step of a replay and what the connection's window takes.
 
 use std::fmt::Write as _;
+use std::process::Command;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -62,6 +63,15 @@ impl Measured {
         };
         let freed = tokio::time::timeout(HANG, freed).await;
         freed.unwrap_or_else(|_| panic!("{limit} MiB or more are held"));
+    }
+
+    /// Stops the server for a moment, so that it finds all sockets full, as on a busy machine.
+    async fn stall(&self) {
+        let pid = self.server.pid().to_string();
+        let send = |signal: &str| Command::new("kill").args([signal, &pid]).status().unwrap();
+        assert!(send("-STOP").success());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(send("-CONT").success());
     }
 
     /// Waits until the peak no longer grows.
@@ -346,10 +356,9 @@ async fn half_sent_json_shares_the_limit() {
         let head = format!(
             "POST /v3/auth/authenticate HTTP/1.1\r\nHost: {address}\r\nContent-Length: 2000000\r\n\r\n{{\"password\":\""
         );
-        let mut open = Vec::new();
-        for _ in 0..200 * scale() {
-            open.push(Exchange::raw(address, &[head.as_bytes(), &value]).await);
-        }
+        let parts = [head.as_bytes(), &value];
+        let requests = join_all((0..200 * scale()).map(|_| Exchange::raw(address, &parts)));
+        let ((), open) = tokio::join!(measured.stall(), requests);
         measured.settle().await;
         let (peak, _) = measured.note("half-sent JSON logins of 1.4 MB, a connection each");
         // Each has a request and a connection.

@@ -9,13 +9,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::entrance::Peer;
 
 /// The first bytes of every HTTP/2 connection.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// The most bytes of HTTP/1.1 per read.
+///
+/// hyper doubles its buffer whenever a read fills it, up to 400 kB per connection, which no limit on requests counts.
+/// Its own setting for that would also refuse long headers.
+const HTTP1_READ: u64 = 32 * 1024 - 1;
 
 /// A plain or a decrypted stream.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -85,7 +91,11 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         if self.begin.is_empty() {
             let before = buf.filled().len();
-            let read = Pin::new(&mut self.io).poll_read(cx, buf);
+            let read = if self.is_http2 {
+                Pin::new(&mut self.io).poll_read(cx, buf)
+            } else {
+                Pin::new(&mut (&mut self.io).take(HTTP1_READ)).poll_read(cx, buf)
+            };
             let bytes = buf.filled().len() - before;
             self.traffic.received.fetch_add(bytes as u64, Relaxed);
             return read;
