@@ -42,22 +42,6 @@ pub(super) struct Seen {
     pub(super) end_of_log: u64,
 }
 
-impl Seen {
-    fn sql() -> String {
-        format!("SELECT pg_current_snapshot(); SELECT {END_OF_LOG};")
-    }
-
-    fn parse(values: &[String]) -> Result<Self, Error> {
-        let [snapshot, end_of_log] = values else {
-            return Err(Error::malformed());
-        };
-        Ok(Self {
-            snapshot: Visible::parse(snapshot)?,
-            end_of_log: number(end_of_log)?,
-        })
-    }
-}
-
 /// One attempt to read the tables of a round.
 pub(super) struct Reader<'a> {
     db: &'a mut Connection,
@@ -140,7 +124,14 @@ impl<'a> Reader<'a> {
         let select =
             |table: &Table| format!("SELECT {} FROM {}", table.column_list(), table.rows());
         let queries = self.tables.iter().copied().map(select).collect();
-        let seen = Seen::parse(&self.copy(&Seen::sql(), queries).await?)?;
+        let moment = format!("SELECT pg_current_snapshot(); SELECT {END_OF_LOG};");
+        let [snapshot, end_of_log] = &self.copy(&moment, queries).await?[..] else {
+            return Err(Error::malformed());
+        };
+        let seen = Seen {
+            snapshot: Visible::parse(snapshot)?,
+            end_of_log: number(end_of_log)?,
+        };
         Ok((self.fetch(None).await?.0, seen))
     }
 
