@@ -16,6 +16,7 @@
 //!
 //! The [`Policy`] shrinks runs that fail, down to one row. From there, a [`Detour`] looks for a way past that row.
 
+mod cascade;
 mod compose;
 mod conclude;
 mod detour;
@@ -23,6 +24,7 @@ mod ledger;
 mod order;
 mod queue;
 
+use std::collections::HashSet;
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -65,6 +67,10 @@ pub(super) struct Incremental {
     /// The state whose difference waits.
     state: Option<State>,
     queue: Queue,
+    /// Whether the next difference replaces unfinished work, whose order may have kept a delete from cascading.
+    is_interrupted: bool,
+    /// The keys that the difference still has twice. The ledger confirms only the second line.
+    repeated: HashSet<Bytes>,
     tables: Tables,
     policy: Policy,
     max_backlog: usize,
@@ -154,6 +160,8 @@ impl Incremental {
             reset_reason,
             state: None,
             queue: Queue::default(),
+            is_interrupted: keeper.has_unfinished_run(),
+            repeated: HashSet::new(),
             tables: Tables::default(),
             policy: Policy::new(args, header.max_rows, MAX_ROWS)?,
             max_backlog: args.max_backlog,
@@ -172,7 +180,7 @@ impl Incremental {
         self.state.is_some() || self.queue.len() > 0 || self.owed_commit.is_some()
     }
 
-    fn push(&mut self, event: EventRef<'_>, is_merged: bool) -> Result<(), Error> {
+    fn push(&mut self, event: EventRef<'_>) -> Result<(), Error> {
         let has_rows = self.tables.has_rows;
         self.lines.change(&event, has_rows)?;
         // A copy does not keep the event's value in memory.
@@ -181,7 +189,6 @@ impl Incremental {
         self.queue.push(Change {
             update: self.ledger.hasher.update(key, value, has_rows),
             revision: event.revision(),
-            is_merged,
             line: self.lines.out[..].into(),
         });
         self.lines.out.clear();
@@ -193,6 +200,7 @@ impl Incremental {
 
     /// Drops the waiting work. A state must follow.
     fn clear(&mut self) {
+        self.is_interrupted |= self.has_work();
         self.state = None;
         self.queue = Queue::default();
         self.split = None;
@@ -203,13 +211,29 @@ impl Incremental {
     }
 
     fn compare(&mut self) -> Result<(), LedgerError> {
-        if let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) {
-            let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
-            self.tables
-                .deletes_first(&mut keys, |(key, _)| key, |(_, edit)| *edit == Edit::Delete);
-            self.queue.set_difference(keys);
-            state.is_compared = true;
+        let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) else {
+            return Ok(());
+        };
+        let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
+        self.tables
+            .deletes_first(&mut keys, |(key, _)| key, |(_, edit)| *edit == Edit::Delete);
+        self.repeated.clear();
+        // Otherwise a job under cron would get unchanged rows at each start.
+        if self.is_interrupted {
+            let (rows, place) = cascade::endangered(&keys, &state.view, &self.tables);
+            self.ledger.forget(&rows)?;
+            let endangered: HashSet<_> = rows.iter().collect();
+            let earlier = keys[..place].iter().map(|(key, _)| key);
+            self.repeated
+                .extend(earlier.filter(|key| endangered.contains(key)).cloned());
+            keys.splice(
+                place..place,
+                rows.into_iter().map(|key| (key, Edit::Replace)),
+            );
         }
+        self.queue
+            .set_difference(keys, mem::take(&mut self.is_interrupted));
+        state.is_compared = true;
         Ok(())
     }
 }
@@ -314,7 +338,7 @@ impl Output for Incremental {
                 );
             }
             for event in events {
-                self.push(event, is_polled || origin.is_derived())?;
+                self.push(event)?;
             }
         }
         self.schedule.note_change();

@@ -100,11 +100,6 @@ impl Origin {
         self.store.log_reader()
     }
 
-    /// Whether it derives from another origin. It then has each key at most once per transaction.
-    pub(crate) fn is_derived(&self) -> bool {
-        self.base.is_some()
-    }
-
     /// Waits until the hub has every earlier commit. Returns `false` if it ends first.
     pub(super) async fn barrier(&self) -> Result<bool, &'static str> {
         let base = self.base.as_deref().unwrap_or(self);

@@ -1,6 +1,6 @@
 //! The end of one run: what leaves the queue, and what the next run tries.
 
-use super::detour::{Detour, Exit, Step, may_cascade, needs_restart, withholds_delete};
+use super::detour::{Detour, Exit, Step, may_cascade, needs_restart};
 use super::ledger::{Phase, Update};
 use super::queue::Change;
 use super::{Attempt, Incremental, Split, State, explain};
@@ -10,8 +10,7 @@ use crate::run::supervisor::Cause;
 use crate::run::work::{Rest, WorkError};
 use crate::terminal::{Escaped, say};
 
-const RESTART_ADVICE: &str = ". If it refuses that value, restart `run`, because the newer one waits for a delete that may cascade";
-const DELETE_ADVICE: &str = ". If it conflicts with a deleted row, delete that in your copy, because a delete that may cascade cannot come early";
+const RESTART_ADVICE: &str = ". If it refuses that value, restart `run`, because a delete that may cascade keeps later lines from coming early";
 
 impl Incremental {
     pub(super) fn note_success(&mut self, attempt: &Attempt) -> Result<Rest, WorkError> {
@@ -134,7 +133,6 @@ impl Incremental {
                 self.policy.forget_failures();
             }
             None if needs_restart(&self.queue, &self.tables) => retry.detail += RESTART_ADVICE,
-            None if withholds_delete(&self.queue, &self.tables) => retry.detail += DELETE_ADVICE,
             None => {}
         }
         let has_other_row = exit.is_some()
@@ -167,6 +165,9 @@ impl Incremental {
     }
 
     fn confirm(&mut self, updates: &[Update], phase: Phase) -> Result<(), WorkError> {
+        let updates = updates
+            .iter()
+            .filter(|update| !self.repeated.remove(&update.key));
         let confirmed = self.ledger.confirm(updates, phase, self.policy.limit());
         confirmed.map_err(|error| explain(&self.path, &error))
     }

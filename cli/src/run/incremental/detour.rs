@@ -6,10 +6,11 @@
 //! | the trial | the first row succeeds | the first row fails |
 //! | --- | --- | --- |
 //! | the key's next delete, or else its newest value | all rows come in order | the key's earlier lines go |
-//! | in a difference: a later row of the table | the same | the trial's row is done, and those before it move to the end of their table |
+//! | a later row of the table, in the same difference or transaction | the same | the trial's row is done, and those before it move to the end of their table |
 //!
 //! **A delete that can cascade passes no update,** because that may move a row away from the deleted parent. A later line of the
 //! key may not pass such a delete either. Another row may, but that changes nothing in the queue: it comes again in its place.
+//! After a restart, the difference repeats the rows that a [cascade](super::cascade) can take, so its deletes are free to move.
 
 #[cfg(test)]
 mod tests;
@@ -125,15 +126,11 @@ impl Detour {
     }
 }
 
-/// Whether the first row has a later line that no trial may pass on.
+/// Whether a delete that may cascade forbids a trial.
 pub(super) fn needs_restart(queue: &Queue, tables: &Tables) -> bool {
-    later_line(queue).is_some_and(|line| may_cascade(queue, tables, line + 1))
-}
-
-/// Whether the first row's difference has a delete that no trial may pass on.
-pub(super) fn withholds_delete(queue: &Queue, tables: &Tables) -> bool {
     let rows = Unordered::find(queue, tables);
     rows.movable < rows.all
+        || later_line(queue).is_some_and(|line| may_cascade(queue, tables, line + 1))
 }
 
 /// Whether a delete before `end` may cascade in a copy.
@@ -160,7 +157,7 @@ fn later_line(queue: &Queue) -> Option<usize> {
     newest
 }
 
-/// The first rows, as far as they are of one table and one difference.
+/// The first rows, as far as they are of one table, and of one difference or a transaction that has each key once.
 #[derive(Default)]
 struct Unordered {
     all: usize,
@@ -170,7 +167,12 @@ struct Unordered {
 
 impl Unordered {
     fn find(queue: &Queue, tables: &Tables) -> Self {
-        if queue.change(0).is_some_and(|change| !change.is_merged) {
+        let mut keys = BTreeSet::new();
+        if queue.difference_len() == 0
+            && !queue
+                .rest_of_group(0)
+                .all(|index| keys.insert(queue.key(index)))
+        {
             return Self::default();
         }
         let table = tables.prefix(queue.key(0));
@@ -181,7 +183,7 @@ impl Unordered {
             .skip_while(|index| queue.edit(*index) != Edit::Replace)
             .find(|index| queue.edit(*index) == Edit::Delete);
         let movable = late_delete
-            .filter(|_| tables.is_referenced(table))
+            .filter(|_| tables.is_referenced(table) && !queue.has_guarded_difference())
             .unwrap_or(all);
         Self { all, movable }
     }

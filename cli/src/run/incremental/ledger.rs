@@ -279,10 +279,20 @@ impl Ledger {
         Ok(next)
     }
 
+    /// Marks these keys as unknown, so that each difference has them until they are confirmed.
+    pub(super) fn forget(&mut self, keys: &[Bytes]) -> Result<(), LedgerError> {
+        let transaction = self.connection.transaction()?;
+        let mut header = read_header(&transaction)?;
+        let entries = keys.iter().map(|key| (&key[..], Some(UNKNOWN)));
+        write_entries(&transaction, &mut header, entries)?;
+        write_header(&transaction, &header)?;
+        Ok(transaction.commit()?)
+    }
+
     /// Notes that the command has handled the updates of the last [`mark`](Self::mark), and has reached this phase.
-    pub(super) fn confirm(
+    pub(super) fn confirm<'a>(
         &mut self,
-        updates: &[Update],
+        updates: impl IntoIterator<Item = &'a Update>,
         phase: Phase,
         max_rows: usize,
     ) -> Result<(), LedgerError> {
@@ -290,7 +300,7 @@ impl Ledger {
         let mut header = read_header(&transaction)?;
         if phase != Phase::Reset {
             let entries = updates
-                .iter()
+                .into_iter()
                 .map(|Update { key, hash }| (&key[..], hash.as_ref().map(|hash| &hash[..])));
             write_entries(&transaction, &mut header, entries)?;
         }

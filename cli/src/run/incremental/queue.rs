@@ -11,8 +11,6 @@ use super::ledger::{Edit, Update};
 pub(super) struct Change {
     pub(super) update: Update,
     pub(super) revision: Revision,
-    /// Whether its transaction is a difference too, with each key once and no order to keep.
-    pub(super) is_merged: bool,
     pub(super) line: Box<[u8]>,
 }
 
@@ -20,6 +18,8 @@ pub(super) struct Change {
 #[derive(Default)]
 pub(super) struct Queue {
     difference: VecDeque<(Bytes, Edit)>,
+    /// Whether the difference brings back each row that its deletes can take from a tree.
+    is_guarded: bool,
     changes: VecDeque<Change>,
     /// The size of the lines of all changes.
     bytes: usize,
@@ -67,8 +67,13 @@ impl Queue {
         index..self.difference.len() + changes
     }
 
-    pub(super) fn set_difference(&mut self, keys: Vec<(Bytes, Edit)>) {
+    pub(super) fn set_difference(&mut self, keys: Vec<(Bytes, Edit)>, is_guarded: bool) {
         self.difference = keys.into();
+        self.is_guarded = is_guarded;
+    }
+
+    pub(super) fn has_guarded_difference(&self) -> bool {
+        self.is_guarded && !self.difference.is_empty()
     }
 
     pub(super) fn push(&mut self, change: Change) {

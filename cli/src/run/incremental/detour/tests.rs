@@ -56,7 +56,6 @@ fn queue(rows: &[Row]) -> Queue {
         queue.push(Change {
             update,
             revision,
-            is_merged: false,
             line,
         });
     }
@@ -238,12 +237,15 @@ fn refused_row_moves_to_its_tables_end() {
     ] {
         let tables = tables(is_tree);
         let mut queue = Queue::default();
-        queue.set_difference(vec![
-            (key_of(1), first),
-            (key_of(2), Edit::Insert),
-            (key_of(3), Edit::Delete),
-            ("u/1".into(), Edit::Insert),
-        ]);
+        queue.set_difference(
+            vec![
+                (key_of(1), first),
+                (key_of(2), Edit::Insert),
+                (key_of(3), Edit::Delete),
+                ("u/1".into(), Edit::Insert),
+            ],
+            false,
+        );
         let mut detour = Detour::default();
         for _outage in 0..12 {
             detour.note_failure(&mut queue, &tables);
@@ -265,11 +267,14 @@ fn refused_row_moves_to_its_tables_end() {
 fn row_that_passes_a_delete_comes_again() {
     let tables = tables(true);
     let mut queue = Queue::default();
-    queue.set_difference(vec![
-        (key_of(1), Edit::Delete),
-        (key_of(2), Edit::Replace),
-        (key_of(3), Edit::Insert),
-    ]);
+    queue.set_difference(
+        vec![
+            (key_of(1), Edit::Delete),
+            (key_of(2), Edit::Replace),
+            (key_of(3), Edit::Insert),
+        ],
+        false,
+    );
     let mut detour = Detour::default();
     detour.note_failure(&mut queue, &tables);
     for trial in [1, 2] {
