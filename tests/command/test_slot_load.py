@@ -38,6 +38,13 @@ class LoadTest(SlotTest):
             lines += summary([json.loads(process.line())])
         return lines[lines.index("reset") :]
 
+    def advance_to_last_commit(self):
+        """Leaves the slot at the start of that commit, where a consumer resumes a load."""
+        eventually(lambda: not self.slot("active"))
+        begin = self.execute("""SELECT data FROM pg_logical_slot_peek_binary_changes('mail', NULL, NULL, 'proto_version', '1',
+            'publication_names', 'slot_mail_kvwatch', 'messages', 'true') WHERE get_byte(data, 0) = ascii('B') ORDER BY data DESC""")
+        self.execute(f"SELECT pg_replication_slot_advance('mail', '0/0'::pg_lsn + {int.from_bytes(begin[1:9])})")
+
     def forge(self, content):
         self.execute(f"SELECT pg_logical_emit_message(true, 'slot_mail_kvwatch', '{content}')")
 
@@ -81,6 +88,7 @@ class PageTest(LoadTest):
         self.order_load("events")
         run = self.consume('lines=$(cat); [ $(echo "$lines" | grep -c state) -le 5 ] || sleep 60; echo "$lines"', "--timeout=2s")
         self.assertEqual(list(dict.fromkeys(self.until_ready(run))), LOAD)
+        self.assertNotIn("on the transaction", "".join(run.messages))
 
     def test_refused_row_is_set_aside(self):
         self.order_load("events")
@@ -102,6 +110,31 @@ class PageTest(LoadTest):
         lines = self.run_once("cat", "--max-rows=1")
         puts, states = ([(line["key"], line["row"]) for line in lines if line["type"] == kind] for kind in ["put", "state"])
         self.assertEqual((states, len(states), "secret" in str(lines)), (puts, 10, False))
+
+    def test_states_have_only_the_chosen_columns(self):
+        self.execute(f"ALTER TABLE events ADD secret text DEFAULT 'secret'; UPDATE events SET body = {LARGE}")
+        self.order_load("events")
+        self.execute("UPDATE events SET secret = 'other' WHERE id = 1")
+        columns = [list(line["row"]) for line in self.drain("--columns=events=body") if line["type"] == "state"]
+        self.assertEqual(columns, [["id", "body"]] * 11)
+
+    def test_pages_have_only_the_published_rows(self):
+        self.install()
+        self.execute("""ALTER PUBLICATION slot_mail_kvwatch SET TABLE events WHERE (id < 3);
+            CREATE TABLE heir() INHERITS(events); INSERT INTO heir VALUES(0)""")
+        self.order_load()
+        self.assertEqual(summary(self.drain()), [*LOAD[:3], "ready"])
+
+    def test_page_ends_early_when_rows_grow(self):
+        self.execute("INSERT INTO events SELECT i, repeat('x', 1 << 20) FROM generate_series(11, 14) i")
+        self.order_load("events")
+        self.assertEqual(self.run_once("grep -c xxx || true")[:2], [2, 2])
+
+    def test_plain_slot_adds_no_state(self):
+        self.execute(f"UPDATE events SET body = {LARGE}")
+        self.install()
+        self.execute("UPDATE events SET id = id WHERE id = 1")
+        self.assertEqual(summary(self.drain()), ["put events/1"])
 
     def test_unchanged_values_follow_as_states(self):
         self.execute(f"UPDATE events SET body = {LARGE}")
@@ -125,6 +158,36 @@ class DangerTest(LoadTest):
         for content in contents:
             self.forge(content)
             self.assertEqual(self.drain(), [])
+
+    def test_forged_cursor_replaces_no_pending_request(self):
+        self.order_load("events")
+        run = self.hold_first_page()
+        # These changes fill the consumer's buffers. It writes its next request before it reads the forged one.
+        self.execute("UPDATE events SET body = repeat('x', 300000)")
+        self.forge(json.dumps({"table": 1 << 31, "after": []}))
+        self.assertEqual([line for line in self.finish(run) if not line.startswith("put")], LOAD)
+
+    def test_damaged_cursor_skips_no_row(self):
+        self.order_load("events")
+        table, index = (self.execute(f"SELECT '{name}'::regclass::int8") for name in ["events", "events_pkey"])
+        cursors = [(table, [b"nine"]), (table, [b"9'"]), (table, [b"\xff\0"]), (table, [b"9", b"9"]), (1260, [b"9"])]
+        for content in ["{", *(json.dumps({"table": oid, "index": index, "after": list(map(list, key))}) for oid, key in cursors)]:
+            self.forge(content)
+            self.advance_to_last_commit()
+            self.assertEqual(summary(self.drain()), LOAD[1:], content)
+
+    def test_crash_undoes_no_loaded_row(self):
+        self.configure("wal_writer_delay", "10s")
+        self.order_load("events")
+        with psycopg.connect(self.url) as writer:
+            # The lock puts this commit between the request and its page.
+            writer.execute("SET synchronous_commit = off; LOCK events; INSERT INTO events VALUES(11)")
+            run = self.consume("cat")
+            run.says("another session has locked")
+        self.assertIn("state events/11", self.until_ready(run))
+        self.cluster.control("stop", "--mode=immediate")
+        self.cluster.start()
+        self.assertEqual(self.execute("SELECT max(id) FROM events"), 11)
 
     def test_revoked_function_is_named(self):
         self.execute("""CREATE ROLE app LOGIN REPLICATION PASSWORD 'x'; GRANT CREATE ON DATABASE postgres TO app;
@@ -166,6 +229,13 @@ class DangerTest(LoadTest):
         self.kvwatch("remove", self.url, "--slot=mail", "--table=events")
         self.assertEqual(self.finish(run)[4:], ["state notes/1", "ready"])
 
+    def test_restart_passes_over_a_removed_table(self):
+        self.execute("CREATE TABLE notes(id integer PRIMARY KEY); INSERT INTO notes VALUES(1)")
+        self.order_load("events", "notes")
+        self.run_once("! grep -q events/10", "--max-rows=2", status=1)
+        self.kvwatch("remove", self.url, "--slot=mail", "--table=events")
+        self.assertEqual(summary(self.drain()), ["state notes/1", "ready"])
+
     def test_page_waits_for_a_migration(self):
         self.order_load("events")
         run = self.hold_first_page()
@@ -181,6 +251,12 @@ class DangerTest(LoadTest):
         self.order_load("events")
         self.assertIn("has no key", self.install("log", status=1))
         self.assertEqual(summary(self.drain()), LOAD)
+
+    def test_installed_keyless_table_prevents_a_state(self):
+        self.execute("CREATE TABLE log(text text); ALTER TABLE log REPLICA IDENTITY FULL")
+        self.install("log")
+        self.assertIn("has no key", self.order_load(status=1))
+        self.assertEqual(self.drain(), [])
 
     def test_running_consumer_misses_no_first_load(self):
         self.install()
