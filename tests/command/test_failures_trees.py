@@ -63,8 +63,18 @@ class TreeTest(CommandTest):
         # The delete has taken all rows, and the next difference no longer has it.
         self.assertEqual(self.once(sys.executable, "-c", COPY, "folders/3"), 1)
         self.assertEqual(self.rows("copy"), [[], []])
-        self.assertEqual(self.once(sys.executable, "-c", COPY.replace("= ON", "= OFF")), 0)
+        self.assertEqual(self.once(sys.executable, "-c", COPY, "folders/4"), 1)
+        self.assertEqual(self.once(sys.executable, "-c", COPY), 0)
+        self.assertEqual(self.once("false"), 0)
         self.assertEqual(self.rows("copy"), self.rows("source"))
+
+    def test_repeats_follow_the_whole_difference(self):
+        self.prepare("(1, NULL, 'a'), (4, 1, 'd'), (5, NULL, 'e')", "UPDATE folders SET name = id; DELETE FROM folders WHERE id = 5")
+        self.assertEqual(self.once("false"), 1)
+        # Each start gets one row further, as under a quota.
+        for start in range(5):
+            self.once("sh", "-c", f"mkdir {start} && jq -r .key >> keys")
+        self.assertEqual((self.directory / "keys").read_text().split(), ["folders/1", "folders/4", "folders/5", "folders/4", "files/1"])
 
     def test_child_takes_its_deleted_parents_name(self):
         self.prepare(

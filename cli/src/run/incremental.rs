@@ -24,7 +24,6 @@ mod ledger;
 mod order;
 mod queue;
 
-use std::collections::HashSet;
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -69,8 +68,6 @@ pub(super) struct Incremental {
     queue: Queue,
     /// Whether the next difference replaces unfinished work, whose order may have kept a delete from cascading.
     is_interrupted: bool,
-    /// The keys that the difference still has twice. The ledger confirms only the second line.
-    repeated: HashSet<Bytes>,
     tables: Tables,
     policy: Policy,
     max_backlog: usize,
@@ -110,6 +107,8 @@ struct Attempt {
     /// The number of rows in the queue at its start.
     waiting: usize,
     updates: Vec<Update>,
+    /// Whether its rows are [repeats](cascade).
+    is_repeat: bool,
     earlier_phase: Phase,
     /// The phase after a success.
     phase: Phase,
@@ -161,7 +160,6 @@ impl Incremental {
             state: None,
             queue: Queue::default(),
             is_interrupted: keeper.has_unfinished_run(),
-            repeated: HashSet::new(),
             tables: Tables::default(),
             policy: Policy::new(args, header.max_rows, MAX_ROWS)?,
             max_backlog: args.max_backlog,
@@ -217,22 +215,19 @@ impl Incremental {
         let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
         self.tables
             .deletes_first(&mut keys, |(key, _)| key, |(_, edit)| *edit == Edit::Delete);
-        self.repeated.clear();
         // Otherwise a job under cron would get unchanged rows at each start.
-        if self.is_interrupted {
-            let (rows, place) = cascade::endangered(&keys, &state.view, &self.tables);
-            self.ledger.forget(&rows)?;
-            let endangered: HashSet<_> = rows.iter().collect();
-            let earlier = keys[..place].iter().map(|(key, _)| key);
-            self.repeated
-                .extend(earlier.filter(|key| endangered.contains(key)).cloned());
-            keys.splice(
-                place..place,
-                rows.into_iter().map(|key| (key, Edit::Replace)),
-            );
-        }
+        let endangered = if self.is_interrupted {
+            cascade::endangered(&keys, &state.view, &self.tables)
+        } else {
+            Vec::new()
+        };
+        let repeats = self.ledger.add_repeats(&endangered)?.into_iter();
+        let (repeats, gone): (Vec<_>, Vec<_>) =
+            repeats.partition(|key| state.view.contains_key(key));
+        self.ledger.remove_repeats(&gone)?;
         self.queue
             .set_difference(keys, mem::take(&mut self.is_interrupted));
+        self.queue.repeats = repeats;
         state.is_compared = true;
         Ok(())
     }
@@ -250,10 +245,12 @@ impl Work for Incremental {
     fn begin(&mut self, stamp: Option<&str>) -> Result<Portion<'_>, WorkError> {
         let header = self.compare().and_then(|()| self.ledger.header());
         let header = header.map_err(|error| explain(&self.path, &error))?;
+        let step = self.detour.next_step(&self.queue, &self.tables);
         let mut attempt = Attempt {
-            step: self.detour.next_step(&self.queue, &self.tables),
+            step,
             is_outdated: false,
-            waiting: self.queue.len(),
+            waiting: self.queue.len() + self.queue.repeats.len(),
+            is_repeat: self.queue.is_repeat(step.first_row()),
             updates: Vec::new(),
             earlier_phase: header.phase,
             phase: header.phase,
@@ -269,10 +266,14 @@ impl Work for Incremental {
             .nth(has_reset_and_row.into())
         {
             attempt.first_line = line.to_vec();
+            // Repeats stay in their own list, which keeps their order.
+            let unknown = if attempt.is_repeat {
+                &[]
+            } else {
+                &attempt.updates[..]
+            };
             // The lower limit is stored in advance, so that it also holds after a kill, and for the next `--once`.
-            let marked = self
-                .ledger
-                .mark(&attempt.updates, stamp, attempt.lower_limit());
+            let marked = self.ledger.mark(unknown, stamp, attempt.lower_limit());
             repeat = Repeat::Difference(marked.map_err(|error| explain(&self.path, &error))?);
         }
         self.policy.note_start();

@@ -2,8 +2,12 @@
 //!
 //! A difference may delete a parent before its child has moved away. The child comes again, because it has changed, but
 //! its own descendants would be gone for good.
+//!
+//! The ledger lists those descendants before the difference starts, and they are *repeated* after its end. A copy without
+//! cascades thus gets the usual lines, and then values that it already has.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use kvwatch::mirror::View;
@@ -14,59 +18,75 @@ use kvwatch_rows::schema::ForeignKey;
 use super::ledger::Edit;
 use super::order::Tables;
 
-/// Returns the descendants of the updated rows in each tree that has a delete, and the place after the last such tree.
-pub(super) fn endangered(
-    difference: &[(Bytes, Edit)],
-    view: &View,
-    tables: &Tables,
-) -> (Vec<Bytes>, usize) {
-    let mut updated = VecDeque::new();
-    let mut passed = 0;
-    let mut place = 0;
+/// Returns the descendants of the updated rows in each tree that has a delete. Parents come first.
+pub(super) fn endangered(difference: &[(Bytes, Edit)], view: &View, tables: &Tables) -> Vec<Bytes> {
+    let mut updated = Vec::new();
     for rows in difference.chunk_by(|(one, _), (next, _)| tables.prefix(one) == tables.prefix(next))
     {
-        passed += rows.len();
         let (first, _) = &rows[0];
         if tables.is_tree(first) && rows.iter().any(|(_, edit)| *edit == Edit::Delete) {
             let updates = rows.iter().filter(|(_, edit)| *edit == Edit::Replace);
             updated.extend(updates.map(|(key, _)| key));
-            place = passed;
         }
     }
-    (descendants(updated, view, tables), place)
+    let mut rows = descendants(updated, view, tables);
+    // A row may also reference a descendant in another table.
+    let mut counts = HashMap::new();
+    rows.sort_by_cached_key(|key| {
+        let count = counts.entry(tables.prefix(key).to_vec());
+        Reverse(*count.or_insert_with(|| dependent_tables(key, tables)))
+    });
+    rows
 }
 
-fn descendants<'v>(
-    mut parents: VecDeque<&'v Bytes>,
-    view: &'v View,
-    tables: &Tables,
-) -> Vec<Bytes> {
+/// Counts the table of a key, and those that reference it at any depth.
+fn dependent_tables(key: &[u8], tables: &Tables) -> usize {
+    let mut seen = HashSet::new();
+    let mut waiting = vec![tables.prefix(key).to_vec()];
+    while let Some(table) = waiting.pop() {
+        if seen.insert(table.clone()) {
+            waiting.extend(
+                tables
+                    .references_to(&table)
+                    .iter()
+                    .map(|(child, _)| table_prefix(child)),
+            );
+        }
+    }
+    seen.len()
+}
+
+fn descendants<'v>(roots: Vec<&'v Bytes>, view: &'v View, tables: &Tables) -> Vec<Bytes> {
     let mut links_by_table = HashMap::new();
     let mut seen = HashSet::new();
     let mut found = Vec::new();
-    while let Some(parent) = parents.pop_front() {
-        let links = links_by_table
-            .entry(tables.prefix(parent))
-            .or_insert_with(|| {
-                let references = tables.references_to(parent).into_iter();
-                Vec::from_iter(references.map(|(child, foreign)| Link::read(view, child, foreign)))
-            });
-        for link in links {
-            let id = view
-                .get(parent)
-                .and_then(|row| values(row, &link.referenced));
-            for child in id
-                .and_then(|id| link.children.remove(&id))
-                .unwrap_or_default()
-            {
-                if seen.insert(child) {
-                    parents.push_back(child);
-                    found.push(child.clone());
-                }
+    for root in roots {
+        let mut family = vec![root];
+        let mut next = 0;
+        while let Some(&parent) = family.get(next) {
+            next += 1;
+            let links = links_by_table
+                .entry(tables.prefix(parent))
+                .or_insert_with(|| {
+                    let references = tables.references_to(parent).into_iter();
+                    Vec::from_iter(
+                        references.map(|(child, foreign)| Link::read(view, child, foreign)),
+                    )
+                });
+            for link in links {
+                let id = view
+                    .get(parent)
+                    .and_then(|row| values(row, &link.referenced));
+                let children = id
+                    .and_then(|id| link.children.remove(&id))
+                    .unwrap_or_default();
+                family.extend(children.into_iter().filter(|child| seen.insert(*child)));
             }
         }
+        found.push(family.split_off(1));
     }
-    found
+    // A later root may be above an earlier one.
+    found.into_iter().rev().flatten().cloned().collect()
 }
 
 /// An index of one foreign key.

@@ -27,6 +27,12 @@ impl Incremental {
                 Step::First | Step::Rejoined => self.policy.note_success(updates.len()),
             }
             self.confirm(updates, attempt.phase)?;
+            if attempt.is_repeat {
+                let removed = self
+                    .ledger
+                    .remove_repeats(updates.iter().map(|update| &update.key));
+                removed.map_err(|error| explain(&self.path, &error))?;
+            }
         }
         self.owed_commit = None;
         match attempt.step {
@@ -165,15 +171,13 @@ impl Incremental {
     }
 
     fn confirm(&mut self, updates: &[Update], phase: Phase) -> Result<(), WorkError> {
-        let updates = updates
-            .iter()
-            .filter(|update| !self.repeated.remove(&update.key));
         let confirmed = self.ledger.confirm(updates, phase, self.policy.limit());
         confirmed.map_err(|error| explain(&self.path, &error))
     }
 
     fn remove_first(&mut self, attempt: &Attempt) {
         self.queue.remove_first(attempt.updates.len());
+        self.queue.start_repeats();
         self.detour = Detour::default();
         if attempt.updates.len() >= attempt.waiting {
             self.policy.refusal = Refusal::Unexpected;

@@ -10,7 +10,7 @@
 //!
 //! **A delete that can cascade passes no update,** because that may move a row away from the deleted parent. A later line of the
 //! key may not pass such a delete either. Another row may, but that changes nothing in the queue: it comes again in its place.
-//! After a restart, the difference repeats the rows that a [cascade](super::cascade) can take, so its deletes are free to move.
+//! After a restart, the rows that a [cascade](super::cascade) can take from a tree are repeated, so its deletes are free to move.
 
 #[cfg(test)]
 mod tests;
@@ -29,6 +29,15 @@ pub(super) enum Step {
     Trial(usize),
     /// The first row with the rest of its transaction or difference. Some constraints hold only at a commit.
     Rejoined,
+}
+
+impl Step {
+    pub(super) fn first_row(self) -> usize {
+        match self {
+            Self::Trial(index) => index,
+            Self::First | Self::Rejoined => 0,
+        }
+    }
 }
 
 /// While the first row fails, these take turns.
@@ -133,8 +142,14 @@ pub(super) fn needs_restart(queue: &Queue, tables: &Tables) -> bool {
         || later_line(queue).is_some_and(|line| may_cascade(queue, tables, line + 1))
 }
 
-/// Whether a delete before `end` may cascade in a copy.
+/// Whether a delete before `end` may take a row from a copy for good.
 pub(super) fn may_cascade(queue: &Queue, tables: &Tables, end: usize) -> bool {
+    if end < queue.difference_len()
+        && queue.has_guarded_difference()
+        && tables.is_tree(queue.key(0))
+    {
+        return false;
+    }
     let deletes = (0..end).filter(|index| queue.edit(*index) == Edit::Delete);
     let prefixes = BTreeSet::from_iter(deletes.map(|index| tables.prefix(queue.key(index))));
     prefixes

@@ -132,6 +132,8 @@ pub(super) enum Edit {
     /// The command is known to lack the row.
     Insert,
     Replace,
+    /// The command has had this value, but a cascade may have taken the row.
+    Repeat,
     Delete,
 }
 
@@ -279,20 +281,44 @@ impl Ledger {
         Ok(next)
     }
 
-    /// Marks these keys as unknown, so that each difference has them until they are confirmed.
-    pub(super) fn forget(&mut self, keys: &[Bytes]) -> Result<(), LedgerError> {
+    /// Appends to the rows that a [cascade](super::cascade) may have taken from the command. Returns all of them, in order.
+    pub(super) fn add_repeats(&mut self, keys: &[Bytes]) -> Result<Vec<Bytes>, LedgerError> {
+        // Earlier releases lack this table, and ignore it.
+        self.connection
+            .execute_batch("CREATE TABLE IF NOT EXISTS repeats(key BLOB NOT NULL UNIQUE)")?;
+        self.execute_for("REPLACE INTO repeats VALUES(?1)", keys)?;
+        let mut statement = self
+            .connection
+            .prepare("SELECT key FROM repeats ORDER BY rowid")?;
+        let keys = statement.query_map([], |row| row.get::<_, Vec<u8>>(0).map(Bytes::from))?;
+        Ok(keys.collect::<Result<_, _>>()?)
+    }
+
+    pub(super) fn remove_repeats<'a>(
+        &mut self,
+        keys: impl IntoIterator<Item = &'a Bytes>,
+    ) -> Result<(), LedgerError> {
+        self.execute_for("DELETE FROM repeats WHERE key = ?1", keys)
+    }
+
+    fn execute_for<'a>(
+        &mut self,
+        sql: &str,
+        keys: impl IntoIterator<Item = &'a Bytes>,
+    ) -> Result<(), LedgerError> {
         let transaction = self.connection.transaction()?;
-        let mut header = read_header(&transaction)?;
-        let entries = keys.iter().map(|key| (&key[..], Some(UNKNOWN)));
-        write_entries(&transaction, &mut header, entries)?;
-        write_header(&transaction, &header)?;
+        let mut statement = transaction.prepare(sql)?;
+        for key in keys {
+            statement.execute([&key[..]])?;
+        }
+        drop(statement);
         Ok(transaction.commit()?)
     }
 
     /// Notes that the command has handled the updates of the last [`mark`](Self::mark), and has reached this phase.
-    pub(super) fn confirm<'a>(
+    pub(super) fn confirm(
         &mut self,
-        updates: impl IntoIterator<Item = &'a Update>,
+        updates: &[Update],
         phase: Phase,
         max_rows: usize,
     ) -> Result<(), LedgerError> {
@@ -300,7 +326,7 @@ impl Ledger {
         let mut header = read_header(&transaction)?;
         if phase != Phase::Reset {
             let entries = updates
-                .into_iter()
+                .iter()
                 .map(|Update { key, hash }| (&key[..], hash.as_ref().map(|hash| &hash[..])));
             write_entries(&transaction, &mut header, entries)?;
         }

@@ -94,10 +94,7 @@ fn deliver(rows: &[Row], tables: &Tables, mut is_down: impl FnMut() -> bool) -> 
             assert_eq!(queue.bytes(), 0);
             return Some(copy);
         }
-        let index = match detour.next_step(&queue, tables) {
-            Step::Trial(index) => index,
-            Step::First | Step::Rejoined => 0,
-        };
+        let index = detour.next_step(&queue, tables).first_row();
         let change = queue.change(index).unwrap();
         let row: Row = (change.update.key[2], change.line[..].try_into().ok());
         let is_good = row.1.is_none_or(|value| value[0] == GOOD);
