@@ -112,6 +112,11 @@ class MigrationTest(SlotTest):
         self.assertIn("without a choice of columns", self.refusal("--columns=events=text"))
         self.assertEqual(self.drain()[0]["row"], {"id": 1, "body": "a", "secret": "b"})
 
+    def test_name_that_moves_on_is_not_silent(self):
+        self.execute("INSERT INTO events VALUES(1, 'a', 'b')")
+        self.execute("ALTER TABLE events RENAME secret TO text; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD later text")
+        self.assertIn('without column "text"', self.kvwatch("tail", self.url, "--slot=mail", "--once", "--columns=text"))
+
     def test_backlog_may_precede_a_chosen_column(self):
         for key, migration in enumerate(["ADD c0 text", "DROP c0, DROP secret, ADD c1 text"]):
             with psycopg.connect(self.url) as earlier:

@@ -178,7 +178,13 @@ impl Access {
             .rfind(|position| number_at(*position).is_some_and(|number| number < column.number));
         let start = anchor.map_or(0, |anchor| anchor + 1);
         if start == names.len() {
-            return Fate::Absent;
+            // An altered column may have taken over the last name.
+            let last = names.last().and_then(|name| self.column(name));
+            return if last.is_none_or(|last| last.is_settled) {
+                Fate::Absent
+            } else {
+                Fate::Unsure
+            };
         }
         let between = anchor.and_then(number_at).unwrap_or(0) + 1..column.number;
         let renames = self

@@ -153,7 +153,7 @@ impl Relation {
                 Fate::Lost => {
                     return Err(self.unfit(format!(
                         "its next changes may have the chosen column {name:?} under another name: choose it by its current name. If \
-                         it has that, consume them without a choice of columns, or leave that column out"
+                         it has that, consume them without a choice of columns as a role that may read all, or leave that column out"
                     )));
                 }
             }
