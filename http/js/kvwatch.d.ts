@@ -100,6 +100,10 @@ export type Options = {
      */
     where?: Record<string, string | number | bigint | boolean> | Record<string, string | number | bigint | boolean>[] | undefined;
     /**
+     * Only this many of those rows, with the greatest keys, and all that come later. It needs `state`.
+     */
+    last?: number | undefined;
+    /**
      * Begin with the current keys, and send them again after missed changes.
      */
     state?: boolean | undefined;
@@ -137,71 +141,11 @@ export type Options = {
      */
     onFreshness?: ((freshness: Freshness | undefined) => void) | undefined;
 };
+export type Selector = Pick<Options, "key" | "prefix" | "range" | "table" | "where" | "last">;
 export type Message = {
     name: string;
     id: string | undefined;
     data: string;
-};
-/**
- * What outlasts a connection.
- */
-export type Session = {
-    endpoint: URL;
-    options: Options;
-    query: string;
-    /**
-     * The parameters that must be in the URL.
-     */
-    rows: string[];
-    failures: number;
-    /**
-     * The requests in a row that got no `hello` in time.
-     */
-    timeouts: number;
-    /**
-     * The successors in a row that found no spare connection or stream.
-     */
-    crowded: number;
-    /**
-     * Whether the next connection serves `sync` itself. Otherwise the map gets its stream first.
-     */
-    mayWait: boolean;
-    /**
-     * The shortest time from a request to its response, in milliseconds.
-     */
-    roundTrip: number;
-    status: StatusReporter;
-    tokens: Tokens;
-    /**
-     * Only a map has it.
-     */
-    resume?: Resume | undefined;
-    /**
-     * A request that was sent beside the running connection.
-     */
-    successor?: Connection | undefined;
-    /**
-     * Whether a successor has got a token, and no request has used it for a stream yet.
-     */
-    isHandover: boolean;
-    /**
-     * The time by which the server should have freed the stream that was closed for a handover.
-     */
-    releaseDue: number;
-    /**
-     * Why the last connection has ended, if as planned.
-     */
-    end?: "pause" | "digests" | "clock" | "permission" | "sync" | "wake" | undefined;
-    after?: string | undefined;
-    /**
-     * The keys that the server has chosen.
-     */
-    keys?: string | undefined;
-    /**
-     * The reason of a reset that is still to be reported.
-     */
-    missed?: string | undefined;
-    hasWorked?: boolean | undefined;
 };
 export type Call = {
     /**
@@ -251,11 +195,8 @@ export type Credential = {
      * How many calls of `sync` came before the token was asked for. A later one may need newer claims.
      */
     calls: number;
-    /**
-     * Whether it stands in for a failed call of the token function.
-     */
-    isFallback?: boolean | undefined;
 };
+export type State = keyof typeof STATES;
 /**
  * A map at one moment. It never changes.
  */
@@ -371,6 +312,15 @@ export class LiveMap<T = Bytes, Typed extends boolean = boolean> extends LiveMap
     sync({ timeout }?: {
         timeout?: number;
     }): Promise<void>;
+    /**
+     * Replaces the map's selectors. It shows its old rows until the new ones are complete, and loads only those that it lacks.
+     *
+     * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
+     * the selectors, it rejects, and the map keeps its old ones.
+     * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.
+     * @returns {Promise<void>}
+     */
+    select(selectors: string | Selector | readonly (string | Selector)[]): Promise<void>;
     /** Disconnects. The content stays. */
     close(): void;
     /** @returns {IterableIterator<[Bytes, MapValue<T, Typed>]>} */
@@ -406,264 +356,91 @@ export function parseRow<T = Record<string, number | bigint | boolean | Bytes | 
  * @throws {RefusedError} If a retry cannot help. Once the watch has worked, only the server itself can refuse it.
  */
 export function watch(url: string | URL, options?: Options): AsyncGenerator<Update, void, void>;
-/** Reports the status of a watch, and turns "live" into "stale" while its last proof has expired. */
-declare class StatusReporter {
-    /** @param {Options} options */
-    constructor(options: Options);
-    /**
-     * @param {Status} status
-     * @param {unknown} [error]
-     */
-    report(status: Status, error?: unknown): void;
-    /**
-     * Takes the proof of an event, if it has one.
-     * @param {Message} message
-     * @param {StreamClock} clock
-     */
-    read({ name, id, data }: Message, clock: StreamClock): void;
-    /** @param {string} bookmark The position of the next update. */
-    reach(bookmark: string): void;
-    get isExpired(): boolean;
-    /** On a link with a long delay, a new request doubles the age for a moment. That must not end "live". */
-    get canPause(): boolean;
-    stop(): void;
-    #private;
-}
-declare class Tokens {
-    /**
-     * @param {Options} options
-     * @param {Syncs} [syncs] Its event `call` repeats a call that hangs.
-     */
-    constructor(options: Options, syncs?: Syncs);
-    /** Whether the server has refused the last token. */
-    isRefused: boolean;
-    get last(): Credential;
-    /** @param {Token} token The server has accepted it. */
-    accept(token: Token): void;
-    /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
-    prefetch(): Promise<void>;
-    /**
-     * Waits for a token, and throws if the function does.
-     * @param {AbortSignal} signal
-     * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
-     */
-    next(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Credential>;
-    /**
-     * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
-     * that was not refused serves.
-     * @param {AbortSignal} signal
-     * @param {(error: Error) => void} [onOverdue]
-     */
-    renew(signal: AbortSignal, onOverdue?: (error: Error) => void): Promise<Credential>;
-    #private;
-}
-/** Adds the barrier, digests and column types to the requests of a map, and reads the server's responses to them. */
-declare class Resume {
-    /**
-     * @param {Content} content
-     * @param {Syncs} syncs
-     */
-    constructor(content: Content, syncs: Syncs);
-    syncs: Syncs;
-    /**
-     * Computes the digests for the next request. The rows cannot change meanwhile, because no connection is open.
-     * @param {boolean} areDigestsWanted
-     * @param {AbortSignal} signal
-     */
-    prepare(areDigestsWanted: boolean, signal: AbortSignal): Promise<void>;
-    /** Whether requests leave the bookmark out. */
-    get wantsState(): boolean;
-    /**
-     * Returns the parameters of the request that is about to be sent.
-     * @param {boolean} isSuccessor
-     * @param {boolean} mayWait
-     * @param {number} calls The number of calls of `sync` that its token serves.
-     */
-    begin(isSuccessor: boolean, mayWait: boolean, calls: number): {
-        parameters: string[];
-        offer: "ask" | "digests" | undefined;
-    };
-    /** @param {Connection} connection Its response is a stream. */
-    accept({ offer }: Connection): void;
-    /**
-     * Notes the failure of a connection. Returns whether it was a refusal of digests, which a plain request avoids.
-     * @param {unknown} error
-     * @param {Connection} connection
-     */
-    fallBack(error: unknown, { offer, hasStream }: Connection): boolean;
-    /** @param {Message} message */
-    read({ name, id, data }: Message): void;
-    /** Notes that the map's next update is from this connection. */
-    reach(): void;
-    /** @param {{ key: Bytes, value: Bytes }[]} entries */
-    addPage(entries: {
-        key: Bytes;
-        value: Bytes;
-    }[]): void;
-    /** @param {boolean} [hasMore] Whether the transaction has more parts. */
-    addPart(hasMore?: boolean): void;
-    /** Keeps the progress of a connection that has ended. */
-    disconnect(): void;
-    /**
-     * Returns the entries of the runs that the server has named.
-     * @param {{ first: number, last: number }} named
-     */
-    keep({ first, last }: {
-        first: number;
-        last: number;
-    }): {
-        key: Bytes;
-        value: string | Uint8Array<ArrayBuffer>;
-    }[];
-    #private;
-}
-declare class Connection {
-    /** @param {Session} session */
-    constructor(session: Session);
-    signal: AbortSignal;
-    /** @type {Session["end"]} Why the module itself has closed it. */
-    interruption: Session["end"];
-    /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
-    offer: "ask" | "digests" | undefined;
-    /** @type {Credential | undefined} Set once the request is sent. */
-    credential: Credential | undefined;
-    hasStream: boolean;
-    clock: StreamClock;
-    /** @type {Promise<Message>} The first message, once the request is sent. */
-    greeting: Promise<Message>;
-    /**
-     * Sends the request. Failures reject `greeting`.
-     * @param {Credential} credential
-     */
-    open(credential: Credential): void;
-    next(): Promise<Message>;
-    /** @param {Session["end"]} [interruption] */
-    close(interruption?: Session["end"]): void;
-    #private;
-}
-/** The server's times count from the arrival of the request. Counted from before it was sent, no proof looks too young. */
-declare class StreamClock {
-    /** @param {boolean} [isRenewal] A link that is always slow must not cause one request after the other. */
-    constructor(isRenewal?: boolean);
-    /**
-     * @param {{ time: number, age: number, stale_after: number }} proof
-     * @returns {Freshness}
-     */
-    freshness({ time, age, stale_after: staleAfter }: {
-        time: number;
-        age: number;
-        stale_after: number;
-    }): Freshness;
-    /** Whether the error has grown so large that a new request should set the clock again. */
-    get isImprecise(): boolean;
-    #private;
-}
-/**
- * @typedef {object} Call
- * @property {number} number Its place among all calls, from 1.
- * @property {"unsent" | "sent" | "confirmed"} stage
- * @property {(error?: unknown) => void} settle
- */
-/**
- * The pending calls of `sync`. Only a request whose token was asked for after a call can confirm it.
- *
- * It fires `call` for each new call, and `settle` when a call ends or the connection has caught up.
- */
-declare class Syncs extends EventTarget {
-    /** @param {() => void} beforeResolve */
-    constructor(beforeResolve: () => void);
-    /** The number of calls so far. */
-    count: number;
-    get hasUnsent(): boolean;
-    get isPending(): boolean;
-    /** A connection first delivers its state or backlog and serves its own calls, so that new calls starve nothing. */
-    get needsRequest(): boolean;
-    /** @param {number} last */
-    hasCallUpTo(last: number): boolean;
-    /**
-     * @param {number} timeout
-     * @returns {Promise<void>}
-     */
-    add(timeout: number): Promise<void>;
-    /**
-     * Assigns calls to the request that is about to be sent, and returns whether it needs a barrier for them.
-     * @param {string | undefined} hub The hub that the request names. Any other one waits for a barrier anyway.
-     * @param {boolean} mayWait
-     * @param {number} calls The number of calls that its token serves.
-     */
-    send(hub: string | undefined, mayWait: boolean, calls: number): boolean;
-    /** @param {{ synced?: boolean, cannot_sync?: string, hub?: string, revision?: string }} hello The first of a response. */
-    greet({ synced, cannot_sync: reason, hub, revision }: {
-        synced?: boolean;
-        cannot_sync?: string;
-        hub?: string;
-        revision?: string;
-    }): void;
-    /** @param {string} bookmark The map's position, once it has the state or the backlog of this connection. */
-    reach(bookmark: string): void;
-    /** Notes that a transaction arrives in parts. A new request would start it over. */
-    awaitRest(): void;
-    disconnect(): void;
-    /** @param {unknown} reason */
-    close(reason: unknown): void;
-    #private;
-}
-/** The rows of a map, each with its raw and its parsed value. */
-declare class Content {
-    /**
-     * @param {(value: Bytes) => any} parse
-     * @param {boolean} isTyped
-     */
-    constructor(parse: (value: Bytes) => any, isTyped: boolean);
-    /** @type {Map<string, HeldRow>} */
-    rows: Map<string, HeldRow>;
-    hasState: boolean;
-    /** @type {string | undefined} The server's name for the known column types, if the map wants them. */
-    typesTag: string | undefined;
-    /**
-     * Takes new column types. They apply with the next update.
-     * @param {{ tag: string, tables: Record<string, Record<string, string>> } | undefined} types
-     */
-    setTypes(types: {
-        tag: string;
-        tables: Record<string, Record<string, string>>;
-    } | undefined): void;
-    /**
-     * Applies an update, and returns its effect. An exception in `parse` leaves all rows as they were.
-     * @param {Update} update
-     */
-    apply(update: Update): Replacement[];
-    #private;
-}
-/** One version of a row. */
-declare class HeldRow {
-    /**
-     * @param {Bytes} key
-     * @param {Bytes | Row} source The value as the server has sent it, or an object whose JSON is exactly that.
-     * @param {any} parsed
-     */
-    constructor(key: Bytes, source: Bytes | Row, parsed: any);
-    /** @type {[low: number, high: number] | undefined} Computed for the first digests that contain the row. */
-    hash: [low: number, high: number] | undefined;
-    key: Bytes;
-    parsed: any;
-    /** @returns {Bytes} The value as the server has sent it. */
-    get raw(): Bytes;
-    /** Made on demand, because the views of tables need none. */
-    get entry(): [Bytes, any];
-    #private;
-}
-/** The change of one key. An insert has no `before`, and a delete no `after`. */
-declare class Replacement {
-    /**
-     * @param {Bytes} key
-     * @param {HeldRow | undefined} before
-     * @param {HeldRow | undefined} after
-     */
-    constructor(key: Bytes, before: HeldRow | undefined, after: HeldRow | undefined);
-    key: Bytes;
-    id: string;
-    before: HeldRow | undefined;
-    after: HeldRow | undefined;
+declare namespace STATES {
+    namespace pause {
+        let token: "new";
+        let backoff: "never";
+        let barrier: "yes";
+    }
+    namespace failed {
+        let token_1: "new";
+        export { token_1 as token };
+        let backoff_1: "always";
+        export { backoff_1 as backoff };
+        let barrier_1: "no";
+        export { barrier_1 as barrier };
+    }
+    namespace crowded {
+        let token_2: "new";
+        export { token_2 as token };
+        let backoff_2: "always";
+        export { backoff_2 as backoff };
+        let barrier_2: "unchanged";
+        export { barrier_2 as barrier };
+    }
+    namespace permission {
+        let token_3: "renewed";
+        export { token_3 as token };
+        let backoff_3: "idle";
+        export { backoff_3 as backoff };
+        let barrier_3: "no";
+        export { barrier_3 as barrier };
+    }
+    namespace outdated {
+        let token_4: "renewed";
+        export { token_4 as token };
+        let backoff_4: "idle";
+        export { backoff_4 as backoff };
+        let barrier_4: "unchanged";
+        export { barrier_4 as barrier };
+    }
+    namespace wake {
+        let token_5: "quick";
+        export { token_5 as token };
+        let backoff_5: "never";
+        export { backoff_5 as backoff };
+        let barrier_5: "no";
+        export { barrier_5 as barrier };
+    }
+    namespace clock {
+        let token_6: "quick";
+        export { token_6 as token };
+        let backoff_6: "idle";
+        export { backoff_6 as backoff };
+        let barrier_6: "no";
+        export { barrier_6 as barrier };
+    }
+    namespace digests {
+        let token_7: "quick";
+        export { token_7 as token };
+        let backoff_7: "repeated";
+        export { backoff_7 as backoff };
+        let barrier_7: "unchanged";
+        export { barrier_7 as barrier };
+    }
+    namespace sync {
+        let token_8: "quick";
+        export { token_8 as token };
+        let backoff_8: "never";
+        export { backoff_8 as backoff };
+        let barrier_8: "yes";
+        export { barrier_8 as barrier };
+    }
+    namespace select {
+        let token_9: "quick";
+        export { token_9 as token };
+        let backoff_9: "never";
+        export { backoff_9 as backoff };
+        let barrier_9: "no";
+        export { barrier_9 as barrier };
+    }
+    namespace login {
+        let token_10: "last";
+        export { token_10 as token };
+        let backoff_10: "never";
+        export { backoff_10 as backoff };
+        let barrier_10: "no";
+        export { barrier_10 as barrier };
+    }
 }
 export {};

@@ -65,6 +65,7 @@
  * @property {{ from: Bytes, to?: Bytes }} [range] From a key up to, but not including, another.
  * @property {string} [table] The rows of this table.
  * @property {Where | Where[]} [where] Only those rows of `table`. It needs `kvwatch serve --key` with these columns.
+ * @property {number} [last] Only this many of those rows, with the greatest keys, and all that come later. It needs `state`.
  * @property {boolean} [state] Begin with the current keys, and send them again after missed changes.
  * @property {string} [after] The bookmark of an earlier watch with the same selectors.
  * @property {boolean} [prev] Add previous values.
@@ -76,6 +77,8 @@
  *   resumed watch is "live" after its missed changes. With `state`, it says so just before the last of them.
  * @property {(freshness: Freshness | undefined) => void} [onFreshness] Gets each proof, or `undefined` if there is none.
  */
+
+/** @typedef {Pick<Options, "key" | "prefix" | "range" | "table" | "where" | "last">} Selector */
 
 /** @typedef {{ name: string, id: string | undefined, data: string }} Message */
 
@@ -401,6 +404,12 @@ class HeldRow {
     return typeof source === "string" || source instanceof Uint8Array ? source : JSON.stringify(source);
   }
 
+  /** Like `raw`, for a caller that may change the bytes. */
+  get value() {
+    const { raw } = this;
+    return typeof raw === "string" ? raw : raw.slice();
+  }
+
   /** Made on demand, because the views of tables need none. */
   get entry() {
     return (this.#entry ??= [this.key, this.parsed]);
@@ -475,10 +484,12 @@ class Content {
   #replace(entries) {
     const rows = new Map();
     const replacements = [];
-    for (const { key, value } of entries) {
+    for (const entry of entries) {
+      const { key } = entry;
       const id = identify(key);
       const before = this.rows.get(id);
-      const after = before && areEqual(before.raw, value) && !this.#isRetyped(key) ? before : this.#hold(key, value);
+      const isSame = before && (before === entry || areEqual(before.raw, entry.value));
+      const after = isSame && !this.#isRetyped(key) ? before : this.#hold(key, entry.value);
       rows.set(id, after);
       if (after !== before) {
         replacements.push(new Replacement(key, before, after));
@@ -525,6 +536,26 @@ class Content {
   }
 }
 
+/**
+ * Returns a state for listeners. The text of its kept rows is made on demand, because few of them read it.
+ * @param {Extract<Update, { type: "state" }>} state
+ */
+function withPlainEntries({ entries: rows, ...state }) {
+  /** @type {typeof rows | undefined} */
+  let entries;
+  // The earlier revision of a kept row may belong to another instance.
+  const plain = (/** @type {typeof rows[0]} */ { key, value, revision = state.revision }) => ({ key, value, revision });
+  return {
+    ...state,
+    get entries() {
+      return (entries ??= rows.map(plain));
+    },
+    set entries(replacement) {
+      entries = replacement;
+    },
+  };
+}
+
 /** @type {(text: Bytes, row: Row) => boolean} */
 function isJsonOf(text, row) {
   const isPlain = (/** @type {Row[string]} */ cell) => typeof cell !== "bigint" && !ArrayBuffer.isView(cell);
@@ -543,7 +574,8 @@ function setOrDelete(rows, id, row) {
 // The checks of options, and their encoding as parameters.
 
 
-const MAP_OPTIONS = ["key", "prefix", "range", "table", "where", "prev", "token", "credentials", "background"];
+const SELECTOR_OPTIONS = ["key", "prefix", "range", "table", "where", "last"];
+const MAP_OPTIONS = [...SELECTOR_OPTIONS, "prev", "token", "credentials", "background"];
 const WATCH_OPTIONS = [...MAP_OPTIONS, "state", "after", "signal", "onStatus", "onFreshness"];
 
 /** @param {string} message */
@@ -588,8 +620,8 @@ function checkOptions(options, known) {
   return Object.fromEntries(entries.filter(([name]) => known.includes(name)));
 }
 
-/** @param {Options} options */
-function encodeQuery({ key, prefix, range, table, where, state, prev }) {
+/** @param {Selector} selector */
+function encodeKeys({ key, prefix, range, table, where, last }) {
   /** @type {(name: string, values: Bytes | Bytes[] | undefined) => string[]} */
   const encode = (name, values = []) =>
     [values].flat().map((value) => {
@@ -600,9 +632,9 @@ function encodeQuery({ key, prefix, range, table, where, state, prev }) {
     });
   const selectors = [encode("key", key), encode("prefix", prefix), encode("from", range?.from), encode("to", range?.to)].flat();
   if (table && typeof table !== "string") {
-    throw new TypeError('"table" must be one name: open a map for each table');
+    throw new TypeError('"table" must be one name: for several, call `select` with a list');
   }
-  if (table && !where) {
+  if (table && !where && last === undefined) {
     selectors.push(...encode("prefix", tablePrefix(table)));
   }
   if (selectors.length === 0 && (table && where ? [where].flat().length === 0 : key || prefix)) {
@@ -611,14 +643,18 @@ function encodeQuery({ key, prefix, range, table, where, state, prev }) {
   if (range && range.from === undefined) {
     warn('a range needs a start: write { from: "a", to: "b" }');
   }
-  return [...selectors, `state=${state === true}`, `prev=${prev === true}`].join("&");
+  return selectors;
 }
 
 /**
  * The server spells these keys, because only it knows their columns.
- * @param {Options} options
+ * @param {Selector} selector
  */
-function encodeRows({ table, where }) {
+function encodeRows({ table, where, last }) {
+  const isWindow = last !== undefined;
+  if (isWindow && !(table && Number.isSafeInteger(last) && last > 0)) {
+    throw new TypeError('"last" needs a table and a positive integer: write { table: "posts", last: 50 }');
+  }
   if (where && !table) {
     warn('the option "where" is ignored without "table": add it, or use key, prefix or range');
   }
@@ -629,8 +665,9 @@ function encodeRows({ table, where }) {
   }
   /** @type {(column: [string, unknown]) => string} */
   const encode = ([name, value]) => `${JSON.stringify(name)}:${typeof value === "bigint" ? value : JSON.stringify(value ?? null)}`;
-  const toJson = (/** @type {Where} */ one) => `{"table":${JSON.stringify(table)},"where":{${Object.entries(one).map(encode).join()}}}`;
-  return table && where ? [where].flat().map((one) => `rows=${percentEncode(toJson(one))}`) : [];
+  const limit = isWindow ? `,"last":${last}` : "";
+  const toJson = (/** @type {Where} */ one) => `{"table":${JSON.stringify(table)},"where":{${Object.entries(one).map(encode).join()}}${limit}}`;
+  return table && (where || isWindow) ? [where ?? {}].flat().map((one) => `rows=${percentEncode(toJson(one))}`) : [];
 }
 
 // The keyed hash of digests. `crypto.subtle` is missing on plain HTTP, and `bigint` is slow.
@@ -724,8 +761,9 @@ const network = () => globalThis.document?.defaultView ?? (globalThis instanceof
  * @param {number} delay
  * @param {(hasWoken: boolean) => void} expire
  * @param {Record<string, EventTarget | null | undefined>} [events]
+ * @param {number} [wokenDelay] The delay after a wake-up.
  */
-function startTimer(delay, expire, events) {
+function startTimer(delay, expire, events, wokenDelay = SILENCE_AFTER_WAKE) {
   const wakeUps = Object.entries({ online: network(), ...events });
   const start = { wall: Date.now(), monotonic: performance.now() };
   let hasWoken = false;
@@ -737,7 +775,7 @@ function startTimer(delay, expire, events) {
     const monotonic = performance.now() - start.monotonic;
     const elapsed = Math.max(monotonic, Date.now() - start.wall);
     hasWoken ||= Boolean(event) || elapsed - monotonic > CLOCK_CHECK;
-    const left = (hasWoken ? Math.min(delay, SILENCE_AFTER_WAKE) : delay) - elapsed;
+    const left = (hasWoken ? Math.min(delay, wokenDelay) : delay) - elapsed;
     if (left > 0) {
       clearTimeout(timer);
       timer = setTimeout(check, Math.min(left, CLOCK_CHECK));
@@ -953,9 +991,9 @@ class RefusedError extends Error {
 /**
  * @param {URL} endpoint
  * @param {Omit<Options, "token"> & { token: Token }} options
- * @param {{ rows: string[], parameters: string, isSecret?: boolean }} query Secret parameters stay out of the URL.
+ * @param {{ inUrl: string[], parameters: string, isSecret?: boolean }} query Secret parameters stay out of the URL.
  */
-async function request(endpoint, { token, credentials, signal }, { rows, parameters, isSecret }) {
+async function request(endpoint, { token, credentials, signal }, { inUrl, parameters, isSecret }) {
   const url = new URL(endpoint);
   const headers = headersWith(token);
   /** @type {RequestInit} */
@@ -967,9 +1005,9 @@ async function request(endpoint, { token, credentials, signal }, { rows, paramet
     }
     headers.set("content-type", "application/x-www-form-urlencoded");
     Object.assign(init, { method: "POST", body: parameters });
-    url.search = rows.join("&");
+    url.search = inUrl.join("&");
   } else {
-    url.search = [...rows, parameters].join("&");
+    url.search = [...inUrl, parameters].join("&");
   }
   const response = await fetch(url, init).catch((error) => {
     // The error of `fetch` may contain the URL. A browser also ends up here if a proxy of another origin refuses.
@@ -1052,10 +1090,12 @@ class Resume {
   /**
    * @param {Content} content
    * @param {Syncs} syncs
+   * @param {Selections} selections
    */
-  constructor(content, syncs) {
+  constructor(content, syncs, selections) {
     this.#content = content;
     this.syncs = syncs;
+    this.selections = selections;
   }
 
   /**
@@ -1212,7 +1252,7 @@ class Resume {
   }
 
   /**
-   * Returns the entries of the runs that the server has named.
+   * Returns the rows of the runs that the server has named.
    * @param {{ first: number, last: number }} named
    */
   keep({ first, last }) {
@@ -1221,11 +1261,142 @@ class Resume {
       this.#failures.isRefused = true;
       throw new Error("the server refers to rows that the map has not offered");
     }
-    return runs.slice(first, last + 1).flat().map(({ key, raw }) => ({ key, value: typeof raw === "string" ? raw : raw.slice() }));
+    return runs.slice(first, last + 1).flat();
   }
 
   #forgetFailures() {
     this.#failures = { network: 0, outages: 0, isRefused: false };
+  }
+}
+
+// The keys that a watch asks for, and its position in them.
+
+
+/** A bookmark is valid only for its keys, so each selection has its own position. */
+class Selection {
+  /** @type {string | undefined} The starts of the windows, from the last state. */
+  window;
+  /** @type {string | undefined} The reason of a reset that is still to be reported. */
+  missed;
+  /** @type {string | undefined} The keys that the server has chosen. */
+  #chosen;
+
+  /**
+   * @param {Selector[]} selectors
+   * @param {string} [after]
+   */
+  constructor(selectors, after) {
+    this.keys = selectors.flatMap(encodeKeys);
+    /** The parameters that must be in the URL. */
+    this.rows = selectors.flatMap(encodeRows);
+    this.after = after;
+  }
+
+  /** @param {Selection} other */
+  equals(other) {
+    return `${[this.keys, this.rows]}` === `${[other.keys, other.rows]}`;
+  }
+
+  /**
+   * @param {string} bookmark
+   * @param {string} [window]
+   */
+  advance(bookmark, window = this.window) {
+    this.after = bookmark;
+    this.window = window;
+    this.missed = undefined;
+  }
+
+  /**
+   * Notes the keys of a `hello`. Returns whether the position holds for them.
+   * @param {string} [keys]
+   */
+  accept(keys = this.#chosen) {
+    if (keys === (this.#chosen ??= keys)) {
+      return true;
+    }
+    this.#chosen = keys;
+    this.after = undefined;
+    this.missed = "other_keys";
+    return false;
+  }
+}
+
+/** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
+class Selections extends EventTarget {
+  #options;
+  #beforeResolve;
+  /** @type {Selection | undefined} */
+  #shown;
+  /** @type {Selection | undefined} */
+  #wanted;
+  /** @type {{ resolve: () => void, reject: (error: unknown) => void }[]} */
+  #calls = [];
+
+  /**
+   * @param {Options} options
+   * @param {() => void} [beforeResolve]
+   */
+  constructor(options, beforeResolve) {
+    super();
+    this.#options = options;
+    this.#beforeResolve = beforeResolve;
+  }
+
+  /** Returns the wanted selection. Throws if that of the options is invalid. */
+  wanted() {
+    return (this.#wanted ??= new Selection([this.#options], this.#options.after));
+  }
+
+  /** The position of the shown rows. */
+  get bookmark() {
+    return this.#shown?.after;
+  }
+
+  /**
+   * @param {(string | Selector)[]} items
+   * @returns {Promise<void>}
+   */
+  select(items) {
+    const selectors = items.map((item) => (typeof item === "string" ? { table: item } : checkOptions(item ?? {}, SELECTOR_OPTIONS)));
+    if (selectors.length === 0 || selectors.some(({ table, key, prefix, range }) => !table && (key ?? prefix ?? range) === undefined)) {
+      throw new TypeError('select needs a table, key, prefix or range in each item: for every key, write { prefix: "" }');
+    }
+    const selection = new Selection(selectors);
+    // A handler of scrolling repeats its call until the rows arrive.
+    if (this.#calls.length === 0 || !selection.equals(this.wanted())) {
+      this.#wanted = selection;
+      this.dispatchEvent(new Event("select"));
+    }
+    return new Promise((resolve, reject) => this.#calls.push({ resolve, reject }));
+  }
+
+  /** @param {Selection} selection The map has applied one of its updates. */
+  reach(selection) {
+    this.#shown = selection;
+    if (selection === this.#wanted && this.#calls.length > 0) {
+      const calls = this.#calls.splice(0);
+      this.#beforeResolve?.();
+      calls.forEach(({ resolve }) => resolve());
+    }
+  }
+
+  /**
+   * Returns to the shown selection after the server has refused another one. Otherwise throws the error.
+   * @param {Selection} selection
+   * @param {unknown} error
+   */
+  refuse(selection, error) {
+    if (!this.#shown || selection === this.#shown) {
+      throw error;
+    }
+    this.#wanted = this.#shown;
+    this.reject(error);
+  }
+
+  /** @param {unknown} error */
+  reject(error) {
+    this.#calls.splice(0).forEach(({ reject }) => reject(error));
   }
 }
 
@@ -1246,14 +1417,15 @@ const endReason = ({ name, data }) => (name === "end" ? JSON.parse(data).reason 
  *
  * A reset waits for the bookmark that follows it. A consumer that reloads its data then misses nothing, even if the
  * connection ends in between.
- * @param {Session} session
+ * @param {Selection} selection
+ * @param {Resume | undefined} resume With it, a state has the map's own rows in place of the entries that were not sent again.
  * @param {boolean} hasState
  * @returns {(message: Message) => Update | undefined}
  */
-function assembler(session, hasState) {
+function assembler(selection, resume, hasState) {
   /** @type {any[]} */
   let parts = [];
-  let reason = session.missed;
+  let reason = selection.missed;
   const take = () => parts.splice(0).flat();
   return ({ name, id: bookmark, data }) => {
     switch (name) {
@@ -1262,34 +1434,24 @@ function assembler(session, hasState) {
         return undefined;
       case "state":
         parts.push(JSON.parse(data).entries.map(decodeChange));
-        session.resume?.addPage(parts.at(-1));
+        resume?.addPage(parts.at(-1));
         return undefined;
       case "keep":
-        parts.push(session.resume?.keep(JSON.parse(data)) ?? []);
-        session.resume?.addPage(parts.at(-1));
+        parts.push(resume?.keep(JSON.parse(data)) ?? []);
+        resume?.addPage(parts.at(-1));
         return undefined;
-      case "ready": {
+      case "ready":
         reason = undefined;
-        if (!bookmark) {
-          return undefined;
-        }
-        const { revision } = JSON.parse(data);
-        const entries = take();
-        for (const entry of entries) {
-          // The earlier revision of a kept row may belong to another instance.
-          entry.revision ??= revision;
-        }
-        return { type: "state", bookmark, revision, entries };
-      }
+        return bookmark ? { type: "state", bookmark, revision: JSON.parse(data).revision, entries: take() } : undefined;
       case "changes": {
         const { revision, changes, more } = JSON.parse(data);
         parts.push(changes.map(decodeChange));
-        session.resume?.addPart(more);
+        resume?.addPart(more);
         return bookmark && !more ? { type: "changes", bookmark, revision, changes: take() } : undefined;
       }
       case "lagged": {
         // A lag without an id heals: the next transaction has the net effect, which is enough for a state.
-        const at = hasState ? undefined : (bookmark ?? session.after);
+        const at = hasState ? undefined : (bookmark ?? selection.after);
         return at ? { type: "reset", bookmark: at, reason: "lagged" } : undefined;
       }
       case "hello":
@@ -1410,10 +1572,15 @@ class Syncs extends EventTarget {
    * @param {number} calls The number of calls that its token serves.
    */
   send(hub, mayWait, calls) {
-    if (!hub || hub !== this.#hub) {
-      this.#move("confirmed", "unsent");
+    const isSameHub = hub && hub === this.#hub;
+    for (const call of this.#calls) {
+      if (call.number > calls) {
+        // An earlier request may have had a newer token, which the server has refused.
+        call.stage = "unsent";
+      } else if (call.stage !== "confirmed" || !isSameHub) {
+        call.stage = "sent";
+      }
     }
-    this.#move("unsent", "sent", calls);
     this.#asksForBarrier = mayWait && this.#callsIn("sent").length > 0 && this.#callsIn("confirmed").length === 0;
     return this.#asksForBarrier;
   }
@@ -1469,9 +1636,9 @@ class Syncs extends EventTarget {
     return [...this.#calls].filter((call) => call.stage === stage);
   }
 
-  /** @type {(from: Call["stage"], to: Call["stage"], last?: number) => void} */
-  #move(from, to, last = this.count) {
-    for (const call of this.#callsIn(from).filter(({ number }) => number <= last)) {
+  /** @type {(from: Call["stage"], to: Call["stage"]) => void} */
+  #move(from, to) {
+    for (const call of this.#callsIn(from)) {
       call.stage = to;
     }
   }
@@ -1852,18 +2019,17 @@ class StreamClock {
 // One request of a watch, and the messages of its response.
 
 
-/** The longest silence before `hello`, in milliseconds. It grows slowly, because dead sockets are commoner than slow links. */
-const HELLO_TIMEOUT = { first: 10_000, step: 2000, last: 30_000 };
-
 class Connection {
   #closer = new AbortController();
   signal = this.#closer.signal;
-  /** @type {Session["end"]} Why the module itself has closed it. */
+  /** @type {State | undefined} Why the module itself has closed it. */
   interruption;
   /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
   offer;
   /** @type {Credential | undefined} Set once the request is sent. */
   credential;
+  /** @type {string | undefined} The starts of the windows in the request. */
+  window;
   hasStream = false;
   clock = new StreamClock();
   /** @type {Promise<Message>} The first message, once the request is sent. */
@@ -1877,6 +2043,11 @@ class Connection {
   /** @param {Session} session */
   constructor(session) {
     this.#session = session;
+    this.selection = session.selections.wanted();
+  }
+
+  get isOpen() {
+    return this.credential !== undefined;
   }
 
   /**
@@ -1885,25 +2056,35 @@ class Connection {
    */
   open(credential) {
     this.credential = credential;
+    // `select` does not interrupt the wait for a token.
+    this.selection = this.#session.selections.wanted();
     this.greeting = this.#request(credential).then(() => this.next());
   }
 
   /** @param {Credential} credential */
   async #request({ token, calls }) {
     const session = this.#session;
-    const { endpoint, options, query, rows, after, resume } = session;
+    const { endpoint, options, resume, tokens } = session;
+    const { keys, rows, after, window } = this.selection;
     const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait, calls) ?? {};
     this.offer = offer;
+    this.window = window;
     if (after && offer !== "digests" && !resume?.wantsState) {
       parameters.push(`after=${percentEncode(after)}`);
     }
-    const encoded = { rows, parameters: [query, ...parameters].join("&"), isSecret: offer === "digests" };
-    this.clock = new StreamClock(session.end === "clock");
+    if (window) {
+      parameters.push(`window=${percentEncode(window)}`);
+    }
+    const encoded = {
+      // Login libraries also return no token when they fail, which must not turn a user into a visitor.
+      inUrl: !token && tokens.hasLoggedIn ? [...rows, "_visitor=false"] : rows,
+      parameters: [...keys, `state=${options.state === true}`, `prev=${options.prev === true}`, ...parameters].join("&"),
+      isSecret: offer === "digests",
+    };
+    this.clock = new StreamClock(session.state === "clock");
     const sent = performance.now();
     const reader = await this.#inTime(request(endpoint, { ...options, token, signal: this.signal }, encoded));
-    const roundTrip = performance.now() - sent;
-    session.roundTrip = Math.min(session.roundTrip, roundTrip);
-    session.timeouts = roundTrip > HELLO_TIMEOUT.first ? session.timeouts : 0;
+    session.timing.noteResponse(performance.now() - sent);
     this.hasStream = true;
     resume?.accept(this);
     this.#messages = messages(() => this.#inTime(reader.read()));
@@ -1920,7 +2101,7 @@ class Connection {
     return message;
   }
 
-  /** @param {Session["end"]} [interruption] */
+  /** @param {State} [interruption] */
   close(interruption) {
     if (!this.signal.aborted) {
       this.interruption = interruption;
@@ -1933,8 +2114,8 @@ class Connection {
    * @param {Promise<T>} promise
    */
   #inTime(promise) {
-    const beforeHello = Math.min(HELLO_TIMEOUT.first + this.#session.timeouts * HELLO_TIMEOUT.step, HELLO_TIMEOUT.last);
-    const cancel = startTimer(this.#heartbeat ? 2 * this.#heartbeat : beforeHello, (hasWoken) => this.#expire(hasWoken));
+    const timeout = this.#heartbeat ? 2 * this.#heartbeat : this.#session.timing.helloTimeout;
+    const cancel = startTimer(timeout, (hasWoken) => this.#expire(hasWoken));
     return unlessAborted(promise, this.signal).finally(cancel);
   }
 
@@ -1945,7 +2126,7 @@ class Connection {
     } else if (this.#heartbeat) {
       this.#closer.abort(new Error("the server has missed two heartbeats"));
     } else {
-      this.#session.timeouts++;
+      this.#session.timing.noteTimeout();
       this.#closer.abort(new Error("the server sends nothing: does a proxy buffer the response?"));
     }
   }
@@ -1959,11 +2140,12 @@ class Connection {
  * @param {Connection} connection
  * @param {Session} session
  * @param {string} [overlap] For a successor, the position up to which it repeats the last connection.
- * @returns {AsyncGenerator<Update, Session["end"], void>}
+ * @returns {AsyncGenerator<Update, State, void>}
  */
 async function* follow(connection, session, overlap) {
-  const { options, resume, status } = session;
-  const assemble = assembler(session, options.state === true);
+  const { options, resume, selections, status } = session;
+  const { selection } = connection;
+  const assemble = assembler(selection, resume, options.state === true);
   /** @type {bigint | undefined} The revision that a resumed watch needs before it is live. */
   let needed;
   for (let message = await connection.greeting; ; message = await connection.next()) {
@@ -1972,7 +2154,7 @@ async function* follow(connection, session, overlap) {
       // What follows may be older than the map, or the difference from an older state.
       return "sync";
     }
-    if (resume?.wantsState && isOlder(message, session.after)) {
+    if (resume && (resume.wantsState || !selection.after) && isOlder(message, selections.bookmark)) {
       // The request had no bookmark, and a relay has no barrier.
       throw new Error("the server is behind the map");
     }
@@ -1980,24 +2162,27 @@ async function* follow(connection, session, overlap) {
     status.read(message, connection.clock);
     resume?.read(message);
     if (message.name === "hello") {
-      const { stale, revision = 0 } = JSON.parse(message.data);
-      session.hasWorked = true;
-      session.tokens.accept(connection.credential?.token);
-      if (!acceptKeys(message, session)) {
+      const { stale, revision = 0, keys, visitor } = JSON.parse(message.data);
+      session.noteHello(connection);
+      // Without an id, the state that a map needs for other keys already follows.
+      if (!selection.accept(keys) && (!resume || message.id)) {
         return "permission";
       }
+      if (visitor && session.tokens.canChange) {
+        awaitLogin(connection, session);
+      }
       // A relay repeats its hello without an id.
-      needed = stale ? undefined : session.after && message.id ? BigInt(revision) : needed;
+      needed = stale ? undefined : selection.after && message.id ? BigInt(revision) : needed;
       if (needed === undefined) {
         status.report(stale ? "stale" : "live");
       }
     } else if (message.name === "status") {
       status.report(JSON.parse(message.data).stale ? "stale" : "live");
-      if (needed !== undefined && session.after) {
+      if (needed !== undefined && selection.after) {
         needed = undefined;
         // A map takes the first status of a connection with the next update.
-        yield { type: "progress", bookmark: session.after };
-        resume?.syncs.reach(session.after);
+        yield { type: "progress", bookmark: selection.after };
+        resume?.syncs.reach(selection.after);
       }
     } else if (message.name === "end") {
       return plannedEnd(message, connection, session);
@@ -2014,10 +2199,8 @@ async function* follow(connection, session, overlap) {
     if (!overlap) {
       resume?.reach();
     }
-    // A server that fails after each hello must not be hammered.
-    session.failures = message.name === "hello" ? Math.min(session.failures, 2) : 0;
-    session.after = update.bookmark;
-    session.missed = undefined;
+    session.noteProgress(message.name === "hello");
+    selection.advance(update.bookmark, message.name === "ready" ? JSON.parse(message.data).window : undefined);
     status.reach(update.bookmark);
     if (needed !== undefined && revisionOf(update.bookmark) >= needed) {
       needed = undefined;
@@ -2025,6 +2208,7 @@ async function* follow(connection, session, overlap) {
     } else {
       yield update;
     }
+    selections.reach(selection);
     if (needed === undefined) {
       resume?.syncs.reach(update.bookmark);
     }
@@ -2061,19 +2245,21 @@ function* finishBacklog(update, { state }, status, signal) {
 }
 
 /**
- * Notes the keys that the server has chosen, and returns whether the connection can continue.
- * @param {Message} hello
+ * Replaces a visitor's connection once the token function has a token. A login may still have been loading.
+ * @param {Connection} connection
  * @param {Session} session
  */
-function acceptKeys({ id, data }, session) {
-  const { keys = session.keys } = JSON.parse(data);
-  if (keys === (session.keys ??= keys)) {
-    return true;
+async function awaitLogin(connection, { tokens, resume }) {
+  const { signal } = connection;
+  // A pending call of `sync` replaces the connection by itself.
+  for (let attempts = 0; !tokens.last.token || resume?.syncs.isPending; attempts++) {
+    await backOff(attempts, signal);
+    if (signal.aborted) {
+      return;
+    }
+    await tokens.prefetch();
   }
-  // A bookmark is valid only for the keys that it came with.
-  Object.assign(session, { keys, after: undefined, missed: "other_keys" });
-  // Without an id, the state that a map needs already follows.
-  return Boolean(session.resume) && !id;
+  connection.close("login");
 }
 
 /**
@@ -2081,18 +2267,51 @@ function acceptKeys({ id, data }, session) {
  * @param {Message} end
  * @param {Connection} connection
  * @param {Session} session
- * @returns {Session["end"]}
+ * @returns {State}
  */
 function plannedEnd(end, connection, session) {
   const reason = endReason(end);
   if (reason === "expired") {
-    session.failures = 0;
+    session.noteProgress();
     return "permission";
   }
   if (reason === "digests" && connection.offer) {
     return "digests";
   }
   throw new Error(`the server has ended the stream: ${reason}`);
+}
+
+// What the earlier requests tell about the link. All times are in milliseconds.
+
+/** The longest silence before `hello`. It grows slowly, because dead sockets are commoner than slow links. */
+const HELLO_TIMEOUT = { first: 10_000, step: 2000, last: 30_000 };
+/** A new connection takes a round trip each for TCP, TLS, a preflight and the request. */
+const ROUND_TRIPS = 4;
+const RESPONSE_MARGIN = 250;
+
+class Timing {
+  /** The requests in a row that got no `hello` in time. */
+  #timeouts = 0;
+  #shortestRoundTrip = Infinity;
+
+  get helloTimeout() {
+    return Math.min(HELLO_TIMEOUT.first + this.#timeouts * HELLO_TIMEOUT.step, HELLO_TIMEOUT.last);
+  }
+
+  /** The time within which a request gets its response, unless the browser holds it back. */
+  get responseTime() {
+    return ROUND_TRIPS * this.#shortestRoundTrip + RESPONSE_MARGIN;
+  }
+
+  /** @param {number} roundTrip */
+  noteResponse(roundTrip) {
+    this.#shortestRoundTrip = Math.min(this.#shortestRoundTrip, roundTrip);
+    this.#timeouts = roundTrip > HELLO_TIMEOUT.first ? this.#timeouts : 0;
+  }
+
+  noteTimeout() {
+    this.#timeouts++;
+  }
 }
 
 // The token of each request.
@@ -2102,7 +2321,6 @@ function plannedEnd(end, connection, session) {
  * @typedef {object} Credential
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
- * @property {boolean} [isFallback] Whether it stands in for a failed call of the token function.
  */
 
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
@@ -2112,13 +2330,12 @@ const REFRESH_PAUSE = 60_000;
 const TOKEN_OVERDUE = 5000;
 
 class Tokens {
-  /** Whether the server has refused the last token. */
-  isRefused = false;
+  #isRefused = false;
   #options;
   #syncs;
   /** @type {Credential} */
   #last = { token: undefined, calls: 0 };
-  /** @type {Token} */
+  /** @type {Credential | undefined} The last one with a token that has opened a stream. */
   #accepted;
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
@@ -2128,7 +2345,7 @@ class Tokens {
 
   /**
    * @param {Options} options
-   * @param {Syncs} [syncs] Its event `call` repeats a call that hangs.
+   * @param {Syncs} [syncs] Its event `call` repeats a call that is overdue.
    */
   constructor(options, syncs) {
     this.#options = options;
@@ -2139,9 +2356,26 @@ class Tokens {
     return this.#last;
   }
 
-  /** @param {Token} token The server has accepted it. */
-  accept(token) {
-    this.#accepted = token;
+  get canChange() {
+    return typeof this.#options.token === "function";
+  }
+
+  get hasLoggedIn() {
+    return this.#accepted !== undefined;
+  }
+
+  /** Whether the server has refused the last token. */
+  get isRefused() {
+    return this.#isRefused;
+  }
+
+  refuse() {
+    this.#isRefused = true;
+  }
+
+  /** @param {Credential | undefined} credential The server has accepted it. */
+  accept(credential) {
+    this.#accepted = credential?.token ? credential : this.#accepted;
     this.#refreshes = 0;
   }
 
@@ -2169,46 +2403,52 @@ class Tokens {
   async next(signal, onOverdue) {
     const round = this.#round;
     /** @type {(() => void)[]} */
-    const timers = [];
+    const repeats = [];
+    const cancelRepeats = () => repeats.splice(0).forEach((cancel) => cancel());
+    let overdue;
     /** @type {Promise<Credential>} */
     const result = new Promise((resolve, reject) => {
       round.resolve = resolve;
       const call = () => {
-        timers.push(startTimer(Infinity, call, { call: this.#syncs }));
+        cancelRepeats();
+        // A provider may serve one call at a time, so `sync` repeats only a call that is overdue.
+        repeats.push(startTimer(Infinity, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
         this.#call().then((credential) => round.resolve?.(credential), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
-      const overdue = setTimeout(report, TOKEN_OVERDUE);
-      timers.push(() => clearTimeout(overdue));
+      overdue = setTimeout(report, TOKEN_OVERDUE);
       call();
     });
-    this.#last = await unlessAborted(result, signal).finally(() => timers.forEach((cancel) => cancel()));
+    try {
+      this.#last = await unlessAborted(result, signal);
+    } finally {
+      clearTimeout(overdue);
+      cancelRepeats();
+    }
     this.#round = {};
-    this.isRefused = false;
+    this.#isRefused = false;
     return this.#last;
   }
 
   /**
    * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
-   * that was not refused serves.
+   * that was not refused keeps the map live. It serves no later call of `sync`.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue]
    */
   async renew(signal, onOverdue) {
-    // Without `onOverdue`, the function may only be slow. The new calls then get its token with a later request.
-    const calls = onOverdue ? (this.#syncs?.count ?? 0) : this.#last.calls;
     try {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      this.#last = { token: (this.isRefused && this.#accepted) || this.#last.token, calls, isFallback: true };
+      this.#last = (this.#isRefused && this.#accepted) || this.#last;
       return this.#last;
     }
   }
 
   async #call() {
     const mayRefresh = this.#refreshes < PROMPT_REFRESHES || performance.now() - this.#refreshedAt >= REFRESH_PAUSE;
-    const refused = Boolean(this.isRefused && this.#last.token && mayRefresh);
+    const refused = Boolean(this.#isRefused && this.#last.token && mayRefresh);
     if (refused) {
       this.#refreshes++;
       this.#refreshedAt = performance.now();
@@ -2221,62 +2461,248 @@ class Tokens {
 }
 
 // The state that outlasts a connection.
+//
+// The end of each connection leads to the state of the same name, and `STATES` says how the next request is sent.
 
+
+/** A server may still count a stream that the map has closed. For this many milliseconds, a refusal is no failure. */
+const RELEASE_DELAY = 5000;
 
 /**
- * @typedef {object} Session What outlasts a connection.
- * @property {URL} endpoint
- * @property {Options} options
- * @property {string} query
- * @property {string[]} rows The parameters that must be in the URL.
- * @property {number} failures
- * @property {number} timeouts The requests in a row that got no `hello` in time.
- * @property {number} crowded The successors in a row that found no spare connection or stream.
- * @property {boolean} mayWait Whether the next connection serves `sync` itself. Otherwise the map gets its stream first.
- * @property {number} roundTrip The shortest time from a request to its response, in milliseconds.
- * @property {StatusReporter} status
- * @property {Tokens} tokens
- * @property {Resume} [resume] Only a map has it.
- * @property {Connection} [successor] A request that was sent beside the running connection.
- * @property {boolean} isHandover Whether a successor has got a token, and no request has used it for a stream yet.
- * @property {number} releaseDue The time by which the server should have freed the stream that was closed for a handover.
- * @property {"clock" | "permission" | "digests" | "sync" | "pause" | "wake"} [end] Why the last connection has ended, if as planned.
- * @property {string} [after]
- * @property {string} [keys] The keys that the server has chosen.
- * @property {string} [missed] The reason of a reset that is still to be reported.
- * @property {boolean} [hasWorked]
+ * - `token`: "new" waits for the token function. "renewed" takes the last token if the function fails, and "quick" also
+ *   if it is overdue.
+ * - `backoff`: "idle" skips it if a call of `sync` waits for a request. "repeated" needs it only if the request had digests already.
+ * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
  */
+const STATES = /** @type {const} */ ({
+  /** There was no connection yet, or the page was hidden. */
+  pause: { token: "new", backoff: "never", barrier: "yes" },
+  failed: { token: "new", backoff: "always", barrier: "no" },
+  /** A limit on streams has refused the request. */
+  crowded: { token: "new", backoff: "always", barrier: "unchanged" },
+  /** The token has expired, or the grant has changed. */
+  permission: { token: "renewed", backoff: "idle", barrier: "no" },
+  /** The token of a handover has expired. */
+  outdated: { token: "renewed", backoff: "idle", barrier: "unchanged" },
+  /** The connection has stayed silent after a suspend. */
+  wake: { token: "quick", backoff: "never", barrier: "no" },
+  /** The clock of the proofs must be set again. */
+  clock: { token: "quick", backoff: "idle", barrier: "no" },
+  /** The server asks for the digests of the rows. */
+  digests: { token: "quick", backoff: "repeated", barrier: "unchanged" },
+  /** A successor needs the place of the connection. */
+  sync: { token: "quick", backoff: "never", barrier: "yes" },
+  select: { token: "quick", backoff: "never", barrier: "no" },
+  /** A visitor has got a token. */
+  login: { token: "last", backoff: "never", barrier: "no" },
+});
 
-/** @type {(url: string | URL, options: Options, resume: Resume | undefined) => Session} */
-function startSession(url, options, resume) {
-  const endpoint = endpointOf(url);
-  checkOptions(options, WATCH_OPTIONS);
-  return {
-    endpoint,
-    options,
-    query: encodeQuery(options),
-    rows: encodeRows(options),
-    failures: 0,
-    timeouts: 0,
-    crowded: 0,
-    isHandover: false,
-    releaseDue: 0,
-    mayWait: true,
-    roundTrip: Infinity,
-    status: new StatusReporter(options),
-    tokens: new Tokens(options, resume?.syncs),
-    resume,
-    after: options.after,
-  };
+/** @typedef {keyof typeof STATES} State */
+
+class Session {
+  timing = new Timing();
+  /** @type {State} */
+  #state = "pause";
+  #mayWait = true;
+  #failures = 0;
+  #hasWorked = false;
+  /** @type {Connection | undefined} */
+  #successor;
+  /** The successors in a row that found no spare connection or stream. */
+  #crowded = 0;
+  /** A call of `sync` may need several requests. In such a *handover*, they share the successor's token. */
+  #isHandover = false;
+  /** The time by which the server should have freed the stream that the map has closed. */
+  #releaseDue = 0;
+
+  /**
+   * @param {string | URL} url
+   * @param {Options} options
+   * @param {Resume} [resume] Only a map has it.
+   */
+  constructor(url, options, resume) {
+    this.endpoint = endpointOf(url);
+    checkOptions(options, WATCH_OPTIONS);
+    this.options = options;
+    this.resume = resume;
+    this.selections = resume?.selections ?? new Selections(options);
+    // An invalid selector fails at once, also on a hidden page.
+    this.selections.wanted();
+    this.status = new StatusReporter(options);
+    this.tokens = new Tokens(options, resume?.syncs);
+  }
+
+  get state() {
+    return this.#state;
+  }
+
+  /** Whether the next request may wait for the barrier of `sync`. */
+  get mayWait() {
+    return this.#mayWait;
+  }
+
+  /** A request that was sent beside the running connection. */
+  get successor() {
+    return this.#successor;
+  }
+
+  /**
+   * Returns whether the successor should try beside the running connection. While successors find no spare connection
+   * or stream, ever fewer do: the first, second, fourth and so on.
+   * @param {Connection} successor
+   */
+  addSuccessor(successor) {
+    this.#successor = successor;
+    return Number.isInteger(Math.log2(this.#crowded + 1));
+  }
+
+  /** @param {boolean} hasFoundRoom Whether the successor has got its stream beside the running one. */
+  noteRoom(hasFoundRoom) {
+    this.#crowded = hasFoundRoom ? 0 : this.#crowded + 1;
+  }
+
+  dropSuccessor() {
+    this.#successor?.close();
+    this.#successor = undefined;
+  }
+
+  pause() {
+    this.#state = "pause";
+    this.#isHandover = false;
+  }
+
+  /** Starts an attempt, and returns the successor if there is one. */
+  begin() {
+    const successor = this.#successor;
+    this.#successor = undefined;
+    this.#isHandover = Boolean(successor || (this.#isHandover && this.resume?.syncs.isPending));
+    const hasFailed = STATES[this.#state].backoff === "always";
+    if (this.#state === "select" || (this.#isHandover && !hasFailed)) {
+      this.#releaseDue = performance.now() + RELEASE_DELAY;
+    }
+    return successor;
+  }
+
+  /**
+   * @param {AbortSignal} signal
+   * @returns {Credential | Promise<Credential>}
+   */
+  credential(signal) {
+    // The server has just accepted the token of a request for digests.
+    const isShared = this.#isHandover || (this.#state === "digests" && this.resume?.syncs.isPending);
+    const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
+    switch (isShared ? "last" : STATES[this.#state].token) {
+      case "new":
+        return this.tokens.next(signal, report);
+      case "renewed":
+        return this.tokens.renew(signal, report);
+      case "quick":
+        return this.tokens.renew(signal);
+      case "last":
+        return this.tokens.last;
+    }
+  }
+
+  /** @param {Connection} connection It has got its `hello`. */
+  noteHello({ credential }) {
+    this.#hasWorked = true;
+    this.#releaseDue = 0;
+    this.tokens.accept(credential);
+  }
+
+  /** @param {boolean} [isHello] A server that fails after each hello must not be hammered. */
+  noteProgress(isHello) {
+    this.#failures = isHello ? Math.min(this.#failures, 2) : 0;
+  }
+
+  /** Returns the number of backoffs since the last progress. */
+  countBackoff() {
+    return this.#failures++;
+  }
+
+  /**
+   * Enters the state that follows a connection. Returns whether the next one must wait for the backoff.
+   * @param {State} state
+   * @param {Connection} connection
+   */
+  enter(state, connection) {
+    const { token, backoff, barrier } = STATES[state];
+    this.#state = state;
+    // Such a request has not tried its barrier yet.
+    this.#isHandover &&= state === "digests" || state === "crowded";
+    if (barrier !== "unchanged") {
+      this.#mayWait = barrier === "yes";
+      this.#crowded = state === "sync" ? this.#crowded : 0;
+    }
+    if (state === "wake") {
+      this.#failures = 0;
+    }
+    if (token === "renewed") {
+      this.status.report("connecting");
+    }
+    const backsOff = { never: false, always: true, idle: !this.resume?.syncs.hasUnsent, repeated: connection.offer === "digests" };
+    return backsOff[backoff] && !this.#successor;
+  }
+
+  /**
+   * Returns the state after a failure, and reports the error unless it is expected. Throws it if a retry cannot help.
+   * @param {unknown} error
+   * @param {Connection} connection
+   * @returns {State}
+   */
+  recover(error, connection) {
+    const isUnauthorized = error instanceof RefusedError && error.status === 401;
+    if (isUnauthorized && this.#isHandover && this.tokens.canChange) {
+      this.tokens.refuse();
+      return "outdated";
+    }
+    const isCrowded = findsNoRoom(error, connection);
+    const isReleasing = isCrowded && performance.now() < this.#releaseDue;
+    if (isReleasing) {
+      this.#failures = Math.min(this.#failures, 1);
+    }
+    if (isCrowded && this.#isHandover && this.resume?.syncs.hasUnsent) {
+      // The request that gets the free stream can then serve the later calls too.
+      this.tokens.prefetch();
+    }
+    if (this.resume?.fallBack(error, connection)) {
+      return "digests";
+    }
+    if (error instanceof RefusedError && !this.#canRetry(error)) {
+      this.selections.refuse(connection.selection, error);
+      return "select";
+    }
+    if (isUnauthorized) {
+      this.tokens.refuse();
+    }
+    // A login library may return the expired token once more. The renewal has not failed yet.
+    const isRenewing = STATES[this.#state].token === "renewed" && this.tokens.isRefused;
+    this.status.report("connecting", isReleasing || isRenewing ? undefined : error);
+    return isCrowded ? "crowded" : "failed";
+  }
+
+  /** @param {RefusedError} error */
+  #canRetry({ status, code }) {
+    if (this.#hasWorked && !code) {
+      return true;
+    }
+    return status === 401 ? this.tokens.canChange : status >= 500 || status === 408 || status === 429;
+  }
+}
+
+/**
+ * Whether a request may have met a limit on streams. A proxy enforces one with status 503, or by dropping connections.
+ * @type {(error: unknown, connection: Connection) => boolean}
+ */
+function findsNoRoom(error, { hasStream, signal }) {
+  if (error instanceof RefusedError) {
+    return error.status === 429 || error.code === "busy" || (error.status === 503 && !error.code);
+  }
+  return !hasStream && !signal.aborted;
 }
 
 // The request of `sync`, which waits for its barrier beside the running connection.
 
-
-/** A new connection takes a round trip each for TCP, TLS, a preflight and the request. */
-const ROUND_TRIPS = 4;
-/** In milliseconds. */
-const RESPONSE_MARGIN = 250;
 
 /**
  * Sends a request once a call needs one, and closes the running connection when that request has its first message or needs
@@ -2294,33 +2720,34 @@ async function prepareSuccessor(running, session, syncs) {
       continue;
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
-    // This rejects only after an abort.
     const { last } = session.tokens;
-    const isServed = failures === 0 && syncs.hasCallUpTo(last.calls) && !last.isFallback;
-    const credential = isServed ? last : await session.tokens.renew(signal, () => {}).catch(() => undefined);
-    if (!credential || signal.aborted || !syncs.isPending) {
+    const isServed = failures === 0 && syncs.hasCallUpTo(last.calls);
+    const credential = isServed ? last : await session.tokens.next(signal, () => {}).catch(() => undefined);
+    if (!credential) {
+      await backOff(failures++, signal, { call: syncs });
+      continue;
+    }
+    if (signal.aborted || !syncs.isPending) {
       continue;
     }
     const successor = new Connection(session);
-    session.successor = successor;
     const makeRoom = () => {
-      session.crowded++;
+      session.noteRoom(false);
       running.close("sync");
     };
-    // While successors find no spare connection or stream, ever fewer of them try: the first, second, fourth and so on.
-    if (!Number.isInteger(Math.log2(session.crowded + 1))) {
+    if (!session.addSuccessor(successor)) {
       makeRoom();
     }
     successor.open(credential);
     // A browser without a spare connection holds the request back, and does not say so.
-    const timer = setTimeout(() => successor.hasStream || makeRoom(), ROUND_TRIPS * session.roundTrip + RESPONSE_MARGIN);
+    const timer = setTimeout(() => successor.hasStream || makeRoom(), session.timing.responseTime);
     const outcome = await outcomeOf(successor);
     clearTimeout(timer);
     if (signal.aborted) {
       return;
     }
     if (outcome === "greeted") {
-      session.crowded = 0;
+      session.noteRoom(true);
       return running.close("sync");
     }
     // A proxy may also enforce its limit by dropping connections.
@@ -2328,9 +2755,10 @@ async function prepareSuccessor(running, session, syncs) {
       return makeRoom();
     }
     // The running connection is better than none, until a request has a valid token and reaches a live instance.
-    session.tokens.isRefused ||= outcome === "denied";
-    session.successor = undefined;
-    successor.close();
+    if (outcome === "denied") {
+      session.tokens.refuse();
+    }
+    session.dropSuccessor();
     await backOff(failures++, signal, { call: syncs });
   }
 }
@@ -2353,17 +2781,18 @@ async function outcomeOf({ greeting }) {
  * @param {Session} session
  */
 async function canTakeOver(successor, session) {
-  const { after, resume } = session;
+  const { after, window } = successor.selection;
   // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
   const greeting = await Promise.race([successor.greeting, abandoned(successor, session)]).catch(() => undefined);
   successor.signal.throwIfAborted();
   if (greeting?.name !== "hello") {
     return greeting?.name === "end";
   }
-  if (greeting.id && after && epochOf(greeting.id) === epochOf(after)) {
+  // The running connection may have brought a state with other windows meanwhile.
+  if (greeting.id && after && epochOf(greeting.id) === epochOf(after) && successor.window === window) {
     return true;
   }
-  resume?.syncs.greet(JSON.parse(greeting.data));
+  session.resume?.syncs.greet(JSON.parse(greeting.data));
   return false;
 }
 
@@ -2379,9 +2808,6 @@ async function abandoned({ signal }, { resume }) {
 
 // The loop that connects, pauses and retries.
 
-
-/** A server may still count a stream that the map has closed. For this many milliseconds, a refusal is no failure. */
-const RELEASE_DELAY = 5000;
 
 /**
  * Watches keys, and yields every change in order. It reconnects and resumes by itself, and reads only as fast as you do.
@@ -2405,8 +2831,8 @@ function watch(url, options = {}) {
  * @returns {AsyncGenerator<Update, void, void>}
  */
 async function* reconnect(url, options, resume) {
-  const session = startSession(url, options, resume);
-  const { status } = session;
+  const session = new Session(url, options, resume);
+  const { selections, status } = session;
   const { signal } = options;
   const page = options.background ? undefined : globalThis.document;
   const syncs = resume?.syncs;
@@ -2416,15 +2842,18 @@ async function* reconnect(url, options, resume) {
   const check = () => {
     if (isPaused()) {
       connection?.close("pause");
-      dropSuccessor(session);
+      session.dropSuccessor();
+    } else if (connection?.isOpen && connection.selection !== selections.wanted()) {
+      connection.close("select");
+      session.dropSuccessor();
     }
   };
-  const events = Object.entries({ abort: signal, visibilitychange: page, settle: syncs });
+  const events = Object.entries({ abort: signal, visibilitychange: page, settle: syncs, select: selections });
   events.forEach(([event, target]) => target?.addEventListener(event, check));
   try {
     while (!signal?.aborted) {
       if (isPaused()) {
-        session.end = "pause";
+        session.pause();
         // A listener of the status may call `sync`, so the wait begins first.
         const woken = waitFor(signal, { visibilitychange: page, call: syncs });
         status.report("paused");
@@ -2434,166 +2863,49 @@ async function* reconnect(url, options, resume) {
         }
         continue;
       }
-      connection = session.successor ?? new Connection(session);
+      connection = session.begin() ?? new Connection(session);
       if (yield* attempt(connection, session)) {
-        await backOff(session.failures++, signal, { visibilitychange: globalThis.document, call: syncs });
+        await backOff(session.countBackoff(), signal, { visibilitychange: globalThis.document, call: syncs, select: selections });
       }
     }
   } finally {
     events.forEach(([event, target]) => target?.removeEventListener(event, check));
-    dropSuccessor(session);
+    session.dropSuccessor();
     status.stop();
   }
 }
 
-/** @param {Session} session */
-function dropSuccessor(session) {
-  session.successor?.close();
-  session.successor = undefined;
-  session.isHandover = false;
-}
-
 /**
  * Yields the updates of one connection. Returns whether the next one must wait for the backoff.
- *
- * A call of `sync` may need several requests. They share the newest token, so that it waits only once for a slow
- * provider. If that token has expired meanwhile, or the server has not yet freed the last stream, nothing has failed.
- * @param {Connection} connection
+ * @param {Connection} connection A successor is open already.
  * @param {Session} session
  * @returns {AsyncGenerator<Update, boolean, void>}
  */
 async function* attempt(connection, session) {
-  const { resume, status } = session;
-  const isHandover = Boolean(resume?.syncs.isPending) && session.isHandover;
-  const isSuccessor = connection === session.successor;
-  session.successor = undefined;
-  session.isHandover = false;
-  if (!isHandover) {
-    session.releaseDue = 0;
-  } else if (session.end) {
-    session.releaseDue = performance.now() + RELEASE_DELAY;
-  }
-  /** @type {Session["end"]} */
+  const { resume } = session;
+  const isSuccessor = connection.isOpen;
+  /** @type {State} */
   let end;
-  let isCrowded = false;
-  let hasExpired = false;
   try {
     if (!isSuccessor) {
-      await resume?.prepare(session.end === "digests", connection.signal);
-      connection.open(isHandover ? session.tokens.last : await nextCredential(session, connection.signal));
+      // A new selection always needs a state, so its digests need not wait for the server's request.
+      const needsState = session.state === "digests" || (session.state === "select" && !connection.selection.after);
+      await resume?.prepare(needsState, connection.signal);
+      connection.open(await session.credential(connection.signal));
     } else if (!(await canTakeOver(connection, session))) {
-      session.isHandover = true;
       return false;
     }
     if (resume) {
       prepareSuccessor(connection, session, resume.syncs);
     }
-    end = yield* follow(connection, session, isSuccessor ? session.after : undefined);
+    end = yield* follow(connection, session, isSuccessor ? connection.selection.after : undefined);
   } catch (error) {
-    isCrowded = findsNoRoom(error, connection);
-    hasExpired = isHandover && isUnauthorized(error) && typeof session.options.token === "function";
-    session.tokens.isRefused ||= hasExpired;
-    const isExpected = isCrowded && performance.now() < session.releaseDue;
-    if (isCrowded && isHandover) {
-      hastenHandover(session, isExpected);
-    }
-    end = connection.interruption ?? (hasExpired ? "permission" : recover(error, connection, session, isExpected));
+    end = connection.interruption ?? session.recover(error, connection);
   } finally {
     connection.close();
     resume?.disconnect();
   }
-  session.end = end;
-  if (end === "permission") {
-    status.report("connecting");
-  }
-  // The server may still count the stream that has made room. Such a request has not tried its barrier yet.
-  if (end === "digests" || isCrowded) {
-    session.isHandover = isSuccessor || isHandover;
-  } else if (!hasExpired) {
-    session.mayWait = end === "sync" || end === "pause";
-    session.crowded = end === "sync" ? session.crowded : 0;
-  }
-  if (end === "wake") {
-    session.failures = 0;
-  }
-  // The round trip for digests has no delay, unless the server asks for them again and again.
-  const isPrompt = end === "digests" ? connection.offer !== "digests" : end === "sync" || (end && resume?.syncs.hasUnsent);
-  return !(isPrompt || connection.interruption || session.successor);
-}
-
-/**
- * Keeps the wait for a free stream short: retries stay prompt, and later calls get their token meanwhile, so that the same
- * request can serve them.
- * @param {Session} session
- * @param {boolean} isExpected Whether the server may still count the stream that the map has closed.
- */
-function hastenHandover(session, isExpected) {
-  if (session.resume?.syncs.hasUnsent) {
-    session.tokens.prefetch();
-  }
-  if (isExpected) {
-    session.failures = Math.min(session.failures, 1);
-  }
-}
-
-/**
- * Whether a request may have met a limit on streams. A proxy enforces one with status 503, or by dropping connections.
- * @type {(error: unknown, connection: Connection) => boolean}
- */
-function findsNoRoom(error, { hasStream, signal }) {
-  if (error instanceof RefusedError) {
-    return error.status === 429 || error.code === "busy" || (error.status === 503 && !error.code);
-  }
-  return !hasStream && !signal.aborted;
-}
-
-/** @param {unknown} error */
-function isUnauthorized(error) {
-  return error instanceof RefusedError && error.status === 401;
-}
-
-/** @type {(session: Session, signal: AbortSignal) => Credential | Promise<Credential>} */
-function nextCredential({ end, tokens, status, resume }, signal) {
-  if (end === "digests" && resume?.syncs.isPending) {
-    // The server has just accepted it.
-    return tokens.last;
-  }
-  const report = (/** @type {Error} */ error) => status.report("connecting", error);
-  if (!end || end === "pause") {
-    return tokens.next(signal, report);
-  }
-  // A changed grant leaves the token valid. An expired one may need a login, which is awaited.
-  return tokens.renew(signal, end === "permission" ? report : undefined);
-}
-
-/**
- * Reports the failure of a connection, or throws it if a retry cannot help.
- * @type {(error: unknown, connection: Connection, session: Session, isExpected: boolean) => Session["end"]}
- */
-function recover(error, connection, session, isExpected) {
-  const { options, tokens } = session;
-  if (session.resume?.fallBack(error, connection)) {
-    return "digests";
-  }
-  if (error instanceof RefusedError && !canRetry(error, options, session)) {
-    throw error;
-  }
-  tokens.isRefused ||= isUnauthorized(error);
-  // A login library may return the expired token once more. The renewal has not failed yet.
-  const isRenewing = session.end === "permission" && tokens.isRefused;
-  session.status.report("connecting", isExpected || isRenewing ? undefined : error);
-  return undefined;
-}
-
-/** @type {(error: RefusedError, options: Options, session: Session) => boolean} */
-function canRetry({ status, code }, options, session) {
-  if (session.hasWorked && !code) {
-    return true;
-  }
-  if (status === 401) {
-    return typeof options.token === "function";
-  }
-  return status >= 500 || status === 408 || status === 429;
+  return session.enter(end, connection);
 }
 
 // The public face of a live copy: its status, its events and its snapshots.
@@ -2652,6 +2964,7 @@ class LiveMap extends ChangeTarget {
   /** @type {Tables | undefined} */
   #tables;
   #syncs = new Syncs(() => this.#tables?.publish());
+  #selections;
   /** @type {Snapshot<MapValue<T, Typed>> | undefined} Made on demand, because it takes linear time. */
   #snapshot;
   #closer = new AbortController();
@@ -2685,12 +2998,13 @@ class LiveMap extends ChangeTarget {
   constructor(url, { typed = false, parse = typed ? parseRow : (value) => /** @type {T} */ (value), ...options } = {}) {
     super();
     this.#content = new Content(parse, typed);
+    this.#selections = new Selections({ ...options, after: undefined }, () => this.#tables?.publish());
     this.subscribe = this.subscribe.bind(this);
     this.getSnapshot = this.getSnapshot.bind(this);
     /** @type {Promise<void>} Resolves after the first state. Rejects if the map is closed before. */
     this.ready = new Promise((resolve, reject) => {
       this.addEventListener("change", () => resolve(), { once: true });
-      this.#follow(url, options).then(() => reject(this.error ?? new Error("the map was closed")));
+      this.#follow(url, options).then(() => reject(this.#closeReason()));
     });
     // Listeners of `status` need not wait for it.
     this.ready.catch(() => {});
@@ -2705,7 +3019,7 @@ class LiveMap extends ChangeTarget {
     const onFreshness = (/** @type {Freshness | undefined} */ freshness) => {
       this.freshness = freshness;
     };
-    const resume = new Resume(this.#content, this.#syncs);
+    const resume = new Resume(this.#content, this.#syncs, this.#selections);
     // The caller can add its listeners first.
     await Promise.resolve();
     try {
@@ -2744,7 +3058,7 @@ class LiveMap extends ChangeTarget {
       this.#tables?.schedule();
     }
     if (hasChanged) {
-      this.dispatchEvent(new CustomEvent("change", { detail: update }));
+      this.dispatchEvent(new CustomEvent("change", { detail: update.type === "state" ? withPlainEntries(update) : update }));
     }
   }
 
@@ -2771,10 +3085,15 @@ class LiveMap extends ChangeTarget {
       this.#snapshot &&= Object.freeze({ ...this.#snapshot, status, error });
       this.#tables?.schedule();
       if (status === "closed") {
-        this.#syncs.close(error ?? new Error("the map was closed"));
+        this.#syncs.close(this.#closeReason());
+        this.#selections.reject(this.#closeReason());
       }
       this.dispatchEvent(new Event("status"));
     }
+  }
+
+  #closeReason() {
+    return this.error ?? new Error("the map was closed");
   }
 
   get size() {
@@ -2874,6 +3193,21 @@ class LiveMap extends ChangeTarget {
    */
   sync({ timeout = SYNC_TIMEOUT } = {}) {
     return this.#syncs.add(timeout);
+  }
+
+  /**
+   * Replaces the map's selectors. It shows its old rows until the new ones are complete, and loads only those that it lacks.
+   *
+   * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
+   * the selectors, it rejects, and the map keeps its old ones.
+   * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.
+   * @returns {Promise<void>}
+   */
+  async select(selectors) {
+    if (this.status === "closed") {
+      throw this.#closeReason();
+    }
+    return this.#selections.select([selectors].flat());
   }
 
   /** Disconnects. The content stays. */

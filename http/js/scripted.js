@@ -3,6 +3,7 @@
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
+import { setImmediate } from "node:timers/promises";
 
 import { LiveMap } from "./kvwatch.js";
 
@@ -92,4 +93,27 @@ export async function open(t, ...answers) {
 export function keepAll(request) {
   const runs = (Buffer.from(parametersOf(request)._have ?? "", "base64url").length - 20) / 8;
   return event("keep", { first: 0, last: runs - 1 });
+}
+
+const REAL_NOW = Date.now;
+
+/** Replaces the delay of each later timer. */
+export function retime(t, delayFor) {
+  const { setTimeout } = globalThis;
+  t.mock.method(globalThis, "setTimeout", (run, delay, ...rest) => setTimeout(run, delayFor(delay), ...rest));
+}
+
+/** A busy machine then does not look like a browser without a spare connection, and no timeout helps a test. */
+export const stopTimers = (t) => retime(t, (delay) => (delay >= 250 ? 2 ** 30 : delay));
+
+export function passTime(t, milliseconds) {
+  const { now } = Date;
+  Date.now = () => now() + milliseconds;
+  t.after(() => (Date.now = REAL_NOW));
+}
+
+export async function eventually(condition) {
+  while (!condition()) {
+    await setImmediate();
+  }
 }

@@ -5,36 +5,14 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import { ASK, DENIED, EMPTY, FULL, LAST, ROWS } from "./scripted.js";
+import { ASK, DENIED, EMPTY, FULL, LAST, ROWS, eventually, passTime, retime, stopTimers } from "./scripted.js";
 import { changes, cut, event, fakePage, greet, held, hello, keepAll, open, parametersOf, put, refuse, start, state, stay, synced, until } from "./scripted.js";
 
 const EXPIRED = event("end", { reason: "expired" });
 const BEHIND = cut(event("end", { reason: "behind" }));
 const FOR_EVER = { timeout: Infinity };
-const REAL_NOW = Date.now;
 const never = () => new Promise(() => {});
 const goOnline = () => document.defaultView.dispatchEvent(new Event("online"));
-
-/** Replaces the delay of each later timer. */
-function retime(t, delayFor) {
-  const { setTimeout } = globalThis;
-  t.mock.method(globalThis, "setTimeout", (run, delay, ...rest) => setTimeout(run, delayFor(delay), ...rest));
-}
-
-/** A busy machine then does not look like a browser without a spare connection, and no timeout helps a test. */
-const stopTimers = (t) => retime(t, (delay) => (delay >= 250 ? 2 ** 30 : delay));
-
-function passTime(t, milliseconds) {
-  const { now } = Date;
-  Date.now = () => now() + milliseconds;
-  t.after(() => (Date.now = REAL_NOW));
-}
-
-async function eventually(condition) {
-  while (!condition()) {
-    await setImmediate();
-  }
-}
 
 function record(map) {
   const seen = [];
@@ -139,14 +117,6 @@ test("sync needs no spare connection", async (t) => {
   stopTimers(t);
   await map.sync(FOR_EVER);
   assert.deepEqual(seen, []);
-});
-
-test("sync needs no spare stream and no provider", async (t) => {
-  const { map, token, requests } = await open(t, stay(EMPTY), refuse(429, DENIED), stay(synced(1, "e-1")));
-  const seen = record(map);
-  token.mockImplementation(() => Promise.reject(new Error("the provider is down")));
-  await map.sync(FOR_EVER);
-  assert.deepEqual([seen, requests[2].headers.authorization], [[], "Bearer token"]);
 });
 
 test("changes arrive while a sync awaits its token", async (t) => {

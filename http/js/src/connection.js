@@ -5,22 +5,21 @@ import { request } from "./request.js";
 import { messages } from "./sse.js";
 import { StreamClock } from "./status.js";
 import { startTimer, unlessAborted } from "./wait.js";
-/** @import { Session } from "./session.js" */
+/** @import { Session, State } from "./session.js" */
 /** @import { Credential } from "./tokens.js" */
 /** @import { Message } from "./types.js" */
-
-/** The longest silence before `hello`, in milliseconds. It grows slowly, because dead sockets are commoner than slow links. */
-const HELLO_TIMEOUT = { first: 10_000, step: 2000, last: 30_000 };
 
 export class Connection {
   #closer = new AbortController();
   signal = this.#closer.signal;
-  /** @type {Session["end"]} Why the module itself has closed it. */
+  /** @type {State | undefined} Why the module itself has closed it. */
   interruption;
   /** @type {"ask" | "digests" | undefined} What the request says about the map's rows. */
   offer;
   /** @type {Credential | undefined} Set once the request is sent. */
   credential;
+  /** @type {string | undefined} The starts of the windows in the request. */
+  window;
   hasStream = false;
   clock = new StreamClock();
   /** @type {Promise<Message>} The first message, once the request is sent. */
@@ -34,6 +33,11 @@ export class Connection {
   /** @param {Session} session */
   constructor(session) {
     this.#session = session;
+    this.selection = session.selections.wanted();
+  }
+
+  get isOpen() {
+    return this.credential !== undefined;
   }
 
   /**
@@ -42,25 +46,35 @@ export class Connection {
    */
   open(credential) {
     this.credential = credential;
+    // `select` does not interrupt the wait for a token.
+    this.selection = this.#session.selections.wanted();
     this.greeting = this.#request(credential).then(() => this.next());
   }
 
   /** @param {Credential} credential */
   async #request({ token, calls }) {
     const session = this.#session;
-    const { endpoint, options, query, rows, after, resume } = session;
+    const { endpoint, options, resume, tokens } = session;
+    const { keys, rows, after, window } = this.selection;
     const { parameters = [], offer } = resume?.begin(this === session.successor, session.mayWait, calls) ?? {};
     this.offer = offer;
+    this.window = window;
     if (after && offer !== "digests" && !resume?.wantsState) {
       parameters.push(`after=${percentEncode(after)}`);
     }
-    const encoded = { rows, parameters: [query, ...parameters].join("&"), isSecret: offer === "digests" };
-    this.clock = new StreamClock(session.end === "clock");
+    if (window) {
+      parameters.push(`window=${percentEncode(window)}`);
+    }
+    const encoded = {
+      // Login libraries also return no token when they fail, which must not turn a user into a visitor.
+      inUrl: !token && tokens.hasLoggedIn ? [...rows, "_visitor=false"] : rows,
+      parameters: [...keys, `state=${options.state === true}`, `prev=${options.prev === true}`, ...parameters].join("&"),
+      isSecret: offer === "digests",
+    };
+    this.clock = new StreamClock(session.state === "clock");
     const sent = performance.now();
     const reader = await this.#inTime(request(endpoint, { ...options, token, signal: this.signal }, encoded));
-    const roundTrip = performance.now() - sent;
-    session.roundTrip = Math.min(session.roundTrip, roundTrip);
-    session.timeouts = roundTrip > HELLO_TIMEOUT.first ? session.timeouts : 0;
+    session.timing.noteResponse(performance.now() - sent);
     this.hasStream = true;
     resume?.accept(this);
     this.#messages = messages(() => this.#inTime(reader.read()));
@@ -77,7 +91,7 @@ export class Connection {
     return message;
   }
 
-  /** @param {Session["end"]} [interruption] */
+  /** @param {State} [interruption] */
   close(interruption) {
     if (!this.signal.aborted) {
       this.interruption = interruption;
@@ -90,8 +104,8 @@ export class Connection {
    * @param {Promise<T>} promise
    */
   #inTime(promise) {
-    const beforeHello = Math.min(HELLO_TIMEOUT.first + this.#session.timeouts * HELLO_TIMEOUT.step, HELLO_TIMEOUT.last);
-    const cancel = startTimer(this.#heartbeat ? 2 * this.#heartbeat : beforeHello, (hasWoken) => this.#expire(hasWoken));
+    const timeout = this.#heartbeat ? 2 * this.#heartbeat : this.#session.timing.helloTimeout;
+    const cancel = startTimer(timeout, (hasWoken) => this.#expire(hasWoken));
     return unlessAborted(promise, this.signal).finally(cancel);
   }
 
@@ -102,7 +116,7 @@ export class Connection {
     } else if (this.#heartbeat) {
       this.#closer.abort(new Error("the server has missed two heartbeats"));
     } else {
-      this.#session.timeouts++;
+      this.#session.timing.noteTimeout();
       this.#closer.abort(new Error("the server sends nothing: does a proxy buffer the response?"));
     }
   }

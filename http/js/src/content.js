@@ -31,6 +31,12 @@ export class HeldRow {
     return typeof source === "string" || source instanceof Uint8Array ? source : JSON.stringify(source);
   }
 
+  /** Like `raw`, for a caller that may change the bytes. */
+  get value() {
+    const { raw } = this;
+    return typeof raw === "string" ? raw : raw.slice();
+  }
+
   /** Made on demand, because the views of tables need none. */
   get entry() {
     return (this.#entry ??= [this.key, this.parsed]);
@@ -105,10 +111,12 @@ export class Content {
   #replace(entries) {
     const rows = new Map();
     const replacements = [];
-    for (const { key, value } of entries) {
+    for (const entry of entries) {
+      const { key } = entry;
       const id = identify(key);
       const before = this.rows.get(id);
-      const after = before && areEqual(before.raw, value) && !this.#isRetyped(key) ? before : this.#hold(key, value);
+      const isSame = before && (before === entry || areEqual(before.raw, entry.value));
+      const after = isSame && !this.#isRetyped(key) ? before : this.#hold(key, entry.value);
       rows.set(id, after);
       if (after !== before) {
         replacements.push(new Replacement(key, before, after));
@@ -153,6 +161,26 @@ export class Content {
     const source = this.#parse === parseRow && isJsonOf(raw, parsed) ? { ...parsed } : copy;
     return new HeldRow(key, source, this.typesTag ? convertColumns(parsed, this.#columns.get(prefixOf(key))) : parsed);
   }
+}
+
+/**
+ * Returns a state for listeners. The text of its kept rows is made on demand, because few of them read it.
+ * @param {Extract<Update, { type: "state" }>} state
+ */
+export function withPlainEntries({ entries: rows, ...state }) {
+  /** @type {typeof rows | undefined} */
+  let entries;
+  // The earlier revision of a kept row may belong to another instance.
+  const plain = (/** @type {typeof rows[0]} */ { key, value, revision = state.revision }) => ({ key, value, revision });
+  return {
+    ...state,
+    get entries() {
+      return (entries ??= rows.map(plain));
+    },
+    set entries(replacement) {
+      entries = replacement;
+    },
+  };
 }
 
 /** @type {(text: Bytes, row: Row) => boolean} */

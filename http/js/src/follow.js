@@ -1,8 +1,9 @@
 // The updates of one connection.
 
 import { assembler, endReason, epochOf, revisionOf } from "./updates.js";
+import { backOff } from "./wait.js";
 /** @import { Connection } from "./connection.js" */
-/** @import { Session } from "./session.js" */
+/** @import { Session, State } from "./session.js" */
 /** @import { StatusReporter } from "./status.js" */
 /** @import { Message, Options, Update } from "./types.js" */
 
@@ -11,11 +12,12 @@ import { assembler, endReason, epochOf, revisionOf } from "./updates.js";
  * @param {Connection} connection
  * @param {Session} session
  * @param {string} [overlap] For a successor, the position up to which it repeats the last connection.
- * @returns {AsyncGenerator<Update, Session["end"], void>}
+ * @returns {AsyncGenerator<Update, State, void>}
  */
 export async function* follow(connection, session, overlap) {
-  const { options, resume, status } = session;
-  const assemble = assembler(session, options.state === true);
+  const { options, resume, selections, status } = session;
+  const { selection } = connection;
+  const assemble = assembler(selection, resume, options.state === true);
   /** @type {bigint | undefined} The revision that a resumed watch needs before it is live. */
   let needed;
   for (let message = await connection.greeting; ; message = await connection.next()) {
@@ -24,7 +26,7 @@ export async function* follow(connection, session, overlap) {
       // What follows may be older than the map, or the difference from an older state.
       return "sync";
     }
-    if (resume?.wantsState && isOlder(message, session.after)) {
+    if (resume && (resume.wantsState || !selection.after) && isOlder(message, selections.bookmark)) {
       // The request had no bookmark, and a relay has no barrier.
       throw new Error("the server is behind the map");
     }
@@ -32,24 +34,27 @@ export async function* follow(connection, session, overlap) {
     status.read(message, connection.clock);
     resume?.read(message);
     if (message.name === "hello") {
-      const { stale, revision = 0 } = JSON.parse(message.data);
-      session.hasWorked = true;
-      session.tokens.accept(connection.credential?.token);
-      if (!acceptKeys(message, session)) {
+      const { stale, revision = 0, keys, visitor } = JSON.parse(message.data);
+      session.noteHello(connection);
+      // Without an id, the state that a map needs for other keys already follows.
+      if (!selection.accept(keys) && (!resume || message.id)) {
         return "permission";
       }
+      if (visitor && session.tokens.canChange) {
+        awaitLogin(connection, session);
+      }
       // A relay repeats its hello without an id.
-      needed = stale ? undefined : session.after && message.id ? BigInt(revision) : needed;
+      needed = stale ? undefined : selection.after && message.id ? BigInt(revision) : needed;
       if (needed === undefined) {
         status.report(stale ? "stale" : "live");
       }
     } else if (message.name === "status") {
       status.report(JSON.parse(message.data).stale ? "stale" : "live");
-      if (needed !== undefined && session.after) {
+      if (needed !== undefined && selection.after) {
         needed = undefined;
         // A map takes the first status of a connection with the next update.
-        yield { type: "progress", bookmark: session.after };
-        resume?.syncs.reach(session.after);
+        yield { type: "progress", bookmark: selection.after };
+        resume?.syncs.reach(selection.after);
       }
     } else if (message.name === "end") {
       return plannedEnd(message, connection, session);
@@ -66,10 +71,8 @@ export async function* follow(connection, session, overlap) {
     if (!overlap) {
       resume?.reach();
     }
-    // A server that fails after each hello must not be hammered.
-    session.failures = message.name === "hello" ? Math.min(session.failures, 2) : 0;
-    session.after = update.bookmark;
-    session.missed = undefined;
+    session.noteProgress(message.name === "hello");
+    selection.advance(update.bookmark, message.name === "ready" ? JSON.parse(message.data).window : undefined);
     status.reach(update.bookmark);
     if (needed !== undefined && revisionOf(update.bookmark) >= needed) {
       needed = undefined;
@@ -77,6 +80,7 @@ export async function* follow(connection, session, overlap) {
     } else {
       yield update;
     }
+    selections.reach(selection);
     if (needed === undefined) {
       resume?.syncs.reach(update.bookmark);
     }
@@ -113,19 +117,21 @@ function* finishBacklog(update, { state }, status, signal) {
 }
 
 /**
- * Notes the keys that the server has chosen, and returns whether the connection can continue.
- * @param {Message} hello
+ * Replaces a visitor's connection once the token function has a token. A login may still have been loading.
+ * @param {Connection} connection
  * @param {Session} session
  */
-function acceptKeys({ id, data }, session) {
-  const { keys = session.keys } = JSON.parse(data);
-  if (keys === (session.keys ??= keys)) {
-    return true;
+async function awaitLogin(connection, { tokens, resume }) {
+  const { signal } = connection;
+  // A pending call of `sync` replaces the connection by itself.
+  for (let attempts = 0; !tokens.last.token || resume?.syncs.isPending; attempts++) {
+    await backOff(attempts, signal);
+    if (signal.aborted) {
+      return;
+    }
+    await tokens.prefetch();
   }
-  // A bookmark is valid only for the keys that it came with.
-  Object.assign(session, { keys, after: undefined, missed: "other_keys" });
-  // Without an id, the state that a map needs already follows.
-  return Boolean(session.resume) && !id;
+  connection.close("login");
 }
 
 /**
@@ -133,12 +139,12 @@ function acceptKeys({ id, data }, session) {
  * @param {Message} end
  * @param {Connection} connection
  * @param {Session} session
- * @returns {Session["end"]}
+ * @returns {State}
  */
 function plannedEnd(end, connection, session) {
   const reason = endReason(end);
   if (reason === "expired") {
-    session.failures = 0;
+    session.noteProgress();
     return "permission";
   }
   if (reason === "digests" && connection.offer) {

@@ -1,16 +1,17 @@
 // The public face of a live copy: its status, its events and its snapshots.
 
 import { identify } from "./bytes.js";
-import { Content } from "./content.js";
+import { Content, withPlainEntries } from "./content.js";
 import { MAP_OPTIONS, checkOptions } from "./options.js";
 import { Resume } from "./resume.js";
 import { parseRow } from "./row.js";
+import { Selections } from "./selection.js";
 import { Syncs } from "./syncs.js";
 import { Tables } from "./tables.js";
 import { revisionOf } from "./updates.js";
 import { reconnect } from "./watch.js";
 /** @import { Table } from "./tables.js" */
-/** @import { Bytes, Freshness, Options, Row, Status, Update } from "./types.js" */
+/** @import { Bytes, Freshness, Options, Row, Selector, Status, Update } from "./types.js" */
 
 /** In milliseconds. */
 const SYNC_TIMEOUT = 10_000;
@@ -65,6 +66,7 @@ export class LiveMap extends ChangeTarget {
   /** @type {Tables | undefined} */
   #tables;
   #syncs = new Syncs(() => this.#tables?.publish());
+  #selections;
   /** @type {Snapshot<MapValue<T, Typed>> | undefined} Made on demand, because it takes linear time. */
   #snapshot;
   #closer = new AbortController();
@@ -98,12 +100,13 @@ export class LiveMap extends ChangeTarget {
   constructor(url, { typed = false, parse = typed ? parseRow : (value) => /** @type {T} */ (value), ...options } = {}) {
     super();
     this.#content = new Content(parse, typed);
+    this.#selections = new Selections({ ...options, after: undefined }, () => this.#tables?.publish());
     this.subscribe = this.subscribe.bind(this);
     this.getSnapshot = this.getSnapshot.bind(this);
     /** @type {Promise<void>} Resolves after the first state. Rejects if the map is closed before. */
     this.ready = new Promise((resolve, reject) => {
       this.addEventListener("change", () => resolve(), { once: true });
-      this.#follow(url, options).then(() => reject(this.error ?? new Error("the map was closed")));
+      this.#follow(url, options).then(() => reject(this.#closeReason()));
     });
     // Listeners of `status` need not wait for it.
     this.ready.catch(() => {});
@@ -118,7 +121,7 @@ export class LiveMap extends ChangeTarget {
     const onFreshness = (/** @type {Freshness | undefined} */ freshness) => {
       this.freshness = freshness;
     };
-    const resume = new Resume(this.#content, this.#syncs);
+    const resume = new Resume(this.#content, this.#syncs, this.#selections);
     // The caller can add its listeners first.
     await Promise.resolve();
     try {
@@ -157,7 +160,7 @@ export class LiveMap extends ChangeTarget {
       this.#tables?.schedule();
     }
     if (hasChanged) {
-      this.dispatchEvent(new CustomEvent("change", { detail: update }));
+      this.dispatchEvent(new CustomEvent("change", { detail: update.type === "state" ? withPlainEntries(update) : update }));
     }
   }
 
@@ -184,10 +187,15 @@ export class LiveMap extends ChangeTarget {
       this.#snapshot &&= Object.freeze({ ...this.#snapshot, status, error });
       this.#tables?.schedule();
       if (status === "closed") {
-        this.#syncs.close(error ?? new Error("the map was closed"));
+        this.#syncs.close(this.#closeReason());
+        this.#selections.reject(this.#closeReason());
       }
       this.dispatchEvent(new Event("status"));
     }
+  }
+
+  #closeReason() {
+    return this.error ?? new Error("the map was closed");
   }
 
   get size() {
@@ -287,6 +295,21 @@ export class LiveMap extends ChangeTarget {
    */
   sync({ timeout = SYNC_TIMEOUT } = {}) {
     return this.#syncs.add(timeout);
+  }
+
+  /**
+   * Replaces the map's selectors. It shows its old rows until the new ones are complete, and loads only those that it lacks.
+   *
+   * Resolves once the map and its tables' snapshots have the rows of this call, or of a later one. If the server refuses
+   * the selectors, it rejects, and the map keeps its old ones.
+   * @param {string | Selector | readonly (string | Selector)[]} selectors A string is the name of a table.
+   * @returns {Promise<void>}
+   */
+  async select(selectors) {
+    if (this.status === "closed") {
+      throw this.#closeReason();
+    }
+    return this.#selections.select([selectors].flat());
   }
 
   /** Disconnects. The content stays. */

@@ -2,9 +2,10 @@
 
 import { percentEncode } from "./bytes.js";
 import { tablePrefix } from "./keys.js";
-/** @import { Bytes, Options, Where } from "./types.js" */
+/** @import { Bytes, Options, Selector, Where } from "./types.js" */
 
-export const MAP_OPTIONS = ["key", "prefix", "range", "table", "where", "prev", "token", "credentials", "background"];
+export const SELECTOR_OPTIONS = ["key", "prefix", "range", "table", "where", "last"];
+export const MAP_OPTIONS = [...SELECTOR_OPTIONS, "prev", "token", "credentials", "background"];
 export const WATCH_OPTIONS = [...MAP_OPTIONS, "state", "after", "signal", "onStatus", "onFreshness"];
 
 /** @param {string} message */
@@ -49,8 +50,8 @@ export function checkOptions(options, known) {
   return Object.fromEntries(entries.filter(([name]) => known.includes(name)));
 }
 
-/** @param {Options} options */
-export function encodeQuery({ key, prefix, range, table, where, state, prev }) {
+/** @param {Selector} selector */
+export function encodeKeys({ key, prefix, range, table, where, last }) {
   /** @type {(name: string, values: Bytes | Bytes[] | undefined) => string[]} */
   const encode = (name, values = []) =>
     [values].flat().map((value) => {
@@ -61,9 +62,9 @@ export function encodeQuery({ key, prefix, range, table, where, state, prev }) {
     });
   const selectors = [encode("key", key), encode("prefix", prefix), encode("from", range?.from), encode("to", range?.to)].flat();
   if (table && typeof table !== "string") {
-    throw new TypeError('"table" must be one name: open a map for each table');
+    throw new TypeError('"table" must be one name: for several, call `select` with a list');
   }
-  if (table && !where) {
+  if (table && !where && last === undefined) {
     selectors.push(...encode("prefix", tablePrefix(table)));
   }
   if (selectors.length === 0 && (table && where ? [where].flat().length === 0 : key || prefix)) {
@@ -72,14 +73,18 @@ export function encodeQuery({ key, prefix, range, table, where, state, prev }) {
   if (range && range.from === undefined) {
     warn('a range needs a start: write { from: "a", to: "b" }');
   }
-  return [...selectors, `state=${state === true}`, `prev=${prev === true}`].join("&");
+  return selectors;
 }
 
 /**
  * The server spells these keys, because only it knows their columns.
- * @param {Options} options
+ * @param {Selector} selector
  */
-export function encodeRows({ table, where }) {
+export function encodeRows({ table, where, last }) {
+  const isWindow = last !== undefined;
+  if (isWindow && !(table && Number.isSafeInteger(last) && last > 0)) {
+    throw new TypeError('"last" needs a table and a positive integer: write { table: "posts", last: 50 }');
+  }
   if (where && !table) {
     warn('the option "where" is ignored without "table": add it, or use key, prefix or range');
   }
@@ -90,6 +95,7 @@ export function encodeRows({ table, where }) {
   }
   /** @type {(column: [string, unknown]) => string} */
   const encode = ([name, value]) => `${JSON.stringify(name)}:${typeof value === "bigint" ? value : JSON.stringify(value ?? null)}`;
-  const toJson = (/** @type {Where} */ one) => `{"table":${JSON.stringify(table)},"where":{${Object.entries(one).map(encode).join()}}}`;
-  return table && where ? [where].flat().map((one) => `rows=${percentEncode(toJson(one))}`) : [];
+  const limit = isWindow ? `,"last":${last}` : "";
+  const toJson = (/** @type {Where} */ one) => `{"table":${JSON.stringify(table)},"where":{${Object.entries(one).map(encode).join()}}${limit}}`;
+  return table && (where || isWindow) ? [where ?? {}].flat().map((one) => `rows=${percentEncode(toJson(one))}`) : [];
 }

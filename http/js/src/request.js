@@ -30,9 +30,9 @@ export class RefusedError extends Error {
 /**
  * @param {URL} endpoint
  * @param {Omit<Options, "token"> & { token: Token }} options
- * @param {{ rows: string[], parameters: string, isSecret?: boolean }} query Secret parameters stay out of the URL.
+ * @param {{ inUrl: string[], parameters: string, isSecret?: boolean }} query Secret parameters stay out of the URL.
  */
-export async function request(endpoint, { token, credentials, signal }, { rows, parameters, isSecret }) {
+export async function request(endpoint, { token, credentials, signal }, { inUrl, parameters, isSecret }) {
   const url = new URL(endpoint);
   const headers = headersWith(token);
   /** @type {RequestInit} */
@@ -44,9 +44,9 @@ export async function request(endpoint, { token, credentials, signal }, { rows, 
     }
     headers.set("content-type", "application/x-www-form-urlencoded");
     Object.assign(init, { method: "POST", body: parameters });
-    url.search = rows.join("&");
+    url.search = inUrl.join("&");
   } else {
-    url.search = [...rows, parameters].join("&");
+    url.search = [...inUrl, parameters].join("&");
   }
   const response = await fetch(url, init).catch((error) => {
     // The error of `fetch` may contain the URL. A browser also ends up here if a proxy of another origin refuses.

@@ -6,6 +6,7 @@ import { areWorthDigests, digest } from "./digests.js";
 import { RefusedError } from "./request.js";
 /** @import { Connection } from "./connection.js" */
 /** @import { Content } from "./content.js" */
+/** @import { Selections } from "./selection.js" */
 /** @import { Syncs } from "./syncs.js" */
 /** @import { Bytes, Message } from "./types.js" */
 
@@ -44,10 +45,12 @@ export class Resume {
   /**
    * @param {Content} content
    * @param {Syncs} syncs
+   * @param {Selections} selections
    */
-  constructor(content, syncs) {
+  constructor(content, syncs, selections) {
     this.#content = content;
     this.syncs = syncs;
+    this.selections = selections;
   }
 
   /**
@@ -204,7 +207,7 @@ export class Resume {
   }
 
   /**
-   * Returns the entries of the runs that the server has named.
+   * Returns the rows of the runs that the server has named.
    * @param {{ first: number, last: number }} named
    */
   keep({ first, last }) {
@@ -213,7 +216,7 @@ export class Resume {
       this.#failures.isRefused = true;
       throw new Error("the server refers to rows that the map has not offered");
     }
-    return runs.slice(first, last + 1).flat().map(({ key, raw }) => ({ key, value: typeof raw === "string" ? raw : raw.slice() }));
+    return runs.slice(first, last + 1).flat();
   }
 
   #forgetFailures() {

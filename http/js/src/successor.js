@@ -7,11 +7,6 @@ import { backOff, waitFor } from "./wait.js";
 /** @import { Session } from "./session.js" */
 /** @import { Syncs } from "./syncs.js" */
 
-/** A new connection takes a round trip each for TCP, TLS, a preflight and the request. */
-const ROUND_TRIPS = 4;
-/** In milliseconds. */
-const RESPONSE_MARGIN = 250;
-
 /**
  * Sends a request once a call needs one, and closes the running connection when that request has its first message or needs
  * its place. The request stays in `session.successor`, also if the running connection ends first.
@@ -28,33 +23,34 @@ export async function prepareSuccessor(running, session, syncs) {
       continue;
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
-    // This rejects only after an abort.
     const { last } = session.tokens;
-    const isServed = failures === 0 && syncs.hasCallUpTo(last.calls) && !last.isFallback;
-    const credential = isServed ? last : await session.tokens.renew(signal, () => {}).catch(() => undefined);
-    if (!credential || signal.aborted || !syncs.isPending) {
+    const isServed = failures === 0 && syncs.hasCallUpTo(last.calls);
+    const credential = isServed ? last : await session.tokens.next(signal, () => {}).catch(() => undefined);
+    if (!credential) {
+      await backOff(failures++, signal, { call: syncs });
+      continue;
+    }
+    if (signal.aborted || !syncs.isPending) {
       continue;
     }
     const successor = new Connection(session);
-    session.successor = successor;
     const makeRoom = () => {
-      session.crowded++;
+      session.noteRoom(false);
       running.close("sync");
     };
-    // While successors find no spare connection or stream, ever fewer of them try: the first, second, fourth and so on.
-    if (!Number.isInteger(Math.log2(session.crowded + 1))) {
+    if (!session.addSuccessor(successor)) {
       makeRoom();
     }
     successor.open(credential);
     // A browser without a spare connection holds the request back, and does not say so.
-    const timer = setTimeout(() => successor.hasStream || makeRoom(), ROUND_TRIPS * session.roundTrip + RESPONSE_MARGIN);
+    const timer = setTimeout(() => successor.hasStream || makeRoom(), session.timing.responseTime);
     const outcome = await outcomeOf(successor);
     clearTimeout(timer);
     if (signal.aborted) {
       return;
     }
     if (outcome === "greeted") {
-      session.crowded = 0;
+      session.noteRoom(true);
       return running.close("sync");
     }
     // A proxy may also enforce its limit by dropping connections.
@@ -62,9 +58,10 @@ export async function prepareSuccessor(running, session, syncs) {
       return makeRoom();
     }
     // The running connection is better than none, until a request has a valid token and reaches a live instance.
-    session.tokens.isRefused ||= outcome === "denied";
-    session.successor = undefined;
-    successor.close();
+    if (outcome === "denied") {
+      session.tokens.refuse();
+    }
+    session.dropSuccessor();
     await backOff(failures++, signal, { call: syncs });
   }
 }
@@ -87,17 +84,18 @@ async function outcomeOf({ greeting }) {
  * @param {Session} session
  */
 export async function canTakeOver(successor, session) {
-  const { after, resume } = session;
+  const { after, window } = successor.selection;
   // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
   const greeting = await Promise.race([successor.greeting, abandoned(successor, session)]).catch(() => undefined);
   successor.signal.throwIfAborted();
   if (greeting?.name !== "hello") {
     return greeting?.name === "end";
   }
-  if (greeting.id && after && epochOf(greeting.id) === epochOf(after)) {
+  // The running connection may have brought a state with other windows meanwhile.
+  if (greeting.id && after && epochOf(greeting.id) === epochOf(after) && successor.window === window) {
     return true;
   }
-  resume?.syncs.greet(JSON.parse(greeting.data));
+  session.resume?.syncs.greet(JSON.parse(greeting.data));
   return false;
 }
 

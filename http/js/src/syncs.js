@@ -91,10 +91,15 @@ export class Syncs extends EventTarget {
    * @param {number} calls The number of calls that its token serves.
    */
   send(hub, mayWait, calls) {
-    if (!hub || hub !== this.#hub) {
-      this.#move("confirmed", "unsent");
+    const isSameHub = hub && hub === this.#hub;
+    for (const call of this.#calls) {
+      if (call.number > calls) {
+        // An earlier request may have had a newer token, which the server has refused.
+        call.stage = "unsent";
+      } else if (call.stage !== "confirmed" || !isSameHub) {
+        call.stage = "sent";
+      }
     }
-    this.#move("unsent", "sent", calls);
     this.#asksForBarrier = mayWait && this.#callsIn("sent").length > 0 && this.#callsIn("confirmed").length === 0;
     return this.#asksForBarrier;
   }
@@ -150,9 +155,9 @@ export class Syncs extends EventTarget {
     return [...this.#calls].filter((call) => call.stage === stage);
   }
 
-  /** @type {(from: Call["stage"], to: Call["stage"], last?: number) => void} */
-  #move(from, to, last = this.count) {
-    for (const call of this.#callsIn(from).filter(({ number }) => number <= last)) {
+  /** @type {(from: Call["stage"], to: Call["stage"]) => void} */
+  #move(from, to) {
+    for (const call of this.#callsIn(from)) {
       call.stage = to;
     }
   }

@@ -8,7 +8,6 @@ import { startTimer, unlessAborted } from "./wait.js";
  * @typedef {object} Credential
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
- * @property {boolean} [isFallback] Whether it stands in for a failed call of the token function.
  */
 
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
@@ -18,13 +17,12 @@ const REFRESH_PAUSE = 60_000;
 const TOKEN_OVERDUE = 5000;
 
 export class Tokens {
-  /** Whether the server has refused the last token. */
-  isRefused = false;
+  #isRefused = false;
   #options;
   #syncs;
   /** @type {Credential} */
   #last = { token: undefined, calls: 0 };
-  /** @type {Token} */
+  /** @type {Credential | undefined} The last one with a token that has opened a stream. */
   #accepted;
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
@@ -34,7 +32,7 @@ export class Tokens {
 
   /**
    * @param {Options} options
-   * @param {Syncs} [syncs] Its event `call` repeats a call that hangs.
+   * @param {Syncs} [syncs] Its event `call` repeats a call that is overdue.
    */
   constructor(options, syncs) {
     this.#options = options;
@@ -45,9 +43,26 @@ export class Tokens {
     return this.#last;
   }
 
-  /** @param {Token} token The server has accepted it. */
-  accept(token) {
-    this.#accepted = token;
+  get canChange() {
+    return typeof this.#options.token === "function";
+  }
+
+  get hasLoggedIn() {
+    return this.#accepted !== undefined;
+  }
+
+  /** Whether the server has refused the last token. */
+  get isRefused() {
+    return this.#isRefused;
+  }
+
+  refuse() {
+    this.#isRefused = true;
+  }
+
+  /** @param {Credential | undefined} credential The server has accepted it. */
+  accept(credential) {
+    this.#accepted = credential?.token ? credential : this.#accepted;
     this.#refreshes = 0;
   }
 
@@ -75,46 +90,52 @@ export class Tokens {
   async next(signal, onOverdue) {
     const round = this.#round;
     /** @type {(() => void)[]} */
-    const timers = [];
+    const repeats = [];
+    const cancelRepeats = () => repeats.splice(0).forEach((cancel) => cancel());
+    let overdue;
     /** @type {Promise<Credential>} */
     const result = new Promise((resolve, reject) => {
       round.resolve = resolve;
       const call = () => {
-        timers.push(startTimer(Infinity, call, { call: this.#syncs }));
+        cancelRepeats();
+        // A provider may serve one call at a time, so `sync` repeats only a call that is overdue.
+        repeats.push(startTimer(Infinity, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
         this.#call().then((credential) => round.resolve?.(credential), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
-      const overdue = setTimeout(report, TOKEN_OVERDUE);
-      timers.push(() => clearTimeout(overdue));
+      overdue = setTimeout(report, TOKEN_OVERDUE);
       call();
     });
-    this.#last = await unlessAborted(result, signal).finally(() => timers.forEach((cancel) => cancel()));
+    try {
+      this.#last = await unlessAborted(result, signal);
+    } finally {
+      clearTimeout(overdue);
+      cancelRepeats();
+    }
     this.#round = {};
-    this.isRefused = false;
+    this.#isRefused = false;
     return this.#last;
   }
 
   /**
    * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
-   * that was not refused serves.
+   * that was not refused keeps the map live. It serves no later call of `sync`.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue]
    */
   async renew(signal, onOverdue) {
-    // Without `onOverdue`, the function may only be slow. The new calls then get its token with a later request.
-    const calls = onOverdue ? (this.#syncs?.count ?? 0) : this.#last.calls;
     try {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      this.#last = { token: (this.isRefused && this.#accepted) || this.#last.token, calls, isFallback: true };
+      this.#last = (this.#isRefused && this.#accepted) || this.#last;
       return this.#last;
     }
   }
 
   async #call() {
     const mayRefresh = this.#refreshes < PROMPT_REFRESHES || performance.now() - this.#refreshedAt >= REFRESH_PAUSE;
-    const refused = Boolean(this.isRefused && this.#last.token && mayRefresh);
+    const refused = Boolean(this.#isRefused && this.#last.token && mayRefresh);
     if (refused) {
       this.#refreshes++;
       this.#refreshedAt = performance.now();

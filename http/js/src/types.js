@@ -58,6 +58,7 @@ export {};
  * @property {{ from: Bytes, to?: Bytes }} [range] From a key up to, but not including, another.
  * @property {string} [table] The rows of this table.
  * @property {Where | Where[]} [where] Only those rows of `table`. It needs `kvwatch serve --key` with these columns.
+ * @property {number} [last] Only this many of those rows, with the greatest keys, and all that come later. It needs `state`.
  * @property {boolean} [state] Begin with the current keys, and send them again after missed changes.
  * @property {string} [after] The bookmark of an earlier watch with the same selectors.
  * @property {boolean} [prev] Add previous values.
@@ -69,5 +70,7 @@ export {};
  *   resumed watch is "live" after its missed changes. With `state`, it says so just before the last of them.
  * @property {(freshness: Freshness | undefined) => void} [onFreshness] Gets each proof, or `undefined` if there is none.
  */
+
+/** @typedef {Pick<Options, "key" | "prefix" | "range" | "table" | "where" | "last">} Selector */
 
 /** @typedef {{ name: string, id: string | undefined, data: string }} Message */

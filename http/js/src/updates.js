@@ -1,7 +1,8 @@
 // The assembly of whole states and transactions from events.
 
 import { fromBase64 } from "./bytes.js";
-/** @import { Session } from "./session.js" */
+/** @import { Resume } from "./resume.js" */
+/** @import { Selection } from "./selection.js" */
 /** @import { Message, Update } from "./types.js" */
 
 /** @param {string} bookmark */
@@ -18,14 +19,15 @@ export const endReason = ({ name, data }) => (name === "end" ? JSON.parse(data).
  *
  * A reset waits for the bookmark that follows it. A consumer that reloads its data then misses nothing, even if the
  * connection ends in between.
- * @param {Session} session
+ * @param {Selection} selection
+ * @param {Resume | undefined} resume With it, a state has the map's own rows in place of the entries that were not sent again.
  * @param {boolean} hasState
  * @returns {(message: Message) => Update | undefined}
  */
-export function assembler(session, hasState) {
+export function assembler(selection, resume, hasState) {
   /** @type {any[]} */
   let parts = [];
-  let reason = session.missed;
+  let reason = selection.missed;
   const take = () => parts.splice(0).flat();
   return ({ name, id: bookmark, data }) => {
     switch (name) {
@@ -34,34 +36,24 @@ export function assembler(session, hasState) {
         return undefined;
       case "state":
         parts.push(JSON.parse(data).entries.map(decodeChange));
-        session.resume?.addPage(parts.at(-1));
+        resume?.addPage(parts.at(-1));
         return undefined;
       case "keep":
-        parts.push(session.resume?.keep(JSON.parse(data)) ?? []);
-        session.resume?.addPage(parts.at(-1));
+        parts.push(resume?.keep(JSON.parse(data)) ?? []);
+        resume?.addPage(parts.at(-1));
         return undefined;
-      case "ready": {
+      case "ready":
         reason = undefined;
-        if (!bookmark) {
-          return undefined;
-        }
-        const { revision } = JSON.parse(data);
-        const entries = take();
-        for (const entry of entries) {
-          // The earlier revision of a kept row may belong to another instance.
-          entry.revision ??= revision;
-        }
-        return { type: "state", bookmark, revision, entries };
-      }
+        return bookmark ? { type: "state", bookmark, revision: JSON.parse(data).revision, entries: take() } : undefined;
       case "changes": {
         const { revision, changes, more } = JSON.parse(data);
         parts.push(changes.map(decodeChange));
-        session.resume?.addPart(more);
+        resume?.addPart(more);
         return bookmark && !more ? { type: "changes", bookmark, revision, changes: take() } : undefined;
       }
       case "lagged": {
         // A lag without an id heals: the next transaction has the net effect, which is enough for a state.
-        const at = hasState ? undefined : (bookmark ?? session.after);
+        const at = hasState ? undefined : (bookmark ?? selection.after);
         return at ? { type: "reset", bookmark: at, reason: "lagged" } : undefined;
       }
       case "hello":

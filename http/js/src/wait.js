@@ -17,8 +17,9 @@ const network = () => globalThis.document?.defaultView ?? (globalThis instanceof
  * @param {number} delay
  * @param {(hasWoken: boolean) => void} expire
  * @param {Record<string, EventTarget | null | undefined>} [events]
+ * @param {number} [wokenDelay] The delay after a wake-up.
  */
-export function startTimer(delay, expire, events) {
+export function startTimer(delay, expire, events, wokenDelay = SILENCE_AFTER_WAKE) {
   const wakeUps = Object.entries({ online: network(), ...events });
   const start = { wall: Date.now(), monotonic: performance.now() };
   let hasWoken = false;
@@ -30,7 +31,7 @@ export function startTimer(delay, expire, events) {
     const monotonic = performance.now() - start.monotonic;
     const elapsed = Math.max(monotonic, Date.now() - start.wall);
     hasWoken ||= Boolean(event) || elapsed - monotonic > CLOCK_CHECK;
-    const left = (hasWoken ? Math.min(delay, SILENCE_AFTER_WAKE) : delay) - elapsed;
+    const left = (hasWoken ? Math.min(delay, wokenDelay) : delay) - elapsed;
     if (left > 0) {
       clearTimeout(timer);
       timer = setTimeout(check, Math.min(left, CLOCK_CHECK));

@@ -1,0 +1,82 @@
+// Tokens that change, fail or come late.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { ASK, DENIED, EMPTY, LAST, eventually, passTime, stopTimers } from "./scripted.js";
+import { changes, event, greet, held, open, parametersOf, put, refuse, start, state, stay, synced, until } from "./scripted.js";
+
+const FOR_EVER = { timeout: Infinity };
+const VISIT = greet(1, { visitor: true }) + state(1);
+const down = () => Promise.reject(new Error("the provider is down"));
+const tokensOf = (requests) => requests.map(({ headers }) => headers.authorization?.replace("Bearer ", ""));
+
+test("sync outlasts a token function that throws once", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), ASK, stay(synced(2) + state(2, put("new/1", "1"))));
+  token.mockImplementation(() => "new tenant");
+  token.mockImplementationOnce(down);
+  await map.sync(FOR_EVER);
+  assert.deepEqual([tokensOf(requests), map.size], [["token", "new tenant", "new tenant"], 1]);
+});
+
+test("a map stays live without its provider", async (t) => {
+  const running = held(EMPTY);
+  const { map, token, asked } = await open(t, running, stay(synced(3, "e-2") + changes(3)));
+  token.mockImplementation(down);
+  const call = map.sync(FOR_EVER);
+  await eventually(() => token.callCount() > 3);
+  running.write(changes(2) + event("end", { reason: "expired" }));
+  await until(map, () => map.bookmark === "e-3");
+  await assert.rejects(map.sync({ timeout: 1 }), { name: "TimeoutError" });
+  assert.deepEqual([map.status, map.error, asked()], ["live", undefined, ["", "moved e-2"]]);
+  map.close();
+  await assert.rejects(call, /closed/);
+});
+
+test("two overlapping syncs wait for two tokens", async (t) => {
+  stopTimers(t);
+  const { map, token } = await open(t, stay(EMPTY), stay(synced(1, "e-1")), stay(synced(1, "e-1")));
+  const now = Date.now();
+  t.mock.method(Date, "now", () => now);
+  const monotonic = t.mock.method(performance, "now", () => 0).mock;
+  let deliver;
+  token.mockImplementationOnce(() => new Promise((resolve) => (deliver = resolve)));
+  const first = map.sync(FOR_EVER);
+  await eventually(() => deliver);
+  passTime(t, 4000);
+  monotonic.mockImplementation(() => 4000);
+  const second = map.sync(FOR_EVER);
+  assert.equal(token.callCount(), 2);
+  deliver("slow");
+  await Promise.all([first, second]);
+  assert.equal(token.callCount(), 3);
+});
+
+test("a visitor's map notices a login by itself", async (t) => {
+  const { map, token, requests } = await start(t, stay(VISIT), LAST);
+  token.mockImplementation(() => null);
+  await map.ready;
+  await eventually(() => token.callCount() > 3);
+  token.mockImplementation(() => "ann");
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(tokensOf(requests), [undefined, "ann"]);
+});
+
+test("a visitor's sync asks for a token", async (t) => {
+  stopTimers(t);
+  const { map, token, requests, backoff } = await start(t, stay(VISIT), stay(synced(1, "e-1")));
+  backoff.mockImplementation(() => 1);
+  token.mockImplementationOnce(() => null);
+  await map.ready;
+  await map.sync(FOR_EVER);
+  assert.deepEqual(tokensOf(requests), [undefined, "token"]);
+});
+
+test("a missing token makes no user a visitor", async (t) => {
+  const running = held(EMPTY);
+  const { map, token, requests } = await open(t, running, refuse(401, DENIED), LAST);
+  token.mockImplementationOnce(() => null);
+  running.write(event("end", { reason: "expired" }));
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(requests.map((request) => parametersOf(request)._visitor), [undefined, "false", undefined]);
+});

@@ -1,0 +1,118 @@
+// Windows, and the replacement of a map's selectors.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { LiveMap, parseRow } from "./kvwatch.js";
+import { ASK, DENIED, EMPTY, FULL, LAST, ROWS, eventually, stopTimers } from "./scripted.js";
+import { changes, cut, event, greet, held, hello, keepAll, open, parametersOf, put, refuse, serve, start, state, stay, synced, until } from "./scripted.js";
+
+const NEWEST = { table: "a", last: 5 };
+const windowed = (revision, window) => event("ready", { revision: `${revision}`, window }, `e-${revision}`);
+const sent = (requests, name) => requests.map((request) => parametersOf(request)[name]);
+
+test("a window is never requested as a prefix", async (t) => {
+  const { url, requests } = await serve(t, refuse(400, '{"error":"bad_request","message":"unknown field `last`"}'));
+  await assert.rejects(new LiveMap(url, NEWEST).ready, /unknown field/);
+  assert.deepEqual([sent(requests, "rows"), sent(requests, "prefix")], [['{"table":"a","where":{},"last":5}'], [undefined]]);
+});
+
+test("a window resumes at its start", async (t) => {
+  const { map, requests } = await start(t, cut(hello() + windowed(1, "w.") + changes(2)), LAST);
+  await map.select(NEWEST);
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual([sent(requests, "window"), sent(requests, "after")], [[undefined, "w."], [undefined, "e-2"]]);
+});
+
+test("select shows the old rows, and keeps them", async (t) => {
+  const loading = held(hello());
+  const { map, asked, requests } = await open(t, stay(FULL), loading);
+  const { getSnapshot } = map.table("b");
+  const call = map.select(["a", "b"]);
+  await Promise.all([loading.opened, requests[0].closed]);
+  assert.deepEqual([map.size, map.status], [ROWS.length, "live"]);
+  loading.write(keepAll(requests[1]) + state(2, put("b/1", "1")));
+  await call;
+  assert.deepEqual([asked(), map.size, getSnapshot().rows], [["", "moved digests"], ROWS.length + 1, [1]]);
+});
+
+test("the newest select settles the earlier ones", async (t) => {
+  const [first, second] = [held(hello()), held(hello())];
+  const { map, requests } = await open(t, stay(EMPTY), first, second);
+  const calls = [map.select("a")];
+  await first.opened;
+  calls.push(map.select("b"), map.select("c"));
+  await second.opened;
+  calls.push(map.select("c"));
+  second.write(state(2));
+  await Promise.all(calls);
+  assert.deepEqual(sent(requests, "prefix"), [undefined, "a/", "c/"]);
+});
+
+test("a listener's select waits for its own state", async (t) => {
+  const { map } = await start(t, stay(EMPTY + changes(2)), LAST);
+  await new Promise((resolve) => map.addEventListener("change", () => resolve(map.select("a")), { once: true }));
+  assert.equal(map.bookmark, "e-9");
+});
+
+test("select drops a successor, and not its sync", async (t) => {
+  stopTimers(t);
+  const successor = held(":\n");
+  const { map, asked, requests } = await open(t, stay(EMPTY), successor, stay(hello() + state(2)), stay(synced(2, "e-2")));
+  const call = map.sync({ timeout: Infinity });
+  await successor.opened;
+  await Promise.all([map.select("a"), call, requests[1].closed]);
+  assert.deepEqual([asked().slice(2), sent(requests, "prefix").slice(2)], [["moved", "true ask e-2"], ["a/", "a/"]]);
+});
+
+test("no successor brings an earlier window back", async (t) => {
+  stopTimers(t);
+  const running = held(hello() + windowed(1, "old."));
+  const successor = held(":\n");
+  const { map, requests } = await open(t, running, successor, stay(synced(2, "e-2")));
+  const call = map.sync({ timeout: Infinity });
+  await successor.opened;
+  running.write(event("reset", {}, "") + windowed(2, "new."));
+  await until(map, () => map.bookmark === "e-2");
+  successor.write(synced(2, "e-1") + changes(2));
+  await call;
+  assert.deepEqual(sent(requests, "window"), [undefined, "old.", "new."]);
+});
+
+test("a refused select keeps the old selectors", async (t) => {
+  const { map, asked } = await open(t, stay(EMPTY), refuse(403, DENIED), stay(hello("e-1") + changes(2)));
+  await assert.rejects(map.select("typo"), { status: 403 });
+  await until(map, () => map.bookmark === "e-2");
+  assert.deepEqual([map.status, asked()], ["live", ["", "moved", "moved e-1"]]);
+});
+
+test("select takes no older state", async (t) => {
+  const { map } = await open(t, stay(EMPTY), stay(greet(0, { epoch: "e" }) + state(0)), LAST);
+  await map.select("a");
+  assert.equal(map.bookmark, "e-9");
+});
+
+test("select rejects mistakes, and a closed map", async (t) => {
+  const { map, requests } = await open(t, stay(EMPTY), held());
+  for (const mistake of [undefined, [], {}, ["a", ""], { table: "a", last: 0 }, { table: "a", last: "5" }, { prefix: "a", last: 5 }]) {
+    await assert.rejects(map.select(mistake), TypeError);
+  }
+  const call = map.select("a");
+  await eventually(() => requests.length === 2);
+  map.close();
+  await assert.rejects(call, /closed/);
+  await assert.rejects(map.select("a"), /closed/);
+});
+
+test("a kept row is encoded only once", async (t) => {
+  const rows = ROWS.map(({ key }, nth) => put(key, `{"id":${nth}}`));
+  const keeping = (send, revision) => (response, request) => send(hello() + keepAll(request) + state(revision))(response);
+  const { url } = await serve(t, cut(hello() + state(1, ...rows)), ASK, keeping(cut, 2), ASK, keeping(stay, 3));
+  const map = new LiveMap(url, { parse: parseRow });
+  t.after(() => map.close());
+  await map.ready;
+  const stringify = t.mock.method(JSON, "stringify").mock;
+  await until(map, () => map.bookmark === "e-3");
+  // `areWorthDigests` reads the first few rows for each request.
+  assert.equal(stringify.calls.filter(({ result }) => result === rows.at(-1).value).length, 1);
+});

@@ -1,0 +1,132 @@
+// The keys that a watch asks for, and its position in them.
+
+import { SELECTOR_OPTIONS, checkOptions, encodeKeys, encodeRows } from "./options.js";
+/** @import { Options, Selector } from "./types.js" */
+
+/** A bookmark is valid only for its keys, so each selection has its own position. */
+export class Selection {
+  /** @type {string | undefined} The starts of the windows, from the last state. */
+  window;
+  /** @type {string | undefined} The reason of a reset that is still to be reported. */
+  missed;
+  /** @type {string | undefined} The keys that the server has chosen. */
+  #chosen;
+
+  /**
+   * @param {Selector[]} selectors
+   * @param {string} [after]
+   */
+  constructor(selectors, after) {
+    this.keys = selectors.flatMap(encodeKeys);
+    /** The parameters that must be in the URL. */
+    this.rows = selectors.flatMap(encodeRows);
+    this.after = after;
+  }
+
+  /** @param {Selection} other */
+  equals(other) {
+    return `${[this.keys, this.rows]}` === `${[other.keys, other.rows]}`;
+  }
+
+  /**
+   * @param {string} bookmark
+   * @param {string} [window]
+   */
+  advance(bookmark, window = this.window) {
+    this.after = bookmark;
+    this.window = window;
+    this.missed = undefined;
+  }
+
+  /**
+   * Notes the keys of a `hello`. Returns whether the position holds for them.
+   * @param {string} [keys]
+   */
+  accept(keys = this.#chosen) {
+    if (keys === (this.#chosen ??= keys)) {
+      return true;
+    }
+    this.#chosen = keys;
+    this.after = undefined;
+    this.missed = "other_keys";
+    return false;
+  }
+}
+
+/** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
+export class Selections extends EventTarget {
+  #options;
+  #beforeResolve;
+  /** @type {Selection | undefined} */
+  #shown;
+  /** @type {Selection | undefined} */
+  #wanted;
+  /** @type {{ resolve: () => void, reject: (error: unknown) => void }[]} */
+  #calls = [];
+
+  /**
+   * @param {Options} options
+   * @param {() => void} [beforeResolve]
+   */
+  constructor(options, beforeResolve) {
+    super();
+    this.#options = options;
+    this.#beforeResolve = beforeResolve;
+  }
+
+  /** Returns the wanted selection. Throws if that of the options is invalid. */
+  wanted() {
+    return (this.#wanted ??= new Selection([this.#options], this.#options.after));
+  }
+
+  /** The position of the shown rows. */
+  get bookmark() {
+    return this.#shown?.after;
+  }
+
+  /**
+   * @param {(string | Selector)[]} items
+   * @returns {Promise<void>}
+   */
+  select(items) {
+    const selectors = items.map((item) => (typeof item === "string" ? { table: item } : checkOptions(item ?? {}, SELECTOR_OPTIONS)));
+    if (selectors.length === 0 || selectors.some(({ table, key, prefix, range }) => !table && (key ?? prefix ?? range) === undefined)) {
+      throw new TypeError('select needs a table, key, prefix or range in each item: for every key, write { prefix: "" }');
+    }
+    const selection = new Selection(selectors);
+    // A handler of scrolling repeats its call until the rows arrive.
+    if (this.#calls.length === 0 || !selection.equals(this.wanted())) {
+      this.#wanted = selection;
+      this.dispatchEvent(new Event("select"));
+    }
+    return new Promise((resolve, reject) => this.#calls.push({ resolve, reject }));
+  }
+
+  /** @param {Selection} selection The map has applied one of its updates. */
+  reach(selection) {
+    this.#shown = selection;
+    if (selection === this.#wanted && this.#calls.length > 0) {
+      const calls = this.#calls.splice(0);
+      this.#beforeResolve?.();
+      calls.forEach(({ resolve }) => resolve());
+    }
+  }
+
+  /**
+   * Returns to the shown selection after the server has refused another one. Otherwise throws the error.
+   * @param {Selection} selection
+   * @param {unknown} error
+   */
+  refuse(selection, error) {
+    if (!this.#shown || selection === this.#shown) {
+      throw error;
+    }
+    this.#wanted = this.#shown;
+    this.reject(error);
+  }
+
+  /** @param {unknown} error */
+  reject(error) {
+    this.#calls.splice(0).forEach(({ reject }) => reject(error));
+  }
+}
