@@ -25,8 +25,8 @@ mod tests;
 mod users;
 pub(crate) mod value;
 
-pub(crate) use self::plan::{Catalog, Keyed, Plan, needed_columns, resolve, table_name};
+pub(crate) use self::plan::{Catalog, Keyed, Plan, needed_columns, resolve, spell, table_name};
 pub(crate) use self::policy::Policy;
 pub(crate) use self::rows::Rows;
-pub(crate) use self::stream::{intersect, nothing};
+pub(crate) use self::stream::{Window, Windows, intersect, nothing};
 pub(crate) use self::users::{Grants, LeaseError, claims};

@@ -8,6 +8,7 @@ mod flags;
 mod gzip;
 mod jwt;
 mod page;
+mod rows;
 mod same_origin;
 mod seen;
 mod token;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
-use axum::middleware::{Next, from_fn, from_fn_with_state, map_request};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_request_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
 use kvwatch_http::page::Labels;
@@ -113,7 +114,11 @@ fn router(
     let mut routes =
         feed.authorize_explained(move |request| access.grant(request, &handle.origin()));
     if verifies_tokens {
-        routes = routes.layer(map_request(same_origin::trust_module));
+        let has_visitors = args.keys.rules.admit_visitors();
+        routes = routes.layer(map_request_with_state(
+            has_visitors,
+            same_origin::trust_module,
+        ));
     }
     if args.gzip {
         routes = routes.layer(from_fn(gzip::compress));

@@ -66,6 +66,26 @@ function count() {
     last === null ? `${shown} ${table.size === 1 ? "key" : "keys"}` : `the first ${shown} of ${total.toLocaleString("en")}: type a longer prefix for others`;
 }
 
+/** @param {string[]} prefixes */
+function listTables(prefixes) {
+  const list = element("tables");
+  list.hidden = prefixes.length < 2;
+  // New links would lose the focus.
+  if (list.dataset.prefixes !== prefixes.join()) {
+    list.dataset.prefixes = prefixes.join();
+    list.replaceChildren(...["", ...prefixes].map(linkTo));
+  }
+  for (const link of Array.from(list.querySelectorAll("a"))) {
+    link.ariaCurrent = `${decodeURIComponent(link.hash.slice(1)) === prefix.value}`;
+  }
+}
+
+/** @param {string} start The prefix of a table, or empty for all of them. */
+function linkTo(start) {
+  const textContent = decodeURIComponent(start.slice(0, -1)) || "all tables";
+  return Object.assign(document.createElement("a"), { href: `#${encodeURIComponent(start)}`, textContent });
+}
+
 function connect() {
   clearTimeout(retry);
   source?.close();
@@ -96,7 +116,9 @@ function connect() {
   on("begin", (start) => {
     arriving = [];
     let name;
-    [most, total, name, hasRows] = start;
+    let tables;
+    [most, total, name, hasRows, tables] = start;
+    listTables(tables);
     element("source").textContent = name;
     document.title = name ? `${name} · kvwatch` : "kvwatch";
   });

@@ -82,6 +82,12 @@ class Tab {
     return this.get(key);
   }
 
+  /** Returns the rows at the moment when `select` resolves. */
+  async select(selectors) {
+    await this.map.select(selectors);
+    return this.rows();
+  }
+
   startSync(key) {
     const result = this.sync(key);
     // `finishSyncs` reports the error.

@@ -30,7 +30,7 @@ def claims_of(user, lifetime=3600):
 
 
 def bearer(token):
-    return {"authorization": f"Bearer {token}"}
+    return {} if token is None else {"authorization": f"Bearer {token}"}
 
 
 class Follower(threading.Thread):

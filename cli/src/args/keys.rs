@@ -51,7 +51,7 @@ pub(crate) struct Keys {
     /// Only `serve` has these flags, and sets them here.
     #[arg(skip)]
     pub(crate) rules: Rules,
-    /// Whether `serve` admits users by their tokens.
+    /// Whether `serve` admits users by their tokens, or visitors.
     #[arg(skip)]
     pub(crate) has_users: bool,
     /// The largest total size of the rows, such as 500MB or 4GiB

@@ -1,4 +1,4 @@
-//! The flags `--grant`, `--require`, `--set` and `--alias`, and their syntax.
+//! The flags `--grant`, `--public`, `--require`, `--set` and `--alias`, and their syntax.
 
 use std::path::PathBuf;
 
@@ -22,7 +22,7 @@ const NO_OR: &str = "there is no `or`: write one rule for each alternative";
 pub(crate) struct Rules {
     /// Read rules from this file
     ///
-    /// Each line starts with grant, require, where, columns, key, set or alias. May be repeated.
+    /// Each line starts with grant, public, require, where, columns, key, set or alias. May be repeated.
     #[arg(long = "rules", value_name = "FILE", group = "granting")]
     #[arg(help_heading = help::RULES)]
     pub(crate) files: Vec<PathBuf>,
@@ -33,6 +33,13 @@ pub(crate) struct Rules {
     #[arg(long = "grant", value_name = "RULE", value_parser = rule, group = "granting", conflicts_with = "prefixes")]
     #[arg(help_heading = help::RULES)]
     pub(crate) grants: Vec<RuleFlag>,
+    /// Give rows to everybody, also without a token: 'posts if published=1'
+    ///
+    /// Write a rule as for --grant, without claims or roles. It follows only the public rules of another table. May be
+    /// repeated.
+    #[arg(long = "public", value_name = "RULE", value_parser = public, group = "granting", conflicts_with = "prefixes")]
+    #[arg(help_heading = help::RULES)]
+    pub(super) public: Vec<RuleFlag>,
     /// Refuse every token that fails this condition: token.aal=aal2
     ///
     /// May be repeated.
@@ -70,6 +77,11 @@ impl Rules {
         self.alias(name).map_or(name, |alias| &alias.table)
     }
 
+    /// Whether a request without a token gets any rows.
+    pub(crate) fn admit_visitors(&self) -> bool {
+        self.grants.iter().any(|rule| rule.is_public)
+    }
+
     /// Whether the rows of one table grant those of another.
     pub(crate) fn join_tables(&self) -> bool {
         self.grants
@@ -82,6 +94,8 @@ impl Rules {
 pub(crate) struct RuleFlag {
     pub(crate) label: Label,
     pub(crate) table: String,
+    /// Whether it also holds without a token.
+    pub(crate) is_public: bool,
     /// Without any, the rule grants all rows.
     pub(crate) comparisons: Vec<Comparison>,
     /// The conditions on columns.
@@ -136,6 +150,7 @@ pub(super) fn rule(text: &str) -> Result<RuleFlag, String> {
     let mut rule = RuleFlag {
         label: Label::new("grant", text),
         table,
+        is_public: false,
         comparisons,
         columns: Vec::new(),
         claims: Vec::new(),
@@ -154,6 +169,20 @@ pub(super) fn rule(text: &str) -> Result<RuleFlag, String> {
         }
     }
     Ok(rule)
+}
+
+pub(super) fn public(text: &str) -> Result<RuleFlag, String> {
+    let rule = rule(text)?;
+    let reads_claim = |comparison: &Comparison| matches!(comparison.operand, Operand::Claim(_));
+    if rule.comparisons.iter().any(reads_claim) || !rule.claims.is_empty() || !rule.roles.is_empty()
+    {
+        return Err("a visitor has no claims and no roles: write `grant` in place of `public`, or COLUMN=true for a column".into());
+    }
+    Ok(RuleFlag {
+        label: Label::new("public", text),
+        is_public: true,
+        ..rule
+    })
 }
 
 /// Parses the part of a rule before its conditions.

@@ -36,7 +36,7 @@ pub(super) fn load(keys: &mut Keys) -> Result<(), Error> {
             add(line, &place, keys).map_err(|reason| match reason {
                 // The file may be another one, with secrets.
                 None => format!(
-                    "{place}: start each line with grant, require, where, columns, key, set, alias or #"
+                    "{place}: start each line with grant, public, require, where, columns, key, set, alias or #"
                 ),
                 Some(reason) => format!("{place}: {line}: {reason}"),
             })?;
@@ -65,6 +65,7 @@ fn add(line: &str, place: &str, keys: &mut Keys) -> Result<(), Option<String>> {
     let value = without_shell_quotes(value.trim());
     let label = match &*flag.to_ascii_lowercase() {
         "grant" => &mut keys.rules.grants.push_mut(rules::rule(value)?).label,
+        "public" => &mut keys.rules.grants.push_mut(rules::public(value)?).label,
         "require" => {
             &mut keys
                 .rules

@@ -12,13 +12,16 @@ use super::rules::Rules;
 use super::{count, help, rules_file, size};
 use crate::error::Error;
 
+/// The claims of a request without a token. Those of a token are an object.
+pub(crate) const VISITOR: Value = Value::Null;
+
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
     #[command(flatten)]
     pub(crate) keys: Keys,
     /// The address
     ///
-    /// One that other machines reach needs --token-file, --jwt-key-file or --jwt-key-url.
+    /// One that other machines reach needs --token-file, --jwt-key-file, --jwt-key-url or --public.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8080")]
     #[arg(help_heading = help::SERVER)]
     pub(crate) listen: String,
@@ -31,7 +34,7 @@ pub(crate) struct Serve {
     rules: Rules,
     /// Print what each rule gives a user with these claims, and exit
     ///
-    /// Write the claims as in '{"sub":"7"}'. This opens no port.
+    /// Write the claims as in '{"sub":"7"}', or `visitor` for a request without a token. This opens no port.
     #[arg(long, value_name = "JSON", value_parser = claims, requires = "granting")]
     #[arg(help_heading = help::RULES)]
     pub(crate) explain: Option<Value>,
@@ -66,13 +69,19 @@ impl Serve {
     /// Completes `keys` with the rules, and with the lines of their files.
     pub(crate) fn read_rules(&mut self) -> Result<(), Error> {
         self.keys.rules = self.rules.clone();
-        self.keys.has_users = self.jwt.has_keys() || self.explain.is_some();
-        rules_file::load(&mut self.keys)
+        self.keys.rules.grants.append(&mut self.keys.rules.public);
+        rules_file::load(&mut self.keys)?;
+        self.keys.has_users =
+            self.jwt.has_keys() || self.explain.is_some() || self.keys.rules.admit_visitors();
+        Ok(())
     }
 }
 
 fn claims(text: &str) -> Result<Value, String> {
-    let example = r#"write the token's payload as JSON in single quotes, such as '{"sub":"7"}'"#;
+    if text.trim().eq_ignore_ascii_case("visitor") {
+        return Ok(VISITOR);
+    }
+    let example = r#"write the token's payload as JSON in single quotes, such as '{"sub":"7"}', or `visitor`"#;
     let claims = serde_json::from_str(text).map_err(|error| format!("{error}: {example}"))?;
     Ok(Value::Object(claims))
 }

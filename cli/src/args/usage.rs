@@ -173,8 +173,12 @@ impl Line {
         let flag_at = |distance| find_flag(command, before.iter().nth_back(distance)?);
         let is_switch = |flag: &&Arg| !flag.get_action().takes_values();
         let is_list = |flag: &&Arg| matches!(flag.get_action(), ArgAction::Append);
-        let is_condition =
-            |flag: &Arg| lists("where grant require", flag.get_long().unwrap_or_default());
+        let is_condition = |flag: &Arg| {
+            lists(
+                "where grant public require",
+                flag.get_long().unwrap_or_default(),
+            )
+        };
         let named = format!("--{}", word.split('=').next()?);
 
         Some(if before.iter().any(|typed| typed == "--") {
@@ -272,7 +276,7 @@ fn context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
 /// Replaces a misplaced URL or connection string, because any part of it may be a secret.
 fn hide_addresses(error: &mut clap::Error) {
     // A rule has `=` too, and its claim may be a URL. Its error is of no use without it.
-    let rules = "--grant --require --where --key --columns --set --alias --explain";
+    let rules = "--grant --public --require --where --key --columns --set --alias --explain";
     let flag = context(error, ContextKind::InvalidArg).and_then(|text| text.split_once(' '));
     let is_rule = flag.is_some_and(|(flag, _)| lists(rules, flag));
     for kind in [

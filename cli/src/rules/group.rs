@@ -98,8 +98,9 @@ impl Group {
         self.0.len()
     }
 
-    pub(super) fn belongs_to(&self, rule: usize) -> bool {
-        self.0.starts_with(&Self::start(rule))
+    pub(super) fn rule(&self) -> usize {
+        let digits = self.0.iter().take_while(|byte| byte.is_ascii_digit());
+        digits.fold(0, |id, digit| 10 * id + usize::from(digit - b'0'))
     }
 
     pub(super) fn values(&self) -> Tuple {
@@ -115,6 +116,10 @@ impl Group {
     /// The group as a value in the groups of its children.
     pub(super) fn inherited(&self) -> Tuple {
         Tuple(self.0.clone())
+    }
+
+    pub(super) fn from_inherited(value: &Tuple) -> Self {
+        Self(value.0.clone())
     }
 
     /// The key under which the group sees the changes of a served key.

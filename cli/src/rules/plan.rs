@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use kvwatch::Selector;
 
-pub(crate) use self::catalog::{Catalog, table_name};
+pub(crate) use self::catalog::{Catalog, spell, table_name};
 use self::error::PlanError;
 use self::tables::Planner;
 pub(crate) use self::tables::{Keyed, needed_columns};

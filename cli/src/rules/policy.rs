@@ -69,6 +69,8 @@ pub(super) struct Condition {
 pub(super) struct Rule {
     pub(super) label: Label,
     pub(super) table: usize,
+    /// Whether it also holds without a token.
+    pub(super) is_public: bool,
     pub(super) claims: Vec<Claim>,
     /// The own columns that must equal those of the `source`, in the same order.
     pub(super) joined: Vec<Compared>,
@@ -100,7 +102,7 @@ pub(super) struct Claim {
 /// The other table that a rule compares with.
 #[derive(Debug, PartialEq)]
 pub(super) enum Source {
-    /// The columns identify a row, whose groups its children inherit.
+    /// Children inherit the groups of the matching rows. The columns identify a row, or everybody has the same rows.
     Parent(Edge),
     /// The user gets the values of this edge.
     Membership(usize),
@@ -143,6 +145,22 @@ impl Policy {
     pub(super) fn granting(&self) -> impl Iterator<Item = usize> {
         let parents = self.rules.iter().filter_map(Rule::parent);
         parents.chain(&self.edges).map(|edge| edge.table)
+    }
+
+    /// Whether a rule passes a group of its parent on.
+    pub(super) fn inherits(&self, rule: &Rule, group: &Group) -> bool {
+        !rule.is_public || self.rules[group.rule()].is_public
+    }
+
+    /// Whether a table has one rule, which gives each user the same rows.
+    pub(super) fn is_shared(&self, table: usize) -> bool {
+        let [only] = self.rules_for(table) else {
+            return false;
+        };
+        let has_shared_source = self
+            .source(only)
+            .is_none_or(|source| self.is_shared(source.table));
+        only.is_public || (!only.tests_user() && has_shared_source)
     }
 
     /// Whether each rule of a table may give different rows to different users.

@@ -1,8 +1,10 @@
 //! The keys that a stream watches. `fold` turns their events into those of the client, and `merge` their state.
+//! `window` narrows both to the newest rows.
 
 mod fold;
 mod intersect;
 mod merge;
+mod window;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +14,7 @@ use kvwatch_http::terms::Selection;
 use self::fold::Fold;
 pub(crate) use self::intersect::intersect;
 use self::intersect::{End, bounds};
+pub(crate) use self::window::{Window, Windows};
 use super::group::{Group, served_key};
 
 /// Intersects a request with a grant. Returns `None` if they share no key.

@@ -62,7 +62,7 @@ impl Server {
     fn keys(&self, token: &Value) -> Result<Vec<String>, LeaseError> {
         let granted = self
             .grants
-            .lease(&self.grants.claimed(token, &self.state), 100)?;
+            .lease(&self.grants.claimed(token, &self.state), false, 100)?;
         let selection = granted
             .lease
             .select(&granted.keys, &Selector::all(), false)

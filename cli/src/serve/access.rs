@@ -1,17 +1,17 @@
-//! Who may read which keys: the operator with `--token-file`, and users with the tokens of `--jwt-key-file`.
+//! Who may read which keys: the operator with `--token-file`, users with the tokens of `--jwt-key-file`, and visitors.
 
 use std::sync::Arc;
 
+use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
-use kvwatch::Selector;
 use kvwatch_http::Grant;
 use kvwatch_http::page::Refusal;
 use kvwatch_http::terms::Terms;
-use percent_encoding::percent_decode_str;
 
 use super::claim::Tables;
 use super::jwt::{Denial, Verifier};
+use super::rows;
 use super::token::{Token, sent};
 use super::users::Users;
 use crate::args::Serve;
@@ -25,6 +25,7 @@ pub(super) struct Access {
     operator: Option<Token>,
     verifier: Option<Arc<Verifier>>,
     users: Arc<Users>,
+    has_visitors: bool,
 }
 
 impl Access {
@@ -36,6 +37,7 @@ impl Access {
             operator,
             verifier,
             users,
+            has_visitors: args.keys.rules.admit_visitors(),
         })
     }
 
@@ -48,7 +50,7 @@ impl Access {
 
     /// Whether everybody may read all served keys.
     pub(super) fn is_open(&self) -> bool {
-        self.operator.is_none() && self.verifier.is_none()
+        self.operator.is_none() && self.verifier.is_none() && !self.has_visitors
     }
 
     /// Whether no user gets in, because the key file is unusable.
@@ -81,9 +83,15 @@ impl Access {
         let unauthorized = |reason: &str| (StatusCode::UNAUTHORIZED, reason.to_owned());
         let is_operator = self.is_operator(&request.headers);
         let plain = |keys| (Grant::new(keys), Terms::default());
-        let (grant, terms) = match &self.verifier {
+        let (grant, mut terms) = match &self.verifier {
             _ if is_operator && request.uri.path() == "/metrics" => plain(origin.mirrored()),
             _ if is_operator => plain(origin.selector.clone()),
+            _ if self.has_visitors
+                && is_visit(request)
+                && let Some(rules) = &origin.grants =>
+            {
+                self.users.grant_visit(rules, origin)?
+            }
             Some(_) if request.uri.path() == "/metrics" => {
                 return Err(unauthorized(NEEDS_TOKEN_FILE));
             }
@@ -102,20 +110,25 @@ impl Access {
         // A user chooses these values, and must not learn from an error whether somebody has rows.
         let mut tables = Tables::from_origin(origin);
         tables.state.take_if(|_| !is_operator);
-        let rows = requested(request, &tables).map_err(|reason| {
+        let query = request.uri.query().unwrap_or_default();
+        rows::read(query, &tables, origin, &mut terms).map_err(|reason| {
             let reason = format!("the parameter `rows` is invalid: {reason}");
             (StatusCode::BAD_REQUEST, reason)
         })?;
-        Ok(grant.with_terms(Terms { rows, ..terms }))
+        Ok(grant.with_terms(terms))
     }
 }
 
-/// The keys of the parameters `rows`, if the URL has any.
-fn requested(request: &Parts, tables: &Tables<'_>) -> Result<Option<Selector>, String> {
-    let pairs = request.uri.query().unwrap_or_default().split('&');
-    let rows = pairs
-        .filter_map(|it| it.strip_prefix("rows="))
-        .map(|it| tables.requested(&Vec::from_iter(percent_decode_str(&it.replace('+', " ")))));
-    let rows = rows.collect::<Result<Vec<_>, _>>()?;
-    Ok((!rows.is_empty()).then(|| Selector::any(rows)))
+/// Whether a request has no credentials, and is content with the public rows.
+fn is_visit(request: &Parts) -> bool {
+    // A map says so once it has had a token, because login libraries also return none when they fail.
+    let expects_login = request
+        .uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .any(|pair| pair == "_visitor=false");
+    !request.headers.contains_key(AUTHORIZATION)
+        && !expects_login
+        && request.uri.path() != "/metrics"
 }

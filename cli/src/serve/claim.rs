@@ -59,20 +59,23 @@ impl<'a> Tables<'a> {
         let claim = serde_json::from_value::<Option<Claim>>(claim);
         let claim = claim.map_err(|error| format!("{error}: write {EXAMPLE}"))?;
         let claim = claim.unwrap_or_default();
-        let rows = claim
-            .rows
-            .iter()
-            .map(|rows| self.rows(rows, Needs::EveryColumn));
+        let rows = claim.rows.iter().map(|rows| {
+            Ok(self
+                .owner(&rows.table, &rows.r#where, Needs::EveryColumn)?
+                .prefix())
+        });
         let keys = claim.keys.iter().map(|it| Ok(Selector::exact(it)));
         let prefixes = claim.prefixes.iter().map(|it| self.prefix(it));
         rows.chain(keys).chain(prefixes).collect()
     }
 
-    /// The keys of a request's parameter `rows`.
-    pub(super) fn requested(&self, json: &[u8]) -> Result<Selector, String> {
-        let example = r#"write {"table":"todos","where":{"user_id":7}}"#;
-        let rows = serde_json::from_slice(json).map_err(|error| format!("{error}: {example}"))?;
-        self.rows(&rows, Needs::FirstColumns)
+    /// The start of the keys that a request's parameter `rows` names.
+    pub(super) fn requested(
+        &self,
+        name: &str,
+        values: &Map<String, Value>,
+    ) -> Result<RowKey, String> {
+        self.owner(name, values, Needs::FirstColumns)
     }
 
     fn prefix(&self, prefix: &str) -> Result<Selector, String> {
@@ -91,8 +94,12 @@ impl<'a> Tables<'a> {
         }
     }
 
-    fn rows(&self, rows: &Rows, needs: Needs) -> Result<Selector, String> {
-        let name = &rows.table;
+    fn owner(
+        &self,
+        name: &str,
+        values: &Map<String, Value>,
+        needs: Needs,
+    ) -> Result<RowKey, String> {
         let exact = self.keyed.iter().find(|it| it.table == *name);
         let similar = || (self.keyed.iter()).find(|it| it.table.eq_ignore_ascii_case(name));
         let keyed = exact.or_else(similar).ok_or_else(|| {
@@ -107,7 +114,7 @@ impl<'a> Tables<'a> {
             };
             format!("`where` must have {which} columns of --key for the table {name:?}: {columns}")
         };
-        let count = rows.r#where.len();
+        let count = values.len();
         let least = if needs == Needs::EveryColumn {
             keyed.columns.len()
         } else {
@@ -122,9 +129,10 @@ impl<'a> Tables<'a> {
         };
         let [mut key, mut twin] = [(); 2].map(|()| RowKey::new(&keyed.table));
         for (column, kind) in &keyed.columns[..count] {
-            let mut values = rows.r#where.iter();
-            let similar = values.find(|(name, _)| name.eq_ignore_ascii_case(column));
-            let value = rows.r#where.get(column).or(similar.map(|it| it.1));
+            let similar = values
+                .iter()
+                .find(|(name, _)| name.eq_ignore_ascii_case(column));
+            let value = values.get(column).or(similar.map(|it| it.1));
             let value = value.ok_or_else(other_columns)?;
             let cell = value::from_json(value, *kind).ok_or_else(other_types)?;
             twin = twin.column(lookalike(&cell, *kind));
@@ -133,7 +141,7 @@ impl<'a> Tables<'a> {
         if !self.has_rows(&key) && self.has_rows(&twin) {
             return Err(other_types());
         }
-        Ok(key.prefix())
+        Ok(key)
     }
 
     fn has_rows(&self, owner: &RowKey) -> bool {

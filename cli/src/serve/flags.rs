@@ -19,15 +19,16 @@ pub(super) fn check(args: &Serve) -> Result<(), Error> {
 
 /// Refuses flags about users that would have no effect, or admit the users of another application.
 fn check_users(args: &Serve) -> Result<(), &'static str> {
-    let has_rules = !args.keys.rules.grants.is_empty();
+    let rules = &args.keys.rules.grants;
+    let has_private_rules = rules.iter().any(|rule| !rule.is_public);
     let has_limits = args.max_user_streams.is_some() || args.max_user_memory.is_some();
     let has_requirements = !args.keys.rules.requirements.is_empty();
-    if (has_rules || has_requirements || has_limits) && !args.jwt.has_keys() {
+    if (has_private_rules || has_requirements || has_limits) && !args.jwt.has_keys() {
         return Err(
             "--grant, --require and the limits per user need tokens: add --jwt-key-url or --jwt-key-file",
         );
     }
-    if has_rules && args.jwt.audiences.is_empty() {
+    if !rules.is_empty() && args.jwt.has_keys() && args.jwt.audiences.is_empty() {
         return Err(
             "--grant would accept tokens for other applications: add --jwt-audience with the `aud` of yours",
         );
@@ -79,7 +80,7 @@ fn warnings(args: &Serve) -> Vec<String> {
         let is_owner = |owner: &&String| owner.eq_ignore_ascii_case(column);
         !flag.is_negated && owners.iter().any(is_owner)
     });
-    if !args.keys.key_columns.is_empty() && !args.jwt.has_keys() && !is_narrowed {
+    if !args.keys.key_columns.is_empty() && !args.keys.has_users && !is_narrowed {
         warnings.push(
             "every client may read every user's rows: add --jwt-key-file to keep them apart"
                 .to_owned(),

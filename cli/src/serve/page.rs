@@ -8,8 +8,10 @@ use bytes::Bytes;
 use kvwatch::source::{Freshness, SourceMirror};
 use kvwatch::{EventRef, Hub, Revision};
 use kvwatch_http::page::{KEYS, Keys, Part, Refusal, Row, Store};
+use kvwatch_rows::encoding::table_prefix;
 
 use super::access::Access;
+use crate::rules::table_name;
 use crate::source::Handle;
 
 /// The most keys in one message.
@@ -86,6 +88,20 @@ impl Store for Served {
 
     fn describe(&self) -> (String, bool) {
         (self.name.clone(), self.handle.origin().has_rows)
+    }
+
+    fn tables(&self) -> Vec<String> {
+        let origin = self.handle.origin();
+        let names = origin
+            .selector
+            .parts()
+            .filter_map(table_name)
+            .filter(|_| origin.has_rows);
+        let mut prefixes = Vec::from_iter(
+            names.map(|name| String::from_utf8_lossy(&table_prefix(&name)).into_owned()),
+        );
+        prefixes.dedup();
+        prefixes
     }
 
     fn problems(&self) -> Vec<String> {

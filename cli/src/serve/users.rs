@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
 use kvwatch::Selector;
 use kvwatch_http::admission::LogPause;
 use kvwatch_http::terms::Terms;
@@ -15,7 +16,7 @@ use serde_json::Value;
 use super::claim::Tables;
 use super::jwt::{Denial, Verified};
 use super::seen::Seen;
-use crate::args::{Condition, Serve};
+use crate::args::{Condition, Serve, VISITOR};
 use crate::rules::{self, Grants, LeaseError, claims, intersect};
 use crate::source::Origin;
 
@@ -65,44 +66,55 @@ impl Users {
             );
             return Err((StatusCode::FORBIDDEN, reason));
         }
-        let lifetime = token.lifetime;
-        let (keys, terms) = match &origin.grants {
-            Some(rules) => self.by_rules(token, rules, origin)?,
-            None => self.by_claim(token, origin)?,
+        let (keys, mut terms) = match &origin.grants {
+            Some(rules) => self.by_rules(&token.claims, rules, origin)?,
+            None => self.by_claim(&token.claims, origin)?,
         };
-        Ok((Grant::new(keys).expires_in(lifetime), terms))
-    }
-
-    fn by_rules(
-        &self,
-        token: Verified,
-        rules: &Arc<Grants>,
-        origin: &Origin,
-    ) -> Result<(Selector, Terms), Denial> {
-        let rows = origin.mirror().and_then(|mirror| mirror.view());
-        let claimed = rules.claimed(&token.claims, &rows.unwrap_or_default());
-        let values = self.hasher.hash_one(&claimed);
-        let quota = self.quota(&token.claims, values);
-        let user = self.hasher.hash_one(&quota.user);
-        let mut since = self.seen.lock().note(user, values, origin.hub.bookmark());
-        let granted = rules.lease(&claimed, max_groups(self.max_bytes));
-        let granted = granted.map_err(|error| self.deny(&error, &quota))?;
-        since.revision = since.revision.max(granted.since);
-        let revoked = granted.lease.revoked();
+        let revoked = OptionFuture::from(terms.revoked);
         let mut key = token.key;
         let ended = async move {
             tokio::select! {
                 _ = key.changed() => {}
-                () = revoked => {}
+                Some(()) = revoked => {}
             }
         };
+        terms.revoked = Some(ended.boxed().shared());
+        Ok((Grant::new(keys).expires_in(token.lifetime), terms))
+    }
+
+    pub(super) fn grant_visit(
+        &self,
+        rules: &Arc<Grants>,
+        origin: &Origin,
+    ) -> Result<(Grant, Terms), Denial> {
+        let (keys, terms) = self.by_rules(&VISITOR, rules, origin)?;
+        Ok((Grant::new(keys), terms))
+    }
+
+    fn by_rules(
+        &self,
+        claims: &Value,
+        rules: &Arc<Grants>,
+        origin: &Origin,
+    ) -> Result<(Selector, Terms), Denial> {
+        let rows = origin.mirror().and_then(|mirror| mirror.view());
+        let claimed = rules.claimed(claims, &rows.unwrap_or_default());
+        let values = self.hasher.hash_one(&claimed);
+        let quota = self.quota(claims, values);
+        let user = self.hasher.hash_one(&quota.user);
+        let mut since = self.seen.lock().note(user, values, origin.hub.bookmark());
+        let is_visitor = *claims == VISITOR;
+        let granted = rules.lease(&claimed, is_visitor, max_groups(self.max_bytes));
+        let granted = granted.map_err(|error| self.deny(&error, &quota))?;
+        since.revision = since.revision.max(granted.since);
         let terms = Terms {
-            revoked: Some(ended.boxed().shared()),
-            rows: None,
+            revoked: Some(granted.lease.revoked().boxed().shared()),
+            is_visitor,
             extra_bytes: granted.groups_of_sets * Quota::SELECTOR_BYTES,
             quota: Some(quota),
             since: Some(since),
             lease: Some(Arc::new(granted.lease)),
+            ..Terms::default()
         };
         Ok((granted.keys, terms))
     }
@@ -119,15 +131,13 @@ impl Users {
         (StatusCode::FORBIDDEN, reason.to_owned())
     }
 
-    fn by_claim(&self, token: Verified, origin: &Origin) -> Result<(Selector, Terms), Denial> {
-        let keys = claimed_keys(&token.claims["kvwatch"], origin).map_err(|reason| {
+    fn by_claim(&self, claims: &Value, origin: &Origin) -> Result<(Selector, Terms), Denial> {
+        let keys = claimed_keys(&claims["kvwatch"], origin).map_err(|reason| {
             let reason = format!("the token's claim `kvwatch` grants nothing: {reason}");
             (StatusCode::FORBIDDEN, reason)
         })?;
         let values = self.hasher.hash_one(&keys);
-        let quota = self.quota(&token.claims, values);
-        let mut key = token.key;
-        let ended = async move { _ = key.changed().await };
+        let quota = self.quota(claims, values);
         // Without `--key`, clients resume across restarts, which this memory does not survive.
         let since = (!origin.keyed.is_empty()).then(|| {
             // An application may sign several tokens for one user, such as one per table.
@@ -135,7 +145,6 @@ impl Users {
             self.seen.lock().note(user, values, origin.hub.bookmark())
         });
         let terms = Terms {
-            revoked: Some(ended.boxed().shared()),
             quota: Some(quota),
             since,
             ..Terms::default()
@@ -145,6 +154,9 @@ impl Users {
 
     /// Tokens without `sub` count as one user if they have the same values. Many people may share such a token.
     fn quota(&self, claims: &Value, values: u64) -> Quota {
+        if *claims == VISITOR {
+            return Quota::for_visitors();
+        }
         let (user, streams, bytes) = match &claims["sub"] {
             Value::Null => (format!("unnamed-{values:x}"), usize::MAX, usize::MAX),
             // JSON escapes what could forge a line of the log.

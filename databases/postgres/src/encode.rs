@@ -44,6 +44,7 @@ pub(crate) fn published_columns(table: &Table) -> impl Iterator<Item = Column> {
             is_key: table.key.contains(&nth),
             labels: column.labels.clone(),
             is_primary: table.has_primary_key && table.key.contains(&nth),
+            is_unique: column.is_unique,
             element: column.element.map(kind_of),
             foreign_keys: column.foreign_keys.clone(),
         })

@@ -215,11 +215,11 @@ pub fn print_column(value: CellRef<'_>, key: &mut Vec<u8>) {
 }
 
 /// Whether [`parse_column`] reads this as text without quotes.
-fn is_plain_text(column: &[u8]) -> bool {
+pub(crate) fn is_plain_text(column: &[u8]) -> bool {
     !column.is_empty() && parse_other(column).is_none() && quoted(column).is_none()
 }
 
-fn parse_column(column: &[u8]) -> Option<Cell> {
+pub(crate) fn parse_column(column: &[u8]) -> Option<Cell> {
     if let Some(cell) = parse_other(column) {
         return Some(cell);
     }
@@ -235,6 +235,13 @@ fn quoted(column: &[u8]) -> Option<&[u8]> {
 fn parse_other(column: &[u8]) -> Option<Cell> {
     let first = *column.first()?;
     if !matches!(first, b'0'..=b'9' | b'-' | b'N' | b'x' | b'i') {
+        return None;
+    }
+    // Dates and uuids are common, and a number has a later hyphen only in its exponent.
+    if column
+        .windows(2)
+        .any(|pair| pair[1] == b'-' && pair[0] != b'e')
+    {
         return None;
     }
     let text = str::from_utf8(column).ok()?;

@@ -21,6 +21,7 @@ mod cell;
 mod decode;
 mod error;
 mod key;
+mod order;
 mod rekey;
 mod row;
 #[doc(hidden)]
@@ -47,5 +48,6 @@ pub mod encoding {
     pub use crate::cell::{Cell, CellRef, write_cell};
     pub use crate::decode::decode_json;
     pub use crate::key::{print_column, table_prefix};
+    pub use crate::order::compare_columns;
     pub use crate::row::RowWriter;
 }

@@ -33,11 +33,11 @@ pub fn raise_open_file_limit() -> io::Result<()> {
 
 /// The current soft limit. `prlimit` may change it at any time.
 #[cfg(unix)]
-pub(super) fn limit() -> u64 {
+pub(crate) fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 #[cfg(not(unix))]
-pub(super) fn limit() -> u64 {
+pub(crate) fn limit() -> u64 {
     u64::MAX
 }

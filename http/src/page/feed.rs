@@ -124,7 +124,7 @@ impl<S: Store> Feed<'_, S> {
         'state: loop {
             let keys = self.store.begin(&self.prefix).await?;
             let (name, has_rows) = self.store.describe();
-            let begin = (KEYS, keys.count, name, has_rows);
+            let begin = (KEYS, keys.count, name, has_rows, self.store.tables());
             self.send("begin", None, &begin).await?;
             let (mut sent, mut rest) = (0, Some(keys.cursor));
             while let Some(cursor) = rest.take_if(|_| sent < KEYS) {
@@ -148,8 +148,8 @@ impl<S: Store> Feed<'_, S> {
         mut watcher: Watcher,
         reports: &mut Reports,
     ) -> Result<(), End> {
-        self.monitor.labels.insert(&watcher, Client::Page);
         let visible = Selector::prefix(&self.prefix);
+        self.monitor.labels.insert(&watcher, &visible, Client::Page);
         let mut next = Instant::now();
         loop {
             let ready = async {

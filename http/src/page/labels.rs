@@ -40,11 +40,15 @@ pub struct Labels(Arc<Mutex<BTreeMap<WatcherId, Arc<Label>>>>);
 impl Labels {
     /// Records that a new watcher serves this client.
     pub fn add(&self, watcher: &Watcher, client: Option<SocketAddr>) {
-        self.insert(watcher, Client::Remote(client));
+        self.add_as(watcher, watcher.selector(), client);
     }
 
-    pub(super) fn insert(&self, watcher: &Watcher, client: Client) {
-        let selector = watcher.selector();
+    /// Like [`add`](Self::add), for a client that knows the keys by other names than the hub.
+    pub(crate) fn add_as(&self, watcher: &Watcher, keys: &Selector, client: Option<SocketAddr>) {
+        self.insert(watcher, keys, Client::Remote(client));
+    }
+
+    pub(super) fn insert(&self, watcher: &Watcher, selector: &Selector, client: Client) {
         let scope = if size(selector) <= SELECTOR_BYTES {
             selector.clone()
         } else {
@@ -93,6 +97,8 @@ fn size(selector: &Selector) -> usize {
 fn describe(selector: &Selector) -> String {
     let key = |key: &[u8]| text(begin(key));
     let parts = selector.parts().take(PARTS).map(|part| match part {
+        // A user without rows watches this key, which no row can have.
+        SelectorPart::Exact(exact) if exact.ends_with(b"/%%") => "no rows".to_owned(),
         SelectorPart::Exact(exact) => key(exact),
         SelectorPart::Prefix(prefix) => key(prefix) + "*",
         // etcd's clients ask for a prefix as a range.

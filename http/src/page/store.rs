@@ -53,6 +53,11 @@ pub trait Store: Send + Sync + 'static {
         (String::new(), false)
     }
 
+    /// The prefix of each table.
+    fn tables(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The age of the keys, if they come from a source that has one.
     fn freshness(&self) -> Option<Freshness> {
         None

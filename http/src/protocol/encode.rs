@@ -20,6 +20,7 @@ pub(crate) struct Hello {
     pub(crate) lineage: Option<Lineage>,
     /// The selectors that the server chose, as a query.
     pub(crate) keys: Option<String>,
+    pub(crate) is_visitor: bool,
     /// The name of the hub, if the client wants it.
     pub(crate) hub: Option<String>,
     /// The outcome of the request's barrier. The error says why the source has none.
@@ -109,6 +110,9 @@ impl Encoder {
         if let Some(keys) = &hello.keys {
             write!(self, r#","keys":"{keys}""#);
         }
+        if hello.is_visitor {
+            self.raw(r#","visitor":true"#);
+        }
         if let Some(hub) = &hello.hub {
             write!(self, r#","hub":"{hub}""#);
         }
@@ -194,9 +198,12 @@ impl Encoder {
         self.close();
     }
 
-    pub(crate) fn ready(&mut self, at: Bookmark) {
+    pub(crate) fn ready(&mut self, at: Bookmark, window: Option<&str>) {
         self.begin("ready", Some(at));
         write!(self, r#""revision":"{}""#, at.revision);
+        if let Some(window) = window {
+            self.field(",\"window", Some(window.as_bytes()));
+        }
         self.close();
     }
 

@@ -24,6 +24,8 @@ pub(crate) struct Query {
     /// `None` stands for every key that the client may read.
     pub(crate) keys: Option<Selector>,
     pub(crate) after: Option<Bookmark>,
+    /// The starts of the windows, from the `ready` of the client's last state.
+    pub(crate) window: Option<String>,
     pub(crate) state: bool,
     pub(crate) prev: bool,
     pub(crate) progress: Option<Duration>,
@@ -112,6 +114,7 @@ impl Query {
                 let rule = "it must be the id of an event, such as 5eed-42";
                 self.after = Some(value.parse().map_err(|_| rule)?);
             }
+            b"window" => self.window = Some(value.to_owned()).filter(|starts| !starts.is_empty()),
             b"state" => self.state = flag()?,
             b"prev" => self.prev = flag()?,
             b"lineage" => self.lineage = flag()?,

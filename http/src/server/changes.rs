@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvwatch::mirror::View;
 use kvwatch::{Bookmark, Change, Revision, Selector, Transaction, Watcher};
 
 use super::frames::{CHUNK_BYTES, Chunk, Frames, Place, size};
@@ -17,7 +18,7 @@ pub(super) struct Changes {
     remaining: usize,
     /// Whether no other stream has this one's ids, so that it can share only frames without an id.
     has_own_ids: bool,
-    /// Set if the watcher has other keys than the client. The stream then has its own ids.
+    /// Set if the watcher has other keys than the client.
     translator: Option<Box<dyn Translator>>,
     /// Whether the client has a part of the transaction that goes out in parts. A translator may drop all of it.
     has_sent_part: bool,
@@ -37,6 +38,17 @@ impl Changes {
             translator,
             has_sent_part: false,
         }
+    }
+
+    /// See [`Translator::prepare_state`].
+    pub(super) fn prepare_state(&mut self, view: &View) -> bool {
+        let translator = self.translator.as_mut();
+        translator.is_none_or(|translator| translator.prepare_state(view, self.watcher.selector()))
+    }
+
+    /// See [`Translator::finish_state`].
+    pub(super) fn finish_state(&mut self) -> Option<String> {
+        self.translator.as_mut()?.finish_state()
     }
 
     pub(super) fn cursor(&self) -> Option<Cursor> {

@@ -22,6 +22,7 @@ use super::followed::Followed;
 use super::grant::Grant;
 use super::guard::{Guard, guard};
 use super::health::{metrics, probes};
+use super::quota::MAX_STREAMS;
 use super::refusal::Refusal;
 use super::shared::{Authorize, OnWatch, Served, Shared};
 use super::start::LOG_CHECKS;
@@ -171,7 +172,7 @@ impl Feed {
             monitored: None,
             guard: Guard::default(),
             heartbeat: Duration::from_secs(15),
-            max_streams: 10_000,
+            max_streams: MAX_STREAMS,
             shutdown: None,
             page: Router::new(),
             on_watch: None,
@@ -244,9 +245,12 @@ impl Feed {
             }
             Served::Hub(_) => routes,
         };
-        self.on_watch = Some(Box::new(move |watcher, request| {
+        self.on_watch = Some(Box::new(move |watcher, selection, request| {
             let client = request.extensions.get::<axum::extract::ConnectInfo<_>>();
-            labels.add(watcher, client.map(|address| address.0));
+            let translator = selection.translator.as_ref();
+            let keys = translator.map(|translator| translator.client_keys(&selection.watched));
+            let keys = keys.as_ref().unwrap_or(&selection.watched);
+            labels.add_as(watcher, keys, client.map(|address| address.0));
         }));
         self
     }

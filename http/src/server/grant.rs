@@ -8,7 +8,7 @@ use http::StatusCode;
 use kvwatch::{Bookmark, Hub, Selector};
 
 use super::refusal::Refusal;
-use super::terms::{Selection, Terms};
+use super::terms::{Selection, Terms, WindowRequest};
 use crate::protocol::query::Query;
 
 /// The keys that a client may read, and for how long: the result of [`Feed::authorize`](crate::Feed::authorize).
@@ -75,12 +75,43 @@ impl Grant {
 
     /// The keys to watch for a request.
     pub(super) fn select(&self, query: &Query, hub: &Hub) -> Result<Selection, Refusal> {
-        let forbidden = |message| Refusal::new(StatusCode::FORBIDDEN, "forbidden", message);
-        let requested = query.keys.as_ref();
+        let Some(windows) = &self.terms.windows else {
+            return self.select_keys(query.keys.as_ref(), query.prev, hub);
+        };
+        if !query.state {
+            return Err(Refusal::bad_request(
+                "`last` chooses the rows of a state: add state=true",
+            ));
+        }
+        let requested = Selector::any(query.keys.iter().cloned().chain([windows.keys()]));
+        let mut selection = self.select_keys(Some(&requested), query.prev, hub)?;
+        let request = WindowRequest {
+            whole: query.keys.as_ref(),
+            starts: query.window.as_deref(),
+            wants_prev: query.prev,
+        };
+        let narrowed = windows.narrow(selection.translator, request);
+        selection.translator = Some(narrowed.map_err(Refusal::bad_request)?);
+        Ok(selection)
+    }
+
+    fn select_keys(
+        &self,
+        requested: Option<&Selector>,
+        wants_prev: bool,
+        hub: &Hub,
+    ) -> Result<Selection, Refusal> {
+        let forbidden = |message| {
+            if self.terms.is_visitor {
+                let message = "none of these keys is public: send `Authorization: Bearer TOKEN`";
+                return Refusal::new(StatusCode::UNAUTHORIZED, "denied", message);
+            }
+            Refusal::new(StatusCode::FORBIDDEN, "forbidden", message)
+        };
         if let Some(lease) = &self.terms.lease {
             let requested = requested.unwrap_or(lease.announced());
             return lease
-                .select(&self.keys, requested, query.prev)
+                .select(&self.keys, requested, wants_prev)
                 .map_err(forbidden);
         }
         let followed = hub.followed_keys();
@@ -96,7 +127,10 @@ impl Grant {
     }
 
     /// Converts a client's bookmark to one of the hub. The error is the reason for a `reset`.
-    pub(super) fn resume(&self, after: Bookmark) -> Result<Bookmark, &'static str> {
+    pub(super) fn resume(&self, after: Bookmark, query: &Query) -> Result<Bookmark, &'static str> {
+        if self.terms.windows.is_some() && query.window.is_none() {
+            return Err("new_window");
+        }
         let Some(since) = self.terms.since else {
             return Ok(after);
         };

@@ -116,7 +116,7 @@ impl Opening {
         let hub = &current.hub;
         let query = &self.query;
         let position = query.after;
-        let after = position.and_then(|after| self.granted.grant.resume(after).ok());
+        let after = position.and_then(|after| self.granted.grant.resume(after, query).ok());
         let has_epoch = after.is_some_and(|after| after.epoch == hub.epoch());
         let is_void = |after: Bookmark| {
             hub.lineage().kept(after.epoch).is_none() && hub.catch_up_target(after).is_some()
@@ -213,7 +213,7 @@ impl Opening {
         let started = shared.start(hub, current.mirror.as_ref(), &selection, &query, grant);
         let started = started.await.ok_or(Failure::Ended("behind"))??;
         if let Some(on_watch) = &shared.on_watch {
-            on_watch(&started.0, &request);
+            on_watch(&started.0, &selection, &request);
         }
         let chosen = || Query {
             keys: Some(grant.announced(&selection.watched).clone()),
@@ -225,7 +225,9 @@ impl Opening {
             has_state,
             liveness: (current.status.as_ref()).map_or(Liveness::Live, |status| status.liveness),
             lineage: query.lineage.then(Lineage::default),
-            keys: query.keys.is_none().then(|| chosen().to_string()),
+            keys: (query.keys.is_none() && grant.terms.windows.is_none())
+                .then(|| chosen().to_string()),
+            is_visitor: grant.terms.is_visitor,
             hub: query.hub.is_some().then(|| shared.name_of(hub)),
             synced: current.synced,
             types: None,

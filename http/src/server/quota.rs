@@ -9,8 +9,12 @@ use kvwatch::{Selector, SelectorPart};
 use parking_lot::Mutex;
 
 use super::refusal::Refusal;
-use crate::admission::LogPause;
+use crate::admission::{LogPause, open_files};
 
+/// The default limit on the streams of a feed.
+pub(super) const MAX_STREAMS: usize = 10_000;
+/// The names of users are JSON, or start with `unnamed`.
+const VISITORS: &str = "visitors";
 /// The estimated memory of a stream with its connection.
 const STREAM_BYTES: usize = 32 * 1024;
 /// The request, the grant, the watcher and the index may each hold a selector's keys.
@@ -32,6 +36,16 @@ pub struct Quota {
 impl Quota {
     /// The estimated memory of a selector in the hub's index, without its keys.
     pub const SELECTOR_BYTES: usize = 768;
+
+    /// The quota that all requests without a token share. It leaves half of the streams and open files to users.
+    #[must_use]
+    pub fn for_visitors() -> Self {
+        Self {
+            user: VISITORS.into(),
+            streams: open_files::limit().min(MAX_STREAMS as u64) as usize / 2,
+            bytes: 512 << 20,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -133,7 +147,19 @@ impl Accounts {
     }
 }
 
-fn excess(total: Cost, Quota { streams, bytes, .. }: &Quota) -> Option<String> {
+fn excess(
+    total: Cost,
+    Quota {
+        user,
+        streams,
+        bytes,
+    }: &Quota,
+) -> Option<String> {
+    if &**user == VISITORS && (total.streams > *streams || total.bytes > *bytes) {
+        return Some(format!(
+            "all visitors together may have {streams} streams and {bytes} bytes: retry later, or log in"
+        ));
+    }
     if total.streams > *streams {
         return Some(format!(
             "a user may have {streams} streams (--max-user-streams), and each counts once per `progress` in a second: \

@@ -17,6 +17,7 @@ use super::grant::Grant;
 use super::quota::{Accounts, Cost};
 use super::refusal::Refusal;
 use super::stream::Slot;
+use super::terms::Selection;
 use super::timers::Shutdown;
 
 /// How long a request waits for a source that is refused or between two hubs, and a barrier for one that is stale.
@@ -29,7 +30,7 @@ pub(super) enum Served {
 
 pub(super) type Authorize =
     Box<dyn Fn(Parts) -> BoxFuture<'static, Result<Grant, Refusal>> + Send + Sync>;
-pub(super) type OnWatch = Box<dyn Fn(&Watcher, &Parts) + Send + Sync>;
+pub(super) type OnWatch = Box<dyn Fn(&Watcher, &Selection, &Parts) + Send + Sync>;
 
 pub(super) struct Shared {
     pub(super) served: Served,

@@ -34,7 +34,7 @@ impl Shared {
         query: &Query,
         grant: &Grant,
     ) -> Option<Result<(Watcher, Start), WatchError>> {
-        let position = query.after.map(|after| grant.resume(after));
+        let position = query.after.map(|after| grant.resume(after, query));
         let after = position.and_then(Result::ok);
         // A relay without its upstream cannot tell a later epoch from a foreign one.
         if after.is_some_and(|after| hub.catch_up_target(after).is_none()) {
@@ -54,8 +54,8 @@ impl Shared {
         let query = Query {
             after,
             state: query.state,
-            // A translator compares each value with the previous one.
-            prev: query.prev || selection.translator.is_some(),
+            // The translator of a lease compares each value with the previous one.
+            prev: query.prev || (selection.translator.is_some() && grant.terms.lease.is_some()),
             ..Query::default()
         };
         let started = start_without_blocking(&self.log_checks, hub, &selection.watched, &query);

@@ -57,6 +57,8 @@ pub(super) struct Slot {
 
 enum Phase {
     Loading(Applied),
+    /// The translator searches this state for the newest rows.
+    Preparing(Box<View>),
     Paging(Box<Pages>),
     Following,
     Ended,
@@ -183,6 +185,10 @@ impl Stream {
     }
 
     fn start_pages(&mut self, view: View) {
+        if !self.changes.prepare_state(&view) {
+            self.phase = Phase::Preparing(Box::new(view));
+            return;
+        }
         let mut digests = None;
         if let Have::Runs(runs) = &self.have {
             digests = Some(Arc::clone(runs));
@@ -312,6 +318,11 @@ impl Stream {
                 }
                 Err(_) => self.end("failed"),
             },
+            Phase::Preparing(view) => {
+                ready!(self.page_turn.poll(cx));
+                let view = View::clone(view);
+                self.start_pages(view);
+            }
             Phase::Paging(pages) => {
                 if pages.has_started {
                     ready!(self.page_turn.poll(cx));
@@ -319,7 +330,7 @@ impl Stream {
                 let keys = self.changes.watcher.selector();
                 if let Some(revision) = pages.write(keys, &mut self.out) {
                     let at = self.advance(revision);
-                    self.out.ready(at);
+                    self.out.ready(at, self.changes.finish_state().as_deref());
                     self.phase = Phase::Following;
                 }
             }

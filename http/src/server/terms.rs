@@ -17,6 +17,10 @@ pub struct Terms {
     pub revoked: Option<Shutdown>,
     /// The keys that the parameters `rows` of the URL ask for. This permits nothing.
     pub rows: Option<Selector>,
+    /// Set if any of those parameters has `last`. Their keys are not among the `rows`.
+    pub windows: Option<Box<dyn Windows>>,
+    /// Whether the request has no credentials, and a token could get more.
+    pub is_visitor: bool,
     /// The user who is charged for the stream.
     pub quota: Option<Quota>,
     /// The grant's memory beside that of its keys, which is charged too.
@@ -47,6 +51,30 @@ pub trait Lease: Debug + Send + Sync {
     ) -> Result<Selection, &'static str>;
 }
 
+/// The parts of a request that want only the newest rows of a prefix.
+pub trait Windows: Debug + Send + Sync {
+    /// Those prefixes.
+    fn keys(&self) -> Selector;
+
+    /// Wraps the translator of a stream. The error is the reason for refusing the request.
+    fn narrow(
+        &self,
+        inner: Option<Box<dyn Translator>>,
+        request: WindowRequest<'_>,
+    ) -> Result<Box<dyn Translator>, &'static str>;
+}
+
+/// The other parameters of a request with [`Windows`].
+#[derive(Clone, Copy, Debug)]
+pub struct WindowRequest<'a> {
+    /// The keys that it wants whole.
+    pub whole: Option<&'a Selector>,
+    /// The result of [`Translator::finish_state`] for the client's last state.
+    pub starts: Option<&'a str>,
+    /// Whether changes carry their previous values.
+    pub wants_prev: bool,
+}
+
 /// The keys of a stream.
 #[derive(Debug)]
 pub struct Selection {
@@ -73,8 +101,18 @@ pub trait Translator: Debug + Send + Sync {
     /// The keys that the client may get.
     fn client_keys(&self, watched: &Selector) -> Selector;
 
+    /// Takes a bounded step towards the cursors of a state. Returns whether they are ready.
+    fn prepare_state(&mut self, _view: &View, _watched: &Selector) -> bool {
+        true
+    }
+
     /// Starts a pass over one state.
     fn cursor(&self, watched: &Selector) -> Cursor;
+
+    /// Ends a state. Returns the starts of its windows, which a client needs to resume.
+    fn finish_state(&mut self) -> Option<String> {
+        None
+    }
 
     /// Takes the next event, with its previous value. Returns an earlier change, if that is complete now.
     fn push(&mut self, event: EventRef<'_>) -> Option<Change>;

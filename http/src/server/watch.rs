@@ -14,6 +14,7 @@ use super::opening::{Granted, Opening};
 use super::proofs::Proofs;
 use super::refusal::Refusal;
 use super::shared::Shared;
+use super::terms::Terms;
 use crate::protocol::query::{Query, QueryError};
 
 const MAX_PARAMETER_BYTES: usize = 256 * 1024;
@@ -27,7 +28,7 @@ pub(super) async fn watch(
     let proofs = Proofs::new(shared.source().cloned(), &request.headers, shared.heartbeat);
     let granted = Granted::decide(&shared, &request).await?;
     let slot = shared.slot(&granted.grant, request_bytes(&request, &body))?;
-    let query = read_query(&request, body, granted.grant.terms.rows.as_ref()).await?;
+    let query = read_query(&request, body, &granted.grant.terms).await?;
     let opening = Opening {
         shared,
         request,
@@ -59,7 +60,7 @@ fn request_bytes(parts: &Parts, body: &Body) -> usize {
     parts.uri.query().map_or(0, str::len) + headers.sum::<usize>() + body_bytes
 }
 
-async fn read_query(parts: &Parts, body: Body, rows: Option<&Selector>) -> Result<Query, Refusal> {
+async fn read_query(parts: &Parts, body: Body, terms: &Terms) -> Result<Query, Refusal> {
     let too_large = || {
         let limit = MAX_PARAMETER_BYTES;
         Refusal::too_large(format!(
@@ -75,13 +76,14 @@ async fn read_query(parts: &Parts, body: Body, rows: Option<&Selector>) -> Resul
     let body = timeout(BODY_TIMEOUT, to_bytes(body, limit)).await;
     let body = body.map_err(late)?.map_err(|_| too_large())?;
     let pairs = in_url.split(|byte| *byte == b'&');
-    let pairs = pairs.filter(|pair| rows.is_none() || !pair.starts_with(b"rows="));
+    let knows_rows = terms.rows.is_some() || terms.windows.is_some();
+    let pairs = pairs.filter(|pair| !knows_rows || !pair.starts_with(b"rows="));
     let parsed = Query::parse(&Vec::from_iter(pairs.chain([body.trim_ascii()])).join(&b'&'));
     let mut query = parsed.map_err(|error| match error {
         QueryError::TooManySelectors => Refusal::too_large(error),
         QueryError::Parameter(..) => Refusal::bad_request(error),
     })?;
-    if let Some(rows) = rows {
+    if let Some(rows) = &terms.rows {
         query.keys = Some(Selector::any(query.keys.into_iter().chain([rows.clone()])));
     }
     if let Some(id) = parts

@@ -80,7 +80,7 @@ pub(crate) fn table_name(part: SelectorPart<'_>) -> Option<String> {
 }
 
 /// Databases ignore the case of a name and their default schema, and keys do not.
-pub(super) fn spell(name: &str, followed: &Selector) -> String {
+pub(crate) fn spell(name: &str, followed: &Selector) -> String {
     let tables = BTreeSet::from_iter(followed.parts().filter_map(table_name));
     let plain = name.trim_start_matches("public.").replace('"', "");
     let find = |name: &str| {

@@ -54,6 +54,10 @@ pub(super) enum Cause {
         "a rule compares with one other table: put the second comparison into the rule of a --set, and grant through that"
     )]
     TwoSources,
+    #[error(
+        "`{0}` has no public rule, so a visitor has none of its rows: add one, or write `grant` in place of `public`"
+    )]
+    NotPublic(String),
     #[error("a set is never served: add a --grant for a table")]
     OnlySets,
     #[error("only a table with rules can have no column in its key: write TABLE=COLUMNS")]

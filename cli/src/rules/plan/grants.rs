@@ -158,6 +158,7 @@ impl Planner<'_> {
         let mut rule = Rule {
             label: flag.label.clone(),
             table: nth,
+            is_public: flag.is_public,
             claims: Vec::new(),
             joined: Vec::new(),
             source: None,
@@ -237,14 +238,16 @@ impl Planner<'_> {
         })
     }
 
-    /// A rule inherits if the granting columns identify their row.
+    /// A rule inherits if the granting columns identify their row, or if everybody has the same granting rows.
     fn source(&mut self, edge: Edge, flag: &RuleFlag) -> Result<Source, Cause> {
-        let is_compared =
-            |column: &Column| edge.columns.iter().any(|(name, _)| *name == column.name);
-        if self.key(edge.table).next().is_some() && self.key(edge.table).all(is_compared) {
+        let name = self.policy.tables[edge.table].name.clone();
+        let rules = self.policy.rules_for(edge.table);
+        if flag.is_public && !rules.iter().any(|rule| rule.is_public) {
+            return Err(Cause::NotPublic(name));
+        }
+        if self.identifies_row(&edge) {
             return Ok(Source::Parent(edge));
         }
-        let name = self.policy.tables[edge.table].name.clone();
         for (column, _) in &edge.columns {
             let column = self.column(edge.table, column)?;
             if is_list(&column) {
@@ -254,13 +257,24 @@ impl Planner<'_> {
                 ));
             }
         }
-        if !self.policy.depends_on_user(edge.table) {
+        if !flag.is_public && !self.policy.depends_on_user(edge.table) {
             self.warnings.insert(format!(
                 "{}: every user has all rows of `{name}`, and so gets all that they grant",
                 flag.label
             ));
         }
+        // As a membership, each of its rows would be a group of every user.
+        if flag.is_public || self.policy.is_shared(edge.table) {
+            return Ok(Source::Parent(edge));
+        }
         self.add_edge(edge).map(Source::Membership)
+    }
+
+    /// Whether the columns of an edge cover the key of its table.
+    pub(super) fn identifies_row(&self, edge: &Edge) -> bool {
+        let is_compared =
+            |column: &Column| edge.columns.iter().any(|(name, _)| *name == column.name);
+        self.key(edge.table).next().is_some() && self.key(edge.table).all(is_compared)
     }
 
     /// Uses a table as a membership or a role. A second rule, added to show its rows, would confer their power.

@@ -4,7 +4,7 @@ use kvwatch_rows::schema::{Column, ForeignKey};
 
 use super::tables::Planner;
 use crate::args::Alias;
-use crate::rules::policy::{Condition, Edge, Rule, Table};
+use crate::rules::policy::{Claim, Condition, Edge, Rule, Table};
 
 impl Planner<'_> {
     pub(super) fn warn_of_surprises(&mut self) {
@@ -12,6 +12,7 @@ impl Planner<'_> {
         for rule in &self.policy.rules {
             let found = self
                 .open_parent(rule)
+                .or_else(|| self.shared_identity(rule))
                 .into_iter()
                 .chain(self.partial_key(rule));
             warnings.extend(found.map(|text| format!("{}: {text}", rule.label)));
@@ -37,7 +38,7 @@ impl Planner<'_> {
 
     /// A rule that was added to show all rows of a parent also hands out all their children.
     fn open_parent(&self, rule: &Rule) -> Option<String> {
-        let nth = rule.parent()?.table;
+        let nth = self.private_parent(rule)?;
         let parent = &self.policy.tables[nth];
         let rules = self.policy.rules_for(nth);
         let is_its_set = |table: &Table| table.is_set && table.original == parent.name;
@@ -61,6 +62,36 @@ impl Planner<'_> {
              that has the narrower rule, as in --set mine={}{alternative}",
             parent.name, parent.original
         ))
+    }
+
+    /// A parent that stands for the user, such as their row of `users`, has another rule that shows them other users.
+    fn shared_identity(&self, rule: &Rule) -> Option<String> {
+        let nth = self.private_parent(rule)?;
+        let parent = &self.policy.tables[nth];
+        let columns = self.catalog.get(&parent.original)?;
+        let is_unique = |claim: &Claim| {
+            columns
+                .iter()
+                .any(|column| column.name == claim.column.name && column.is_unique)
+        };
+        let rules = self.policy.rules_for(nth);
+        let own = rules
+            .iter()
+            .find(|rule| rule.claims.iter().any(is_unique))?;
+        let other = rules.iter().find(|rule| *rule != own)?;
+        Some(format!(
+            "it also follows `{}`, so users get its rows for each row of `{}` that they can read: to follow only `{}`, put \
+             that rule on a set, as in --set me={}, and compare with the set",
+            other.label.line, parent.name, own.label.line, parent.original
+        ))
+    }
+
+    /// The table whose key a rule compares with, if the rule follows all rules of that table.
+    fn private_parent(&self, rule: &Rule) -> Option<usize> {
+        let parent = rule
+            .parent()
+            .filter(|parent| !rule.is_public && self.identifies_row(parent))?;
+        Some(parent.table)
     }
 
     fn is_unconditional(&self, rule: &Rule) -> bool {
@@ -105,7 +136,7 @@ impl Planner<'_> {
             let source = self
                 .policy
                 .source(rule)
-                .filter(|_| rule.parent().is_none())?;
+                .filter(|source| !self.identifies_row(source))?;
             self.partial_id(
                 source.table,
                 &Vec::from_iter(source.columns.iter().map(|(name, _)| name)),
@@ -138,7 +169,7 @@ impl Planner<'_> {
         let source = self
             .policy
             .source(rule)
-            .filter(|_| rule.parent().is_none())?;
+            .filter(|source| !self.identifies_row(source))?;
         let is_joined = |(own, other): &(String, String)| {
             let mut pairs = rule.joined.iter().zip(&source.columns);
             pairs.any(|(left, (right, _))| {

@@ -122,6 +122,9 @@ impl Index {
                 [name] if rule.joined[0].list.is_none() => family.inherited(name, moment),
                 names => inherited_by_list(family, names, moment)?,
             };
+            if rule.is_public {
+                joined.retain(|inherited| policy.inherits(rule, &Group::from_inherited(inherited)));
+            }
         }
         for first in &claimed {
             place.groups.extend(

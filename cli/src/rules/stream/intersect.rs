@@ -2,6 +2,8 @@
 
 use kvwatch::{Selector, SelectorPart};
 
+use crate::rules::group::served_key;
+
 /// The keys that both selectors match, or `None` if there are none. It takes linear time.
 pub(crate) fn intersect(one: &Selector, other: &Selector) -> Option<Selector> {
     // The parts of a selector are sorted and disjoint.
@@ -31,6 +33,14 @@ pub(super) enum End {
 }
 
 impl End {
+    /// Turns the end of watched keys into that of the client's.
+    pub(super) fn without_group(self) -> Self {
+        match self {
+            Self::Before(end) => Self::Before(served_key(&end).to_vec()),
+            Self::Open => Self::Open,
+        }
+    }
+
     pub(super) fn is_after(&self, key: &[u8]) -> bool {
         match self {
             Self::Before(end) => key < &end[..],
@@ -81,7 +91,7 @@ impl<'a> Span<'a> {
     }
 }
 
-fn end_of(prefix: &[u8]) -> End {
+pub(super) fn end_of(prefix: &[u8]) -> End {
     match prefix.iter().rposition(|byte| *byte < u8::MAX) {
         Some(last) => End::Before([&prefix[..last], &[prefix[last] + 1]].concat()),
         None => End::Open,

@@ -44,10 +44,7 @@ impl Merge {
         let mut ranges = Vec::new();
         for (start, end) in watched.parts().filter_map(bounds) {
             let group = Group::from_watched(start).map(|group| group.member_key(b""));
-            let end = match end {
-                End::Before(end) => End::Before(served_key(&end).to_vec()),
-                End::Open => End::Open,
-            };
+            let end = end.without_group();
             let key = Bytes::copy_from_slice(served_key(start));
             heads.push(Reverse(Head {
                 key,

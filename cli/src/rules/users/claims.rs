@@ -5,7 +5,7 @@ use std::slice;
 
 use serde_json::Value;
 
-use crate::args::Condition;
+use crate::args::{Condition, VISITOR};
 use crate::rules::group::Tuple;
 use crate::rules::policy::{Claim, Policy, Rule};
 use crate::rules::value;
@@ -16,6 +16,9 @@ pub(super) type Claimed = Vec<Option<Vec<BTreeSet<Tuple>>>>;
 /// All that the rules read of a token.
 pub(super) fn claimed(policy: &Policy, token: &Value) -> Claimed {
     let read = |rule: &Rule| {
+        if *token == VISITOR && !rule.is_public {
+            return None;
+        }
         let is_admitted = rule
             .token_conditions
             .iter()

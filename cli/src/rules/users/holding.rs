@@ -73,6 +73,7 @@ impl Holding {
                 Some(Source::Parent(parent)) => {
                     let groups = holding.groups[parent.table].iter();
                     groups
+                        .filter(|(group, _)| policy.inherits(rule, group))
                         .map(|(group, since)| (group.inherited(), *since))
                         .collect()
                 }

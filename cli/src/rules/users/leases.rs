@@ -27,6 +27,8 @@ pub(crate) struct Grants {
     policy: Arc<Policy>,
     /// The served tables that have a rule.
     announced: Selector,
+    /// Those that have a public rule.
+    public: Selector,
     /// The key of a stream without any granted one.
     nothing: Selector,
     /// Gives each set of keys an epoch. Each hub has another seed.
@@ -86,7 +88,16 @@ impl Grants {
     pub(crate) fn new(policy: &Arc<Policy>, served: &Selector) -> Option<Arc<Self>> {
         let granted = policy.tables.iter().filter(|table| !table.rules.is_empty());
         let granted = Selector::any(granted.map(|table| Selector::prefix(&table.prefix)));
+        let public = policy
+            .rules
+            .iter()
+            .filter(|rule| rule.is_public)
+            .map(|rule| &policy.tables[rule.table]);
+        let public = public
+            .filter(|table| !table.is_set)
+            .map(|table| Selector::prefix(&table.prefix));
         Some(Arc::new(Self {
+            public: Selector::any(public),
             policy: Arc::clone(policy),
             announced: intersect(&granted, served)?,
             nothing: nothing(served)?,
@@ -135,6 +146,7 @@ impl Grants {
     pub(crate) fn lease(
         self: &Arc<Self>,
         claimed: &Claimed,
+        is_visitor: bool,
         max_groups: usize,
     ) -> Result<Granted, LeaseError> {
         let (sender, revoked) = watch::channel(false);
@@ -168,6 +180,7 @@ impl Grants {
             lease: Lease {
                 grants,
                 id,
+                is_visitor,
                 epoch,
                 revoked,
             },
@@ -250,6 +263,7 @@ impl State {
 pub(crate) struct Lease {
     grants: Arc<Grants>,
     id: u64,
+    is_visitor: bool,
     epoch: u64,
     revoked: watch::Receiver<bool>,
 }
@@ -268,7 +282,11 @@ impl terms::Lease for Lease {
     }
 
     fn announced(&self) -> &Selector {
-        &self.grants.announced
+        if self.is_visitor {
+            &self.grants.public
+        } else {
+            &self.grants.announced
+        }
     }
 
     fn epoch(&self) -> u64 {

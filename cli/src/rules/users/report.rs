@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::holding::Holding;
 use super::{claims, reasons};
-use crate::args::Condition;
+use crate::args::{Condition, VISITOR};
 use crate::rules::group::Group;
 use crate::rules::policy::{Policy, Rule, Source};
 
@@ -23,7 +23,7 @@ pub(super) fn lines(
 ) -> Vec<String> {
     let mut lines = Vec::new();
     let mut is_refused = false;
-    for requirement in requirements {
+    for requirement in requirements.iter().filter(|_| *token != VISITOR) {
         lines.push(requirement.label.line.clone());
         let failure = failure(requirement, token);
         is_refused |= failure.is_some();
@@ -34,7 +34,7 @@ pub(super) fn lines(
         let groups = Vec::from_iter(
             holding.groups[rule.table]
                 .keys()
-                .filter(|group| group.belongs_to(id)),
+                .filter(|group| group.rule() == id),
         );
         let mut keys = BTreeSet::new();
         for group in &groups {
@@ -44,6 +44,9 @@ pub(super) fn lines(
         }
         let values = match rule.parent() {
             _ if groups.is_empty() => "none".to_owned(),
+            Some(parent) if rule.is_public => {
+                format!("the public rows of {}", policy.tables[parent.table].name)
+            }
             Some(parent) => format!("the user's rows of {}", policy.tables[parent.table].name),
             None if rule.compared().next().is_none() => "all".to_owned(),
             None => list(&groups),
@@ -78,12 +81,13 @@ fn through<'a>(
     let is_held = |id: &usize| {
         holding.groups[policy.rules[*id].table]
             .keys()
-            .any(|group| group.belongs_to(*id))
+            .any(|group| group.rule() == *id)
     };
     let ids = tables
         .into_iter()
         .flat_map(|table| policy.tables[table].rules.clone());
-    ids.filter(is_held).map(|id| &policy.rules[id])
+    let held = ids.filter(is_held).map(|id| &policy.rules[id]);
+    held.filter(|source| source.is_public || !rule.is_public)
 }
 
 fn list(groups: &[&Group]) -> String {
@@ -108,6 +112,9 @@ fn reason(
     rows: &View,
 ) -> Option<String> {
     let rule = &policy.rules[id];
+    if *token == VISITOR && !rule.is_public {
+        return Some("a visitor has no token".to_owned());
+    }
     if let Some(failure) = rule
         .token_conditions
         .iter()

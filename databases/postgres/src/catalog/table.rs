@@ -30,6 +30,7 @@ pub(crate) struct Column {
     /// Like `kind`, for the elements of an array.
     pub(crate) element: Option<u32>,
     pub(crate) foreign_keys: Vec<ForeignKey>,
+    pub(crate) is_unique: bool,
 }
 
 #[derive(Debug)]
@@ -149,7 +150,7 @@ async fn describe(
         Vec::from_iter(described.map(|(choice, row)| parse_relation(&choice.name, row, keyless)));
     let mut columns = HashMap::<u32, Vec<ColumnRow>>::new();
     for [oid, column @ ..] in db
-        .query::<14>(&columns_query(tables.iter().flatten(), preference))
+        .query::<15>(&columns_query(tables.iter().flatten(), preference))
         .await?
     {
         columns.entry(number(&oid)?).or_default().push(column);
@@ -199,7 +200,7 @@ fn relations_query(choices: &[Choice], preference: &Preference<'_>) -> String {
 }
 
 /// A row of [`columns_query`], after the table's oid.
-type ColumnRow = [String; 13];
+type ColumnRow = [String; 14];
 
 fn columns_query<'a>(
     tables: impl Iterator<Item = &'a Table>,
@@ -218,7 +219,8 @@ fn columns_query<'a>(
             (WITH RECURSIVE chain(oid) AS (
                 SELECT typelem FROM pg_type WHERE oid = kind AND typoutput = 'array_out'::regproc
                 UNION ALL SELECT typbasetype FROM pg_type JOIN chain USING (oid)
-            ) SELECT oid FROM chain JOIN pg_type USING (oid) WHERE typbasetype = 0), {FOREIGN_KEYS}
+            ) SELECT oid FROM chain JOIN pg_type USING (oid) WHERE typbasetype = 0), {FOREIGN_KEYS},
+            EXISTS(SELECT FROM pg_index i WHERE i.indrelid = attrelid AND i.indisunique AND i.indnkeyatts = 1 AND i.indkey[0] = attnum)
         FROM (SELECT DISTINCT unnest('{{{oids}}}'::oid[])) chosen(root) LEFT JOIN LATERAL {key_index} key_index ON true, pg_attribute,
             LATERAL (WITH RECURSIVE chain(oid, base) AS (
                 SELECT oid, typbasetype FROM pg_type WHERE oid = atttypid
@@ -451,6 +453,7 @@ impl Table {
                 type_name,
                 element,
                 foreign_keys,
+                is_unique,
             ] = row.clone();
             let is_needed = chosen.required().contains(&name) || !in_key.is_empty();
             if is_needed {
@@ -473,6 +476,7 @@ impl Table {
                     labels: serde_json::from_str(&labels).map_err(|_| Error::malformed())?,
                     element: element.parse().ok(),
                     foreign_keys: parse_foreign_keys(&foreign_keys)?,
+                    is_unique: is_unique == "t",
                 });
             } else if is_generated == "t" {
                 self.generated.push(name);
@@ -495,7 +499,7 @@ impl Table {
         let mut table = parse_relation(&name, row, Keyless::Never).unwrap();
         let columns = [("id", "1", "1"), ("v", "2", "")].map(|(name, number, in_key)| {
             [
-                name, number, in_key, "f", "t", "", "", "25", "[]", "0", "text", "", "[]",
+                name, number, in_key, "f", "t", "", "", "25", "[]", "0", "text", "", "[]", "f",
             ]
             .map(String::from)
         });

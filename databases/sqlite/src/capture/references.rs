@@ -18,6 +18,12 @@ const PAIRS: &str = "SELECT pair.id, parent.name, pair.\"from\", target.name, \
         ON ifnull(target.name = pair.\"to\" COLLATE NOCASE, target.pk = pair.seq + 1) \
     ORDER BY pair.id DESC, pair.seq";
 
+/// The columns that are unique by themselves. A rowid has no index.
+const UNIQUE: &str = "SELECT min(part.name) FROM pragma_index_list(?1) AS list, pragma_index_info(list.name) AS part \
+        WHERE list.\"unique\" GROUP BY list.name HAVING count(*) = 1 AND count(part.name) = 1 \
+    UNION SELECT name FROM pragma_table_xinfo(?1) \
+        WHERE pk = 1 AND NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(?1) WHERE pk > 1)";
+
 struct Pair {
     key: i64,
     table: String,
@@ -43,7 +49,10 @@ pub(crate) fn describe(
         })
     });
     let pairs = pairs.doing("read the foreign keys of a table")?;
+    let unique = query(connection, UNIQUE, [table], |row| row.get::<_, String>(0));
+    let unique = unique.doing("read the unique columns of a table")?;
     let describe = |column: &Column| schema::Column {
+        is_unique: unique.iter().any(|name| column.is_called(name)),
         foreign_keys: pairs
             .chunk_by(|a, b| a.key == b.key)
             .filter_map(|key| foreign_key(key, column))

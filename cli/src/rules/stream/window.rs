@@ -1,0 +1,315 @@
+//! The newest rows of a prefix.
+//!
+//! The bytes of keys do not sort as their values, so a window is a filter, and no range. Each state searches the granted
+//! keys for the newest rows, and the oldest of those becomes the window's *start*. Changes below the start are dropped.
+//! The search reads the state that it serves, so the stream's barrier and lease cover the start too.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::hash::Hasher as _;
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
+use bytes::Bytes;
+use kvwatch::mirror::View;
+use kvwatch::{Change, EventRef, PrevValue, Selector};
+use kvwatch_http::terms::{self, Cursor, Translator, WindowRequest};
+use kvwatch_rows::encoding::compare_columns;
+use siphasher::sip::SipHasher24;
+
+use super::intersect::{End, bounds, end_of};
+use super::merge::Merge;
+use crate::rules::group::{Group, served_key};
+
+/// A new state keeps the start of a window that has grown by at most this many rows.
+const MAX_GROWTH: usize = 1_000;
+/// Other streams run after this many keys.
+const STEP_KEYS: usize = 1_000;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Window {
+    prefix: Vec<u8>,
+    last: usize,
+    /// The columns after the prefix. Empty if the window has all rows.
+    start: Vec<u8>,
+    /// A hash of the granted spans for which the start was chosen. Under another grant, it could admit any number of rows.
+    grant: [u8; 8],
+}
+
+impl Window {
+    /// The prefix must end with a slash or a comma.
+    pub(crate) fn new(prefix: Vec<u8>, last: usize) -> Self {
+        Self {
+            prefix,
+            last,
+            start: Vec::new(),
+            grant: [0; 8],
+        }
+    }
+
+    fn admits(&self, columns: &[u8]) -> bool {
+        self.start.is_empty() || compare_columns(columns, &self.start).is_ge()
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        key.strip_prefix(&self.prefix[..])
+            .is_some_and(|columns| self.admits(columns))
+    }
+}
+
+/// The windows of one request.
+#[derive(Debug)]
+pub(crate) struct Windows(pub(crate) Vec<Window>);
+
+impl Windows {
+    /// The most memory for the keys of a state.
+    pub(crate) fn bytes(&self) -> usize {
+        let rows = self.0.iter().map(|window| window.last + MAX_GROWTH);
+        rows.sum::<usize>() * size_of::<Bytes>()
+    }
+}
+
+impl terms::Windows for Windows {
+    fn keys(&self) -> Selector {
+        Selector::any(self.0.iter().map(|window| Selector::prefix(&window.prefix)))
+    }
+
+    fn narrow(
+        &self,
+        inner: Option<Box<dyn Translator>>,
+        request: WindowRequest<'_>,
+    ) -> Result<Box<dyn Translator>, &'static str> {
+        let invalid = "`window` does not fit the parameters `rows`: copy it from the last `ready`, or leave it out";
+        let mut windows = self.0.clone();
+        if let Some(starts) = request.starts {
+            let starts = starts.split_terminator('.');
+            if starts.clone().count() != windows.len() {
+                return Err(invalid);
+            }
+            for (window, start) in windows.iter_mut().zip(starts) {
+                let bytes = BASE64.decode(start).map_err(|_| invalid)?;
+                let (grant, start) = bytes.split_first_chunk().ok_or(invalid)?;
+                window.grant = *grant;
+                window.start = start.to_vec();
+            }
+        }
+        Ok(Box::new(Filter {
+            inner,
+            whole: request.whole.cloned(),
+            windows,
+            wants_prev: request.wants_prev,
+            state: State::default(),
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct Filter {
+    inner: Option<Box<dyn Translator>>,
+    whole: Option<Selector>,
+    windows: Vec<Window>,
+    wants_prev: bool,
+    state: State,
+}
+
+/// The progress of one state.
+#[derive(Debug, Default)]
+struct State {
+    /// The number of windows whose rows are known.
+    searched: usize,
+    /// The keys of those rows, in the order of their bytes.
+    keys: Arc<Vec<Bytes>>,
+    search: Option<Search>,
+}
+
+impl Translator for Filter {
+    fn client_keys(&self, watched: &Selector) -> Selector {
+        let inner = self.inner.as_ref();
+        inner.map_or_else(|| watched.clone(), |inner| inner.client_keys(watched))
+    }
+
+    fn prepare_state(&mut self, view: &View, watched: &Selector) -> bool {
+        let state = &mut self.state;
+        let window = &mut self.windows[state.searched];
+        let mut search = state
+            .search
+            .take()
+            .unwrap_or_else(|| Search::new(window, watched));
+        if !search.step(view) {
+            state.search = Some(search);
+            return false;
+        }
+        let keys = Arc::make_mut(&mut state.keys);
+        keys.extend(search.finish(window));
+        keys.sort();
+        state.searched += 1;
+        state.searched == self.windows.len()
+    }
+
+    fn cursor(&self, watched: &Selector) -> Cursor {
+        let mut whole = self.whole.as_ref().map(|whole| Merge::new(whole, watched));
+        let keys = Arc::clone(&self.state.keys);
+        Box::new(move |view, from| {
+            let in_window = keys.get(keys.partition_point(|key| key < from)).cloned();
+            let in_whole = whole.as_mut().and_then(|merge| merge.seek(view, from));
+            in_window.into_iter().chain(in_whole).min()
+        })
+    }
+
+    fn finish_state(&mut self) -> Option<String> {
+        self.state = State::default();
+        let starts = self
+            .windows
+            .iter()
+            .map(|window| BASE64.encode([&window.grant[..], &window.start].concat()) + ".");
+        Some(starts.collect())
+    }
+
+    fn push(&mut self, event: EventRef<'_>) -> Option<Change> {
+        let key = served_key(event.key());
+        let is_whole = self.whole.as_ref().is_some_and(|whole| whole.matches(key));
+        if !is_whole && !self.windows.iter().any(|window| window.contains(key)) {
+            return None;
+        }
+        match &mut self.inner {
+            Some(inner) => inner.push(event),
+            None if self.wants_prev => Some(event.to_change()),
+            None => Some(event.to_change().with_prev_value(PrevValue::Unavailable)),
+        }
+    }
+
+    fn finish(&mut self) -> Option<Change> {
+        self.inner.as_mut()?.finish()
+    }
+}
+
+/// One pass over the granted keys of a window.
+#[derive(Debug)]
+struct Search {
+    unread: Vec<Span>,
+    /// A row may come through several groups, so this is a set.
+    newest: BTreeSet<Ranked>,
+    capacity: usize,
+    grant: [u8; 8],
+    prefix_len: usize,
+}
+
+/// Keys of the mirror.
+#[derive(Debug)]
+struct Span {
+    start: Vec<u8>,
+    end: Vec<u8>,
+    /// The number of bytes before each served key.
+    group_len: usize,
+}
+
+impl Search {
+    fn new(window: &Window, watched: &Selector) -> Self {
+        let within = |(start, end): (&[u8], End)| {
+            let group = Group::from_watched(start)
+                .map(|group| group.member_key(b""))
+                .unwrap_or_default();
+            let End::Before(end) = end.without_group().min(end_of(&window.prefix)) else {
+                return None;
+            };
+            let start = served_key(start).max(&window.prefix);
+            (start < &end[..]).then(|| Span {
+                start: [&group, start].concat(),
+                end: [&group[..], &end].concat(),
+                group_len: group.len(),
+            })
+        };
+        let unread = Vec::from_iter(watched.parts().filter_map(bounds).filter_map(within));
+        // Without a key, all instances compute the same hash.
+        let mut hasher = SipHasher24::new();
+        unread.iter().for_each(|span| hasher.write(&span.start));
+        let grant = hasher.finish().to_le_bytes();
+        let keeps_start = grant == window.grant;
+        Self {
+            unread,
+            grant,
+            newest: BTreeSet::new(),
+            // One more row shows that the window has grown too far.
+            capacity: window.last + if keeps_start { MAX_GROWTH + 1 } else { 0 },
+            prefix_len: window.prefix.len(),
+        }
+    }
+
+    /// Returns whether all keys were read.
+    fn step(&mut self, view: &View) -> bool {
+        let mut budget = STEP_KEYS;
+        while budget > 0
+            && let Some(mut span) = self.unread.pop()
+        {
+            budget -= 1;
+            // The greatest bytes are mostly the newest rows, so few later keys displace them.
+            for (key, _) in view.range(span.start.clone()..span.end.clone()).rev() {
+                self.offer(key, span.group_len);
+                if budget == 0 {
+                    span.end = key.to_vec();
+                    self.unread.push(span);
+                    break;
+                }
+                budget -= 1;
+            }
+        }
+        self.unread.is_empty()
+    }
+
+    fn offer(&mut self, key: &Bytes, group_len: usize) {
+        let columns = &key[group_len + self.prefix_len..];
+        let is_older = |oldest: &Ranked| compare_columns(columns, oldest.columns()).is_le();
+        if self.newest.len() == self.capacity && self.newest.first().is_some_and(is_older) {
+            return;
+        }
+        self.newest.insert(Ranked {
+            key: key.slice(group_len..),
+            prefix_len: self.prefix_len,
+        });
+        if self.newest.len() > self.capacity {
+            self.newest.pop_first();
+        }
+    }
+
+    /// Moves the window's start unless it can stay, and returns the keys from there on.
+    fn finish(self, window: &mut Window) -> impl Iterator<Item = Bytes> {
+        let newest = || self.newest.iter().rev();
+        let mut count = newest()
+            .take_while(|row| window.admits(row.columns()))
+            .count();
+        if !(window.last..self.capacity).contains(&count) {
+            count = window.last;
+            window.start = newest()
+                .nth(count - 1)
+                .map(|row| row.columns().to_vec())
+                .unwrap_or_default();
+        }
+        window.grant = self.grant;
+        self.newest.into_iter().rev().take(count).map(|row| row.key)
+    }
+}
+
+/// A served key, in the order of its values.
+#[derive(Debug, PartialEq, Eq)]
+struct Ranked {
+    key: Bytes,
+    prefix_len: usize,
+}
+
+impl Ranked {
+    fn columns(&self) -> &[u8] {
+        &self.key[self.prefix_len..]
+    }
+}
+
+impl Ord for Ranked {
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare_columns(self.columns(), other.columns())
+    }
+}
+
+impl PartialOrd for Ranked {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}

@@ -1,0 +1,122 @@
+"""`public` rules, and rows that are the same for everybody."""
+
+import resource
+
+import httpx
+import teams
+from teams import token
+from users import bearer
+
+FORUM = """
+key projects=
+public projects if tag=open
+grant projects.id=token.sub
+public tasks.project_id=projects.id
+grant people
+require token.aal=aal2
+"""
+PUBLIC = ["projects/1", "tasks/1,1"]
+
+
+class SqliteTest(teams.SqliteTeams):
+    def setUp(self):
+        super().setUp()
+        self.commit(
+            "INSERT INTO projects VALUES(1, 'open'), (2, 'closed')",
+            "INSERT INTO tasks VALUES(1, 1, ''), (2, 2, '')",
+            "INSERT INTO people(id) VALUES(1)",
+        )
+
+    def rules(self, text):
+        (self.directory / "rules").write_text(text)
+        return f"--rules={self.directory / 'rules'}"
+
+    def serve_rules(self, text=FORUM):
+        self.serve_with(f"{self.rules(text)} --jwt-audience kvwatch")
+
+    def explain(self, text, status=0):
+        return self.kvwatch("serve", self.source, self.rules(text), "--explain=Visitor", status=status)
+
+    def test_visitor_gets_only_public_rows(self):
+        self.serve_rules()
+        stream = self.stream(None)
+        self.assertEqual(stream.until("ready"), PUBLIC)
+        self.assertIn('"visitor":true', stream.text)
+        self.assertNotIn("people", stream.text)
+        self.commit("UPDATE projects SET tag = 'open' WHERE id = 2", "UPDATE people SET tag = 'new'")
+        self.assertEqual(stream.until("changes"), ["projects/2", "tasks/2,2"])
+        self.assertEqual(self.stream(None, prefix="people/").status, 401)
+
+    def test_public_child_follows_no_private_rule(self):
+        self.serve_rules()
+        self.assertEqual(self.state(token(sub=2, aal="aal2")), ["people/1", "projects/1", "projects/2", "tasks/1,1"])
+
+    def test_bad_credentials_are_no_visit(self):
+        self.serve_rules()
+        for bad in ["", "junk", token(sub=2, aal="aal2", exp=1)]:
+            self.assertEqual(self.stream(bad).status, 401)
+        self.assertEqual(self.stream(None, _visitor="false").status, 401)
+        self.assertEqual(self.stream(token(sub=2)).status, 403)
+
+    def test_no_other_rule_admits_visitors(self):
+        self.serve_rules("grant people")
+        self.assertEqual(self.stream(None).status, 401)
+
+    def test_other_routes_stay_closed(self):
+        self.serve_rules()
+        without_keys = self.serve(self.source, "--public=projects if tag=open", "--table=people")
+        for server in [self.server, without_keys]:
+            self.assertEqual(httpx.get(f"{server.url}/metrics").status_code, 401)
+            self.assertIn(httpx.get(f"{server.url}/").status_code, [401, 403])
+            self.assertNotIn("projects", httpx.get(f"{server.url}/events").text)
+        self.server = without_keys
+        self.assertEqual(self.state(None), ["projects/1"])
+        self.assertEqual(self.stream("junk").status, 401)
+
+    def test_modules_header_needs_a_bearer_token(self):
+        self.serve_rules()
+        foreign = {"origin": "http://other.example", "kvwatch-module": "1"}
+        for login, status in [({}, 403), (bearer("junk"), 401), (bearer(token(aal="aal2")), 200)]:
+            self.assertEqual(self.stream(None, headers=foreign | login, post=True).status, status)
+
+    def test_public_rule_reads_nothing_of_a_user(self):
+        for rule in ["tasks.project_id=token.sub", "tasks if token.role=NULL", "tasks if projects"]:
+            self.assertIn("no claims and no roles", self.explain(f"public projects\npublic {rule}", status=1))
+        self.assertIn("no public rule", self.explain("grant projects\npublic tasks.project_id=projects.id", status=1))
+
+    def test_explain_shows_a_visitor(self):
+        report = self.explain(FORUM)
+        self.assertIn("values: the public rows of projects\n  rows: 1\n", report)
+        self.assertIn("grant people\n  values: none\n  rows: 0\n  reason: a visitor has no token", report)
+        self.assertNotRegex(report, "refuse|warning")
+
+    def test_visitors_leave_room_for_users(self):
+        self.serve_rules()
+        resource.prlimit(self.server.process.pid, resource.RLIMIT_NOFILE, (400, 400))
+        # Each of these counts as 100 streams.
+        self.assertEqual([self.stream(None, progress=10).status for _ in range(3)], [200, 200, 429])
+        self.assertIn("all visitors together", self.stream(None).text)
+        self.assertEqual(self.stream(token(sub=2, aal="aal2")).status, 200)
+
+    def test_shared_links_cost_a_user_nothing(self):
+        links = ",".join(f"({id}, {id})" for id in range(2, 12_000))
+        self.commit(f"INSERT INTO members(id, project_id) VALUES {links}")
+        self.serve_with("--set links=members --grant links --grant tasks.project_id=links.project_id --max-user-memory 1MB")
+        stream = self.stream(token(sub=7))
+        self.assertEqual(stream.until("ready"), ["tasks/2,2"])
+        self.commit("INSERT INTO members(id, project_id) VALUES(0, 1), (1, 1)")
+        self.assertEqual(stream.until("changes"), ["tasks/1,1"])
+        self.commit("DELETE FROM members WHERE id IN(1, 2)")
+        self.assertEqual(stream.until("changes"), ["tasks/2,2"])
+
+    def test_second_rule_of_an_identity_warns(self):
+        self.commit("CREATE TABLE accounts(id integer PRIMARY KEY, auth text UNIQUE, partial text, owner text, gone text, UNIQUE(owner, gone))")
+        self.commit("CREATE UNIQUE INDEX living ON accounts(partial) WHERE gone IS NULL")
+        for column in ["auth", "partial", "id", "owner"]:
+            own = f"key accounts=\ngrant accounts.{column}=token.sub\ngrant tasks.project_id=accounts.id\n"
+            self.assertEqual("--set me=accounts" in self.explain(own + "grant accounts if gone=NULL"), column != "owner", column)
+        self.assertNotIn("--set", self.explain("grant accounts.auth=token.sub\ngrant tasks.project_id=accounts.id"))
+
+
+class PostgresTest(SqliteTest, teams.PostgresTeams):
+    pass
