@@ -293,6 +293,11 @@ class IncrementalTest(Modes, FileTest):
         while "ready" not in summary(run.line()):
             self.assertLess(self.runs(), 76)
 
+    def test_transaction_may_insert_children_first(self):
+        self.insert(child=1, parent=1)
+        condition = "if grep -q child input; then [ -e parent ] || exit 1; else touch parent; fi"
+        self.assertEqual(keys(self.follow(condition), 2), ["parent", "child"])
+
     def test_strict_copy_of_a_tree_catches_up(self):
         self.sql("CREATE TABLE folders(id integer PRIMARY KEY, parent integer REFERENCES folders)")
         self.sql("INSERT INTO folders VALUES(1, NULL), (2, NULL), (3, 2)")

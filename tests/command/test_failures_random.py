@@ -1,6 +1,7 @@
 """Random outages, rate limits, refusals and kills in each mode of `run`. Each row must end in the copy or among the dead letters.
 
-Half of the histories have bad rows and `--dead-letters`. The others copy a tree whose deletes cascade.
+Half of the histories have bad rows and `--dead-letters`. The others copy a tree whose deletes cascade. A child's key precedes its
+parent's, because the difference after a kill comes in the order of the keys.
 
 HISTORIES=n runs more histories in each mode, and SEED=n chooses the first.
 """
@@ -53,8 +54,6 @@ class History:
         (self.directory / "plan").mkdir(parents=True)
         self.is_tree = seed % 2 == 0
         self.rows = {}
-        # A parent precedes its children here, so that no cycle forms.
-        self.order = [*self.dice.sample(range(11, 20), 9), 99]
         self.versions = iter(range(10_000))
 
     def play(self):
@@ -66,7 +65,7 @@ class History:
             self.plan()
             self.start()
             self.run.says("watching")
-            self.execute(";".join(self.put(key) for key in self.order[:-1]))
+            self.execute(";".join(self.put(key) for key in range(19, 10, -1)))
             for _ in range(6):
                 time.sleep(self.dice.choice([0, 0.02, 0.3]))
                 if self.dice.random() < 0.08:
@@ -96,8 +95,8 @@ class History:
             self.start()
 
     def put(self, key, without=None):
-        parents = [other for other in self.order[: self.order.index(key)] if self.is_tree and other in self.rows and other != without]
-        parent = self.dice.choice(parents[-2:] or [None])
+        parents = sorted(other for other in self.rows if self.is_tree and other > key and other != without)
+        parent = self.dice.choice(parents[:2] or [None])
         title = f"{'bad' if not self.is_tree and self.dice.random() < 0.15 else 'good'} {next(self.versions)}"
         self.rows[key] = {"id": key, "parent": parent, "title": title}
         update = "ON CONFLICT(id) DO UPDATE SET parent = excluded.parent, title = excluded.title"
@@ -106,7 +105,7 @@ class History:
     def change(self):
         """Updates a row, or dissolves it: most of its children move to another parent first."""
         key = self.dice.choice(list(self.rows))
-        if key == self.order[0] or self.dice.random() < 0.6:
+        if key == 19 or self.dice.random() < 0.6:
             return self.put(key)
         children = [child for child, row in self.rows.items() if row["parent"] == key and self.dice.random() < 0.9]
         statements = [self.put(child, without=key) for child in children]

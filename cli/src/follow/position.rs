@@ -78,12 +78,6 @@ impl Keeper {
         self.stored().is_some()
     }
 
-    /// Whether the last process has ended before its command had handled all lines.
-    pub(crate) fn has_unfinished_run(&self) -> bool {
-        self.stored()
-            .is_some_and(|progress| progress.unfinished.is_some())
-    }
-
     /// Makes the follower of this process start with a state.
     pub(crate) fn require_state(&mut self) {
         if let Some(file) = &mut self.file {

@@ -16,7 +16,6 @@
 //!
 //! The [`Policy`] shrinks runs that fail, down to one row. From there, a [`Detour`] looks for a way past that row.
 
-mod cascade;
 mod compose;
 mod conclude;
 mod detour;
@@ -66,8 +65,6 @@ pub(super) struct Incremental {
     /// The state whose difference waits.
     state: Option<State>,
     queue: Queue,
-    /// Whether the next difference replaces unfinished work, whose order may have kept a delete from cascading.
-    is_interrupted: bool,
     tables: Tables,
     policy: Policy,
     max_backlog: usize,
@@ -107,8 +104,6 @@ struct Attempt {
     /// The number of rows in the queue at its start.
     waiting: usize,
     updates: Vec<Update>,
-    /// Whether its rows are [repeats](cascade).
-    is_repeat: bool,
     earlier_phase: Phase,
     /// The phase after a success.
     phase: Phase,
@@ -159,7 +154,6 @@ impl Incremental {
             reset_reason,
             state: None,
             queue: Queue::default(),
-            is_interrupted: keeper.has_unfinished_run(),
             tables: Tables::default(),
             policy: Policy::new(args, header.max_rows, MAX_ROWS)?,
             max_backlog: args.max_backlog,
@@ -198,7 +192,6 @@ impl Incremental {
 
     /// Drops the waiting work. A state must follow.
     fn clear(&mut self) {
-        self.is_interrupted |= self.has_work();
         self.state = None;
         self.queue = Queue::default();
         self.split = None;
@@ -209,26 +202,13 @@ impl Incremental {
     }
 
     fn compare(&mut self) -> Result<(), LedgerError> {
-        let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) else {
-            return Ok(());
-        };
-        let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
-        self.tables
-            .deletes_first(&mut keys, |(key, _)| key, |(_, edit)| *edit == Edit::Delete);
-        // Otherwise a job under cron would get unchanged rows at each start.
-        let endangered = if self.is_interrupted {
-            cascade::endangered(&keys, &state.view, &self.tables)
-        } else {
-            Vec::new()
-        };
-        let repeats = self.ledger.add_repeats(&endangered)?.into_iter();
-        let (repeats, gone): (Vec<_>, Vec<_>) =
-            repeats.partition(|key| state.view.contains_key(key));
-        self.ledger.remove_repeats(&gone)?;
-        self.queue
-            .set_difference(keys, mem::take(&mut self.is_interrupted));
-        self.queue.repeats = repeats;
-        state.is_compared = true;
+        if let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) {
+            let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
+            self.tables
+                .deletes_first(&mut keys, |(key, _)| key, |(_, edit)| *edit == Edit::Delete);
+            self.queue.set_difference(keys);
+            state.is_compared = true;
+        }
         Ok(())
     }
 }
@@ -245,12 +225,10 @@ impl Work for Incremental {
     fn begin(&mut self, stamp: Option<&str>) -> Result<Portion<'_>, WorkError> {
         let header = self.compare().and_then(|()| self.ledger.header());
         let header = header.map_err(|error| explain(&self.path, &error))?;
-        let step = self.detour.next_step(&self.queue, &self.tables);
         let mut attempt = Attempt {
-            step,
+            step: self.detour.next_step(&self.queue, &self.tables),
             is_outdated: false,
-            waiting: self.queue.len() + self.queue.repeats.len(),
-            is_repeat: self.queue.is_repeat(step.first_row()),
+            waiting: self.queue.len(),
             updates: Vec::new(),
             earlier_phase: header.phase,
             phase: header.phase,
@@ -266,14 +244,10 @@ impl Work for Incremental {
             .nth(has_reset_and_row.into())
         {
             attempt.first_line = line.to_vec();
-            // Repeats stay in their own list, which keeps their order.
-            let unknown = if attempt.is_repeat {
-                &[]
-            } else {
-                &attempt.updates[..]
-            };
             // The lower limit is stored in advance, so that it also holds after a kill, and for the next `--once`.
-            let marked = self.ledger.mark(unknown, stamp, attempt.lower_limit());
+            let marked = self
+                .ledger
+                .mark(&attempt.updates, stamp, attempt.lower_limit());
             repeat = Repeat::Difference(marked.map_err(|error| explain(&self.path, &error))?);
         }
         self.policy.note_start();

@@ -1,6 +1,6 @@
 //! The end of one run: what leaves the queue, and what the next run tries.
 
-use super::detour::{Detour, Exit, Step, may_cascade, needs_restart};
+use super::detour::{Detour, Exit, Step, may_cascade, needs_restart, withholds_delete};
 use super::ledger::{Phase, Update};
 use super::queue::Change;
 use super::{Attempt, Incremental, Split, State, explain};
@@ -10,7 +10,8 @@ use crate::run::supervisor::Cause;
 use crate::run::work::{Rest, WorkError};
 use crate::terminal::{Escaped, say};
 
-const RESTART_ADVICE: &str = ". If it refuses that value, restart `run`, because a delete that may cascade keeps later lines from coming early";
+const RESTART_ADVICE: &str = ". If it refuses that value, restart `run`, because the newer one waits for a delete that may cascade";
+const DELETE_ADVICE: &str = ". If it conflicts with a deleted row, delete that in your copy, because a delete that may cascade cannot come early";
 
 impl Incremental {
     pub(super) fn note_success(&mut self, attempt: &Attempt) -> Result<Rest, WorkError> {
@@ -27,12 +28,6 @@ impl Incremental {
                 Step::First | Step::Rejoined => self.policy.note_success(updates.len()),
             }
             self.confirm(updates, attempt.phase)?;
-            if attempt.is_repeat {
-                let removed = self
-                    .ledger
-                    .remove_repeats(updates.iter().map(|update| &update.key));
-                removed.map_err(|error| explain(&self.path, &error))?;
-            }
         }
         self.owed_commit = None;
         match attempt.step {
@@ -139,6 +134,7 @@ impl Incremental {
                 self.policy.forget_failures();
             }
             None if needs_restart(&self.queue, &self.tables) => retry.detail += RESTART_ADVICE,
+            None if withholds_delete(&self.queue, &self.tables) => retry.detail += DELETE_ADVICE,
             None => {}
         }
         let has_other_row = exit.is_some()
@@ -177,7 +173,6 @@ impl Incremental {
 
     fn remove_first(&mut self, attempt: &Attempt) {
         self.queue.remove_first(attempt.updates.len());
-        self.queue.start_repeats();
         self.detour = Detour::default();
         if attempt.updates.len() >= attempt.waiting {
             self.policy.refusal = Refusal::Unexpected;

@@ -10,7 +10,6 @@
 //!
 //! **A delete that can cascade passes no update,** because that may move a row away from the deleted parent. A later line of the
 //! key may not pass such a delete either. Another row may, but that changes nothing in the queue: it comes again in its place.
-//! After a restart, the rows that a [cascade](super::cascade) can take from a tree are repeated, so its deletes are free to move.
 
 #[cfg(test)]
 mod tests;
@@ -29,15 +28,6 @@ pub(super) enum Step {
     Trial(usize),
     /// The first row with the rest of its transaction or difference. Some constraints hold only at a commit.
     Rejoined,
-}
-
-impl Step {
-    pub(super) fn first_row(self) -> usize {
-        match self {
-            Self::Trial(index) => index,
-            Self::First | Self::Rejoined => 0,
-        }
-    }
 }
 
 /// While the first row fails, these take turns.
@@ -135,21 +125,19 @@ impl Detour {
     }
 }
 
-/// Whether a delete that may cascade forbids a trial.
+/// Whether the first row has a later line that no trial may pass on.
 pub(super) fn needs_restart(queue: &Queue, tables: &Tables) -> bool {
-    let rows = Unordered::find(queue, tables);
-    rows.movable < rows.all
-        || later_line(queue).is_some_and(|line| may_cascade(queue, tables, line + 1))
+    later_line(queue).is_some_and(|line| may_cascade(queue, tables, line + 1))
 }
 
-/// Whether a delete before `end` may take a row from a copy for good.
+/// Whether the first row's difference has a delete that no trial may pass on.
+pub(super) fn withholds_delete(queue: &Queue, tables: &Tables) -> bool {
+    let rows = Unordered::find(queue, tables);
+    rows.movable < rows.all
+}
+
+/// Whether a delete before `end` may cascade in a copy.
 pub(super) fn may_cascade(queue: &Queue, tables: &Tables, end: usize) -> bool {
-    if end < queue.difference_len()
-        && queue.has_guarded_difference()
-        && tables.is_tree(queue.key(0))
-    {
-        return false;
-    }
     let deletes = (0..end).filter(|index| queue.edit(*index) == Edit::Delete);
     let prefixes = BTreeSet::from_iter(deletes.map(|index| tables.prefix(queue.key(index))));
     prefixes
@@ -198,7 +186,7 @@ impl Unordered {
             .skip_while(|index| queue.edit(*index) != Edit::Replace)
             .find(|index| queue.edit(*index) == Edit::Delete);
         let movable = late_delete
-            .filter(|_| tables.is_referenced(table) && !queue.has_guarded_difference())
+            .filter(|_| tables.is_referenced(table))
             .unwrap_or(all);
         Self { all, movable }
     }

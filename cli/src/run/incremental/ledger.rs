@@ -132,8 +132,6 @@ pub(super) enum Edit {
     /// The command is known to lack the row.
     Insert,
     Replace,
-    /// The command has had this value, but a cascade may have taken the row.
-    Repeat,
     Delete,
 }
 
@@ -279,40 +277,6 @@ impl Ledger {
         write_header(&transaction, &header)?;
         transaction.commit()?;
         Ok(next)
-    }
-
-    /// Appends to the rows that a [cascade](super::cascade) may have taken from the command. Returns all of them, in order.
-    pub(super) fn add_repeats(&mut self, keys: &[Bytes]) -> Result<Vec<Bytes>, LedgerError> {
-        // Earlier releases lack this table, and ignore it.
-        self.connection
-            .execute_batch("CREATE TABLE IF NOT EXISTS repeats(key BLOB NOT NULL UNIQUE)")?;
-        self.execute_for("REPLACE INTO repeats VALUES(?1)", keys)?;
-        let mut statement = self
-            .connection
-            .prepare("SELECT key FROM repeats ORDER BY rowid")?;
-        let keys = statement.query_map([], |row| row.get::<_, Vec<u8>>(0).map(Bytes::from))?;
-        Ok(keys.collect::<Result<_, _>>()?)
-    }
-
-    pub(super) fn remove_repeats<'a>(
-        &mut self,
-        keys: impl IntoIterator<Item = &'a Bytes>,
-    ) -> Result<(), LedgerError> {
-        self.execute_for("DELETE FROM repeats WHERE key = ?1", keys)
-    }
-
-    fn execute_for<'a>(
-        &mut self,
-        sql: &str,
-        keys: impl IntoIterator<Item = &'a Bytes>,
-    ) -> Result<(), LedgerError> {
-        let transaction = self.connection.transaction()?;
-        let mut statement = transaction.prepare(sql)?;
-        for key in keys {
-            statement.execute([&key[..]])?;
-        }
-        drop(statement);
-        Ok(transaction.commit()?)
     }
 
     /// Notes that the command has handled the updates of the last [`mark`](Self::mark), and has reached this phase.

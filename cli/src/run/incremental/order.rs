@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use kvwatch_rows::RowKey;
-use kvwatch_rows::schema::{ForeignKey, Schema};
+use kvwatch_rows::schema::Schema;
 use kvwatch_sqlite::TableReader;
 
 use crate::rules::table_name;
@@ -59,7 +59,11 @@ impl Tables {
     ) {
         for table in rows.chunk_by_mut(|one, next| self.prefix(key(one)) == self.prefix(key(next)))
         {
-            if table.iter().any(&is_delete) && !self.is_tree(key(&table[0])) {
+            if table.iter().any(&is_delete)
+                && !self
+                    .name(key(&table[0]))
+                    .is_some_and(|name| self.references(&name, &name))
+            {
                 // The sort is stable.
                 table.sort_by_key(|row| !is_delete(row));
             }
@@ -68,26 +72,12 @@ impl Tables {
 
     /// Whether deleting this key may cascade in a copy: a watched table references its table, or the schema is unknown.
     pub(super) fn is_referenced(&self, key: &[u8]) -> bool {
-        self.has_rows && (self.name(key).is_none() || !self.references_to(key).is_empty())
-    }
-
-    /// Whether the table of this key is known to reference itself.
-    pub(super) fn is_tree(&self, key: &[u8]) -> bool {
-        self.name(key)
-            .is_some_and(|name| !self.foreign_keys(&name, &name).is_empty())
-    }
-
-    /// The foreign keys that reference the table of this key, each with its own table.
-    pub(super) fn references_to(&self, key: &[u8]) -> Vec<(&str, ForeignKey)> {
-        let Some(parent) = self.name(key) else {
-            return Vec::new();
-        };
-        let mut references = Vec::new();
-        for child in &self.names {
-            let keys = self.foreign_keys(child, &parent);
-            references.extend(keys.into_iter().map(|foreign| (&**child, foreign)));
-        }
-        references
+        self.has_rows
+            && self.name(key).is_none_or(|parent| {
+                self.names
+                    .iter()
+                    .any(|child| self.references(child, &parent))
+            })
     }
 
     /// The table of a key, if its columns are known.
@@ -96,11 +86,9 @@ impl Tables {
         self.schema.get(key.table()).map(|_| key.table().to_owned())
     }
 
-    fn foreign_keys(&self, child: &str, parent: &str) -> Vec<ForeignKey> {
+    fn references(&self, child: &str, parent: &str) -> bool {
         let columns = self.schema.get(child).unwrap_or_default();
-        let all = columns.iter().flat_map(|column| &column.foreign_keys);
-        all.filter(|foreign| foreign.table.eq_ignore_ascii_case(parent))
-            .cloned()
-            .collect()
+        let mut foreign_keys = columns.iter().flat_map(|column| &column.foreign_keys);
+        foreign_keys.any(|foreign| foreign.table.eq_ignore_ascii_case(parent))
     }
 }

@@ -18,10 +18,6 @@ pub(super) struct Change {
 #[derive(Default)]
 pub(super) struct Queue {
     difference: VecDeque<(Bytes, Edit)>,
-    /// These keys take the place of the difference once it has ended. They have no index before.
-    pub(super) repeats: Vec<Bytes>,
-    /// Whether the repeats have each row that the deletes of the difference can take from a tree.
-    is_guarded: bool,
     changes: VecDeque<Change>,
     /// The size of the lines of all changes.
     bytes: usize,
@@ -69,24 +65,8 @@ impl Queue {
         index..self.difference.len() + changes
     }
 
-    pub(super) fn set_difference(&mut self, keys: Vec<(Bytes, Edit)>, is_guarded: bool) {
+    pub(super) fn set_difference(&mut self, keys: Vec<(Bytes, Edit)>) {
         self.difference = keys.into();
-        self.is_guarded = is_guarded;
-    }
-
-    pub(super) fn has_guarded_difference(&self) -> bool {
-        self.is_guarded && !self.difference.is_empty()
-    }
-
-    pub(super) fn start_repeats(&mut self) {
-        if self.difference.is_empty() {
-            self.difference
-                .extend(self.repeats.drain(..).map(|key| (key, Edit::Repeat)));
-        }
-    }
-
-    pub(super) fn is_repeat(&self, index: usize) -> bool {
-        matches!(self.difference.get(index), Some((_, Edit::Repeat)))
     }
 
     pub(super) fn push(&mut self, change: Change) {

@@ -94,7 +94,10 @@ fn deliver(rows: &[Row], tables: &Tables, mut is_down: impl FnMut() -> bool) -> 
             assert_eq!(queue.bytes(), 0);
             return Some(copy);
         }
-        let index = detour.next_step(&queue, tables).first_row();
+        let index = match detour.next_step(&queue, tables) {
+            Step::Trial(index) => index,
+            Step::First | Step::Rejoined => 0,
+        };
         let change = queue.change(index).unwrap();
         let row: Row = (change.update.key[2], change.line[..].try_into().ok());
         let is_good = row.1.is_none_or(|value| value[0] == GOOD);
@@ -234,15 +237,12 @@ fn refused_row_moves_to_its_tables_end() {
     ] {
         let tables = tables(is_tree);
         let mut queue = Queue::default();
-        queue.set_difference(
-            vec![
-                (key_of(1), first),
-                (key_of(2), Edit::Insert),
-                (key_of(3), Edit::Delete),
-                ("u/1".into(), Edit::Insert),
-            ],
-            false,
-        );
+        queue.set_difference(vec![
+            (key_of(1), first),
+            (key_of(2), Edit::Insert),
+            (key_of(3), Edit::Delete),
+            ("u/1".into(), Edit::Insert),
+        ]);
         let mut detour = Detour::default();
         for _outage in 0..12 {
             detour.note_failure(&mut queue, &tables);
@@ -264,14 +264,11 @@ fn refused_row_moves_to_its_tables_end() {
 fn row_that_passes_a_delete_comes_again() {
     let tables = tables(true);
     let mut queue = Queue::default();
-    queue.set_difference(
-        vec![
-            (key_of(1), Edit::Delete),
-            (key_of(2), Edit::Replace),
-            (key_of(3), Edit::Insert),
-        ],
-        false,
-    );
+    queue.set_difference(vec![
+        (key_of(1), Edit::Delete),
+        (key_of(2), Edit::Replace),
+        (key_of(3), Edit::Insert),
+    ]);
     let mut detour = Detour::default();
     detour.note_failure(&mut queue, &tables);
     for trial in [1, 2] {
