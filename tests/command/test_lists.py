@@ -1,0 +1,88 @@
+"""The snippets of docs/lists.md in Chromium, against the guide's tables and rules."""
+
+import re
+import time
+
+from browser import browser, run
+from manual.pages import ROOT, example
+from processes import CommandTest, eventually
+from users import SECRET, sign
+
+PAGE = "docs/lists.md"
+# Board 1 is public, and board 2 is for members.
+PUBLIC = list(range(1, 121))
+PRIVATE = [201, 202]
+OPEN = """
+const [code, token] = args;
+window.auth = { token, getToken: () => auth.token, logOut: async () => (auth.token = null) };
+window.render = (posts) => (window.shown = posts.map((post) => post.id));
+const script = Object.assign(document.createElement("script"), { type: "module", textContent: code });
+document.head.append(script);
+"""
+
+
+def user_token():
+    return sign({"sub": "7", "aud": "shop", "exp": time.time() + 3600})
+
+
+class ForumTest(CommandTest):
+    def setUp(self):
+        super().setUp()
+        self.file = self.directory / "forum.db"
+        self.sql("PRAGMA journal_mode = WAL")
+        for table in re.findall(r'CREATE TABLE [^;"]+', (ROOT / PAGE).read_text()):
+            self.sql(table)
+        self.sql("INSERT INTO boards VALUES(1, 'public'), (2, 'members')")
+        self.sql("INSERT INTO users VALUES(7, 'Ann')")
+        for board, posts in [(1, PUBLIC), (2, PRIVATE)]:
+            self.sql("INSERT INTO posts SELECT value, ?, '' FROM json_each(?)", board, str(posts))
+        rules = self.directory / "forum.rules"
+        rules.write_text(example(PAGE, "key boards="))
+        secret = self.directory / "secret"
+        secret.write_text(SECRET)
+        self.server = self.serve(self.file, "--rules", rules, "--jwt-key-file", secret, "--jwt-audience", "shop")
+
+    def open(self, token=None):
+        """Runs the first snippet, and leaves its names to the later ones."""
+        self.addCleanup(browser().get_log, "browser")
+        self.addCleanup(browser().get, "about:blank")
+        browser().get(f"{self.server.url}/livez")
+        run(OPEN, example(PAGE, "posts.subscribe") + "\nObject.assign(window, { LiveMap, token, map, posts });", token)
+        self.expect(PUBLIC[-50:])
+
+    def scroll_back(self):
+        self.assertEqual(run(example(PAGE, "const show") + "\nwindow.show = show; return shown;"), PUBLIC[-100:])
+
+    def expect(self, posts):
+        eventually(lambda: run("return window.shown") == posts, lambda: (run("return window.shown"), browser().get_log("browser")))
+
+    def keys(self):
+        return run("return [...map.keys()].sort()")
+
+    def test_a_window_neither_evicts_nor_refills(self):
+        self.open()
+        self.sql("INSERT INTO posts VALUES(1000, 1, '')")
+        self.expect([*PUBLIC[-50:], 1000])
+        self.sql("DELETE FROM posts WHERE id >= 120")
+        self.expect(PUBLIC[-50:-1])
+
+    def test_a_list_scrolls_back_and_trims(self):
+        self.open()
+        self.scroll_back()
+        self.assertEqual(run("await show(1, 150); return shown"), PUBLIC)
+        self.assertEqual(run("await show(1, 10); return shown"), PUBLIC[-10:])
+
+    def test_a_login_adds_the_private_rows(self):
+        self.open()
+        self.scroll_back()
+        run("await show(2, 50)")
+        self.assertEqual(self.keys(), ["boards/1"])
+        run("auth.token = args[0]; await map.sync()", user_token())
+        self.assertEqual(self.keys(), ["boards/1", "boards/2", "posts/2,201", "posts/2,202", "users/7"])
+
+    def test_a_logout_leaves_the_public_boards(self):
+        self.open(user_token())
+        self.scroll_back()
+        self.assertIn("boards/2", self.keys())
+        after = run(example(PAGE, "logOut") + "\nawait visit.ready; return [map.status, visit.status, ...visit.keys()];")
+        self.assertEqual(after, ["closed", "live", "boards/1"])
