@@ -3,7 +3,8 @@
     python3 app.py todo.db secret
 
 Then run the `kvwatch serve` command that it prints. The application writes its database as always, and kvwatch sends
-each change to the members of its project.
+each change to the members of its project. The page also loads the latest news, and older news on request. A visitor
+without a login sees only the public news.
 
 The login is a stand-in: whoever opens /?user=ann is Ann. Like a provider's token, hers says only who she is.
 docs/providers.md has the flags for real providers.
@@ -12,6 +13,7 @@ docs/providers.md has the flags for real providers.
 import argparse
 import base64
 import contextlib
+import datetime
 import hmac
 import json
 import pathlib
@@ -33,6 +35,7 @@ SCHEMA = [
     "CREATE TABLE IF NOT EXISTS projects(id text PRIMARY KEY, name text NOT NULL)",
     "CREATE TABLE IF NOT EXISTS members(project_id text, user_id text, PRIMARY KEY (project_id, user_id))",
     "CREATE TABLE IF NOT EXISTS tasks(id text PRIMARY KEY, project_id text NOT NULL, title text NOT NULL)",
+    "CREATE TABLE IF NOT EXISTS news(id text PRIMARY KEY, created_at text NOT NULL, audience text NOT NULL, title text NOT NULL)",
 ]
 # Who may read what: a user's projects, with their tasks, members and members' names. The set `mine` only grants.
 RULES = [
@@ -41,6 +44,8 @@ RULES = [
     "--grant tasks.project_id=mine.project_id",
     "--grant members.project_id=mine.project_id",
     "--grant users.id=members.user_id --columns users=id,name",
+    # Users read all news, and visitors the public news. The key orders them by time, so the page can ask for the latest.
+    "--grant news --public 'news if audience=public' --key news=created_at",
 ]
 SIGN_UP = "INSERT INTO users VALUES (:user, :name, :email) ON CONFLICT DO NOTHING"
 # kvwatch only reads, so the application still checks who may write.
@@ -51,6 +56,8 @@ ACTIONS = {
     "/remove": [f"DELETE FROM members WHERE project_id = :project AND user_id = :value AND {IS_MEMBER}"],
     "/add": [f"INSERT INTO tasks SELECT :task, :project, :value WHERE {IS_MEMBER} ON CONFLICT DO NOTHING"],
     "/done": [f"DELETE FROM tasks WHERE project_id = :project AND id = :task AND {IS_MEMBER}"],
+    "/post": ["INSERT INTO news VALUES (:id, :now, 'users', :value)"],
+    "/publish": ["INSERT INTO news VALUES (:id, :now, 'public', :value)"],
 }
 
 
@@ -84,16 +91,20 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         path, user = self.route()
         if path == "/":
-            execute(self.options.database, [SIGN_UP], {"user": user, "name": user.title(), "email": f"{user}@example.com"})
+            if user:
+                execute(self.options.database, [SIGN_UP], {"user": user, "name": user.title(), "email": f"{user}@example.com"})
             self.respond(PAGE.read_text(encoding="utf-8").replace("KVWATCH", self.options.kvwatch), "text/html")
         elif path == "/token":
             claims = {"sub": user, "aud": "todo", "exp": time.time() + self.options.lifetime}
-            self.respond(sign(claims, self.options.secret.read_text().split()[-1]))
+            self.respond(sign(claims, self.options.secret.read_text().split()[-1]) if user else "")
         else:
             self.send_error(HTTPStatus.NOT_FOUND)
 
     def do_POST(self) -> None:
         path, user = self.route()
+        if not user:
+            self.send_error(HTTPStatus.FORBIDDEN)
+            return
         try:
             statements = ACTIONS[path]
             body = json.loads(self.rfile.read(int(self.headers["content-length"])))
@@ -101,13 +112,14 @@ class Handler(BaseHTTPRequestHandler):
         except (KeyError, TypeError, ValueError):
             self.send_error(HTTPStatus.BAD_REQUEST)
             return
-        execute(self.options.database, statements, {**parameters, "user": user, "id": uuid.uuid4().hex})
+        now = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="microseconds")  # noqa: UP017 (for Python before 3.11)
+        execute(self.options.database, statements, {**parameters, "user": user, "id": uuid.uuid4().hex, "now": now})
         self.respond("")
 
     def route(self) -> tuple[str, str]:
-        """Returns the path and the user. A real application takes the user from its session."""
+        """Returns the path and the user, who is empty for a visitor. A real application takes the user from its session."""
         url = urllib.parse.urlsplit(self.path)
-        return url.path, urllib.parse.parse_qs(url.query).get("user", ["ann"])[0].lower()
+        return url.path, urllib.parse.parse_qs(url.query).get("user", [""])[0].lower()
 
     def respond(self, text: str, kind: str = "text/plain") -> None:
         self.send_response(HTTPStatus.OK)
@@ -137,7 +149,7 @@ def main() -> None:
         *RULES,
     ]
     print(" \\\n  ".join(command))
-    print(f"\nRun this command, and open {origin}/?user=ann and {origin}/?user=bob", flush=True)
+    print(f"\nRun this command, and open {origin}/?user=ann and {origin}/?user=bob, or {origin}/ as a visitor", flush=True)
     server.serve_forever()
 
 

@@ -5,6 +5,7 @@ import json
 import pathlib
 import re
 import runpy
+import shlex
 import time
 import types
 
@@ -173,7 +174,8 @@ class StrangerTest(CommandTest):
             self.assertNotIn(word, stream.text)
 
     def test_every_rules_file_has_a_test(self):
-        self.assertCountEqual(rules_files(), ["app.rules", "more.rules", "tenants.rules", "todos.rules"])
+        # test_lists.py covers the forum.
+        self.assertCountEqual(rules_files(), ["app.rules", "forum.rules", "more.rules", "tenants.rules", "todos.rules"])
 
     def test_strangers_get_only_public_issues(self):
         self.serve_files(self.ISSUES, "app.rules")
@@ -221,9 +223,11 @@ class StrangerTest(CommandTest):
         self.serve_rules(app, """
             INSERT INTO users VALUES('ann', 'Ann', NULL); INSERT INTO members VALUES('p', 'ann');
             INSERT INTO projects VALUES('p', 'Garden'); INSERT INTO tasks VALUES('t', 'p', 'Rake');
-        """, *" ".join(runpy.run_path(ROOT / app)["RULES"]).split())
+        """, *shlex.split(" ".join(runpy.run_path(ROOT / app)["RULES"])))
         self.expect("", sub="eve")
         self.expect("projects/p,p tasks/p,t members/p,p,ann users/ann,ann", ["email", "mine"], sub="ann")
+        with contextlib.closing(teams.Stream(self.server.url, None)) as visitor:
+            self.assertEqual(visitor.until("ready"), [])
 
 
 def test_the_type_checker_has_the_typescript_example():

@@ -5,7 +5,7 @@ import shlex
 import sys
 import time
 
-from browser import browser
+from browser import browser, run
 from cluster import Cluster
 from processes import KVWATCH, CommandTest, eventually, free_port
 from provider import ISSUER, Provider, jwks, key
@@ -127,7 +127,14 @@ class ExampleTest(CommandTest):
     def test_teams_on_postgres(self):
         self.use_example(self.enterContext(Cluster("wal_level = logical")).url())
 
-    def use_example(self, database):
+    def test_news_on_sqlite(self):
+        self.read_news(self.directory / "to do.db")
+
+    def test_news_on_postgres(self):
+        self.read_news(self.enterContext(Cluster("wal_level = logical")).url())
+
+    def open_example(self, database):
+        """Opens Eve's page, with a frame for Ann and one for Bob. Returns the server and its arguments."""
         app = self.start(sys.executable, APP, database, self.directory / "secret", "--port", 0, "--lifetime", 3,
                          "--kvwatch", f"http://127.0.0.1:{free_port()}")
         command = shlex.split("".join(iter(app.line, "\n")).replace("\\\n", ""))[1:]
@@ -140,10 +147,44 @@ class ExampleTest(CommandTest):
             window.eve = window;
             for (const name of ["ann", "bob"]) document.body.append(Object.assign(document.createElement("iframe"), { name, src: `?user=${name}` }));
         """)
+        return server, command
+
+    def read_news(self, database):
+        server, _ = self.open_example(database)
+
+        def expect(user, numbers, has_older):
+            shown = f"""
+                const all = (selector) => [...{user}.document.querySelectorAll(selector)].map((item) => item.textContent);
+                return [all("#news span").map(Number), all("#older:not([hidden])").length > 0];
+            """
+            eventually(lambda: script(shown) == [list(numbers), has_older], lambda: (script(shown), server.messages))
+
+        # Even numbers are public. New rows push none out of an open page.
+        eventually(lambda: script("return document.querySelector('#status').textContent") == "live")
+        submit = "const form = document.querySelector('aside form'); form[0].value = arguments[0]; form[2 - arguments[0] % 2].click()"
+        for number in range(1, 51):
+            script(submit, number)
+        expect("eve", range(50, 0, -1), has_older=False)
+
+        browser().refresh()
+        script("window.eve = window; document.body.append(Object.assign(document.createElement('iframe'), { name: 'visitor', src: '/' }))")
+        expect("eve", range(50, 30, -1), has_older=True)
+        expect("visitor", range(50, 10, -2), has_older=True)
+        script("for (const user of [eve, visitor]) user.document.querySelector('#older').click()")
+        expect("eve", range(50, 10, -1), has_older=True)
+        expect("visitor", range(50, 0, -2), has_older=False)
+        for number in [51, 52]:
+            script(submit, number)
+        expect("eve", range(52, 10, -1), has_older=True)
+        expect("visitor", range(52, 0, -2), has_older=False)
+        self.assertEqual(run("return (await fetch('/publish', { method: 'POST' })).status"), 403)
+
+    def use_example(self, database):
+        server, command = self.open_example(database)
 
         def expect(**texts):
             def shown():
-                return {it: script(f"return [...{it}.document.querySelectorAll('#status, h2, li span')].map((it) => it.textContent)") for it in texts}
+                return {it: script(f"return [...{it}.document.querySelectorAll('#status, main h2, li span')].map((it) => it.textContent)") for it in texts}
             eventually(lambda: shown() == {user: ["live", *text.split()] for user, text in texts.items()}, lambda: (shown(), server.messages))
 
         def submit(user, action, text):
