@@ -1,5 +1,6 @@
 """The recipes of docs/frameworks.md, with the real libraries under Vite's dev server."""
 
+import collections
 import contextlib
 import json
 import re
@@ -48,11 +49,11 @@ class ViteTest(CommandTest):
         with self.connect() as connection:
             connection.executescript(f"BEGIN IMMEDIATE; {statements}; COMMIT")
 
-    def start_server(self, port=0):
+    def start_server(self, port=0, *flags):
         self.server = self.serve(
             self.file, "--grant=members.user_id=token.sub", "--grant=projects.id=members.project_id",
             "--grant=tasks.project_id=members.project_id", "--jwt-audience=kvwatch", "--allow-origin=*",
-            "--jwt-key-file", self.directory / "secret", "--token-file", self.directory / "operator", port=port,
+            "--jwt-key-file", self.directory / "secret", "--token-file", self.directory / "operator", *flags, port=port,
         )
 
     def open(self, files, plugin="const plugin = () => [];"):
@@ -69,7 +70,7 @@ class ViteTest(CommandTest):
             "auth.js": AUTH,
             "index.html": INDEX,
             "kvwatch.js": (ROOT / "http/js/kvwatch.js").read_text(),
-            "live.js": example(PAGE, "new LiveMap").replace("http://127.0.0.1:8080", self.server.url),
+            "live.js": example(PAGE, "new LiveMap").replace("http://127.0.0.1:8080", self.server.url) + "\nwindow.map = map;",
             "vite.config.mjs": f"{plugin} export default {{ plugins: [plugin()], ...{json.dumps(config)} }};",
         }
         self.app.mkdir()
@@ -108,7 +109,7 @@ class ViteTest(CommandTest):
 class ComponentTest(ViteTest):
     def expect(self, *titles, status="live"):
         shown = "return [document.querySelector('ul')?.className, ...[...document.querySelectorAll('li')].map((item) => item.textContent)]"
-        eventually(lambda: run(shown) == [status, *titles], self.explain)
+        eventually(lambda: collections.Counter(run(shown)) == collections.Counter([status, *titles]), self.explain)
 
     def streams(self):
         metrics = httpx.get(f"{self.server.url}/metrics", headers=bearer("operator"), timeout=LIMIT, verify=False).text
@@ -125,14 +126,38 @@ class ComponentTest(ViteTest):
         eventually(lambda: run("return window.saves.has(args[0])", mark), self.explain)
 
     def check_recipe(self, component, containing, plugin, main):
+        """`main` mounts the component with project 1, and defines `openProject`."""
         self.open({component: example(PAGE, containing), "main.js": f'import Tasks from "./{component}"; {main}'}, plugin)
         self.expect("milk")
         self.check_hot_reloading(component)
+        self.check_selecting()
         self.log_out()
         self.expect(status="connecting")
         eventually(lambda: self.streams() == 0, self.streams)
-        self.log_in("8")
+        run("openProject(3)")
+        self.log_in_without_reload("8")
         self.expect("ball")
+        self.check_visiting()
+
+    def log_in_without_reload(self, user):
+        run("sessionStorage.setItem('token', args[0]); await map.sync()", teams.token(sub=user))
+
+    def check_selecting(self):
+        self.commit(";".join(f"INSERT INTO tasks VALUES({number}, 2, {number})" for number in range(10, 130)))
+        # Rows that reach the server after the selection would all enter the window.
+        run("await map.sync(); openProject(2)")
+        self.expect(*map(str, range(80, 130)))
+        run("document.querySelector('button').click()")
+        self.expect(*map(str, range(30, 130)))
+
+    def check_visiting(self):
+        self.server.kill()
+        self.commit("UPDATE tasks SET title = 'milk' WHERE id = 1; INSERT INTO tasks VALUES(2, 1, 'party')")
+        self.start_server(httpx.URL(self.server.url).port, "--public=tasks if title=party", "--key=tasks=project_id")
+        self.log_out()
+        self.expect("party")
+        self.log_in_without_reload("7")
+        self.expect("milk", "party")
 
     def check_hot_reloading(self, component):
         # A full reload would hide a leak. It loses this set, which fails the test.
@@ -151,19 +176,26 @@ class ComponentTest(ViteTest):
         self.check_recipe("Tasks.jsx", "useSyncExternalStore", 'import plugin from "@vitejs/plugin-react";', """
             import { StrictMode, createElement } from "react";
             import { createRoot } from "react-dom/client";
-            createRoot(app).render(createElement(StrictMode, null, createElement(Tasks)));
+            const root = createRoot(app);
+            window.openProject = (project) => root.render(createElement(StrictMode, null, createElement(Tasks, { project })));
+            openProject(1);
         """)
 
     def test_vue_survives_saves_and_logins(self):
         self.check_recipe("Tasks.vue", "shallowRef", 'import plugin from "@vitejs/plugin-vue";', """
-            import { createApp } from "vue";
-            createApp(Tasks).mount(app);
+            import { createApp, h, ref } from "vue";
+            const project = ref(1);
+            window.openProject = (id) => (project.value = id);
+            createApp({ render: () => h(Tasks, { project: project.value }) }).mount(app);
         """)
 
     def test_svelte_survives_saves_and_logins(self):
         self.check_recipe("Tasks.svelte", "toStore", 'import { svelte as plugin } from "@sveltejs/vite-plugin-svelte";', """
             import { mount } from "svelte";
-            mount(Tasks, { target: app });
+            import { SvelteMap } from "svelte/reactivity";
+            const state = new SvelteMap([["project", 1]]);
+            window.openProject = (id) => state.set("project", id);
+            mount(Tasks, { target: app, props: { get project() { return state.get("project"); } } });
         """)
 
 
