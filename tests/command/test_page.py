@@ -1,4 +1,4 @@
-"""The page of kvwatch-server in headless Chromium: `make ui-test`.
+"""The page of kvwatch-server and `kvwatch serve` in headless Chromium: `make ui-test`.
 
 PICTURES=DIRECTORY saves screenshots. FRAMES=n measures the cost of a frame for n seconds.
 """
@@ -16,6 +16,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.ui import WebDriverWait
 
+import teams
 from browser import browser
 from link import Link
 from processes import LIMIT, PROGRAMS
@@ -115,7 +116,46 @@ def key(number):
     return b"sensors/%05d" % number
 
 
-class PageTest(unittest.TestCase):
+class BrowserTest(unittest.TestCase):
+    """Helpers for a test that has the page in `self.browser`."""
+
+    def wait(self, condition):
+        try:
+            return WebDriverWait(self.browser, LIMIT, 0.05).until(lambda _: condition())
+        except TimeoutException:
+            page = self.browser.find_element(By.TAG_NAME, "body").text
+            self.fail(f"never happened, and the page shows:\n{page[:2000]}\n{self.browser.get_log('browser')}")
+
+    def text(self, name):
+        return self.browser.find_element(By.ID, name).text
+
+    def assert_quiet(self):
+        """No script has failed, and the policy has blocked nothing."""
+        faults = [entry for entry in self.browser.get_log("browser") if "ERR_" not in entry["message"]]
+        self.assertEqual(faults, [])
+
+    @contextlib.contextmanager
+    def screen(self, width, height=800, scheme="light"):
+        size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}
+        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
+        features = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
+        self.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", features)
+        self.browser.execute_async_script("requestAnimationFrame(() => requestAnimationFrame(arguments[0]))")
+        try:
+            yield
+        finally:
+            self.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+            self.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
+
+    def picture(self, name, width=1280, height=800, scheme="light", at_top=False):
+        if PICTURES:
+            os.makedirs(PICTURES, exist_ok=True)
+            with self.screen(width, height, scheme):
+                self.browser.execute_script("scrollTo(0, arguments[0] ? 0 : document.body.scrollHeight)", at_top)
+                self.browser.save_screenshot(os.path.join(PICTURES, f"{name}.png"))
+
+
+class PageTest(BrowserTest):
     @classmethod
     def setUpClass(cls):
         cls.server = Server(PROGRAMS / "kvwatch-server")
@@ -128,16 +168,6 @@ class PageTest(unittest.TestCase):
 
     def setUp(self):
         self.client.call("deleterange", {"key": "AA==", "range_end": "AA=="})
-
-    def wait(self, condition):
-        try:
-            return WebDriverWait(self.browser, LIMIT, 0.05).until(lambda _: condition())
-        except TimeoutException:
-            page = self.browser.find_element(By.TAG_NAME, "body").text
-            self.fail(f"never happened, and the page shows:\n{page[:2000]}\n{self.browser.get_log('browser')}")
-
-    def text(self, name):
-        return self.browser.find_element(By.ID, name).text
 
     def open(self, prefix=""):
         # A new address alone would not load the page again.
@@ -189,31 +219,6 @@ class PageTest(unittest.TestCase):
         shown = self.read_table()
         self.assertEqual([place for place, _ in shown], list(range(2, len(expected) + 2)))
         self.assertEqual([cells[:3] for _, cells in shown], expected)
-
-    def assert_quiet(self):
-        """No script has failed, and the policy has blocked nothing."""
-        faults = [entry for entry in self.browser.get_log("browser") if "ERR_" not in entry["message"]]
-        self.assertEqual(faults, [])
-
-    @contextlib.contextmanager
-    def screen(self, width, height=800, scheme="light"):
-        size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}
-        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
-        features = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
-        self.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", features)
-        self.browser.execute_async_script("requestAnimationFrame(() => requestAnimationFrame(arguments[0]))")
-        try:
-            yield
-        finally:
-            self.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
-            self.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
-
-    def picture(self, name, width=1280, height=800, scheme="light"):
-        if PICTURES:
-            os.makedirs(PICTURES, exist_ok=True)
-            with self.screen(width, height, scheme):
-                self.browser.execute_script("scrollTo(0, document.body.scrollHeight)")
-                self.browser.save_screenshot(os.path.join(PICTURES, f"{name}.png"))
 
     def start_writer(self):
         self.fill()
@@ -335,3 +340,61 @@ class PageTest(unittest.TestCase):
         self.browser.refresh()
         self.wait(lambda: self.text("count") == "1 key")
         self.assert_quiet()
+
+
+class RulesTest(BrowserTest, teams.SqliteTeams):
+    """The operator's page of a server whose rules need groups."""
+
+    RULES = """
+        set mine=members
+        grant mine.user_id=token.sub
+        key projects=
+        grant projects if tag=open
+        grant projects.id=mine.project_id
+        grant tasks.project_id=projects.id
+        grant notes.org=token.org
+    """
+
+    def setUp(self):
+        super().setUp()
+        self.commit(
+            "INSERT INTO members(user_id, project_id) VALUES(7, 2)",
+            "INSERT INTO projects VALUES(1, 'open'), (2, 'closed')",
+            "INSERT INTO tasks VALUES(1, 1, 'milk'), (2, 2, 'tea'), (3, 2, 'oats')",
+        )
+        (self.directory / "rules").write_text(self.RULES)
+        self.serve_with(f"--rules={self.directory / 'rules'} --jwt-audience kvwatch")
+        self.browser = browser()
+        self.addCleanup(self.browser.get, "about:blank")
+        self.browser.get_log("browser")
+        # The browser remembers the login.
+        self.browser.get(self.server.url.replace("//", "//any:operator@"))
+        self.browser.get(self.server.url)
+        self.wait(lambda: "a page" in self.text("watchers"))
+
+    def test_watches_show_no_internal_labels(self):
+        member, stranger = teams.token(sub=7, org="acme"), teams.token(sub=8)
+        streams = [
+            self.stream(member),
+            self.stream(member, prefix="tasks/2,"),
+            self.stream(stranger),
+            self.stream(stranger, prefix="notes/"),
+        ]
+        clients = ["%s:%d" % stream.connection.sock.getsockname() for stream in streams]
+        for panel in ["watchers", "turns"]:
+            content = f"return document.getElementById('{panel}').textContent"
+            self.wait(lambda: all(client in self.browser.execute_script(content) for client in clients))
+            self.picture("rules-wide")
+            self.assertNotIn("%", self.browser.execute_script(content))
+            self.assertIn("tasks/2,*", self.browser.execute_script(content))
+
+    def test_a_link_chooses_each_table(self):
+        links = self.browser.find_elements(By.CSS_SELECTOR, "#tables a")
+        self.assertEqual([link.text for link in links], ["all tables", "notes", "projects", "tasks"])
+        for link, count in zip(reversed(links), [3, 2, 0, 5], strict=True):
+            link.click()
+            self.wait(lambda: self.text("count") == f"{count} keys")
+            self.assertEqual(self.browser.find_elements(By.CSS_SELECTOR, "#tables [aria-current=true]"), [link])
+        with self.screen(375):
+            self.assertLessEqual(self.browser.execute_script("return document.documentElement.scrollWidth"), 375)
+        self.picture("rules-narrow", 375, at_top=True)
