@@ -1,9 +1,11 @@
 """The time that a large map takes from a page in Chromium: a first load, a change of a small table, and a resume.
 
-    python benches/http/page.py target/release/kvwatch OLD_MODULE.js http/js/kvwatch.js
+    PYTHONPATH=benches python benches/http/page.py target/release/kvwatch OLD_MODULE.js http/js/kvwatch.js
 
 Seven subscribers each read one table, as the manual's hook does. Nothing is rendered. Needs the packages of
 tests/command/requirements.txt, Chromium and its driver.
+
+Further tables come from lists.py, and need Linux. `--only windows` or `--only grant` prints one part.
 """
 
 import argparse
@@ -19,9 +21,12 @@ import tempfile
 from collections.abc import Iterator
 from typing import Any
 
+import lists
+
 UI_TESTS = pathlib.Path(__file__).parents[2] / "tests/command"
 TABLES = ["tasks", "labels", "members", "projects", "states", "teams", "users"]
 CHANGES = 15
+PARTS = ["map", "grant", "windows"]
 OPEN = """
 const [source, tables] = args;
 const { LiveMap, parseRow } = await import(URL.createObjectURL(new Blob([source], { type: "text/javascript" })));
@@ -112,14 +117,22 @@ def main() -> None:
     parser.add_argument("kvwatch")
     parser.add_argument("modules", nargs="+", type=pathlib.Path)
     parser.add_argument("--rows", type=int, default=100_000)
+    parser.add_argument("--only", action="append", choices=PARTS, help="run only this part; may be repeated")
     options = parser.parse_args()
     sys.path.append(str(UI_TESTS))
     browser = importlib.import_module("browser").browser()
-    print("Chromium reports no task below 50 ms.\n")
-    print("| module | small change, median | first load, longest task | resume, longest task | heap |")
-    print("| --- | --- | --- | --- | --- |")
-    for module in options.modules:
-        print(measure(browser, options.kvwatch, module, options.rows), flush=True)
+    parts = options.only or PARTS
+    if "map" in parts:
+        print("Chromium reports no task below 50 ms.\n")
+        print("| module | small change, median | first load, longest task | resume, longest task | heap |")
+        print("| --- | --- | --- | --- | --- |")
+        for module in options.modules:
+            print(measure(browser, options.kvwatch, module, options.rows), flush=True)
+    if "grant" in parts:
+        lists.report_grant(browser, options.kvwatch, options.modules)
+    if "windows" in parts:
+        lists.report_bytes(browser, options.kvwatch, options.modules)
+        lists.report_server(options.kvwatch)
 
 
 if __name__ == "__main__":
