@@ -1,24 +1,26 @@
 """A client that checks each event against the oracle of a random history.
 
 A step is the number of a transaction. The row `clock/1` has it, and so dates each event of a client that asks for that row.
-The events of other clients must fit some step, and the steps must not go back.
+The events of other clients must fit some step, and the steps must not go back. A client with windows always asks for the clock.
 """
 
 import dataclasses
+import itertools
 import json
 import time
 from random import Random
 from typing import Any
 
-from grant_rules import Row, key_part
+from grant_rules import VISITOR, Row
 from processes import LIMIT
 from teams import Stream, token
+from window_oracle import Rank, Window, in_windows, prefix_of
 
 CLOCK = "clock/1"
 
 
 class User:
-    """Holds one token at a time. The operator's claims are None."""
+    """Holds one token at a time. The operator's claims are None, and a visitor's are `VISITOR`."""
 
     def __init__(self, claims: Row | None) -> None:
         # Each token, after a step that the server had published before it saw that token.
@@ -28,6 +30,12 @@ class User:
 
     def claims(self, step: float = float("inf")) -> Row | None:
         return next(claims for since, claims in reversed(self.tokens) if since <= step)
+
+    def token(self) -> str | None:
+        claims = self.claims()
+        if claims is None:
+            return "operator"
+        return None if claims is VISITOR else token(**claims)
 
 
 @dataclasses.dataclass
@@ -39,18 +47,21 @@ class Request:
     prefixes: list[str] = dataclasses.field(default_factory=list)
     bounds: list[str] = dataclasses.field(default_factory=list)
     rows: tuple[str, Row] | None = None
+    windows: list[Window] = dataclasses.field(default_factory=list)
 
     def query(self) -> dict[str, Any]:
         rows = [json.dumps({"table": self.rows[0], "where": self.rows[1]})] if self.rows else []
+        rows += [json.dumps(dataclasses.asdict(window)) for window in self.windows]
         selectors = {"key": self.keys, "prefix": self.prefixes, "from": self.bounds[:1], "to": self.bounds[1:], "rows": rows}
         return {"prev": json.dumps(self.prev), **selectors}
 
     def selects(self, key: str) -> bool:
-        if not (self.keys or self.prefixes or self.bounds or self.rows):
+        """Whether a selector other than a window has this key."""
+        if not (self.keys or self.prefixes or self.bounds or self.rows or self.windows):
             return True
         if self.bounds and self.bounds[0] <= key and all(key < end for end in self.bounds[1:]):
             return True
-        if self.rows and key.startswith(f"{self.rows[0]}/" + "".join(f"{key_part(value)}," for value in self.rows[1].values())):
+        if self.rows and key.startswith(prefix_of(*self.rows)):
             return True
         return key in self.keys or key.startswith(tuple(self.prefixes))
 
@@ -90,16 +101,31 @@ class Client:
         self.texts: dict[str, str | None] = {}
         self.stream: Stream | None = None
         self.parts: list[Row] = []
+        # The `window` of the last `ready`, and the claims and grounds of that state.
+        self.window: str | None = None
+        self.window_grant: tuple[int, Any] | None = None
+        # The starts of the windows. If several choices explain the rows so far, later events decide.
+        self.starts: list[tuple[Rank, ...]] = [tuple(() for _ in request.windows)]
+        self.has_logged_in = False
+        self.wants_state = False
 
     def granted(self, step: int) -> dict[str, Any]:
+        return self.selected(step, self.starts[0])
+
+    def selected(self, step: int, starts: tuple[Rank, ...]) -> dict[str, Any]:
+        rows = self.readable(step)
+        return {key: row for key, row in rows.items() if self.request.selects(key) or in_windows(key, self.request.windows, starts)}
+
+    def readable(self, step: int) -> dict[str, Any]:
         rows = self.test.granted(self.user.claims(), step)
         # A token gives nothing from the time before it, beyond what the user's token of that time gave.
         earlier = self.test.granted(self.user.claims(step), step)
-        return {key: row for key, row in rows.items() if key in earlier and self.request.selects(key)}
+        return {key: row for key, row in rows.items() if key in earlier}
 
     def connect(self) -> Stream:
-        claims = self.user.claims()
-        self.stream = Stream(self.test.server.url, token(**claims) if claims else "operator", after=self.bookmark, **self.request.query())
+        after = "" if self.wants_state else self.bookmark
+        self.stream = Stream(self.test.server.url, self.user.token(), after=after, window=self.window or [], **self.request.query())
+        self.test.counts["requests with `window`"] += bool(self.window)
         assert self.stream.status in (200, 503), f"{self.request}: {self.stream.text}"
         return self.stream
 
@@ -108,12 +134,19 @@ class Client:
             self.stream.close()
         self.stream, self.parts = None, []
 
+    def log_in(self, user: User) -> None:
+        """Resumes a visitor's stream with a user's token."""
+        self.close()
+        self.user, self.has_logged_in = user, True
+
+    def lacks_window(self) -> bool:
+        return bool(self.request.windows) and not self.window
+
     def catch_up(self) -> None:
         """Reads until the map has the last transaction."""
         deadline, last = time.monotonic() + LIMIT, self.test.last_step()
-        granted = self.granted(last)
         try:
-            while self.rows != granted:
+            while self.rows != (granted := self.granted(last)):
                 assert time.monotonic() < deadline, f"the map stays behind: {difference(self.rows or {}, granted)}"
                 self.read()
         except (AssertionError, TimeoutError) as error:
@@ -130,8 +163,13 @@ class Client:
             self.bookmark = stream.bookmark
         if name in ("state", "changes"):
             self.parts += data["entries" if name == "state" else "changes"]
-        if name == "ready":
+        if name == "hello":
+            assert data.get("visitor", False) == (self.user.claims() is VISITOR), data
+        elif name == "ready":
             self.replace()
+            self.window = data.get("window")
+            self.wants_state = False
+            assert bool(self.window) == bool(self.request.windows), data
         elif name == "changes" and not data.get("more"):
             self.apply()
         elif name in ("reset", "end"):
@@ -147,12 +185,15 @@ class Client:
     def may_be_reset(self) -> bool:
         if self.rows is None or self.step <= self.user.disturbed or self.test.is_migrated:
             return True
+        if self.has_logged_in or self.lacks_window():
+            return True
         grounds = [self.test.grounds(self.user.claims(), step) for step in self.steps_ahead()]
         return any(later != grounds[0] for later in grounds)
 
     def discard_parts(self) -> None:
         for key, row in self.take_parts()[0].items():
-            assert not row or any(self.granted(step).get(key) == row for step in self.steps_ahead()), f"{key} is not granted"
+            assert self.request.selects(key) or any(window.contains(key) for window in self.request.windows), f"{key} is not requested"
+            assert not row or any(self.readable(step).get(key) == row for step in self.steps_ahead()), f"{key} is not granted"
 
     def take_parts(self) -> tuple[dict[str, Any], list[Row]]:
         parts, self.parts = self.parts, []
@@ -164,9 +205,33 @@ class Client:
         rows, parts = self.take_parts()
         assert list(rows) == sorted(rows), f"the state is out of order: {list(rows)}"
         self.texts = {part["key"]: part["value"] for part in parts}
+        if self.request.windows:
+            self.place_windows(self.test.step_of(rows[CLOCK]))
         self.advance(rows)
+        for window, start in zip(self.request.windows, self.starts[0], strict=True):
+            self.test.counts["windows that kept an older start"] += start != window.start(self.readable(self.step))
+
+    def place_windows(self, step: int) -> None:
+        """Finds the starts that a state may have."""
+        claims, readable = self.user.claims(), self.readable(step)
+        grant = (id(claims), self.test.grounds(claims, step))
+        choices: set[tuple[Rank, ...]] = set()
+        for starts in self.starts:
+            newest = tuple(window.start(readable) for window in self.request.windows)
+            kept = tuple(window.start(readable, start) for window, start in zip(self.request.windows, starts, strict=True))
+            if not self.window:
+                choices.add(newest)
+            elif grant == self.window_grant:
+                choices.add(kept)
+            else:
+                # The oracle knows no groups, and cannot tell which windows another token or membership concerns.
+                choices.update(itertools.product(*zip(newest, kept, strict=True)))
+        self.starts, self.window_grant = sorted(choices), grant
+        self.test.counts["states with windows"] += 1
+        self.test.counts["states with a choice of starts"] += len(choices) > 1
 
     def apply(self) -> None:
+        assert not self.lacks_window(), "a window resumes without its start"
         changes, parts = self.take_parts()
         assert changes or self.test.is_released, "an empty transaction"
         if self.rows is None:
@@ -197,8 +262,13 @@ class Client:
     def advance(self, rows: dict[str, Any]) -> None:
         assert not self.is_dated or CLOCK in rows, f"the clock is missing: {list(rows)}"
         steps = [self.test.step_of(rows[CLOCK])] if self.is_dated else self.steps_ahead()
+        if len(self.starts) > 1:
+            self.starts = [starts for starts in self.starts if self.selected(steps[0], starts) == rows] or self.starts
         step = next((step for step in steps if self.granted(step) == rows), None)
         assert step is not None, f"the map is wrong at step {steps[-1]}: {difference(rows, self.granted(steps[-1]))}"
         assert step >= self.step, f"the map goes back to step {step}"
         self.test.counts["rows"] += len(rows)
-        self.rows, self.step = rows, step
+        self.test.counts["maps of visitors"] += self.user.claims() is VISITOR
+        omitted = self.readable(step).keys() - rows
+        self.test.counts["maps cut by a window"] += any(window.contains(key) for window in self.request.windows for key in omitted)
+        self.rows, self.step, self.has_logged_in = rows, step, False

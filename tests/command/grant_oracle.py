@@ -6,6 +6,7 @@ The oracle knows nothing of groups. It compares values as text, and only text ca
 import collections
 import dataclasses
 import json
+from collections.abc import Iterator
 from typing import Any
 
 from grant_rules import (
@@ -31,9 +32,9 @@ class Grant:
 
 
 class Oracle:
-    """Turns rules into SQL. The table `judged_NAME` has the rows of a name that the token gets."""
+    """Turns rules into SQL. The table `judged_NAME` has the rows of a name that the token gets, and `public_NAME` those of its public rules."""
 
-    # The token's claims as JSON, which is `null` for the operator.
+    # The token's claims as JSON, which is `null` for the operator and `{}` for a visitor.
     CLAIMS: str
 
     def __init__(self, database: Any, rules: RuleSet, tables: Tables) -> None:
@@ -77,12 +78,12 @@ class Oracle:
             return f"""{self.claim(field)} NOT IN ('null', '""', '[]')"""
         return f"'{test[1:]}' IN (SELECT member FROM ({self.claim_members(field)}) claim)"
 
-    def comparison(self, name: Name, part: Comparison) -> str:
+    def comparison(self, name: Name, part: Comparison, source: str) -> str:
         if part.source == "token":
             offered = self.claim_members(part.field)
         else:
             is_text = self.rules.names[part.source].type_of(part.field) == "text"
-            offered = f"SELECT {is_text} AS is_text, CAST({part.field} AS text) AS member FROM judged_{part.source}"
+            offered = f"SELECT {is_text} AS is_text, CAST({part.field} AS text) AS member FROM {source}"
         kind = self.tables.types[name.table][part.column]
         is_json = part.column in LISTS and not kind.endswith("[]")
         needs_text = kind.startswith("text") and not is_json
@@ -95,21 +96,26 @@ class Oracle:
         return f"CAST({part.column} AS text) IN ({values})"
 
     def comparisons(self, name: Name, rule: Rule) -> list[str]:
-        expressions = [self.comparison(name, part) for part in rule.comparisons]
+        source = f"public_{rule.source}" if rule.is_public else f"judged_{rule.source}"
+        expressions = [self.comparison(name, part, source) for part in rule.comparisons]
         if len(rule.joins) > 1:
             # One row must match all the parts.
             columns = ", ".join(f"CAST({join.column} AS text)" for join in rule.joins)
             fields = ", ".join(f"CAST({field} AS text)" for field in rule.fields)
-            expressions.append(f"({columns}) IN (SELECT {fields} FROM judged_{rule.source})")
+            expressions.append(f"({columns}) IN (SELECT {fields} FROM {source})")
         return expressions
 
-    def permissions(self, name: Name) -> list[str]:
-        """Returns expressions of which a row must meet one."""
-        expressions = [f"{self.CLAIMS} = 'null'"]
-        for rule in name.rules:
-            parts = ["true", *self.comparisons(name, rule), *map(self.condition, rule.conditions)]
-            expressions.append(" AND ".join(parts + [f"EXISTS(SELECT 1 FROM judged_{role})" for role in rule.roles]))
-        return expressions
+    def permission(self, name: Name, rule: Rule) -> str:
+        audience = "true" if rule.is_public else f"{self.CLAIMS} <> '{{}}'"
+        parts = [audience, *self.comparisons(name, rule), *map(self.condition, rule.conditions)]
+        return " AND ".join(parts + [f"EXISTS(SELECT 1 FROM judged_{role})" for role in rule.roles])
+
+    def views(self) -> Iterator[tuple[str, Name, list[str]]]:
+        """Yields each table of the oracle with its name, and with expressions of which a row must meet one."""
+        for name in self.rules.names.values():
+            if name.public_rules():
+                yield f"public_{name.name}", name, [self.permission(name, rule) for rule in name.public_rules()]
+            yield f"judged_{name.name}", name, [f"{self.CLAIMS} = 'null'", *[self.permission(name, rule) for rule in name.rules]]
 
     def restrictions(self, name: Name) -> list[str]:
         """Returns expressions of which a row must meet all."""
@@ -159,9 +165,9 @@ class SqliteOracle(Oracle):
 
     def select(self, tokens: list[Row | None], called: dict[str, str]) -> list[list[tuple[str, str]]]:
         views = []
-        for name in self.rules.names.values():
-            tests = ") AND (".join([" OR ".join(self.permissions(name)), *self.restrictions(name)])
-            views.append(f"judged_{name.name} AS MATERIALIZED (SELECT * FROM {called[name.table]} WHERE ({tests}))")
+        for view, name, permissions in self.views():
+            tests = ") AND (".join([" OR ".join(permissions), *self.restrictions(name)])
+            views.append(f"{view} AS MATERIALIZED (SELECT * FROM {called[name.table]} WHERE ({tests}))")
         query = f"WITH {', '.join(views)} {self.query}"
         return [self.database.execute(query, {"claims": json.dumps(claims)}).fetchall() for claims in tokens]
 
@@ -186,11 +192,10 @@ class PostgresOracle(Oracle):
             END LOOP; END $$""",
             "ALTER FUNCTION granted OWNER TO reader",
         ]
-        for name in rules.names.values():
-            copy = f"judged_{name.name}"
+        for copy, name, permissions in self.views():
             statements.append(f"CREATE UNLOGGED TABLE {copy}(LIKE {name.table}); GRANT SELECT ON {copy} TO reader")
             statements.append(f"ALTER TABLE {copy} ENABLE ROW LEVEL SECURITY")
-            for kind, tests in [("PERMISSIVE", self.permissions(name)), ("RESTRICTIVE", self.restrictions(name))]:
+            for kind, tests in [("PERMISSIVE", permissions), ("RESTRICTIVE", self.restrictions(name))]:
                 statements += [f"CREATE POLICY {kind}_{nth} ON {copy} AS {kind} FOR SELECT USING ({test})" for nth, test in enumerate(tests)]
         database.execute(";".join(statements))
 
@@ -206,9 +211,9 @@ class PostgresOracle(Oracle):
 
     def select(self, tokens: list[Row | None], called: dict[str, str]) -> list[list[tuple[str, str]]]:
         copies = []
-        for name in self.rules.names.values():
+        for copy, name, _ in self.views():
             columns = ", ".join(self.tables.types[name.table])
-            copies.append(f"DELETE FROM judged_{name.name}; INSERT INTO judged_{name.name} SELECT {columns} FROM {called[name.table]}")
+            copies.append(f"DELETE FROM {copy}; INSERT INTO {copy} SELECT {columns} FROM {called[name.table]}")
         self.database.execute(";".join(copies))
         selected: list[list[tuple[str, str]]] = [[] for _ in tokens]
         for nth, name, identity in self.database.execute("SELECT * FROM granted(%s::text[])", [list(map(json.dumps, tokens))]).fetchall():

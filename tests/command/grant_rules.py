@@ -16,6 +16,8 @@ INTEGERS = [1, 10, 2, 21]
 TEXTS = ["a", "ab", "a,b", "1"]
 USERS = ["1", "10", "2"]
 LIST_LIMIT = 256
+# The claims of a client without a token.
+VISITOR: Row = {}
 
 PRIMARY_KEYS = {
     "comments": {"id": "integer"},
@@ -93,6 +95,7 @@ class Rule:
     comparisons: list[Comparison]
     conditions: list[Condition] = dataclasses.field(default_factory=list)
     roles: list[str] = dataclasses.field(default_factory=list)
+    is_public: bool = False
 
     @property
     def joins(self) -> list[Comparison]:
@@ -107,6 +110,9 @@ class Rule:
     @property
     def fields(self) -> list[str]:
         return [join.field for join in self.joins]
+
+    def tests_user(self) -> bool:
+        return bool(self.roles) or self.joins != self.comparisons or any(condition.owner == "token" for condition in self.conditions)
 
     def __str__(self) -> str:
         head = " and ".join(f"{self.name}.{comparison}" for comparison in self.comparisons) or self.name
@@ -129,6 +135,9 @@ class Name:
     def type_of(self, column: str) -> str:
         return (PRIMARY_KEYS[self.table] | SCALARS | LISTS)[column]
 
+    def public_rules(self) -> list[Rule]:
+        return [rule for rule in self.rules if rule.is_public]
+
     def compared(self) -> list[str]:
         return [comparison.column for rule in self.rules for comparison in rule.comparisons]
 
@@ -150,7 +159,7 @@ class Name:
     def lines(self) -> Iterator[tuple[str, str]]:
         if self.name != self.table:
             yield "set" if self.is_set else "alias", f"{self.name}={self.table}"
-        yield from (("grant", str(rule)) for rule in self.rules)
+        yield from (("public" if rule.is_public else "grant", str(rule)) for rule in self.rules)
         yield from (("where", str(condition)) for condition in self.where)
         for flag, columns in [("key", self.key), ("columns", self.columns)]:
             if columns is not None:
@@ -168,8 +177,8 @@ def key_part(value: Any) -> str:
 class RuleSet:
     """Valid rules. With `is_simple`, each name has one rule, without `and`, `if` or `has`, no name is a set, and nothing is required of tokens."""
 
-    def __init__(self, numbers: Random, is_simple: bool) -> None:
-        self.is_simple = is_simple
+    def __init__(self, numbers: Random, is_simple: bool, has_visitors: bool) -> None:
+        self.is_simple, self.has_visitors = is_simple, has_visitors
         # A rule reads only earlier names.
         self.names: dict[str, Name] = {}
         tables = numbers.sample(list(PRIMARY_KEYS), numbers.randint(3, 5))
@@ -212,8 +221,12 @@ class RuleSet:
     def links(self) -> list[Rule]:
         return [rule for rule in self.rules() if rule.source in self.names]
 
-    def memberships(self) -> list[Rule]:
+    def loose_links(self) -> list[Rule]:
+        """Returns the links that do not cover the primary key of their source."""
         return [rule for rule in self.links() if set(PRIMARY_KEYS[self.names[rule.source].table]) - set(rule.fields)]
+
+    def memberships(self) -> list[Rule]:
+        return [rule for rule in self.loose_links() if not rule.is_public and not self._is_shared(self.names[rule.source])]
 
     def roles(self) -> list[str]:
         return [role for rule in self.rules() for role in rule.roles]
@@ -223,37 +236,55 @@ class RuleSet:
 
     def lines(self) -> list[tuple[str, str]]:
         required = [("require", str(condition)) for condition in self.required]
-        return [("grant", "clock"), *required, *[line for name in (self.names | self.unserved).values() for line in name.lines()]]
+        clock = ("public" if self.has_visitors else "grant", "clock")
+        return [clock, *required, *[line for name in (self.names | self.unserved).values() for line in name.lines()]]
 
     def _granting_names(self) -> list[str]:
         return [*self.roles(), *[rule.source for rule in self.links()]]
 
+    def _is_shared(self, name: Name) -> bool:
+        return len(name.rules) == 1 and self._is_same_for_all(name.rules[0])
+
+    def _is_same_for_all(self, rule: Rule) -> bool:
+        if rule.tests_user():
+            return False
+        return rule.is_public or not rule.source or all(map(self._is_same_for_all, self.names[rule.source].rules))
+
     def _depends_on_user(self, rule: Rule) -> bool:
-        if rule.roles or rule.joins != rule.comparisons or any(condition.owner == "token" for condition in rule.conditions):
+        if rule.tests_user():
             return True
         return bool(rule.source) and all(map(self._depends_on_user, self.names[rule.source].rules))
 
     def _draw_rules(self, numbers: Random, name: Name) -> None:
         for _ in range(1 if self.is_simple else numbers.choice([1, 1, 1, 2, 2, 2, 3])):
-            rule = Rule(name.name, self._draw_comparisons(numbers, name))
-            if not self.is_simple and rule.comparisons and rule.comparisons[0].column not in LISTS:
-                self._draw_and(numbers, rule)
-            for _ in range(0 if self.is_simple else numbers.choices([0, 1, 2], [12 if rule.comparisons else 2, 6, 1])[0]):
-                self._draw_condition(numbers, rule)
+            is_public = self.has_visitors and numbers.random() < 0.25
+            rule = self._draw_rule(numbers, name, is_public)
+            # Chance alone gives few rules that are the same for everybody.
+            ignores_user = is_public or numbers.random() < 0.05
+            while ignores_user and rule.tests_user():
+                rule = self._draw_rule(numbers, name, is_public)
             if rule not in name.rules:
                 name.rules.append(rule)
+
+    def _draw_rule(self, numbers: Random, name: Name, is_public: bool) -> Rule:
+        rule = Rule(name.name, self._draw_comparisons(numbers, name, is_public), is_public=is_public)
+        if not self.is_simple and rule.comparisons and rule.comparisons[0].column not in LISTS:
+            self._draw_and(numbers, rule)
+        for _ in range(0 if self.is_simple else numbers.choices([0, 1, 2], [12 if rule.comparisons else 2, 6, 1])[0]):
+            self._draw_condition(numbers, rule)
+        return rule
 
     def _may_grant(self, name: Name) -> bool:
         """A membership or a role has one rule, and so do the parents that it inherits from."""
         sources = [self.names[rule.source] for rule in name.rules if rule.source in self.names]
         return len(name.rules) == 1 and all(map(self._may_grant, sources))
 
-    def _draw_comparisons(self, numbers: Random, name: Name) -> list[Comparison]:
+    def _draw_comparisons(self, numbers: Random, name: Name, is_public: bool) -> list[Comparison]:
         # A set counts twice, because it is dropped unless a rule uses it.
-        others = [other for other in self.names.values() for _ in range(1 + other.is_set)]
+        others = [other for other in self.names.values() for _ in range(1 + other.is_set) if other.public_rules() or not is_public]
         parents = [other for other in others if not self.is_simple or len(PRIMARY_KEYS[other.table]) == 1]
-        memberships = [other for other in others if self._may_grant(other)]
-        form = numbers.choices(["all", "claim", "parent", "membership"], [2, 4, 8 * bool(parents), 4 * bool(memberships)])[0]
+        memberships = [other for other in others if is_public or self._may_grant(other) or self._is_shared(other)]
+        form = numbers.choices(["all", "claim", "parent", "membership"], [2, 4, 8 * bool(parents), 8 * bool(memberships)])[0]
         if form == "all":
             return []
         if form == "claim":
@@ -285,7 +316,7 @@ class RuleSet:
 
     def _draw_condition(self, numbers: Random, rule: Rule) -> None:
         roles = [name.name for name in self.names.values() if self._may_grant(name) and self._depends_on_user(name.rules[0])]
-        if roles and not rule.roles and numbers.random() < 0.3:
+        if roles and not rule.roles and numbers.random() < 0.4:
             rule.roles.append(numbers.choice(roles))
             return
         owner, tests = numbers.choice([(rule.name, COLUMN_TESTS), ("token", CLAIM_TESTS)])
@@ -308,7 +339,9 @@ class RuleSet:
             name.key = key if key or name.needs_key() else None
 
     def _draw_columns(self, numbers: Random, name: Name) -> None:
-        granting = [field for rule in self.memberships() if rule.source == name.name for field in rule.fields]
+        # A released command takes each loose link for a membership.
+        memberships = self.loose_links() if self.is_simple else self.memberships()
+        granting = [field for rule in memberships if rule.source == name.name for field in rule.fields]
         others = numbers.sample([*SCALARS, *LISTS, "tag", "tag"], numbers.randint(1, 4))
         name.columns = list(dict.fromkeys(name.key_columns() + granting + others))
 

@@ -24,20 +24,24 @@ globalThis.fetch = (url, init) => {
 };
 
 class Tab {
-  /** The rows after each change, if the tab records them. */
-  shown = [];
+  /** The calls, their ends, and the rows after each change, if the tab records them. */
+  entries = [];
   syncs = [];
+  openSelects = 0;
   connections = new Set();
   counts = { states: 0, posts: 0 };
 
-  constructor({ url, isReleased, records, ...options }) {
-    this.url = url;
+  constructor({ url, isReleased, records, mayLogIn, ...options }) {
+    Object.assign(this, { url, records, token: options.token });
+    if (mayLogIn) {
+      options.token = () => this.token;
+    }
     this.map = new (isReleased ? released : current).LiveMap(`http://127.0.0.1/${tabs.length}`, options);
     this.map.addEventListener("change", ({ detail }) => {
       changedAt = Date.now();
       this.counts.states += detail.type === "state";
       if (records) {
-        this.shown.push(this.rows());
+        this.record(detail.type, { rows: this.rows() });
       }
     });
   }
@@ -55,7 +59,19 @@ class Tab {
     return fetch(`${this.url}/v1/watch${query}`, { ...init, signal: init.signal.aborted ? init.signal : connection.signal });
   }
 
+  record(type, details) {
+    if (this.records) {
+      this.entries.push({ type, ...details });
+    }
+  }
+
+  logIn(token) {
+    this.record("login");
+    this.token = token;
+  }
+
   move(url, isServerOld) {
+    this.record("move");
     Object.assign(this, { url, isServerOld });
     this.connections.forEach((connection) => connection.abort());
   }
@@ -73,12 +89,19 @@ class Tab {
   }
 
   history() {
-    return this.shown;
+    return this.entries.flatMap((entry) => entry.rows ?? []);
+  }
+
+  journal() {
+    return this.entries;
   }
 
   /** Returns the value of a key at the moment when `sync` resolves. */
   async sync(key) {
+    const hadToken = Boolean(this.token);
+    this.record("sync");
     await this.map.sync({ timeout: SYNC_TIMEOUT });
+    this.record("synced", { hadToken });
     return this.get(key);
   }
 
@@ -86,6 +109,20 @@ class Tab {
   async select(selectors) {
     await this.map.select(selectors);
     return this.rows();
+  }
+
+  /** Calls `select` once for each argument, without a pause. The journal has the results. */
+  startSelects(...calls) {
+    for (const selectors of calls) {
+      this.record("select", { selectors });
+      this.openSelects++;
+      const onError = (error) => this.record("refused", { error: `${error}` });
+      this.map.select(selectors).then(() => this.record("selected"), onError).finally(() => this.openSelects--);
+    }
+  }
+
+  areSelectsSettled() {
+    return this.openSelects === 0;
   }
 
   startSync(key) {
@@ -106,7 +143,7 @@ class Tab {
 
   close() {
     this.map.close();
-    this.shown = [];
+    this.entries = [];
   }
 }
 

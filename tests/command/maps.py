@@ -52,7 +52,7 @@ class Maps:
         return response.get("result")
 
     def open(self, url: str, token: str | None, is_released: bool = False, **options: object) -> "Tab":
-        """Returns once the map has its first state. With `records=True`, the tab keeps its `history`."""
+        """Returns once the map has its first state. With `records=True`, the tab keeps its `history` and its `journal`."""
         return Tab(self, self.call(None, "open", {"url": url, "token": token, "isReleased": is_released, **options}))
 
     def start(self, url: str, token: str) -> "Tab":

@@ -2,6 +2,7 @@
 
 HISTORIES=n runs more histories on each database. Five of them share a rule set, a server and its rows, and SEED=n chooses the first rule set.
 RELEASED=1 judges a command from before `--rules`: it has only simple rules, takes each parent for a membership, and passes on writes that change nothing.
+It gets no windows or visitors.
 """
 
 import collections
@@ -15,8 +16,9 @@ import time
 import teams
 from grant_client import CLOCK, Client, Request, User, draw_request
 from grant_oracle import PostgresOracle, SqliteOracle
-from grant_rules import USERS, RuleSet, Tables, draw_claims
+from grant_rules import USERS, VISITOR, RuleSet, Tables, draw_claims
 from teams import RULES, Stream, token
+from window_oracle import Window
 
 HISTORIES_PER_SET = 5
 FIRST_SEED = int(os.environ.get("SEED", "0"))
@@ -59,6 +61,7 @@ class Histories:
         requests = [(user, Request(prev=numbers.random() < 0.7)) for user in users]
         # Without the clock, many transactions have nothing for a client.
         requests.append((users[0], Request(prefixes=[f"{name}/" for name in self.names()])))
+        requests += self.lasting_windows(numbers)
         with contextlib.ExitStack() as stack:
             clients = [stack.enter_context(contextlib.closing(Client(self, *request))) for request in requests]
             for client in clients:
@@ -70,7 +73,13 @@ class Histories:
             for nth in range(HISTORIES_PER_SET):
                 with contextlib.closing(self.narrow_client(numbers)) as first, contextlib.closing(self.narrow_client(numbers)) as second:
                     self.run_history(numbers, [*clients, first, second], upsets.get(nth))
+                    if first.user.claims() is VISITOR:
+                        self.log_in(numbers, first)
                 self.counts["histories"] += 1
+
+    def lasting_windows(self, numbers):
+        """Returns users and requests whose windows live through all histories of a server."""
+        return []
 
     def run_history(self, numbers, clients, upset):
         published = self.last_step()
@@ -87,11 +96,28 @@ class Histories:
                 self.switch_token(numbers, client, clients, published)
             elif action == "invent":
                 self.invent_bookmark(numbers, client, clients)
+            if windowed := [client for client in clients if client.request.windows]:
+                self.interrupt_window(numbers, numbers.choice(windowed))
             if step == 3 and upset:
                 upset(numbers)
         self.write(numbers)
         for client in clients:
             client.catch_up()
+
+    def interrupt_window(self, numbers, client):
+        action = numbers.choice(["nothing", "nothing", "resume", "drop the bookmark", "drop the window"])
+        if action != "nothing":
+            client.close()
+        if action == "drop the bookmark":
+            client.wants_state = True
+        elif action == "drop the window":
+            client.window = None
+
+    def log_in(self, numbers, client):
+        client.log_in(numbers.choice([user for user in self.users if user.claims()]))
+        self.write(numbers)
+        client.catch_up()
+        self.counts["logins"] += 1
 
     def narrow_client(self, numbers):
         user = numbers.choice(self.users)
@@ -101,7 +127,7 @@ class Histories:
 
     def draw_request(self, numbers, user):
         keys = {key for owner in [user, numbers.choice(self.users)] for key in self.granted(owner.claims(), self.last_step())}
-        return draw_request(numbers, sorted(keys), is_operator=not user.claims())
+        return draw_request(numbers, sorted(keys), is_operator=user.claims() is None)
 
     def switch_token(self, numbers, client, clients, published):
         user = client.user
@@ -253,12 +279,38 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
     def draw_request(self, numbers, user):
         request = super().draw_request(numbers, user)
         name = numbers.choice(self.rules.served())
-        rows = [row for key, row in sorted(self.granted(None, self.last_step()).items()) if key.startswith(f"{name.name}/")]
-        if rows and name.key_columns() and numbers.random() < 0.4:
-            row, count = numbers.choice(rows), numbers.randint(1, len(name.key_columns()))
-            where = {column: row[column] for column in name.key_columns()[: None if self.is_released else count]}
-            request.rows = (name.name, where) if all(where.values()) else None
+        if numbers.random() < 0.4 and (where := self.draw_where(numbers, name, None)):
+            request.rows = (name.name, where)
+        if not self.is_released and numbers.random() < 0.4:
+            request.windows = self.draw_windows(numbers, user)
+        # A visitor is refused unless the request touches a public table.
+        is_refused = user.claims() is VISITOR and not any(map(request.selects, self.granted(VISITOR, self.last_step())))
+        if request.windows or is_refused:
+            request.keys.append(CLOCK)
         return request
+
+    def draw_where(self, numbers, name, claims):
+        """Returns the first key columns of a granted row, or no columns."""
+        rows = [row for key, row in sorted(self.granted(claims, self.last_step()).items()) if key.startswith(f"{name.name}/")]
+        if not rows or not name.key_columns():
+            return {}
+        row, count = numbers.choice(rows), numbers.randint(1, len(name.key_columns()))
+        where = {column: row[column] for column in name.key_columns()[: None if self.is_released else count]}
+        return where if all(where.values()) else {}
+
+    def draw_windows(self, numbers, user):
+        # Most windows should have rows to leave out.
+        sizes = collections.Counter(key.partition("/")[0] for key in self.granted(user.claims(), self.last_step()))
+        names, windows = self.rules.served(), []
+        for name in numbers.choices(names, [1 + sizes[name.name] ** 2 for name in names], k=numbers.randint(1, 3)):
+            where = self.draw_where(numbers, name, numbers.choice([user.claims(), None])) if numbers.random() < 0.4 else {}
+            windows.append(Window(name.name, where, numbers.choice([1, 1, 2, 2, 3, 5])))
+        self.counts["windows"] += len(windows)
+        return windows
+
+    def lasting_windows(self, numbers):
+        users = [] if self.is_released else numbers.sample(self.users, 2)
+        return [(user, Request(prev=numbers.random() < 0.6, keys=[CLOCK], windows=self.draw_windows(numbers, user))) for user in users]
 
     def granted(self, claims, step):
         return self.oracle[step][id(claims)].rows
@@ -274,7 +326,7 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
 
     def draw_tokens(self, numbers):
         """Draws two tokens for each user that meet every `require`. Returns some that do not."""
-        self.tokens, refused = [None], []
+        self.tokens, refused = [None, VISITOR], []
         for user in USERS * 2:
             while failed := self.judge.failed_requirements(claims := draw_claims(numbers, user)):
                 refused.append((claims, failed))
@@ -291,7 +343,8 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
 
     def run_rule_set(self, seed, omitted_flag=None):
         numbers = random.Random(seed)
-        self.rules = RuleSet(numbers, is_simple=self.is_released or seed % 5 == 4)
+        self.rules = RuleSet(numbers, is_simple=self.is_released or seed % 5 == 4, has_visitors=not self.is_released and seed % 7 < 4)
+        self.count_rules()
         self.tables = Tables(numbers, self.rules, has_arrays=self.Oracle is PostgresOracle)
         self.oracle, self.log, self.server = [], [], None
         self.database.close()
@@ -305,12 +358,30 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
         refused = self.draw_tokens(numbers)
         self.transact("INSERT INTO clock(id) VALUES(1)", *self.tables.fill(numbers))
         self.rule_flags = self.state_rules(numbers, [line for line in self.rules.lines() if line[0] != omitted_flag])
-        self.run_histories(numbers, seed, [*[User(self.draw_token(numbers, user)) for user in USERS], User(None)])
+        visitors = [User(VISITOR)] if self.rules.has_visitors else []
+        self.run_histories(numbers, seed, [*[User(self.draw_token(numbers, user)) for user in USERS], User(None), *visitors])
+        self.check_private_tables()
         for claims, failed in refused:
             with contextlib.closing(Stream(self.server.url, token(**claims))) as stream:
                 assert stream.status == 403 and any(str(condition) in stream.text for condition in failed), (claims, stream.text)
             self.counts["refusals"] += 1
         self.server.kill()
+
+    def check_private_tables(self):
+        for name in self.rules.served():
+            if not name.public_rules():
+                with contextlib.closing(Stream(self.server.url, None, prefix=f"{name.name}/")) as stream:
+                    assert stream.status == 401, (name.name, stream.status, stream.text)
+                self.counts["refused visitors"] += 1
+
+    def count_rules(self):
+        self.counts["rule sets with visitors"] += self.rules.has_visitors
+        self.counts["public rules"] += sum(rule.is_public for rule in self.rules.rules())
+        for rule in self.rules.loose_links():
+            if rule in self.rules.memberships():
+                self.counts["memberships"] += 1
+            else:
+                self.counts["public links" if rule.is_public else "shared links"] += 1
 
     def describe(self, seed):
         rules = [f"{flag} {value}" for flag, value in self.rules.lines()]

@@ -3,6 +3,7 @@
 A history is the life of one map. Those of a round run at once, and share its transactions and its restart.
 Each round draws the lateness and the links, and keeps them and the writes until every map has arrived.
 HISTORIES=n runs more histories on each database, and SEED=n chooses the first round.
+Some maps have windows, call `select`, or begin as visitors. RELEASED=1 leaves those out, for a command that lacks them.
 """
 
 import collections
@@ -11,8 +12,10 @@ import os
 import random
 import time
 
+import instance_oracle as forum
 import teams
 import test_grant_histories as grants
+from instance_oracle import CLOCK, LOBBY, Judge
 from link import Link
 from maps import Maps, tag_of
 from processes import eventually, free_port
@@ -24,7 +27,7 @@ ROUNDS = math.ceil(int(os.environ.get("HISTORIES", "50")) / MAPS_PER_ROUND)
 LATE = 2
 # With the time between two proofs, this is just below `stale_after`. In seconds.
 LATEST = 9
-CLOCK = "clock/1"
+HAS_FORUM = not grants.Histories.is_released
 
 
 class History:
@@ -33,43 +36,96 @@ class History:
         user = str(numbers.choice(grants.IDS))
         # Only maps with the large notes are worth digests.
         orgs = numbers.sample(grants.ORGS, numbers.randrange(3)) + numbers.choice([[], ["large"], ["large"]])
-        self.readers = ["everybody", user, *orgs]
+        self.claims = {"sub": user, "app": {"orgs": orgs}}
+        self.began_as_visitor = self.is_visitor = HAS_FORUM and numbers.random() < 0.3
+        self.may_log_in = self.is_visitor and not is_released and numbers.random() < 0.8
+        # A map that seldom selects keeps its windows through moves and restarts.
+        self.select_chance = numbers.choice([0, 0.1, 0.4]) if HAS_FORUM and not is_released else 0
+        selector = forum.draw_base(numbers) | forum.draw_selector(numbers) if self.select_chance and numbers.random() < 0.8 else {}
+        self.selectors = [selector or {"prefix": ""}]
+        self.judge = Judge(self.oracle, self.claims, selector, self.is_visitor)
         self.url = numbers.choice(test.instances).url
-        self.tab = test.maps.open(self.url, token(sub=user, app={"orgs": orgs}), is_released, records=True)
+        credential = None if self.is_visitor else token(**self.claims)
+        self.tab = test.maps.open(self.url, credential, is_released, records=True, mayLogIn=self.may_log_in, **selector)
         # The last transaction before each call of `sync`.
         self.synced = []
 
     def act(self, numbers, urls):
-        if numbers.random() < 0.4:
-            self.url = numbers.choice(urls)
-            self.tab.move(self.url)
-        if numbers.random() < 0.2 and not self.is_released:
-            self.synced.append(len(self.oracle) - 1)
-            self.tab.call("startSync", CLOCK)
+        actions = [
+            (0.4, lambda: self.move(numbers.choice(urls))),
+            (0 if self.is_released else 0.2, self.sync),
+            (self.select_chance, lambda: self.select(numbers)),
+            (0.2 if self.may_log_in and self.is_visitor else 0, self.log_in),
+        ]
+        numbers.shuffle(actions)
+        for chance, action in actions:
+            if numbers.random() < chance:
+                action()
+
+    def move(self, url):
+        self.url = url
+        self.tab.move(url)
+
+    def sync(self):
+        self.synced.append(len(self.oracle) - 1)
+        self.tab.call("startSync", CLOCK)
+
+    def select(self, numbers):
+        calls = []
+        for kind in numbers.choices(["other", "same", "scroll", "refused"], [6, 1, 3, 1], k=numbers.choice([1, 1, 1, 2])):
+            if kind == "other":
+                self.selectors = forum.draw_selectors(numbers)
+            elif kind == "scroll":
+                self.selectors = [item | {"last": item["last"] + 2} if "last" in item else item for item in self.selectors]
+            calls.append([{"table": "posts", "last": forum.TOO_MANY}] if kind == "refused" else self.selectors)
+        self.tab.call("startSelects", *calls)
+
+    def log_in(self):
+        self.is_visitor = False
+        self.tab.call("logIn", token(**self.claims))
 
     def has_reached(self, step):
-        return int(tag_of(self.tab.call("get", CLOCK))) >= step and self.tab.call("areSyncsSettled")
+        if self.began_as_visitor and not self.is_visitor and not self.tab.call("get", LOBBY):
+            return False
+        return int(tag_of(self.tab.call("get", CLOCK))) >= step and self.tab.call("areSyncsSettled") and self.tab.call("areSelectsSettled")
 
     def finish(self):
         """Checks all that the map has shown, and returns its counts."""
         for step, clock in zip(self.synced, self.tab.call("finishSyncs"), strict=True):
             assert int(tag_of(clock)) >= step, "sync() has resolved early"
-        steps = []
-        for rows in self.tab.call("history"):
-            steps.append(int(tag_of(rows[CLOCK])))
-            granted = {key: tag for reader in self.readers for key, tag in self.oracle[steps[-1]][reader].items()}
-            assert {key: tag_of(row) for key, row in rows.items()} == granted
-            assert "secret" not in str(rows)
+        journal = self.tab.call("journal")
+        for nth, entry in enumerate(journal):
+            try:
+                self.judge.check(entry)
+            except AssertionError as error:
+                error.add_note(f"the map of {self.claims} with {vars(self.judge.shown)}, after the steps {self.judge.steps}:")
+                error.add_note("\n".join(str(entry | {"rows": sorted(entry.get("rows", []))}) for entry in journal[: nth + 1]))
+                raise
+        steps = self.judge.steps
         went_back = steps != sorted(steps)
         assert self.is_released or not went_back, f"the map went back: {steps}"
         digests = self.tab.report()["posts"]
         self.tab.call("close")
-        return {"states": len(steps), "syncs": len(self.synced), "digests": digests, "released maps that went back": int(went_back)}
+        return {**self.judge.counts, "visitors": int(self.began_as_visitor), "digests": digests, "released maps that went back": int(went_back)}
 
 
 class SqliteTest(teams.SqliteTeams):
-    transact = grants.SqliteTest.transact
-    write = grants.SqliteTest.write
+    def transact(self, *statements, members="members"):
+        grants.SqliteTest.transact(self, *statements, *self.forum_writes, members=members)
+        if HAS_FORUM:
+            for reader, key, tag in self.database.execute(forum.FORUM_ORACLE).fetchall():
+                self.oracle[-1][reader][key] = tag
+
+    def write(self, numbers):
+        self.draw_forum_writes(numbers, numbers.randrange(5))
+        grants.SqliteTest.write(self, numbers)
+
+    def draw_forum_writes(self, numbers, count):
+        """They become part of the next transaction."""
+        self.forum_writes = [statement for nth in range(count) for statement in forum.write_forum(numbers, f"{len(self.oracle)}.{nth}")]
+
+    def flags(self, text):
+        return super().flags(text) + (forum.FORUM_RULES if HAS_FORUM else [])
 
     def late_flags(self):
         """A table without triggers makes the instance poll."""
@@ -94,6 +150,9 @@ class SqliteTest(teams.SqliteTeams):
             if step == restart:
                 nth = seed % len(self.instances)
                 self.instances[nth].kill()
+                for history in histories:
+                    if history.url in urls[nth :: len(self.instances)]:
+                        history.tab.call("record", "restart")
                 self.write(numbers)
                 self.instances[nth] = self.start_instance(nth)
             self.write(numbers)
@@ -117,6 +176,9 @@ class SqliteTest(teams.SqliteTeams):
     def test_moving_maps_never_leak_or_go_back(self):
         self.oracle, self.counts = [], collections.Counter()
         self.maps = self.enterContext(Maps(self.directory))
+        self.commit(*[f"CREATE TABLE {name}(id integer PRIMARY KEY, {columns}, tag text)" for name, columns in forum.FORUM_TABLES.items()])
+        self.install(*forum.FORUM_TABLES)
+        self.draw_forum_writes(random.Random(grants.FIRST_SEED), 60)
         notes = [f"INSERT INTO notes VALUES({id}, 'large', '{'x' * 500}')" for id in range(100, 108)]
         self.transact("INSERT INTO clock(id) VALUES(1)", *notes)
         self.late, self.ports, self.instances = self.late_flags(), [], []
