@@ -1047,6 +1047,9 @@ async function refusalOf(response, token) {
   if (typeof message === "string" && (error === "denied" || REFUSALS.get(error) === status)) {
     return new RefusedError(message.includes("v1/watch") ? error : message, status, error);
   }
+  if (status === 414) {
+    return new RefusedError("a proxy refuses the URL as too long: shorten the list in `where`, or raise its limit", status);
+  }
   const question = status >= 500 ? "is the server still starting, or down behind a proxy?" : "is it a kvwatch server?";
   const hint = [400, 413, 431, 494].includes(status) ? sizeHint(token) : "";
   return new RefusedError(`the response has status ${status} and no stream${hint || `: ${question}`}`, status);
@@ -1159,7 +1162,7 @@ class Resume {
   /** @param {Connection} connection Its response is a stream. */
   accept({ offer }) {
     if (offer === "digests") {
-      this.#forgetFailures();
+      this.forgetFailures();
     }
   }
 
@@ -1196,12 +1199,13 @@ class Resume {
     } else if (name === "types") {
       this.#content.setTypes(JSON.parse(data));
     } else if (name === "reset") {
+      this.#isWithinTransaction = false;
       this.#salvage();
     } else if (name === "ready") {
       this.#digests = undefined;
       this.#pages = [];
       this.#cuts = 0;
-      this.#forgetFailures();
+      this.forgetFailures();
     }
   }
 
@@ -1242,7 +1246,7 @@ class Resume {
       this.#salvaged = arrived.concat([...this.#offered()].filter(({ key }) => toBinary(key) > last));
       // A state that was to come whole may never fit into one connection.
       if (!this.#digests) {
-        this.#forgetFailures();
+        this.forgetFailures();
       }
     }
   }
@@ -1264,7 +1268,7 @@ class Resume {
     return runs.slice(first, last + 1).flat();
   }
 
-  #forgetFailures() {
+  forgetFailures() {
     this.#failures = { network: 0, outages: 0, isRefused: false };
   }
 }
@@ -1381,15 +1385,12 @@ class Selections extends EventTarget {
     }
   }
 
-  /**
-   * Returns to the shown selection after the server has refused another one. Otherwise throws the error.
-   * @param {Selection} selection
-   * @param {unknown} error
-   */
-  refuse(selection, error) {
-    if (!this.#shown || selection === this.#shown) {
-      throw error;
-    }
+  get canRevert() {
+    return this.#shown !== undefined && this.#shown !== this.#wanted;
+  }
+
+  /** @param {unknown} error The refusal of the wanted selection. */
+  revert(error) {
     this.#wanted = this.#shown;
     this.reject(error);
   }
@@ -2096,7 +2097,11 @@ class Connection {
       throw new Error("the connection was closed");
     }
     if (message.name === "hello") {
-      this.#heartbeat = JSON.parse(message.data).heartbeat;
+      const { heartbeat, visitor } = JSON.parse(message.data);
+      if (visitor && this.credential?.token) {
+        throw new Error("the token has not reached the server: does a proxy or a redirect drop the header Authorization?");
+      }
+      this.#heartbeat = heartbeat;
     }
     return message;
   }
@@ -2251,15 +2256,21 @@ function* finishBacklog(update, { state }, status, signal) {
  */
 async function awaitLogin(connection, { tokens, resume }) {
   const { signal } = connection;
-  // A pending call of `sync` replaces the connection by itself.
-  for (let attempts = 0; !tokens.last.token || resume?.syncs.isPending; attempts++) {
+  async function ask() {
+    await tokens.prefetch();
+    // A pending call of `sync` replaces the connection by itself.
+    if (tokens.last.token && !resume?.syncs.isPending) {
+      connection.close("login");
+    }
+  }
+  for (let attempts = 0; ; attempts++) {
     await backOff(attempts, signal);
     if (signal.aborted) {
       return;
     }
-    await tokens.prefetch();
+    // A call that hangs must not be the last.
+    ask();
   }
-  connection.close("login");
 }
 
 /**
@@ -2340,7 +2351,7 @@ class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (credential: Credential) => void, isPrefetching?: boolean }} Shared by all calls since the last token. */
+  /** @type {{ resolve?: (credential: Credential) => void, prefetchDue?: number }} Shared by all calls since the last token. */
   #round = {};
 
   /**
@@ -2382,12 +2393,12 @@ class Tokens {
   /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
   async prefetch() {
     const round = this.#round;
-    if (round.isPrefetching) {
+    if (performance.now() < (round.prefetchDue ?? 0)) {
       return;
     }
-    round.isPrefetching = true;
+    round.prefetchDue = performance.now() + TOKEN_OVERDUE;
     const credential = await this.#call().catch(() => undefined);
-    round.isPrefetching = false;
+    round.prefetchDue = 0;
     if (credential && round === this.#round) {
       this.#last = credential;
       this.#round = {};
@@ -2431,8 +2442,7 @@ class Tokens {
   }
 
   /**
-   * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
-   * that was not refused keeps the map live. It serves no later call of `sync`.
+   * Like `next`, for a request that replaces a working connection. If the function fails, an earlier token keeps the map live.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue]
    */
@@ -2441,9 +2451,14 @@ class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      this.#last = (this.#isRefused && this.#accepted) || this.#last;
-      return this.#last;
+      return this.reuse();
     }
+  }
+
+  /** Returns the newest token that was not refused. It serves no later call of `sync`. */
+  reuse() {
+    this.#last = ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
+    return this.#last;
   }
 
   async #call() {
@@ -2470,8 +2485,8 @@ const RELEASE_DELAY = 5000;
 
 /**
  * - `token`: "new" waits for the token function. "renewed" takes the last token if the function fails, and "quick" also
- *   if it is overdue.
- * - `backoff`: "idle" skips it if a call of `sync` waits for a request. "repeated" needs it only if the request had digests already.
+ *   if it is overdue. "reused" and "last" do not call it.
+ * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
  * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
  */
 const STATES = /** @type {const} */ ({
@@ -2482,7 +2497,7 @@ const STATES = /** @type {const} */ ({
   crowded: { token: "new", backoff: "always", barrier: "unchanged" },
   /** The token has expired, or the grant has changed. */
   permission: { token: "renewed", backoff: "idle", barrier: "no" },
-  /** The token of a handover has expired. */
+  /** The token of a handover or of `select` has expired. */
   outdated: { token: "renewed", backoff: "idle", barrier: "unchanged" },
   /** The connection has stayed silent after a suspend. */
   wake: { token: "quick", backoff: "never", barrier: "no" },
@@ -2492,7 +2507,7 @@ const STATES = /** @type {const} */ ({
   digests: { token: "quick", backoff: "repeated", barrier: "unchanged" },
   /** A successor needs the place of the connection. */
   sync: { token: "quick", backoff: "never", barrier: "yes" },
-  select: { token: "quick", backoff: "never", barrier: "no" },
+  select: { token: "reused", backoff: "never", barrier: "no" },
   /** A visitor has got a token. */
   login: { token: "last", backoff: "never", barrier: "no" },
 });
@@ -2506,6 +2521,8 @@ class Session {
   #mayWait = true;
   #failures = 0;
   #hasWorked = false;
+  /** The number of calls of `sync` before the current attempt. */
+  #earlierCalls = 0;
   /** @type {Connection | undefined} */
   #successor;
   /** The successors in a row that found no spare connection or stream. */
@@ -2576,6 +2593,7 @@ class Session {
     const successor = this.#successor;
     this.#successor = undefined;
     this.#isHandover = Boolean(successor || (this.#isHandover && this.resume?.syncs.isPending));
+    this.#earlierCalls = this.resume?.syncs.count ?? 0;
     const hasFailed = STATES[this.#state].backoff === "always";
     if (this.#state === "select" || (this.#isHandover && !hasFailed)) {
       this.#releaseDue = performance.now() + RELEASE_DELAY;
@@ -2598,6 +2616,8 @@ class Session {
         return this.tokens.renew(signal, report);
       case "quick":
         return this.tokens.renew(signal);
+      case "reused":
+        return this.tokens.reuse();
       case "last":
         return this.tokens.last;
     }
@@ -2640,7 +2660,9 @@ class Session {
     if (token === "renewed") {
       this.status.report("connecting");
     }
-    const backsOff = { never: false, always: true, idle: !this.resume?.syncs.hasUnsent, repeated: connection.offer === "digests" };
+    const syncs = this.resume?.syncs;
+    const hasNewCall = syncs?.hasUnsent && syncs.count > this.#earlierCalls;
+    const backsOff = { never: false, always: true, idle: !hasNewCall, repeated: connection.offer === "digests" };
     return backsOff[backoff] && !this.#successor;
   }
 
@@ -2652,7 +2674,7 @@ class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && this.#isHandover && this.tokens.canChange) {
+    if (isUnauthorized && (this.#isHandover || this.#state === "select") && this.tokens.canChange) {
       this.tokens.refuse();
       return "outdated";
     }
@@ -2665,12 +2687,17 @@ class Session {
       // The request that gets the free stream can then serve the later calls too.
       this.tokens.prefetch();
     }
-    if (this.resume?.fallBack(error, connection)) {
+    // The first request of `select` has digests, which are not to blame for a stream that is still counted.
+    if (!(isReleasing && this.#state === "select") && this.resume?.fallBack(error, connection)) {
       return "digests";
     }
-    if (error instanceof RefusedError && !this.#canRetry(error)) {
-      this.selections.refuse(connection.selection, error);
+    if (error instanceof RefusedError && !isReleasing && this.#refusesSelect(error, connection)) {
+      this.selections.revert(error);
+      this.resume?.forgetFailures();
       return "select";
+    }
+    if (error instanceof RefusedError && !this.#canRetry(error)) {
+      throw error;
     }
     if (isUnauthorized) {
       this.tokens.refuse();
@@ -2679,6 +2706,16 @@ class Session {
     const isRenewing = STATES[this.#state].token === "renewed" && this.tokens.isRefused;
     this.status.report("connecting", isReleasing || isRenewing ? undefined : error);
     return isCrowded ? "crowded" : "failed";
+  }
+
+  /**
+   * Whether a map should return to its old selectors, which would get no changes while it retries the new ones.
+   * @param {RefusedError} error
+   * @param {Connection} connection
+   */
+  #refusesSelect({ status }, { credential }) {
+    const needsToken = status === 401 && (credential?.token || this.tokens.hasLoggedIn);
+    return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 
   /** @param {RefusedError} error */

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { ASK, DENIED, EMPTY, LAST, eventually, passTime, stopTimers } from "./scripted.js";
-import { changes, event, greet, held, open, parametersOf, put, refuse, start, state, stay, synced, until } from "./scripted.js";
+import { changes, cut, event, greet, held, open, parametersOf, put, refuse, start, state, stay, synced, until } from "./scripted.js";
 
 const FOR_EVER = { timeout: Infinity };
 const VISIT = greet(1, { visitor: true }) + state(1);
@@ -52,11 +52,16 @@ test("two overlapping syncs wait for two tokens", async (t) => {
   assert.equal(token.callCount(), 3);
 });
 
-test("a visitor's map notices a login by itself", async (t) => {
+test("a visitor's map notices a login, despite hangs", async (t) => {
   const { map, token, requests } = await start(t, stay(VISIT), LAST);
   token.mockImplementation(() => null);
   await map.ready;
   await eventually(() => token.callCount() > 3);
+  token.mockImplementationOnce(() => {
+    const now = performance.now.bind(performance);
+    t.mock.method(performance, "now", () => now() + 5000);
+    return new Promise(() => {});
+  });
   token.mockImplementation(() => "ann");
   await until(map, () => map.bookmark === "e-9");
   assert.deepEqual(tokensOf(requests), [undefined, "ann"]);
@@ -79,4 +84,24 @@ test("a missing token makes no user a visitor", async (t) => {
   running.write(event("end", { reason: "expired" }));
   await until(map, () => map.bookmark === "e-9");
   assert.deepEqual(requests.map((request) => parametersOf(request)._visitor), [undefined, "false", undefined]);
+});
+
+test("a token that a proxy drops is reported", async (t) => {
+  const { map } = await start(t, stay(VISIT), held());
+  await until(map, () => /Authorization/.test(map.error));
+  assert.equal(map.bookmark, undefined);
+});
+
+test("a waiting sync skips only one backoff", async (t) => {
+  const expired = event("end", { reason: "expired" });
+  const running = held(EMPTY);
+  const last = held();
+  const { map, token, backoff } = await open(t, running, cut(expired), cut(expired), last);
+  token.mockImplementation(down);
+  token.mockImplementationOnce(() => new Promise(() => {}));
+  map.sync(FOR_EVER).catch(() => {});
+  await eventually(() => token.callCount() === 2);
+  running.write(expired);
+  await last.opened;
+  assert.ok(backoff.callCount() >= 2);
 });

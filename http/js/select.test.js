@@ -79,11 +79,43 @@ test("no successor brings an earlier window back", async (t) => {
   assert.deepEqual(sent(requests, "window"), [undefined, "old.", "new."]);
 });
 
-test("a refused select keeps the old selectors", async (t) => {
-  const { map, asked } = await open(t, stay(EMPTY), refuse(403, DENIED), stay(hello("e-1") + changes(2)));
-  await assert.rejects(map.select("typo"), { status: 403 });
-  await until(map, () => map.bookmark === "e-2");
-  assert.deepEqual([map.status, asked()], ["live", ["", "moved", "moved e-1"]]);
+for (const [status, body] of [[403, DENIED], [414, "<html>"]]) {
+  test(`select keeps the old selectors after ${status}`, async (t) => {
+    const { map, asked } = await open(t, stay(FULL), refuse(status, body), refuse(status, body), stay(hello("e-1") + changes(2)), LAST);
+    await assert.rejects(map.select("typo"), { status });
+    await until(map, () => map.bookmark === "e-2");
+    await map.select("a");
+    assert.deepEqual([map.status, asked().slice(3)], ["live", ["moved ask e-1", "moved digests"]]);
+  });
+}
+
+test("a visitor's select of private rows rejects", async (t) => {
+  const { map, token } = await start(t, stay(EMPTY), refuse(401, DENIED), refuse(401, DENIED), LAST);
+  token.mockImplementation(() => null);
+  await map.ready;
+  await assert.rejects(map.select("private"), { status: 401 });
+  await until(map, () => map.bookmark === "e-9");
+});
+
+test("select waits only briefly for a stream", async (t) => {
+  const full = refuse(429, DENIED);
+  const later = (...request) => {
+    now.mockImplementation(() => 5000);
+    full(...request);
+  };
+  const { map, asked } = await open(t, stay(FULL), full, later, LAST);
+  const now = t.mock.method(performance, "now", () => 0).mock;
+  await assert.rejects(map.select("a"), { status: 429 });
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(asked(), ["", "moved digests", "moved ask", "moved ask e-1"]);
+});
+
+test("select needs a token only after a refusal", async (t) => {
+  const { map, token } = await open(t, stay(EMPTY), stay(EMPTY), refuse(401, DENIED), LAST);
+  await map.select("a");
+  assert.equal(token.callCount(), 1);
+  await map.select("b");
+  assert.deepEqual(token.calls[1].arguments, [{ refused: true }]);
 });
 
 test("select takes no older state", async (t) => {

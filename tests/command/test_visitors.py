@@ -46,6 +46,7 @@ class SqliteTest(teams.SqliteTeams):
         self.commit("UPDATE projects SET tag = 'open' WHERE id = 2", "UPDATE people SET tag = 'new'")
         self.assertEqual(stream.until("changes"), ["projects/2", "tasks/2,2"])
         self.assertEqual(self.stream(None, prefix="people/").status, 401)
+        self.assertEqual(self.stream(None, rows='{"table":"people","where":{"a":1}}').status, 401)
 
     def test_public_child_follows_no_private_rule(self):
         self.serve_rules()

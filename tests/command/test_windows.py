@@ -126,6 +126,16 @@ class SqliteTest(teams.SqliteTeams):
         self.join(1)
         self.assertEqual(self.synced(tab), [199, 200])
 
+    def test_opened_parent_floods_no_window(self):
+        self.add(1, 20_000)
+        self.serve_with(GROUPED)
+        tab = self.open_map(table="tasks", last=2)
+        self.commit("INSERT INTO projects(id) VALUES(1)")
+        eventually(lambda: tab.report()["size"])
+        self.add(20_001, 20_001)
+        self.assertEqual(self.synced(tab), [19_999, 20_000, 20_001])
+        self.assertLess(self.maps.traffic(), 200_000)
+
     def test_scrolling_loads_only_older_rows(self):
         self.add(1, 600)
         self.commit(f"UPDATE tasks SET tag = '{'x' * 1000}'")

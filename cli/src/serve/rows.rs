@@ -45,19 +45,18 @@ pub(super) fn read(
         let json = Vec::from_iter(percent_decode_str(&text.replace('+', " ")));
         let rows: Rows =
             serde_json::from_slice(&json).map_err(|error| format!("{error}: {EXAMPLE}"))?;
+        let prefix = prefix(&rows, tables, origin, terms)?;
         match rows.last {
-            None => whole.push(tables.requested(&rows.table, &rows.r#where)?.prefix()),
+            None => whole.push(Selector::prefix(prefix)),
             Some(_) if windows.len() == MAX_WINDOWS => {
                 return Err(format!(
                     "a request may have `last` at most {MAX_WINDOWS} times: select fewer lists"
                 ));
             }
-            Some(last @ 1..=MAX_LAST) => {
-                windows.push(Window::new(prefix(&rows, tables, origin)?, last))
-            }
+            Some(last @ 1..=MAX_LAST) => windows.push(Window::new(prefix, last)),
             Some(_) => {
                 return Err(format!(
-                    "`last` must be from 1 to {MAX_LAST}: leave it out to get all rows"
+                    "`last` must be from 1 to {MAX_LAST}: load older rows through your own API"
                 ));
             }
         }
@@ -71,14 +70,25 @@ pub(super) fn read(
     Ok(())
 }
 
-/// The prefix of a window.
-fn prefix(rows: &Rows, tables: &Tables<'_>, origin: &Origin) -> Result<Vec<u8>, String> {
-    let (key, separator) = if rows.r#where.is_empty() {
-        (RowKey::new(spell(&rows.table, &origin.selector)), "")
-    } else {
-        (tables.requested(&rows.table, &rows.r#where)?, ",")
-    };
-    check_order(&key, origin)?;
+fn prefix(
+    rows: &Rows,
+    tables: &Tables<'_>,
+    origin: &Origin,
+    terms: &Terms,
+) -> Result<Vec<u8>, String> {
+    let mut key = RowKey::new(spell(&rows.table, &origin.selector));
+    // An error would tell a visitor about the columns of a private table.
+    let public = terms.lease.as_ref().filter(|_| terms.is_visitor);
+    if public.is_some_and(|lease| !lease.announced().covers(&key.prefix())) {
+        return Ok(key.to_bytes().into());
+    }
+    if !rows.r#where.is_empty() || rows.last.is_none() {
+        key = tables.requested(&rows.table, &rows.r#where)?;
+    }
+    if rows.last.is_some() {
+        check_order(&key, origin)?;
+    }
+    let separator = if key.is_empty() { "" } else { "," };
     Ok([&key.to_bytes(), separator.as_bytes()].concat())
 }
 

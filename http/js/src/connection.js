@@ -86,7 +86,11 @@ export class Connection {
       throw new Error("the connection was closed");
     }
     if (message.name === "hello") {
-      this.#heartbeat = JSON.parse(message.data).heartbeat;
+      const { heartbeat, visitor } = JSON.parse(message.data);
+      if (visitor && this.credential?.token) {
+        throw new Error("the token has not reached the server: does a proxy or a redirect drop the header Authorization?");
+      }
+      this.#heartbeat = heartbeat;
     }
     return message;
   }

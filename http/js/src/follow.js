@@ -123,15 +123,21 @@ function* finishBacklog(update, { state }, status, signal) {
  */
 async function awaitLogin(connection, { tokens, resume }) {
   const { signal } = connection;
-  // A pending call of `sync` replaces the connection by itself.
-  for (let attempts = 0; !tokens.last.token || resume?.syncs.isPending; attempts++) {
+  async function ask() {
+    await tokens.prefetch();
+    // A pending call of `sync` replaces the connection by itself.
+    if (tokens.last.token && !resume?.syncs.isPending) {
+      connection.close("login");
+    }
+  }
+  for (let attempts = 0; ; attempts++) {
     await backOff(attempts, signal);
     if (signal.aborted) {
       return;
     }
-    await tokens.prefetch();
+    // A call that hangs must not be the last.
+    ask();
   }
-  connection.close("login");
 }
 
 /**

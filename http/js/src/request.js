@@ -86,6 +86,9 @@ async function refusalOf(response, token) {
   if (typeof message === "string" && (error === "denied" || REFUSALS.get(error) === status)) {
     return new RefusedError(message.includes("v1/watch") ? error : message, status, error);
   }
+  if (status === 414) {
+    return new RefusedError("a proxy refuses the URL as too long: shorten the list in `where`, or raise its limit", status);
+  }
   const question = status >= 500 ? "is the server still starting, or down behind a proxy?" : "is it a kvwatch server?";
   const hint = [400, 413, 431, 494].includes(status) ? sizeHint(token) : "";
   return new RefusedError(`the response has status ${status} and no stream${hint || `: ${question}`}`, status);

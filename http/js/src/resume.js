@@ -114,7 +114,7 @@ export class Resume {
   /** @param {Connection} connection Its response is a stream. */
   accept({ offer }) {
     if (offer === "digests") {
-      this.#forgetFailures();
+      this.forgetFailures();
     }
   }
 
@@ -151,12 +151,13 @@ export class Resume {
     } else if (name === "types") {
       this.#content.setTypes(JSON.parse(data));
     } else if (name === "reset") {
+      this.#isWithinTransaction = false;
       this.#salvage();
     } else if (name === "ready") {
       this.#digests = undefined;
       this.#pages = [];
       this.#cuts = 0;
-      this.#forgetFailures();
+      this.forgetFailures();
     }
   }
 
@@ -197,7 +198,7 @@ export class Resume {
       this.#salvaged = arrived.concat([...this.#offered()].filter(({ key }) => toBinary(key) > last));
       // A state that was to come whole may never fit into one connection.
       if (!this.#digests) {
-        this.#forgetFailures();
+        this.forgetFailures();
       }
     }
   }
@@ -219,7 +220,7 @@ export class Resume {
     return runs.slice(first, last + 1).flat();
   }
 
-  #forgetFailures() {
+  forgetFailures() {
     this.#failures = { network: 0, outages: 0, isRefused: false };
   }
 }

@@ -112,15 +112,12 @@ export class Selections extends EventTarget {
     }
   }
 
-  /**
-   * Returns to the shown selection after the server has refused another one. Otherwise throws the error.
-   * @param {Selection} selection
-   * @param {unknown} error
-   */
-  refuse(selection, error) {
-    if (!this.#shown || selection === this.#shown) {
-      throw error;
-    }
+  get canRevert() {
+    return this.#shown !== undefined && this.#shown !== this.#wanted;
+  }
+
+  /** @param {unknown} error The refusal of the wanted selection. */
+  revert(error) {
     this.#wanted = this.#shown;
     this.reject(error);
   }

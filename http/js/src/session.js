@@ -18,8 +18,8 @@ const RELEASE_DELAY = 5000;
 
 /**
  * - `token`: "new" waits for the token function. "renewed" takes the last token if the function fails, and "quick" also
- *   if it is overdue.
- * - `backoff`: "idle" skips it if a call of `sync` waits for a request. "repeated" needs it only if the request had digests already.
+ *   if it is overdue. "reused" and "last" do not call it.
+ * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
  * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
  */
 const STATES = /** @type {const} */ ({
@@ -30,7 +30,7 @@ const STATES = /** @type {const} */ ({
   crowded: { token: "new", backoff: "always", barrier: "unchanged" },
   /** The token has expired, or the grant has changed. */
   permission: { token: "renewed", backoff: "idle", barrier: "no" },
-  /** The token of a handover has expired. */
+  /** The token of a handover or of `select` has expired. */
   outdated: { token: "renewed", backoff: "idle", barrier: "unchanged" },
   /** The connection has stayed silent after a suspend. */
   wake: { token: "quick", backoff: "never", barrier: "no" },
@@ -40,7 +40,7 @@ const STATES = /** @type {const} */ ({
   digests: { token: "quick", backoff: "repeated", barrier: "unchanged" },
   /** A successor needs the place of the connection. */
   sync: { token: "quick", backoff: "never", barrier: "yes" },
-  select: { token: "quick", backoff: "never", barrier: "no" },
+  select: { token: "reused", backoff: "never", barrier: "no" },
   /** A visitor has got a token. */
   login: { token: "last", backoff: "never", barrier: "no" },
 });
@@ -54,6 +54,8 @@ export class Session {
   #mayWait = true;
   #failures = 0;
   #hasWorked = false;
+  /** The number of calls of `sync` before the current attempt. */
+  #earlierCalls = 0;
   /** @type {Connection | undefined} */
   #successor;
   /** The successors in a row that found no spare connection or stream. */
@@ -124,6 +126,7 @@ export class Session {
     const successor = this.#successor;
     this.#successor = undefined;
     this.#isHandover = Boolean(successor || (this.#isHandover && this.resume?.syncs.isPending));
+    this.#earlierCalls = this.resume?.syncs.count ?? 0;
     const hasFailed = STATES[this.#state].backoff === "always";
     if (this.#state === "select" || (this.#isHandover && !hasFailed)) {
       this.#releaseDue = performance.now() + RELEASE_DELAY;
@@ -146,6 +149,8 @@ export class Session {
         return this.tokens.renew(signal, report);
       case "quick":
         return this.tokens.renew(signal);
+      case "reused":
+        return this.tokens.reuse();
       case "last":
         return this.tokens.last;
     }
@@ -188,7 +193,9 @@ export class Session {
     if (token === "renewed") {
       this.status.report("connecting");
     }
-    const backsOff = { never: false, always: true, idle: !this.resume?.syncs.hasUnsent, repeated: connection.offer === "digests" };
+    const syncs = this.resume?.syncs;
+    const hasNewCall = syncs?.hasUnsent && syncs.count > this.#earlierCalls;
+    const backsOff = { never: false, always: true, idle: !hasNewCall, repeated: connection.offer === "digests" };
     return backsOff[backoff] && !this.#successor;
   }
 
@@ -200,7 +207,7 @@ export class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && this.#isHandover && this.tokens.canChange) {
+    if (isUnauthorized && (this.#isHandover || this.#state === "select") && this.tokens.canChange) {
       this.tokens.refuse();
       return "outdated";
     }
@@ -213,12 +220,17 @@ export class Session {
       // The request that gets the free stream can then serve the later calls too.
       this.tokens.prefetch();
     }
-    if (this.resume?.fallBack(error, connection)) {
+    // The first request of `select` has digests, which are not to blame for a stream that is still counted.
+    if (!(isReleasing && this.#state === "select") && this.resume?.fallBack(error, connection)) {
       return "digests";
     }
-    if (error instanceof RefusedError && !this.#canRetry(error)) {
-      this.selections.refuse(connection.selection, error);
+    if (error instanceof RefusedError && !isReleasing && this.#refusesSelect(error, connection)) {
+      this.selections.revert(error);
+      this.resume?.forgetFailures();
       return "select";
+    }
+    if (error instanceof RefusedError && !this.#canRetry(error)) {
+      throw error;
     }
     if (isUnauthorized) {
       this.tokens.refuse();
@@ -227,6 +239,16 @@ export class Session {
     const isRenewing = STATES[this.#state].token === "renewed" && this.tokens.isRefused;
     this.status.report("connecting", isReleasing || isRenewing ? undefined : error);
     return isCrowded ? "crowded" : "failed";
+  }
+
+  /**
+   * Whether a map should return to its old selectors, which would get no changes while it retries the new ones.
+   * @param {RefusedError} error
+   * @param {Connection} connection
+   */
+  #refusesSelect({ status }, { credential }) {
+    const needsToken = status === 401 && (credential?.token || this.tokens.hasLoggedIn);
+    return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 
   /** @param {RefusedError} error */

@@ -27,7 +27,7 @@ export class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (credential: Credential) => void, isPrefetching?: boolean }} Shared by all calls since the last token. */
+  /** @type {{ resolve?: (credential: Credential) => void, prefetchDue?: number }} Shared by all calls since the last token. */
   #round = {};
 
   /**
@@ -69,12 +69,12 @@ export class Tokens {
   /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
   async prefetch() {
     const round = this.#round;
-    if (round.isPrefetching) {
+    if (performance.now() < (round.prefetchDue ?? 0)) {
       return;
     }
-    round.isPrefetching = true;
+    round.prefetchDue = performance.now() + TOKEN_OVERDUE;
     const credential = await this.#call().catch(() => undefined);
-    round.isPrefetching = false;
+    round.prefetchDue = 0;
     if (credential && round === this.#round) {
       this.#last = credential;
       this.#round = {};
@@ -118,8 +118,7 @@ export class Tokens {
   }
 
   /**
-   * Like `next`, for a request that replaces a working connection. If the function fails, the newest token
-   * that was not refused keeps the map live. It serves no later call of `sync`.
+   * Like `next`, for a request that replaces a working connection. If the function fails, an earlier token keeps the map live.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue]
    */
@@ -128,9 +127,14 @@ export class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      this.#last = (this.#isRefused && this.#accepted) || this.#last;
-      return this.#last;
+      return this.reuse();
     }
+  }
+
+  /** Returns the newest token that was not refused. It serves no later call of `sync`. */
+  reuse() {
+    this.#last = ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
+    return this.#last;
   }
 
   async #call() {

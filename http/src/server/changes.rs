@@ -22,6 +22,8 @@ pub(super) struct Changes {
     translator: Option<Box<dyn Translator>>,
     /// Whether the client has a part of the transaction that goes out in parts. A translator may drop all of it.
     has_sent_part: bool,
+    /// A transaction that was cut short, because it has [overrun](Translator::is_overrun) a window.
+    pub(super) overrun: Option<Revision>,
 }
 
 impl Changes {
@@ -37,6 +39,7 @@ impl Changes {
             has_own_ids,
             translator,
             has_sent_part: false,
+            overrun: None,
         }
     }
 
@@ -144,7 +147,12 @@ impl Changes {
         }
         let has_more = self.remaining > 0;
         if let Some(translator) = self.translator.as_mut().filter(|_| !has_more) {
+            self.overrun = translator.is_overrun().then_some(revision);
             changes.extend(translator.finish());
+        }
+        if self.overrun.is_some() {
+            self.has_sent_part = false;
+            return Bytes::new();
         }
         if changes.is_empty() && !self.has_sent_part {
             return Bytes::new();

@@ -348,6 +348,11 @@ impl Stream {
                     return Poll::Ready(None);
                 }
                 let chunk = self.changes.take(&self.frames, epoch, &mut self.out);
+                if let Some(revision) = self.changes.overrun.take() {
+                    self.out.reset("new_window");
+                    self.load(revision);
+                    return Poll::Ready(None);
+                }
                 if !chunk.is_empty() {
                     // A stream that never pauses needs its proofs too. This one follows the chunk.
                     if !self.changes.is_within_transaction()

@@ -117,6 +117,11 @@ pub trait Translator: Debug + Send + Sync {
     /// Takes the next event, with its previous value. Returns an earlier change, if that is complete now.
     fn push(&mut self, event: EventRef<'_>) -> Option<Change>;
 
+    /// Whether the current transaction has brought so many rows that a new state must replace it.
+    fn is_overrun(&self) -> bool {
+        false
+    }
+
     /// Ends a transaction, and returns its last change.
     fn finish(&mut self) -> Option<Change>;
 }

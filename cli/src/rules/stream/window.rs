@@ -22,6 +22,8 @@ use super::merge::Merge;
 use crate::rules::group::{Group, served_key};
 
 /// A new state keeps the start of a window that has grown by at most this many rows.
+///
+/// A transaction with more rows always goes out in parts, and only those are checked for an overrun.
 const MAX_GROWTH: usize = 1_000;
 /// Other streams run after this many keys.
 const STEP_KEYS: usize = 1_000;
@@ -34,6 +36,8 @@ pub(crate) struct Window {
     start: Vec<u8>,
     /// A hash of the granted spans for which the start was chosen. Under another grant, it could admit any number of rows.
     grant: [u8; 8],
+    /// The rows of the current transaction, once for each of their groups.
+    puts: usize,
 }
 
 impl Window {
@@ -44,6 +48,7 @@ impl Window {
             last,
             start: Vec::new(),
             grant: [0; 8],
+            puts: 0,
         }
     }
 
@@ -168,7 +173,14 @@ impl Translator for Filter {
     fn push(&mut self, event: EventRef<'_>) -> Option<Change> {
         let key = served_key(event.key());
         let is_whole = self.whole.as_ref().is_some_and(|whole| whole.matches(key));
-        if !is_whole && !self.windows.iter().any(|window| window.contains(key)) {
+        if !is_whole {
+            let window = self
+                .windows
+                .iter_mut()
+                .find(|window| window.contains(key))?;
+            window.puts += usize::from(event.value().is_some());
+        }
+        if self.is_overrun() {
             return None;
         }
         match &mut self.inner {
@@ -178,7 +190,15 @@ impl Translator for Filter {
         }
     }
 
+    /// A parent that becomes visible brings all its children at once, and is no change of the grant.
+    fn is_overrun(&self) -> bool {
+        self.windows
+            .iter()
+            .any(|window| window.puts > window.last + MAX_GROWTH)
+    }
+
     fn finish(&mut self) -> Option<Change> {
+        self.windows.iter_mut().for_each(|window| window.puts = 0);
         self.inner.as_mut()?.finish()
     }
 }
