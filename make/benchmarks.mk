@@ -53,10 +53,10 @@ bench-users: ## the CPU time of `kvwatch serve` with 100 and 10,000 users, each 
 	python3 benches/http/users.py target/release/kvwatch
 
 .PHONY: bench-page
-bench-page: ui-python ## the JavaScript module in Chromium, with 100,000 rows (BEFORE=another module)
+bench-page: ui-python ## the JavaScript module in Chromium, with large tables and windows (BEFORE=another module, ARGS='--only windows')
 	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver'
 	$(CARGO) build --release -p kvwatch-cli
-	target/ui-python/bin/python -B benches/http/page.py target/release/kvwatch $(BEFORE) http/js/kvwatch.js
+	target/ui-python/bin/python -B benches/http/page.py target/release/kvwatch $(BEFORE) http/js/kvwatch.js $(ARGS)
 
 .PHONY: bench-rows
 bench-rows: ## the memory of `kvwatch serve` per row, on SQLite and PostgreSQL; ARGS='--rows 200000 --minutes 60' for a long run

@@ -427,7 +427,7 @@ declare namespace STATES {
         export { barrier_8 as barrier };
     }
     namespace select {
-        let token_9: "reused";
+        let token_9: "same";
         export { token_9 as token };
         let backoff_9: "never";
         export { backoff_9 as backoff };

@@ -2443,6 +2443,7 @@ class Tokens {
 
   /**
    * Like `next`, for a request that replaces a working connection. If the function fails, an earlier token keeps the map live.
+   * It serves no later call of `sync`.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue]
    */
@@ -2451,14 +2452,9 @@ class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      return this.reuse();
+      this.#last = ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
+      return this.#last;
     }
-  }
-
-  /** Returns the newest token that was not refused. It serves no later call of `sync`. */
-  reuse() {
-    this.#last = ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
-    return this.#last;
   }
 
   async #call() {
@@ -2485,7 +2481,7 @@ const RELEASE_DELAY = 5000;
 
 /**
  * - `token`: "new" waits for the token function. "renewed" takes the last token if the function fails, and "quick" also
- *   if it is overdue. "reused" and "last" do not call it.
+ *   if it is overdue. "last" takes its last result, and "same" the token of the last connection.
  * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
  * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
  */
@@ -2507,7 +2503,7 @@ const STATES = /** @type {const} */ ({
   digests: { token: "quick", backoff: "repeated", barrier: "unchanged" },
   /** A successor needs the place of the connection. */
   sync: { token: "quick", backoff: "never", barrier: "yes" },
-  select: { token: "reused", backoff: "never", barrier: "no" },
+  select: { token: "same", backoff: "never", barrier: "no" },
   /** A visitor has got a token. */
   login: { token: "last", backoff: "never", barrier: "no" },
 });
@@ -2518,6 +2514,8 @@ class Session {
   timing = new Timing();
   /** @type {State} */
   #state = "pause";
+  /** @type {Credential | undefined} That of the last connection. */
+  #credential;
   #mayWait = true;
   #failures = 0;
   #hasWorked = false;
@@ -2606,21 +2604,28 @@ class Session {
    * @returns {Credential | Promise<Credential>}
    */
   credential(signal) {
-    // The server has just accepted the token of a request for digests.
-    const isShared = this.#isHandover || (this.#state === "digests" && this.resume?.syncs.isPending);
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
-    switch (isShared ? "last" : STATES[this.#state].token) {
+    switch (this.#tokenKind()) {
       case "new":
         return this.tokens.next(signal, report);
       case "renewed":
         return this.tokens.renew(signal, report);
       case "quick":
         return this.tokens.renew(signal);
-      case "reused":
-        return this.tokens.reuse();
+      case "same":
+        return this.#credential ?? this.tokens.last;
       case "last":
         return this.tokens.last;
     }
+  }
+
+  /** The requests of one call of `sync` or `select` wait at most once for the token function. */
+  #tokenKind() {
+    if (this.#isHandover || (this.#state === "digests" && this.resume?.syncs.isPending)) {
+      return "last";
+    }
+    const continues = this.#state === "digests" || this.#state === "crowded";
+    return continues && this.selections.canRevert ? "same" : STATES[this.#state].token;
   }
 
   /** @param {Connection} connection It has got its `hello`. */
@@ -2648,6 +2653,7 @@ class Session {
   enter(state, connection) {
     const { token, backoff, barrier } = STATES[state];
     this.#state = state;
+    this.#credential = connection.credential;
     // Such a request has not tried its barrier yet.
     this.#isHandover &&= state === "digests" || state === "crowded";
     if (barrier !== "unchanged") {
@@ -2714,8 +2720,10 @@ class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, { credential }) {
+    // A proxy may know no route during a deployment.
+    const isOutage = status === 404 || status === 408;
     const needsToken = status === 401 && (credential?.token || this.tokens.hasLoggedIn);
-    return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
+    return this.selections.canRevert && status >= 400 && status < 500 && !isOutage && !needsToken;
   }
 
   /** @param {RefusedError} error */

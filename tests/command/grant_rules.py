@@ -248,7 +248,7 @@ class RuleSet:
     def _is_same_for_all(self, rule: Rule) -> bool:
         if rule.tests_user():
             return False
-        return rule.is_public or not rule.source or all(map(self._is_same_for_all, self.names[rule.source].rules))
+        return rule.is_public or not rule.source or self._is_shared(self.names[rule.source])
 
     def _depends_on_user(self, rule: Rule) -> bool:
         if rule.tests_user():

@@ -18,7 +18,7 @@ const RELEASE_DELAY = 5000;
 
 /**
  * - `token`: "new" waits for the token function. "renewed" takes the last token if the function fails, and "quick" also
- *   if it is overdue. "reused" and "last" do not call it.
+ *   if it is overdue. "last" takes its last result, and "same" the token of the last connection.
  * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
  * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
  */
@@ -40,7 +40,7 @@ const STATES = /** @type {const} */ ({
   digests: { token: "quick", backoff: "repeated", barrier: "unchanged" },
   /** A successor needs the place of the connection. */
   sync: { token: "quick", backoff: "never", barrier: "yes" },
-  select: { token: "reused", backoff: "never", barrier: "no" },
+  select: { token: "same", backoff: "never", barrier: "no" },
   /** A visitor has got a token. */
   login: { token: "last", backoff: "never", barrier: "no" },
 });
@@ -51,6 +51,8 @@ export class Session {
   timing = new Timing();
   /** @type {State} */
   #state = "pause";
+  /** @type {Credential | undefined} That of the last connection. */
+  #credential;
   #mayWait = true;
   #failures = 0;
   #hasWorked = false;
@@ -139,21 +141,28 @@ export class Session {
    * @returns {Credential | Promise<Credential>}
    */
   credential(signal) {
-    // The server has just accepted the token of a request for digests.
-    const isShared = this.#isHandover || (this.#state === "digests" && this.resume?.syncs.isPending);
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
-    switch (isShared ? "last" : STATES[this.#state].token) {
+    switch (this.#tokenKind()) {
       case "new":
         return this.tokens.next(signal, report);
       case "renewed":
         return this.tokens.renew(signal, report);
       case "quick":
         return this.tokens.renew(signal);
-      case "reused":
-        return this.tokens.reuse();
+      case "same":
+        return this.#credential ?? this.tokens.last;
       case "last":
         return this.tokens.last;
     }
+  }
+
+  /** The requests of one call of `sync` or `select` wait at most once for the token function. */
+  #tokenKind() {
+    if (this.#isHandover || (this.#state === "digests" && this.resume?.syncs.isPending)) {
+      return "last";
+    }
+    const continues = this.#state === "digests" || this.#state === "crowded";
+    return continues && this.selections.canRevert ? "same" : STATES[this.#state].token;
   }
 
   /** @param {Connection} connection It has got its `hello`. */
@@ -181,6 +190,7 @@ export class Session {
   enter(state, connection) {
     const { token, backoff, barrier } = STATES[state];
     this.#state = state;
+    this.#credential = connection.credential;
     // Such a request has not tried its barrier yet.
     this.#isHandover &&= state === "digests" || state === "crowded";
     if (barrier !== "unchanged") {
@@ -247,8 +257,10 @@ export class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, { credential }) {
+    // A proxy may know no route during a deployment.
+    const isOutage = status === 404 || status === 408;
     const needsToken = status === 401 && (credential?.token || this.tokens.hasLoggedIn);
-    return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
+    return this.selections.canRevert && status >= 400 && status < 500 && !isOutage && !needsToken;
   }
 
   /** @param {RefusedError} error */

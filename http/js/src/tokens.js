@@ -119,6 +119,7 @@ export class Tokens {
 
   /**
    * Like `next`, for a request that replaces a working connection. If the function fails, an earlier token keeps the map live.
+   * It serves no later call of `sync`.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue]
    */
@@ -127,14 +128,9 @@ export class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      return this.reuse();
+      this.#last = ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
+      return this.#last;
     }
-  }
-
-  /** Returns the newest token that was not refused. It serves no later call of `sync`. */
-  reuse() {
-    this.#last = ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
-    return this.#last;
   }
 
   async #call() {

@@ -84,7 +84,12 @@ pub(crate) const PACKAGES: &[(&str, Layers)] = &[
     ),
     (
         "databases/rows",
-        &["rekey", "key row", "decode schema", "array cell error"],
+        &[
+            "order rekey",
+            "key row",
+            "decode schema",
+            "array cell error",
+        ],
     ),
     (
         "databases/sqlite",
