@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use tokio::time::interval_at;
 
 use crate::AnyError;
 use crate::client::Connection;
@@ -21,8 +22,11 @@ const PAGE: usize = 500;
 const WATCHES: usize = OBJECTS / 10;
 const CLIENTS: usize = 20;
 const MEASURED_FOR: Duration = Duration::from_millis(2500);
+/// Long enough for many checkpoints, which decide the 99th percentile.
+const PACED_FOR: Duration = Duration::from_secs(60);
+const PACE: Duration = Duration::from_millis(2);
 
-/// Returns the calls a second, and the seconds that an update takes, as the 99th percentile.
+/// Returns the calls a second, and the seconds that an update takes at a fixed pace, as the 99th percentile.
 pub(crate) async fn calls(server: &Server) -> Result<Vec<f64>, AnyError> {
     let connections = connect(server).await?;
     for first in (0..OBJECTS).step_by(100) {
@@ -32,31 +36,45 @@ pub(crate) async fn calls(server: &Server) -> Result<Vec<f64>, AnyError> {
     let prefix = |number| format!("key:{number:011}");
     let readers = Readers::of(watch(&connections, WATCHES, 1, prefix).await?);
     let start = Instant::now();
-    let clients = (0..CLIENTS).map(|number| {
-        let connection = connections[number % connections.len()].clone();
-        tokio::spawn(async move {
-            let mut client = Client {
-                connection,
-                lease: 0,
-                calls: 0,
-                updates: Vec::new(),
-            };
-            while start.elapsed() < MEASURED_FOR {
-                client.step().await?;
-            }
-            Ok::<_, AnyError>(client)
-        })
-    });
-    let (mut calls, mut updates) = (0, Vec::new());
-    for client in try_join_all(clients).await? {
-        let client = client?;
-        calls += client.calls;
-        updates.extend(client.updates);
-    }
+    let clients = run(&connections, MEASURED_FOR, None).await?;
+    let calls: u32 = clients.iter().map(|client| client.calls).sum();
     let rate = f64::from(calls) / start.elapsed().as_secs_f64();
+    let clients = run(&connections, PACED_FOR, Some(PACE)).await?;
     readers.stop().await?;
+    let mut updates = Vec::from_iter(clients.into_iter().flat_map(|client| client.updates));
     updates.sort_unstable_by(f64::total_cmp);
     Ok(vec![rate, percentile(&updates, 99)])
+}
+
+/// Lets the clients take steps in turns at this pace, or else as fast as they can.
+async fn run(
+    connections: &[Connection],
+    duration: Duration,
+    pace: Option<Duration>,
+) -> Result<Vec<Client>, AnyError> {
+    let start = Instant::now();
+    let clients = (0..CLIENTS).map(|number| {
+        let mut client = Client {
+            connection: connections[number % connections.len()].clone(),
+            lease: 0,
+            calls: 0,
+            updates: Vec::new(),
+        };
+        let mut clock = pace
+            .map(|pace| interval_at((start + pace * number as u32).into(), pace * CLIENTS as u32));
+        tokio::spawn(async move {
+            while start.elapsed() < duration {
+                // A step counts from when it was due, so that a stall shows in all steps that it delays.
+                let due = match &mut clock {
+                    Some(clock) => clock.tick().await.into(),
+                    None => Instant::now(),
+                };
+                client.step(due).await?;
+            }
+            Ok(client)
+        })
+    });
+    try_join_all(clients).await?.into_iter().collect()
 }
 
 struct Client {
@@ -70,7 +88,7 @@ struct Client {
 
 impl Client {
     /// Of ten steps, seven update an object, one notes an event, one renews its lease, and one lists a resource.
-    async fn step(&mut self) -> Result<(), AnyError> {
+    async fn step(&mut self, due: Instant) -> Result<(), AnyError> {
         let object = fastrand::usize(..OBJECTS);
         match fastrand::u8(..10) {
             0 => {
@@ -93,9 +111,8 @@ impl Client {
                 self.calls += 1;
             }
             _ => {
-                let begun = Instant::now();
                 self.connection.update(key(object).into(), OBJECT).await?;
-                self.updates.push(begun.elapsed().as_secs_f64());
+                self.updates.push(due.elapsed().as_secs_f64());
                 self.calls += 1;
             }
         }

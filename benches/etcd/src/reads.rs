@@ -17,7 +17,7 @@ const PAGE: usize = 500;
 const PUT_EVERY: Duration = Duration::from_millis(2);
 
 /// Returns the reads of one key per second. Then the seconds of a list: of an unchanged store, after one put of
-/// another key, and beside puts of its own keys.
+/// another key, and beside puts of its own keys. Then the resident bytes, and a list after a sixth of the keys has changed.
 pub(crate) async fn reads(server: &Server) -> Result<Vec<f64>, AnyError> {
     let connections = connect(server).await?;
     let (reader, writer) = (&connections[0], &connections[1]);
@@ -36,17 +36,24 @@ pub(crate) async fn reads(server: &Server) -> Result<Vec<f64>, AnyError> {
     let unchanged = list(reader, revision).await?;
     writer.put(&"other".into(), &OBJECT).await?;
     let after_put = list(reader, revision).await?;
+    // Each list has its own revision, because a server may remember counts.
     let beside_puts = tokio::select! {
-        listed = list(reader, revision) => listed?,
+        listed = list(reader, revision + 1) => listed?,
         failed = put_for_ever(writer) => failed?,
     };
-    Ok(vec![
+    let mut readings = vec![
         single,
         unchanged,
         after_put,
         beside_puts,
         server.resident()?,
-    ])
+    ];
+    let changed = Vec::from_iter((0..KEYS).step_by(6).map(|number| Bytes::from(key(number))));
+    for keys in changed.chunks(PUTS) {
+        writer.put_all(keys.iter().cloned(), &OBJECT).await?;
+    }
+    readings.push(list(reader, revision + 2).await?);
+    Ok(readings)
 }
 
 async fn list(connection: &Connection, revision: i64) -> Result<f64, AnyError> {

@@ -24,6 +24,8 @@ pub(crate) const PUTS: usize = 100;
 /// Concurrent calls.
 const CALLS: usize = 20;
 const MEASURED_FOR: Duration = Duration::from_millis(2500);
+/// Long enough for the work that a server defers.
+const SINGLE_PUTS_FOR: Duration = Duration::from_secs(20);
 const PAGE: i64 = 10;
 const COUNTED: usize = 10_000;
 
@@ -47,7 +49,8 @@ pub(crate) async fn replay(server: &Server) -> Result<f64, AnyError> {
 }
 
 /// With a million keys: the readings of [`scattered_puts`], pages of ten keys per second, counts of 10,000 keys
-/// per second, the resident bytes, and the seconds from a start after a kill to the first response.
+/// per second, the resident bytes, the seconds from a start after a kill to the first response, and single scattered puts
+/// per second.
 pub(crate) async fn million_keys(server: &mut Server) -> Result<Vec<f64>, AnyError> {
     let connections = connect(server).await?;
     fill(&connections, KEYS, KEYS).await?;
@@ -69,8 +72,21 @@ pub(crate) async fn million_keys(server: &mut Server) -> Result<Vec<f64>, AnyErr
     let connection = Connection::connect(server.address).await?;
     connection.range(key(0), key(1), PAGE).await?;
     let started = start.elapsed().as_secs_f64();
+    let connections = connect(server).await?;
+    let single = rate_over(SINGLE_PUTS_FOR, &connections, async |connection| {
+        connection
+            .put(&key(fastrand::usize(..KEYS)).into(), &value())
+            .await
+    });
     Ok(vec![
-        first, sustained, slowest, pages, counts, resident, started,
+        first,
+        sustained,
+        slowest,
+        pages,
+        counts,
+        resident,
+        started,
+        single.await?,
     ])
 }
 
@@ -109,11 +125,19 @@ pub(crate) async fn rate(
     connections: &[Connection],
     call: impl AsyncFn(&Connection) -> Result<(), AnyError>,
 ) -> Result<f64, AnyError> {
+    rate_over(MEASURED_FOR, connections, call).await
+}
+
+async fn rate_over(
+    duration: Duration,
+    connections: &[Connection],
+    call: impl AsyncFn(&Connection) -> Result<(), AnyError>,
+) -> Result<f64, AnyError> {
     let start = Instant::now();
     let calls = (0..CALLS).map(async |number| {
         let connection = &connections[number % connections.len()];
         let mut made = 0;
-        while start.elapsed() < MEASURED_FOR {
+        while start.elapsed() < duration {
             call(connection).await?;
             made += 1;
         }

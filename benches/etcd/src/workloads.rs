@@ -156,6 +156,11 @@ impl Workload {
                 row("  after a put of another key", Unit::Seconds, Some(1.0)),
                 row("  beside 500 puts per second", Unit::Seconds, Some(1.0)),
                 after("  resident after it"),
+                row(
+                    "  a list after a sixth has changed",
+                    Unit::Seconds,
+                    Some(1.0),
+                ),
             ],
             Self::Million => vec![
                 row(
@@ -173,10 +178,11 @@ impl Workload {
                     Unit::Seconds,
                     Some(1.0),
                 ),
+                row("  single scattered puts", Unit::PutsPerSecond, Some(1.0)),
             ],
             Self::Kubernetes => vec![
                 row("the calls of Kubernetes", Unit::CallsPerSecond, Some(1.0)),
-                row("  an update, p99", Unit::Seconds, Some(1.0)),
+                row("  an update at a fixed rate, p99", Unit::Seconds, Some(1.0)),
             ],
         }
     }
