@@ -69,6 +69,10 @@ pub struct Limits {
     pub watches_per_stream: usize,
     /// Watches in total: [`ServerFull`](crate::RequestError::ServerFull). Default: 100,000.
     pub watches: usize,
+    /// Watches beyond [`watches`](Self::watches), for connections that have fewer than this many themselves. One client
+    /// that leaks watches then locks no other out. Without addresses, as on a Unix socket, each stream counts as a
+    /// connection. Default: 0.
+    pub watches_in_reserve: usize,
     /// Watch streams on one connection: [`TooManyStreams`](crate::RequestError::TooManyStreams). Default:
     /// 10,000.
     pub streams_per_connection: usize,
@@ -111,6 +115,9 @@ pub struct Limits {
     /// Bytes that one answer at a time may have, if it does not fit
     /// [`answer_bytes_in_total`](Self::answer_bytes_in_total). They come on top. Default: 0.
     pub answer_bytes_alone: usize,
+    /// Bytes beyond [`answer_bytes_in_total`](Self::answer_bytes_in_total) that only the answers to writes may take, so
+    /// that large reads refuse none of them. Default: 0.
+    pub answer_bytes_for_writes: usize,
     /// Bytes that the store may use. The NOSPACE alarm is raised by the first write whose data exceeds them, or
     /// that finds the store's [disk space](crate::Size::allocated) grown beyond them. Until it is
     /// disarmed, everything that makes the store larger is refused: [`NoSpace`](crate::RequestError::NoSpace).
@@ -130,6 +137,7 @@ impl Default for Limits {
             txn_read_time: Duration::from_secs(10),
             watches_per_stream: 4096,
             watches: 100_000,
+            watches_in_reserve: 0,
             streams_per_connection: 10_000,
             streams: 50_000,
             waiting_bytes: 64 * MIB,
@@ -140,6 +148,7 @@ impl Default for Limits {
             txn_answer_bytes: 64 * MIB,
             answer_bytes_in_total: 256 * MIB,
             answer_bytes_alone: 0,
+            answer_bytes_for_writes: 0,
             store_bytes: u64::MAX,
             json_calls_per_address: usize::MAX,
         }
@@ -187,7 +196,7 @@ impl Limits {
         ))
         .min(part(
             self.waiting_bytes_in_total,
-            self.watches,
+            self.watches.saturating_add(self.watches_in_reserve),
             number.in_total,
         ))
     }

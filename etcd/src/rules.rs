@@ -38,7 +38,7 @@ mod write;
 pub(crate) use self::alarm::{Alarm, members as alarm_members};
 pub use self::answer::Answer;
 pub(crate) use self::answer::Reply;
-pub(crate) use self::answer_quota::{AnswerPermit, AnswerQuota};
+pub(crate) use self::answer_quota::{AnswerPermit, AnswerQuota, Purpose};
 pub(crate) use self::key_permission::KeyPermission;
 pub use self::operation::Operation;
 pub use self::query::Query;

@@ -9,6 +9,7 @@
 //! Counting never waits. An answer that fits nowhere fails, and returns its bytes. A read may then
 //! [wait](AnswerPermit::wait) and start over, unless stalled clients have what it needs. Waiting reads start over one
 //! at a time, so they cannot fail each other, and they never keep other requests from the free bytes.
+//! A write cannot wait, so it may exceed the total by [`Limits::answer_bytes_for_writes`].
 
 #[cfg(test)]
 mod tests;
@@ -116,6 +117,13 @@ impl AnswerQuota {
     }
 }
 
+/// The kind of request that an answer belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Read,
+    Write,
+}
+
 /// The bytes of one answer, returned on drop.
 #[derive(Debug)]
 pub(crate) struct AnswerPermit {
@@ -123,6 +131,7 @@ pub(crate) struct AnswerPermit {
     limits: Arc<Limits>,
     /// The most that this answer may have by itself.
     most: usize,
+    purpose: Purpose,
     held: Mutex<Held>,
 }
 
@@ -149,20 +158,34 @@ struct Share {
 
 impl AnswerPermit {
     /// For a call that returns each key once, and so no more than the store has.
-    pub(crate) fn of_call(quota: &Arc<AnswerQuota>, limits: &Arc<Limits>) -> Arc<Self> {
-        Self::new(quota, limits, usize::MAX)
+    pub(crate) fn of_call(
+        quota: &Arc<AnswerQuota>,
+        limits: &Arc<Limits>,
+        purpose: Purpose,
+    ) -> Arc<Self> {
+        Self::new(quota, limits, purpose, usize::MAX)
     }
 
     /// For a transaction, which can read a key many times.
-    pub(crate) fn of_txn(quota: &Arc<AnswerQuota>, limits: &Arc<Limits>) -> Arc<Self> {
-        Self::new(quota, limits, limits.txn_answer_bytes)
+    pub(crate) fn of_txn(
+        quota: &Arc<AnswerQuota>,
+        limits: &Arc<Limits>,
+        purpose: Purpose,
+    ) -> Arc<Self> {
+        Self::new(quota, limits, purpose, limits.txn_answer_bytes)
     }
 
-    fn new(quota: &Arc<AnswerQuota>, limits: &Arc<Limits>, most: usize) -> Arc<Self> {
+    fn new(
+        quota: &Arc<AnswerQuota>,
+        limits: &Arc<Limits>,
+        purpose: Purpose,
+        most: usize,
+    ) -> Arc<Self> {
         Arc::new(Self {
             quota: Arc::clone(quota),
             limits: Arc::clone(limits),
             most,
+            purpose,
             held: Mutex::default(),
         })
     }
@@ -183,11 +206,12 @@ impl AnswerPermit {
         if used <= ALWAYS_GIVEN.max(share.bytes) {
             return Ok(());
         }
-        if share.turn.is_none()
-            && self
-                .quota
-                .try_take(used - share.bytes, self.limits.answer_bytes_in_total)
-        {
+        let total = self.limits.answer_bytes_in_total;
+        let limit = match self.purpose {
+            Purpose::Read => total,
+            Purpose::Write => total.saturating_add(self.limits.answer_bytes_for_writes),
+        };
+        if share.turn.is_none() && self.quota.try_take(used - share.bytes, limit) {
             share.bytes = used;
             return Ok(());
         }

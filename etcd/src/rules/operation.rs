@@ -466,7 +466,11 @@ mod tests {
             success: requests.map(operation).into(),
             ..TxnRequest::default()
         };
-        let answer = AnswerPermit::of_txn(&Arc::default(), &Arc::new(limits.clone()));
+        let answer = AnswerPermit::of_txn(
+            &Arc::default(),
+            &Arc::new(limits.clone()),
+            crate::rules::Purpose::Write,
+        );
         Operation::txn(request, &limits, answer).unwrap()
     }
 

@@ -6,7 +6,7 @@ use super::etcd::Etcd;
 use super::users::{Access, Caller};
 use crate::error::RequestError;
 use crate::keys::KeyRange;
-use crate::rules::{KeyPermission, Query};
+use crate::rules::{KeyPermission, Purpose, Query};
 use crate::store::Store;
 use crate::wire::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op,
@@ -38,7 +38,7 @@ impl<S: Store> Etcd<S> {
         leases: Vec<i64>,
     ) -> Option<impl Future<Output = Result<(), Status>> + Send + use<S>> {
         let permission = permission(caller, access)?;
-        let query = Query::lease_permission(leases, permission, self.answer_permit());
+        let query = Query::lease_permission(leases, permission, self.answer_permit(Purpose::Read));
         let etcd = self.clone();
         Some(async move { etcd.read(query).await.map(drop) })
     }

@@ -16,7 +16,7 @@ use super::leader::{Leader, REQUIRES_LEADER};
 use super::stop::Stop;
 use super::users::{Caller, Token, Users};
 use crate::error::{RequestError, StoreError};
-use crate::rules::{Answer, AnswerPermit, Operation, Query, Reply};
+use crate::rules::{Answer, AnswerPermit, Operation, Purpose, Query, Reply};
 use crate::store::Store;
 use crate::wire::etcdserverpb::ResponseHeader;
 
@@ -156,8 +156,8 @@ impl<S: Store> Etcd<S> {
     }
 
     /// Counts the answer to a call that is not a transaction.
-    pub(crate) fn answer_permit(&self) -> Arc<AnswerPermit> {
-        AnswerPermit::of_call(&self.bounds.quota.answers, &self.bounds.limits)
+    pub(crate) fn answer_permit(&self, purpose: Purpose) -> Arc<AnswerPermit> {
+        AnswerPermit::of_call(&self.bounds.quota.answers, &self.bounds.limits, purpose)
     }
 
     pub(crate) async fn read(&self, query: Query) -> Result<Reply, Status> {

@@ -17,7 +17,7 @@ use super::users::{Access, Caller};
 use crate::error::RequestError;
 use crate::keys::KeyRange;
 use crate::limits::Limits;
-use crate::rules::{AnswerPermit, Operation, Query, Reply, only_reads};
+use crate::rules::{AnswerPermit, Operation, Purpose, Query, Reply, only_reads};
 use crate::store::Store;
 use crate::wire::etcdserverpb::kv_server::Kv;
 use crate::wire::etcdserverpb::request_op::Request as RequestedOperation;
@@ -38,7 +38,7 @@ impl<S: Store> Kv for Etcd<S> {
         if !request.get_ref().serializable {
             self.leader.require()?;
         }
-        let answer = self.answer_permit();
+        let answer = self.answer_permit(Purpose::Read);
         let read = self.read_waiting(&answer, move |etcd, answer| {
             let caller = etcd.caller(request.metadata())?;
             let query = Query::range(request.get_ref().clone(), answer)?;
@@ -68,7 +68,7 @@ impl<S: Store> Kv for Etcd<S> {
         self.check_size(&request)?;
         authorize_put(&caller, &request)?;
         let growth = put_bytes(&request);
-        let answer = request.prev_kv.then(|| self.answer_permit());
+        let answer = request.prev_kv.then(|| self.answer_permit(Purpose::Write));
         let operation = Operation::put(request)?
             .with_permission(write_permission(&caller))
             .with_answer(answer.clone());
@@ -90,7 +90,7 @@ impl<S: Store> Kv for Etcd<S> {
         let request = request.into_inner();
         self.check_size(&request)?;
         authorize_delete(&caller, &request)?;
-        let answer = request.prev_kv.then(|| self.answer_permit());
+        let answer = request.prev_kv.then(|| self.answer_permit(Purpose::Write));
         let operation = Operation::delete(request)?.with_answer(answer.clone());
         self.check_alarms(0).await?;
         match self.write(operation).await? {
@@ -107,9 +107,14 @@ impl<S: Store> Kv for Etcd<S> {
         // The layer counts the request for as long as its extensions live.
         let (metadata, extensions, request) = request.into_parts();
         let limits = &self.bounds.limits;
-        let answer = AnswerPermit::of_txn(&self.bounds.quota.answers, limits);
+        let purpose = if only_reads(&request) {
+            Purpose::Read
+        } else {
+            Purpose::Write
+        };
+        let answer = AnswerPermit::of_txn(&self.bounds.quota.answers, limits, purpose);
         // A malformed transaction is refused as such before a missing permission is reported.
-        let reply = if only_reads(&request) {
+        let reply = if purpose == Purpose::Read {
             let read = self.read_waiting(&answer, move |etcd, answer| {
                 let caller = etcd.admit_txn(&metadata, &request)?;
                 let query = Query::txn(request.clone(), &etcd.bounds.limits, answer)?;

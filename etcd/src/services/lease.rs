@@ -19,7 +19,7 @@ use super::space::LEASE_BYTES;
 use super::users::{Access, StreamLogin, Token};
 use crate::error::RequestError;
 use crate::keys::KeyRange;
-use crate::rules::{Operation, Query, Reply};
+use crate::rules::{Operation, Purpose, Query, Reply};
 use crate::store::Store;
 use crate::wire::etcdserverpb::lease_server::Lease;
 use crate::wire::etcdserverpb::{
@@ -115,7 +115,7 @@ impl<S: Store> Lease for Etcd<S> {
             }));
         };
         let mut attached = Vec::new();
-        let answer = keys.then(|| self.answer_permit());
+        let answer = keys.then(|| self.answer_permit(Purpose::Read));
         if let Some(answer) = &answer {
             let query = move |_: &Self, answer| Ok(Query::lease_keys(id, answer));
             match self.read_waiting(answer, query).await? {
@@ -140,7 +140,7 @@ impl<S: Store> Lease for Etcd<S> {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let answer = self.answer_permit();
+        let answer = self.answer_permit(Purpose::Read);
         let (header, ids) = loop {
             let caller = self.caller(request.metadata())?;
             let header = self.header();

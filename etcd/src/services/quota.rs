@@ -82,17 +82,23 @@ impl StreamPermit {
         if self.watches >= limits.watches_per_stream {
             return Err(RequestError::TooManyWatches);
         }
-        let total = &self.quota.watches;
-        let others = total.fetch_add(1, Ordering::Relaxed);
-        if others >= limits.watches {
-            total.fetch_sub(1, Ordering::Relaxed);
+        let others = self.quota.watches.fetch_add(1, Ordering::Relaxed);
+        self.watches += 1;
+        let on_connection = self
+            .count_on_connection(|watches| *watches += 1)
+            .unwrap_or(self.watches);
+        let reserve = if on_connection <= limits.watches_in_reserve {
+            limits.watches_in_reserve
+        } else {
+            0
+        };
+        if others >= limits.watches.saturating_add(reserve) {
+            self.remove_watch();
             return Err(RequestError::ServerFull);
         }
-        self.watches += 1;
-        let on_connection = self.count_on_connection(|watches| *watches += 1);
         let waiting_bytes = limits.watch_bytes(WatchNumber {
             on_stream: self.watches,
-            on_connection: on_connection.unwrap_or(self.watches),
+            on_connection,
             in_total: others + 1,
         });
         if key_bytes > waiting_bytes.max(KEYS_ALWAYS_TAKEN) {
@@ -139,6 +145,26 @@ impl Drop for StreamPermit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_other_connections_get_the_reserve() {
+        for watches_in_reserve in [0, 10] {
+            let limits = Limits {
+                watches: 100,
+                watches_in_reserve,
+                ..Limits::default()
+            };
+            let quota = Arc::new(Quota::default());
+            let peers = [1, 1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+            let mut streams = peers.map(|peer| quota.acquire(Some(peer), &limits).unwrap());
+            let admitted = streams.each_mut().map(|stream| {
+                (0..200)
+                    .filter(|_| stream.add_watch(&limits, 1).is_ok())
+                    .count()
+            });
+            assert_eq!(admitted, [100, 0, watches_in_reserve, 0]);
+        }
+    }
 
     /// Watches of one connection share its bytes, whichever stream they are on.
     #[test]

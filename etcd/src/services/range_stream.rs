@@ -13,7 +13,7 @@ use tonic::{Extensions, Request, Response, Status};
 
 use super::authorize::authorize_range;
 use super::etcd::{Etcd, unexpected_reply, with_permit};
-use crate::rules::{AnswerPermit, Query, Reply};
+use crate::rules::{AnswerPermit, Purpose, Query, Reply};
 use crate::store::Store;
 use crate::wire::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader};
 
@@ -26,7 +26,7 @@ impl<S: Store> Etcd<S> {
         request: Request<RangeRequest>,
     ) -> Result<Response<BoxStream<RangeStreamResponse>>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let answer = self.answer_permit();
+        let answer = self.answer_permit(Purpose::Read);
         let whole = request.clone();
         let first = self.read_waiting(&answer, move |etcd, answer| {
             let caller = etcd.caller(&metadata)?;

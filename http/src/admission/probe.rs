@@ -22,9 +22,16 @@ pub(super) fn is_probe(head: &[u8]) -> bool {
     let is_one_request = head.windows(2).all(|it| it[1] != b'\n' || it[0] == b'\r');
     is_one_request
         && matches!(words.next(), Some(b"GET" | b"HEAD"))
-        && words
-            .next()
-            .is_some_and(|path| PATHS.iter().any(|it| it.as_bytes() == path))
+        && words.next().is_some_and(is_probe_path)
+}
+
+fn is_probe_path(path: &[u8]) -> bool {
+    // etcd has a path for each check, such as `/livez/serializable_read`.
+    let check = path
+        .strip_prefix(b"/livez/")
+        .or(path.strip_prefix(b"/readyz/"));
+    check.is_some_and(|name| !name.contains(&b'/'))
+        || PATHS.iter().any(|known| known.as_bytes() == path)
 }
 
 /// Returns a connection that carries only this request. `head` lacks its last line break and the empty line.

@@ -47,7 +47,8 @@ pub struct ServerOptions {
     #[arg(skip)]
     pub listen: Vec<ListenAddress>,
     /// The most bytes in all answers that clients have not received yet, up to 2 GiB. Further reads wait. While an
-    /// answer is encoded, it takes its size twice. Without this flag, the program allows one more answer of up to 2 GiB.
+    /// answer is encoded, it takes its size twice. Without this flag, the program allows one more answer of up to 2 GiB,
+    /// and 64 MiB more for the answers to writes.
     #[arg(long, value_name = "BYTES", default_value_t = Limits::default().answer_bytes_in_total, value_parser = up_to::<usize>(MOST_ANSWER_BYTES))]
     pub max_answer_bytes: usize,
     /// The most conditions and operations in a transaction, with all nested ones.
@@ -248,11 +249,13 @@ impl ServerOptions {
         limits.txn_operations = args.max_txn_ops;
         limits.txn_operations_in_total = self.max_txn_ops_total;
         limits.watches_per_stream = args.max_watches_per_stream;
+        limits.watches_in_reserve = limits.watches / 10;
         limits.streams_per_connection = args.max_concurrent_streams as usize;
         limits.json_calls_per_address = args.max_concurrent_streams as usize;
         limits.answer_bytes_in_total = self.max_answer_bytes;
         if self.unset.answer_bytes {
             limits.answer_bytes_alone = MOST_ANSWER_BYTES;
+            limits.answer_bytes_for_writes = limits.txn_answer_bytes;
         }
         if self.unset.watches_per_stream {
             // The limits of the connection remain. They already decide the buffer of each watch.

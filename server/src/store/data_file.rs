@@ -13,6 +13,7 @@ use super::disk::pages::Pages;
 use super::disk::space::CACHE_BYTES;
 use super::disk::staged::Staged;
 use super::tables::failed;
+use super::tables::past_counts::PastCounts;
 use crate::error::catch;
 
 pub(crate) struct DataFile {
@@ -22,6 +23,7 @@ pub(crate) struct DataFile {
     staged: Option<Staged>,
     written: Arc<AtomicU64>,
     has_new_long_read: AtomicBool,
+    pub(crate) past_counts: Arc<PastCounts>,
 }
 
 impl DataFile {
@@ -38,6 +40,7 @@ impl DataFile {
             staged: None,
             written,
             has_new_long_read: AtomicBool::new(false),
+            past_counts: Arc::default(),
         })
     }
 

@@ -1,12 +1,14 @@
 //! A read view of the store after some commit, for queries.
 
+use std::sync::Arc;
+
 use kvwatch::Revision;
 use kvwatch_etcd::{KeyRange, KeyVisitor, ReadTransaction, RecordVisitor, StoreError, Visitor};
 use redb5::{ReadOnlyTable, ReadableTable};
 
 use super::data_file::DataFile;
 use super::tables::counts::{COUNTS, count_now};
-use super::tables::past_counts::count_by_log;
+use super::tables::past_counts::{PastCounts, count_by_log};
 use super::tables::scan::{count_alive, scan_alive};
 use super::tables::versions::Versions;
 use super::tables::{
@@ -22,6 +24,7 @@ pub(crate) struct ReadView {
     versions: Versions,
     revision: Revision,
     compacted: Revision,
+    past_counts: Arc<PastCounts>,
 }
 
 impl ReadView {
@@ -33,6 +36,7 @@ impl ReadView {
             revision: number(&state, REVISION)?,
             compacted: number(&state, COMPACTED)?,
             redb: transaction,
+            past_counts: Arc::clone(&database.past_counts),
         })
     }
 
@@ -76,10 +80,17 @@ impl ReadTransaction for ReadView {
             return Ok(now);
         }
         let log = self.redb.open_table(LOG).map_err(failed)?;
-        match count_by_log(&log, &self.versions, keys, revision, now)? {
-            Some(count) => Ok(count),
-            None => count_alive(&self.versions, keys, revision),
-        }
+        self.past_counts.get(keys, revision, now, |part| {
+            let now = if part == keys {
+                now
+            } else {
+                count_now(&counts, &self.versions, part)?
+            };
+            match count_by_log(&log, &self.versions, part, revision, now)? {
+                Some(count) => Ok(count),
+                None => count_alive(&self.versions, part, revision),
+            }
+        })
     }
 
     fn has_lease(&self, lease: i64) -> Result<bool, StoreError> {

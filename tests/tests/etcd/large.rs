@@ -12,12 +12,12 @@ use kvwatch_etcd::wire::etcdserverpb::kv_server::Kv as _;
 use kvwatch_etcd::wire::etcdserverpb::range_request::SortOrder;
 use kvwatch_etcd::wire::etcdserverpb::request_op::Request as Operation;
 use kvwatch_etcd::wire::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    WatchCreateRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, WatchCreateRequest,
 };
 use kvwatch_etcd::{Etcd, Limits, RequestError};
-use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::{Client, Etcdctl, Local, ServerProcess, put_in_txn};
+use kvwatch_tests::{HANG, eventually};
 use prost::Message as _;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -325,4 +325,61 @@ async fn default_server_admits_thousands_of_watches_per_stream() {
     }
     client.put(&key(4999), &"v".repeat(100_000)).await.unwrap();
     assert_eq!(watches.next().await.unwrap().watch_id, 4999);
+}
+
+#[tokio::test]
+async fn leaked_watches_lock_no_other_client_out() {
+    let server = ServerProcess::start(PROGRAM, &[]);
+    let create = || WatchCreateRequest {
+        key: "k".into(),
+        ..WatchCreateRequest::default()
+    };
+    let careless = Client::connect(server.address()).await;
+    let mut leaked = careless.watch().await.unwrap();
+    for _ in 0..100 {
+        (0..1000).for_each(|_| leaked.create(create()));
+        for _ in 0..1000 {
+            assert_eq!(leaked.next().await.unwrap().cancel_reason, "");
+        }
+    }
+    for (client, is_refused) in [
+        (careless, true),
+        (Client::connect(server.address()).await, false),
+    ] {
+        let mut stream = client.watch_with(create()).await.unwrap();
+        assert_eq!(stream.next().await.unwrap().canceled, is_refused);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_leave_no_memory_and_refuse_no_write() {
+    let server = ServerProcess::start(PROGRAM, &[]);
+    let client = Client::connect(server.address()).await;
+    fill(&client, 200, 100_000).await;
+    let put = PutRequest {
+        key: "other".into(),
+        value: vec![7; 500_000].into(),
+        prev_kv: true,
+        ..PutRequest::default()
+    };
+    let before = server.memory("VmRSS");
+    let lists = (0..40).map(async |_| {
+        let list = kv(&Client::connect(server.address()).await)
+            .range(all())
+            .await;
+        // A busy client can look stalled.
+        assert!(
+            list.err()
+                .is_none_or(|status| status.code() == Code::ResourceExhausted)
+        );
+    });
+    let writes = async {
+        for _ in 0..30 {
+            client.kv().put(put.clone()).await.unwrap();
+        }
+    };
+    tokio::join!(join_all(lists), writes);
+    eventually("the memory is returned", || {
+        server.memory("VmRSS") < before + (100 << 20)
+    });
 }

@@ -68,7 +68,13 @@ async fn assert_serves_only_probes(address: &str) {
             .status()
             .await
     };
-    for probe in ["GET /livez", "GET /readyz", "GET /health", "GET /metrics"] {
+    for probe in [
+        "GET /livez",
+        "GET /livez/serializable_read",
+        "GET /readyz",
+        "GET /health",
+        "GET /metrics",
+    ] {
         until(probe, async || status(probe).await == Some(200)).await;
     }
     // A client that is served keeps its place, in case one has become free.

@@ -10,15 +10,16 @@ use super::*;
 const MIB: usize = 1 << 20;
 const REFUSED: Result<(), RequestError> = Err(RequestError::TooManyRequests);
 
-/// Returns the permits of a quota of 100 MiB.
+/// Returns the permits of reads, which share 100 MiB.
 fn permits(alone: usize) -> impl Fn() -> Arc<AnswerPermit> {
     let quota = Arc::default();
     let limits = Arc::new(Limits {
         answer_bytes_in_total: 100 * MIB,
         answer_bytes_alone: alone * MIB,
+        answer_bytes_for_writes: 25 * MIB,
         ..Limits::default()
     });
-    move || AnswerPermit::of_call(&quota, &limits)
+    move || AnswerPermit::of_call(&quota, &limits, Purpose::Read)
 }
 
 /// Reads so many MiB, and lets other reads interleave.
@@ -157,4 +158,15 @@ async fn a_read_takes_the_bytes_of_a_closed_client() {
         timeout(3 * STALLED_AFTER, read(&permit(), 30)).await,
         Ok(Ok(()))
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_leave_a_bounded_reserve_to_writes() {
+    let permit = permits(0);
+    let list = permit();
+    read(&list, 100).await.unwrap();
+    assert_eq!(permit().add_bytes(MIB), REFUSED);
+    let writes = [(); 2].map(|()| AnswerPermit::of_call(&list.quota, &list.limits, Purpose::Write));
+    assert_eq!(writes[0].add_bytes(25 * MIB), Ok(()));
+    assert_eq!(writes[1].add_bytes(MIB), REFUSED);
 }

@@ -19,7 +19,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::error::RequestError;
 use crate::keys::KeyRange;
-use crate::rules::{AnswerPermit, Operation};
+use crate::rules::{AnswerPermit, Operation, Purpose};
 use crate::services::claims::Claim;
 use crate::services::etcd::Etcd;
 use crate::services::waiters::Waiter;
@@ -357,7 +357,7 @@ impl<S: Store> Drop for Ticket<S> {
 /// Deletes the key of a client that has left. Its token may have expired since.
 async fn leave<S: Store>(etcd: Etcd<S>, key: Bytes, created: i64) {
     let limits = &etcd.bounds.limits;
-    let answer = AnswerPermit::of_txn(&etcd.bounds.quota.answers, limits);
+    let answer = AnswerPermit::of_txn(&etcd.bounds.quota.answers, limits, Purpose::Write);
     let delete = if_created(&key, created, delete(&key));
     if let Ok(delete) = Operation::txn(delete, limits, answer)
         && let Err(error) = etcd.write(delete).await

@@ -5,7 +5,7 @@ use axum::http::{Method, Request, header};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Grpc,
-    /// `/health`, `/readyz` or `/livez`.
+    /// `/health`, `/readyz` or `/livez`, or one of their checks.
     Probe,
     /// `/version` or `/metrics`.
     Report,
@@ -18,6 +18,7 @@ impl Kind {
         match request.uri().path() {
             _ if is_grpc(request) => Self::Grpc,
             "/health" | "/readyz" | "/livez" => Self::Probe,
+            path if path.starts_with("/readyz/") || path.starts_with("/livez/") => Self::Probe,
             "/version" | "/metrics" => Self::Report,
             _ => Self::Other,
         }

@@ -68,13 +68,54 @@ impl Severity {
 type Parameters = Query<Vec<(String, String)>>;
 type Server = State<Arc<dyn Health>>;
 
+/// One of etcd's checks below `/readyz` or `/livez`, and the problems that fail it.
+type NamedCheck = (&'static str, &'static str, fn(&Problem) -> bool);
+
+const NAMED_CHECKS: [NamedCheck; 5] = [
+    ("livez", "serializable_read", has_failed),
+    ("readyz", "serializable_read", cannot_read),
+    ("readyz", "linearizable_read", cannot_read),
+    ("readyz", "data_corruption", is_corrupt),
+    ("readyz", "non_learner", |_| false),
+];
+
+fn has_failed(problem: &Problem) -> bool {
+    problem.severity == Severity::Failed
+}
+
+fn cannot_read(problem: &Problem) -> bool {
+    problem.severity.fails(Severity::Unready) && !is_corrupt(problem)
+}
+
+fn is_corrupt(problem: &Problem) -> bool {
+    problem.severity == Severity::Unready && problem.names.contains(&"data_corruption")
+}
+
 pub(crate) fn probes(server: Arc<dyn Health>) -> Router {
     let probe = |least| get(async move |server, query| probe(failure(server, query, least)));
-    Router::new()
+    let mut routes = Router::new()
         .route("/health", get(health))
         .route("/readyz", probe(Severity::Unready))
-        .route("/livez", probe(Severity::Failed))
-        .with_state(server)
+        .route("/livez", probe(Severity::Failed));
+    for check @ (parent, name, _) in NAMED_CHECKS {
+        routes = routes.route(
+            &format!("/{parent}/{name}"),
+            get(async move |server, query| named(server, query, check)),
+        );
+    }
+    routes.with_state(server)
+}
+
+fn named(
+    State(server): Server,
+    Query(query): Parameters,
+    (_, name, fails): NamedCheck,
+) -> Response {
+    let failure = server.problems().into_iter().find(fails);
+    if failure.is_none() && query.iter().any(|(parameter, _)| parameter == "verbose") {
+        return format!("[+]{name} ok\nok\n").into_response();
+    }
+    probe(failure.map(|problem| format!("[-]{name} failed: {}\n", problem.reason)))
 }
 
 /// Why a check fails, without the problems that the request excludes.

@@ -97,6 +97,15 @@ fn check(view: &ReadView, states: &BTreeMap<Revision, Keys>, rng: &mut Rng) {
         scanned.unwrap();
         assert!(found == expected, "{range:?} at {revision}");
         assert_eq!(view.count(&range, revision).unwrap(), found.len() as u64);
+        for _page in 0..3 {
+            let start = key(rng.usize(..KEYS));
+            let rest = states[&revision].range(start.clone()..).count();
+            assert_eq!(
+                view.count(&KeyRange::from_wire(start, "\0"), revision)
+                    .unwrap(),
+                rest as u64
+            );
+        }
         let one = view.get(&start, revision).unwrap();
         let one = one.map(|kv| (kv.value, kv.version));
         assert!(one.as_ref() == states[&revision].get(&start));

@@ -1,9 +1,14 @@
-//! The number of keys that a range had at an earlier revision, from the log of later changes.
+//! The number of keys that a range had at an earlier revision.
 //!
-//! A client that lists in pages reads each one at the revision of the first, and each response counts the rest.
+//! A client that lists in pages reads each one at the revision of the first, and each response counts the rest. The
+//! first count comes from the log of later changes, or from a scan. Each further one follows from a neighbour.
 
+use std::collections::VecDeque;
+
+use bytes::Bytes;
 use kvwatch::Revision;
-use kvwatch_etcd::{KeyRange, StoreError};
+use kvwatch_etcd::{End, KeyRange, StoreError};
+use parking_lot::Mutex;
 use redb5::ReadableTable;
 
 use super::failed;
@@ -11,6 +16,75 @@ use super::versions::Versions;
 
 /// A change of the range takes two lookups, which cost as much as scanning so many keys.
 const CHANGE_COST: u64 = 4;
+
+/// Together, these bound the memory of [`PastCounts`] to 2 MiB.
+const KEPT_COUNTS: usize = 512;
+const KEPT_KEY_BYTES: usize = 4096;
+
+/// Recent counts in one data file. They stay true, because neither a write nor a compaction changes a readable revision.
+#[derive(Default)]
+pub(crate) struct PastCounts(Mutex<VecDeque<Known>>);
+
+#[derive(Clone)]
+struct Known {
+    keys: KeyRange,
+    revision: Revision,
+    then: u64,
+    /// The count at the newest revision of that time. It only tells how far two ranges are apart.
+    now: u64,
+}
+
+impl PastCounts {
+    /// Returns the count at `revision` of a range that has `now` keys. `count` gets the part that is still unknown.
+    pub(crate) fn get(
+        &self,
+        keys: &KeyRange,
+        revision: Revision,
+        now: u64,
+        count: impl FnOnce(&KeyRange) -> Result<u64, StoreError>,
+    ) -> Result<u64, StoreError> {
+        let (start, end) = keys.to_wire();
+        // An empty range does not end where the others do.
+        if *keys.end() == End::Key || keys.is_empty() || start.len() + end.len() > KEPT_KEY_BYTES {
+            return count(keys);
+        }
+        let then = match self.nearest(keys, revision, now) {
+            None => count(keys)?,
+            Some(known) => match known.keys.start().clone() {
+                other if other == start => return Ok(known.then),
+                other if other < start => {
+                    known.then - count(&KeyRange::from_wire(other, start.clone()))?
+                }
+                other => known.then + count(&KeyRange::from_wire(start.clone(), other))?,
+            },
+        };
+        // A copy does not keep the request's buffer in memory.
+        let keys =
+            KeyRange::from_wire(Bytes::copy_from_slice(&start), Bytes::copy_from_slice(&end));
+        let mut recent = self.0.lock();
+        recent.truncate(KEPT_COUNTS - 1);
+        recent.push_front(Known {
+            keys,
+            revision,
+            then,
+            now,
+        });
+        Ok(then)
+    }
+
+    /// The known range with the same end that differs by the fewest keys, unless the range itself has fewer.
+    fn nearest(&self, keys: &KeyRange, revision: Revision, now: u64) -> Option<Known> {
+        let recent = self.0.lock();
+        let alike = recent
+            .iter()
+            .filter(|known| known.revision == revision && known.keys.end() == keys.end());
+        let distance = |known: &&Known| known.now.abs_diff(now);
+        alike
+            .min_by_key(distance)
+            .filter(|known| distance(known) <= now)
+            .cloned()
+    }
+}
 
 /// Returns the count at `revision`, given the count `now`. `None` if scanning the range is cheaper.
 ///
@@ -49,4 +123,33 @@ pub(crate) fn count_by_log(
         }
     }
     Ok(now.checked_add_signed(-created))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each number below 200 is a key. Returns the count from `start` on, and how many keys were read for it.
+    fn page(counts: &PastCounts, start: u8, revision: Revision) -> (u64, u64) {
+        let count = |keys: &KeyRange| (0..200).filter(|key| keys.contains(&[*key])).count() as u64;
+        let keys = KeyRange::from_wire(vec![start], vec![200]);
+        let mut read = 0;
+        let found = counts.get(&keys, revision, count(&keys), |part| {
+            read = count(part);
+            Ok(read)
+        });
+        (found.unwrap(), read)
+    }
+
+    #[test]
+    fn each_page_reads_only_its_own_keys() {
+        let counts = PastCounts::default();
+        assert_eq!(page(&counts, 50, 1), (150, 150));
+        for start in [60, 70, 40, 80, 30, 20, 10, 0, 190] {
+            assert_eq!(page(&counts, start, 1), (200 - u64::from(start), 10));
+        }
+        assert_eq!(page(&counts, 0, 1), (200, 0));
+        assert_eq!(page(&counts, 210, 1), (0, 0));
+        assert_eq!(page(&counts, 60, 2), (140, 140));
+    }
 }

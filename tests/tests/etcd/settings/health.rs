@@ -35,6 +35,33 @@ fn alarms_fail_the_same_checks_as_etcds() {
     }
 }
 
+#[test]
+fn each_check_has_its_own_path() {
+    let metrics = free_address();
+    let server = ServerProcess::start(PROGRAM, &["--listen-metrics-urls", &metrics]);
+    let get = |path| curl(&format!("http://{metrics}/{path}"), &[]);
+    let (_, verbose) = get("readyz/data_corruption?verbose");
+    assert!(
+        verbose.trim().ends_with("[+]data_corruption ok\nok"),
+        "{verbose}"
+    );
+    let url = format!("http://{}/v3/maintenance/alarm", server.address());
+    assert_eq!(
+        curl(&url, &["-d", r#"{"action":"ACTIVATE","alarm":"CORRUPT"}"#]).0,
+        200
+    );
+    for (path, status) in [
+        ("readyz/data_corruption", 503),
+        ("readyz/linearizable_read", 200),
+        ("readyz/serializable_read", 200),
+        ("readyz/non_learner", 200),
+        ("livez/serializable_read", 200),
+        ("livez/data_corruption", 404),
+    ] {
+        assert_eq!(get(path).0, status, "{path}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn proxy_answers_probes_before_it_reaches_etcd() {
     let etcd = EtcdProcess::start();
