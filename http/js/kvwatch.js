@@ -2621,11 +2621,12 @@ class Session {
 
   /** The requests of one call of `sync` or `select` wait at most once for the token function. */
   #tokenKind() {
-    if (this.#isHandover || (this.#state === "digests" && this.resume?.syncs.isPending)) {
-      return "last";
-    }
     const continues = this.#state === "digests" || this.#state === "crowded";
-    return continues && this.selections.canRevert ? "same" : STATES[this.#state].token;
+    if (continues && this.selections.canRevert) {
+      return "same";
+    }
+    const servesSync = this.#isHandover || (this.#state === "digests" && this.resume?.syncs.isPending);
+    return servesSync ? "last" : STATES[this.#state].token;
   }
 
   /** @param {Connection} connection It has got its `hello`. */
@@ -2680,7 +2681,7 @@ class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && (this.#isHandover || this.#state === "select") && this.tokens.canChange) {
+    if (isUnauthorized && (this.#isHandover || this.#tokenKind() === "same") && this.tokens.canChange) {
       this.tokens.refuse();
       return "outdated";
     }
@@ -2720,10 +2721,8 @@ class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, { credential }) {
-    // A proxy may know no route during a deployment.
-    const isOutage = status === 404 || status === 408;
     const needsToken = status === 401 && (credential?.token || this.tokens.hasLoggedIn);
-    return this.selections.canRevert && status >= 400 && status < 500 && !isOutage && !needsToken;
+    return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 
   /** @param {RefusedError} error */

@@ -58,13 +58,13 @@ test("a listener's select waits for its own state", async (t) => {
 test("select drops a successor, and not its sync", async (t) => {
   stopTimers(t);
   const successor = held(":\n");
-  const { map, asked, requests, token } = await open(t, stay(EMPTY), successor, stay(hello() + state(2)), stay(synced(2, "e-2")));
+  const { map, asked, requests, token } = await open(t, stay(FULL), successor, refuse(405), stay(hello() + state(2)), stay(synced(2, "e-2")));
   token.mockImplementation(() => "untried");
   const call = map.sync({ timeout: Infinity });
   await successor.opened;
   await Promise.all([map.select("a"), call, requests[1].closed]);
-  assert.deepEqual([asked().slice(2), sent(requests, "prefix").slice(2)], [["moved", "true ask e-2"], ["a/", "a/"]]);
-  assert.deepEqual(requests.slice(2).map(({ headers }) => headers.authorization), ["Bearer token", "Bearer untried"]);
+  assert.deepEqual([asked().slice(3), sent(requests, "prefix").slice(3)], [["moved", "true ask e-2"], ["a/", "a/"]]);
+  assert.deepEqual(requests.slice(2).map(({ headers }) => headers.authorization), ["Bearer token", "Bearer token", "Bearer untried"]);
 });
 
 test("no successor brings an earlier window back", async (t) => {
@@ -81,7 +81,7 @@ test("no successor brings an earlier window back", async (t) => {
   assert.deepEqual(sent(requests, "window"), [undefined, "old.", "new."]);
 });
 
-for (const [status, body] of [[403, DENIED], [414, "<html>"]]) {
+for (const [status, body] of [[403, DENIED], [404, "<html>"], [414, "<html>"]]) {
   test(`select keeps the old selectors after ${status}`, async (t) => {
     const { map, asked } = await open(t, stay(FULL), refuse(status, body), refuse(status, body), stay(hello("e-1") + changes(2)), LAST);
     await assert.rejects(map.select("typo"), { status });
@@ -113,7 +113,7 @@ test("select waits only briefly for a stream", async (t) => {
 });
 
 test("select needs a token only after a refusal", async (t) => {
-  const { map, token } = await open(t, stay(EMPTY), refuse(429, DENIED), stay(EMPTY), refuse(401, DENIED), refuse(404), LAST);
+  const { map, token } = await open(t, stay(EMPTY), refuse(429, DENIED), stay(EMPTY), refuse(401, DENIED), LAST);
   t.mock.method(performance, "now", () => 0);
   await map.select("a");
   assert.equal(token.callCount(), 1);
