@@ -249,7 +249,6 @@ impl ServerOptions {
         limits.txn_operations = args.max_txn_ops;
         limits.txn_operations_in_total = self.max_txn_ops_total;
         limits.watches_per_stream = args.max_watches_per_stream;
-        limits.watches_in_reserve = limits.watches / 10;
         limits.streams_per_connection = args.max_concurrent_streams as usize;
         limits.json_calls_per_address = args.max_concurrent_streams as usize;
         limits.answer_bytes_in_total = self.max_answer_bytes;
@@ -260,6 +259,7 @@ impl ServerOptions {
         if self.unset.watches_per_stream {
             // The limits of the connection remain. They already decide the buffer of each watch.
             limits.watches_per_stream = limits.watches;
+            limits.watches_in_reserve = limits.watches / 10;
             limits.waiting_bytes = limits.waiting_bytes_per_connection;
         }
         if self.upkeep.quota_backend_bytes > 0 {
