@@ -14,7 +14,7 @@ from typing import Any
 from grant_rules import VISITOR, Row
 from processes import LIMIT
 from teams import Stream, token
-from window_oracle import Rank, Window, in_windows, prefix_of
+from window_oracle import Rank, Window, check_new_rows, in_windows, prefix_of
 
 CLOCK = "clock/1"
 
@@ -185,10 +185,18 @@ class Client:
     def may_be_reset(self) -> bool:
         if self.rows is None or self.step <= self.user.disturbed or self.test.is_migrated:
             return True
-        if self.has_logged_in or self.lacks_window():
+        if self.has_logged_in or self.lacks_window() or self.gains_older_row():
             return True
         grounds = [self.test.grounds(self.user.claims(), step) for step in self.steps_ahead()]
         return any(later != grounds[0] for later in grounds)
+
+    def gains_older_row(self) -> bool:
+        return any(
+            window.added_below(start, self.readable(before), self.readable(after))
+            for starts in self.starts
+            for window, start in zip(self.request.windows, starts, strict=True)
+            for before, after in itertools.pairwise(self.steps_ahead())
+        )
 
     def discard_parts(self) -> None:
         for key, row in self.take_parts()[0].items():
@@ -245,7 +253,10 @@ class Client:
             assert ("prev" in part) == self.request.prev, f"`prev` is not as requested: {part}"
             assert "prev" not in part or self.test.parse(part["prev"]) == old, f"`prev` is not {old}: {part}"
             self.texts[key] = part["value"]
+        before = self.step
         self.advance({key: row for key, row in (self.rows | changes).items() if row})
+        if self.request.windows and len(self.starts) == 1:
+            check_new_rows(self.request.windows, self.starts[0], self.readable(before), self.readable(self.step))
 
     def find_origin(self, changes: dict[str, Any], parts: list[Row]) -> dict[str, Any]:
         """Returns the granted rows from which a forger's first transaction starts."""

@@ -7,7 +7,7 @@ from typing import Any
 from grant_client import CLOCK, difference
 from grant_rules import Row
 from maps import tag_of
-from window_oracle import Rank, Window, in_windows, prefix_of
+from window_oracle import Rank, Window, check_new_rows, in_windows, prefix_of
 
 # Only users get this row, so it shows whether a login has taken effect.
 LOBBY = "lobby/1"
@@ -121,6 +121,7 @@ class Judge:
         self.has_token = self.shows_user = not is_visitor
         self.shown = self.wanted = Selection([selector or {"prefix": ""}])
         self.steps: list[int] = []
+        self.granted: Row = {}
         self.open_syncs = 0
         self.counts: collections.Counter[str] = collections.Counter(windows=len(self.shown.windows))
 
@@ -162,6 +163,9 @@ class Judge:
         if is_state:
             self.shown = self.wanted
             self.place_windows(granted, step)
+        else:
+            check_new_rows(self.shown.windows, self.shown.starts, self.granted, granted)
+        self.granted = granted
         assert self.shown is self.wanted, "the old selectors got a change during select()"
         selected = {key: tag for key, tag in granted.items() if self.shown.selects(key)}
         assert tags == selected, f"the map is wrong at step {step}: {difference(tags, selected)}"

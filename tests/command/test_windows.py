@@ -1,6 +1,7 @@
 """`last`: the newest rows of a prefix."""
 
 import json
+import re
 
 import teams
 from maps import MapError, Maps
@@ -43,6 +44,48 @@ class SqliteTest(teams.SqliteTeams):
         self.commit("DELETE FROM tasks WHERE id IN(2, 9)", "INSERT INTO tasks(id) VALUES(100)")
         self.assertEqual(ids(stream.until("changes")), [9, 100])
         self.assertNotIn('"prev"', stream.text)
+
+    def test_reused_ids_enter_the_window(self):
+        self.commit("INSERT INTO projects(id) VALUES(1)")
+        self.join(1)
+        for flags in ["--grant tasks", GROUPED]:
+            self.commit("DELETE FROM tasks")
+            self.add(1, 10)
+            self.serve_with(flags)
+            tab = self.open_map(table="tasks", last=3)
+            self.commit("DELETE FROM tasks WHERE id > 4")
+            self.assertEqual(self.synced(tab), [])
+            self.add(5, 5)
+            self.assertEqual(self.synced(tab), [3, 4, 5])
+            self.commit("DELETE FROM tasks WHERE id <> 5", "INSERT INTO tasks VALUES(0, 1, NULL)")
+            self.assertEqual(self.synced(tab), [0, 5])
+
+    def test_full_window_ignores_older_rows(self):
+        self.add(5, 10)
+        self.serve_with("--key tasks=project_id")
+        stream = self.stream("operator", rows=window(2))
+        stream.until("ready")
+        self.commit("DELETE FROM tasks WHERE id = 9", "INSERT INTO tasks VALUES(1, 1, NULL), (11, 1, NULL)")
+        self.assertEqual(ids(stream.until("changes")), [9, 11])
+        self.assertNotIn("reset", stream.text)
+
+    def test_resumed_window_reloads_only_for_new_rows(self):
+        self.add(1, 10)
+        self.serve_with("--table tasks")
+        query = {"rows": window(2), "prev": "false"}
+        first = self.stream("operator", **query)
+        first.until("ready")
+        self.commit("DELETE FROM tasks WHERE id BETWEEN 5 AND 9")
+        first.until("changes")
+        query |= {"after": first.bookmark, "window": re.search(r'"window":"(.*?)"', first.text)[1]}
+        self.commit("UPDATE tasks SET tag = 'edited'")
+        first.until("changes")
+        self.add(5, 5)
+        first.until("reset")
+        again = self.stream("operator", **query)
+        self.assertEqual(again.until("changes"), ["tasks/10"])
+        self.assertEqual(again.next(), ("reset", {"reason": "new_window"}))
+        self.assertEqual(ids(again.until("ready")), [5, 10])
 
     def test_short_list_has_no_start(self):
         self.add(5, 6)

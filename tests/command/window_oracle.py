@@ -44,6 +44,17 @@ class Window:
             return earlier
         return ranks[-self.last] if len(ranks) >= self.last else ()
 
+    def added_below(self, start: Rank, before: Row, after: Row) -> list[str]:
+        """Returns the keys that the granted rows have gained below the start."""
+        return [key for key in after.keys() - before.keys() if self.contains(key) and rank(key) < start]
+
+
+def check_new_rows(windows: list[Window], starts: Iterable[Rank], before: Row, after: Row) -> None:
+    """Fails if a transaction without a new state has dropped a new row that is among the newest."""
+    for window, start in zip(windows, starts, strict=True):
+        missed = [key for key in window.added_below(start, before, after) if window.contains(key, window.start(after))]
+        assert not missed, f"{window} lacks the new rows {missed}"
+
 
 def in_windows(key: str, windows: list[Window], starts: Iterable[Rank]) -> bool:
     return any(window.contains(key, start) for window, start in zip(windows, starts, strict=True))

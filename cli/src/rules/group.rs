@@ -60,6 +60,10 @@ impl Tuple {
         )
     }
 
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     pub(super) fn values(&self) -> Vec<String> {
         String::from_utf8_lossy(&self.0)
             .split(AND)

@@ -121,6 +121,10 @@ impl Policy {
         !self.rules.is_empty()
     }
 
+    pub(crate) fn table(&self, name: &str) -> Option<&Table> {
+        self.tables.iter().find(|table| table.name == name)
+    }
+
     /// The keys that a mirror needs beside the served ones.
     pub(crate) fn members(&self) -> Option<Selector> {
         self.tables

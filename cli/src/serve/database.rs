@@ -23,7 +23,7 @@ impl Database for Handle {
 
     fn types(&self, keys: &Selector) -> Option<BTreeMap<String, BTreeMap<String, String>>> {
         let origin = self.origin();
-        let schema = origin.schema.as_ref()?;
+        origin.schema.as_ref()?;
         let mut types = BTreeMap::new();
         if nothing(&origin).as_ref() == Some(keys) {
             return Some(types);
@@ -32,11 +32,11 @@ impl Database for Handle {
             if intersect(keys, &table(&name)).is_none() {
                 continue;
             }
-            let derived = origin.policy.tables.iter().find(|table| table.name == name);
-            let shown = derived.and_then(|table| table.shown.as_ref());
-            let columns = schema
-                .get(derived.map_or(&name, |table| &table.original))
-                .unwrap_or_default();
+            let shown = origin
+                .policy
+                .table(&name)
+                .and_then(|table| table.shown.as_ref());
+            let columns = origin.columns(&name)?;
             let served = columns
                 .iter()
                 .filter(|column| shown.is_none_or(|shown| shown.contains(&column.name)));

@@ -76,15 +76,17 @@ fn prefix(
     origin: &Origin,
     terms: &Terms,
 ) -> Result<Vec<u8>, String> {
-    let mut key = RowKey::new(spell(&rows.table, &origin.selector));
+    let whole_table = || RowKey::new(spell(&rows.table, &origin.selector));
     // An error would tell a visitor about the columns of a private table.
     let public = terms.lease.as_ref().filter(|_| terms.is_visitor);
-    if public.is_some_and(|lease| !lease.announced().covers(&key.prefix())) {
-        return Ok(key.to_bytes().into());
+    if public.is_some_and(|lease| !lease.announced().covers(&whole_table().prefix())) {
+        return Ok(whole_table().to_bytes().into());
     }
-    if !rows.r#where.is_empty() || rows.last.is_none() {
-        key = tables.requested(&rows.table, &rows.r#where)?;
-    }
+    let key = if rows.r#where.is_empty() && rows.last.is_some() {
+        whole_table()
+    } else {
+        tables.requested(&rows.table, &rows.r#where)?
+    };
     if rows.last.is_some() {
         check_order(&key, origin)?;
     }
@@ -95,16 +97,12 @@ fn prefix(
 /// Refuses a window unless the columns that follow these ones in keys sort as their values do.
 fn check_order(start: &RowKey, origin: &Origin) -> Result<(), String> {
     let no_types = "`last` needs the types of the columns: connect to a server that follows the database itself";
-    let schema = origin.schema.as_ref().ok_or(no_types)?;
     let name = start.table();
+    let columns = origin.columns(name).ok_or(no_types)?;
     if intersect(&table(name), &origin.selector).is_none() {
         // The grant refuses or ignores it, as without `last`.
         return Ok(());
     }
-    let derived = origin.policy.tables.iter().find(|table| table.name == name);
-    let columns = schema
-        .get(derived.map_or(name, |table| &table.original))
-        .unwrap_or_default();
     let leading = origin
         .keyed
         .iter()

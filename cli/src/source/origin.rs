@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvwatch::mirror::View;
 use kvwatch::source::{Source, SourceError, SourceMirror, Status};
 use kvwatch::{Bookmark, Hub, Selector};
-use kvwatch_rows::schema::Schema;
+use kvwatch_rows::schema::{Column, Schema};
 use kvwatch_sqlite::TableReader;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -88,6 +88,15 @@ impl Origin {
             recheck: Notify::new(),
             store: Store::new(follower),
         }
+    }
+
+    /// All columns behind a served table or alias. `None` unless the store is a database.
+    pub(crate) fn columns(&self, name: &str) -> Option<Arc<[Column]>> {
+        let original = self
+            .policy
+            .table(name)
+            .map_or(name, |table| &table.original);
+        Some(self.schema.as_ref()?.get(original).unwrap_or_default())
     }
 
     /// Whether its transactions are differences between two states, in the order of their keys.

@@ -22,8 +22,8 @@ pub(super) struct Changes {
     translator: Option<Box<dyn Translator>>,
     /// Whether the client has a part of the transaction that goes out in parts. A translator may drop all of it.
     has_sent_part: bool,
-    /// A transaction that was cut short, because it has [overrun](Translator::is_overrun) a window.
-    pub(super) overrun: Option<Revision>,
+    /// A transaction that a [new state](Translator::needs_state) must replace.
+    pub(super) replaced: Option<Revision>,
 }
 
 impl Changes {
@@ -39,7 +39,7 @@ impl Changes {
             has_own_ids,
             translator,
             has_sent_part: false,
-            overrun: None,
+            replaced: None,
         }
     }
 
@@ -99,6 +99,10 @@ impl Changes {
             if revision <= self.sent {
                 continue;
             }
+            if self.replaced.is_some() {
+                next = Some(revision);
+                break;
+            }
             if chunk.len() >= CHUNK_BYTES || is_large(&transaction) {
                 if chunk.len() == 0 {
                     self.remaining = transaction.iter().count();
@@ -114,7 +118,8 @@ impl Changes {
                         .filter_map(|event| translator.push(event)),
                 );
                 changes.extend(translator.finish());
-                if changes.is_empty() {
+                self.replaced = translator.needs_state().then_some(revision);
+                if changes.is_empty() || self.replaced.is_some() {
                     continue;
                 }
                 chunk.push(Place { at, has_more }, || changes.iter());
@@ -147,10 +152,10 @@ impl Changes {
         }
         let has_more = self.remaining > 0;
         if let Some(translator) = self.translator.as_mut().filter(|_| !has_more) {
-            self.overrun = translator.is_overrun().then_some(revision);
             changes.extend(translator.finish());
+            self.replaced = translator.needs_state().then_some(revision);
         }
-        if self.overrun.is_some() {
+        if self.replaced.is_some() {
             self.has_sent_part = false;
             return Bytes::new();
         }

@@ -84,7 +84,7 @@ impl Grant {
             ));
         }
         let requested = Selector::any(query.keys.iter().cloned().chain([windows.keys()]));
-        let mut selection = self.select_keys(Some(&requested), query.prev, hub)?;
+        let mut selection = self.select_keys(Some(&requested), true, hub)?;
         let request = WindowRequest {
             whole: query.keys.as_ref(),
             starts: query.window.as_deref(),

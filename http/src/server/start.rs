@@ -54,8 +54,8 @@ impl Shared {
         let query = Query {
             after,
             state: query.state,
-            // The translator of a lease compares each value with the previous one.
-            prev: query.prev || (selection.translator.is_some() && grant.terms.lease.is_some()),
+            // A translator compares each value with the previous one.
+            prev: query.prev || selection.translator.is_some(),
             ..Query::default()
         };
         let started = start_without_blocking(&self.log_checks, hub, &selection.watched, &query);

@@ -348,10 +348,10 @@ impl Stream {
                     return Poll::Ready(None);
                 }
                 let chunk = self.changes.take(&self.frames, epoch, &mut self.out);
-                if let Some(revision) = self.changes.overrun.take() {
+                if let Some(revision) = self.changes.replaced.take() {
                     self.out.reset("new_window");
                     self.load(revision);
-                    return Poll::Ready(None);
+                    return Poll::Ready((!chunk.is_empty()).then_some(chunk));
                 }
                 if !chunk.is_empty() {
                     // A stream that never pauses needs its proofs too. This one follows the chunk.

@@ -56,7 +56,7 @@ pub trait Windows: Debug + Send + Sync {
     /// Those prefixes.
     fn keys(&self) -> Selector;
 
-    /// Wraps the translator of a stream. The error is the reason for refusing the request.
+    /// Wraps the translator of a stream, which must pass previous values. The error is the reason for refusing the request.
     fn narrow(
         &self,
         inner: Option<Box<dyn Translator>>,
@@ -117,11 +117,11 @@ pub trait Translator: Debug + Send + Sync {
     /// Takes the next event, with its previous value. Returns an earlier change, if that is complete now.
     fn push(&mut self, event: EventRef<'_>) -> Option<Change>;
 
-    /// Whether the current transaction has brought so many rows that a new state must replace it.
-    fn is_overrun(&self) -> bool {
-        false
-    }
-
     /// Ends a transaction, and returns its last change.
     fn finish(&mut self) -> Option<Change>;
+
+    /// Whether a new state must replace the transaction that has just ended.
+    fn needs_state(&self) -> bool {
+        false
+    }
 }

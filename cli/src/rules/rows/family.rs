@@ -17,7 +17,7 @@ pub(super) enum Moment {
 pub(super) struct Family {
     /// A name before one of its groups. Several parents may convert to one name, so this counts them.
     parents: BTreeMap<Box<[u8]>, u32>,
-    /// A name before a child's primary key. The parent need not exist.
+    /// The [entries](child_entry) of the children. Their parents need not exist.
     pub(super) children: BTreeSet<Box<[u8]>>,
     /// The earlier groups of the parents that the current transaction has changed.
     before: BTreeMap<Tuple, Vec<Tuple>>,
@@ -37,7 +37,7 @@ impl Family {
             .collect()
     }
 
-    /// The primary keys of the children whose parents have other groups than before the transaction.
+    /// The primary keys of the children whose parents have other groups than before the transaction. It may have other keys too.
     pub(super) fn moved(&self) -> impl Iterator<Item = &[u8]> {
         let changed = self
             .before
@@ -46,7 +46,8 @@ impl Family {
         changed.flat_map(|(name, _)| {
             let start = name.before(b"");
             let later = self.children.range(start.clone()..);
-            later.map_while(move |entry| entry.strip_prefix(&*start))
+            let indexed = later.map_while(move |entry| entry.strip_prefix(&*start));
+            indexed.chain([name.as_bytes()])
         })
     }
 
@@ -76,6 +77,11 @@ impl Family {
     pub(super) fn end_transaction(&mut self) {
         self.before.clear();
     }
+}
+
+/// A name before a child's primary key. A child whose key is that name, such as a file with links, needs no entry.
+pub(super) fn child_entry(name: &Tuple, primary_key: &[u8]) -> Option<Box<[u8]>> {
+    (name.as_bytes() != primary_key).then(|| name.before(primary_key))
 }
 
 fn entry(name: &Tuple, group: &Group) -> Box<[u8]> {

@@ -8,7 +8,7 @@ use kvwatch::mirror::View;
 use kvwatch::{Change, Revision};
 use kvwatch_rows::RekeyError;
 
-use super::family::{Family, Moment};
+use super::family::{Family, Moment, child_entry};
 use super::index::{Index, Level, Place};
 use super::member::{Member, publish};
 use super::table::Row;
@@ -63,7 +63,7 @@ impl Groups {
         groups.walk(rows, |row, place, _| {
             place.count_links(1, &mut gains);
             for (rule, name) in &place.parents {
-                children[*rule].push(name.before(row.primary_key));
+                children[*rule].extend(child_entry(name, row.primary_key));
             }
         })?;
         // Collecting fills the nodes of a tree, where inserting would leave them half empty.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kvwatch_rows::RekeyError;
 
-use super::family::{Family, Moment};
+use super::family::{Family, Moment, child_entry};
 use super::table::Row;
 use crate::rules::group::{Group, Tuple};
 use crate::rules::list::{ListError, MAX_GROUPS};
@@ -153,9 +153,9 @@ impl Index {
     /// Replaces a row as a child and as a parent.
     pub(super) fn replace(&mut self, primary_key: &[u8], old: &Place, new: &Place) {
         for (rule, name) in &old.parents {
-            self.families[*rule]
-                .children
-                .remove(&name.before(primary_key));
+            if let Some(entry) = child_entry(name, primary_key) {
+                self.families[*rule].children.remove(&entry);
+            }
         }
         for (rule, name) in &old.names {
             self.families[*rule].remember(name);
@@ -164,7 +164,7 @@ impl Index {
         for (rule, name) in &new.parents {
             self.families[*rule]
                 .children
-                .insert(name.before(primary_key));
+                .extend(child_entry(name, primary_key));
         }
         for (rule, name) in &new.names {
             self.families[*rule].remember(name);

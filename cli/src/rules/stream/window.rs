@@ -3,10 +3,14 @@
 //! The bytes of keys do not sort as their values, so a window is a filter, and no range. Each state searches the granted
 //! keys for the newest rows, and the oldest of those becomes the window's *start*. Changes below the start are dropped.
 //! The search reads the state that it serves, so the stream's barrier and lease cover the start too.
+//!
+//! After deletes, a row below the start can be among the newest: SQLite reuses ids, and times commit out of order. A new
+//! state replaces the transaction that adds such a row, unless the window certainly has `last` newer ones.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::hash::Hasher as _;
+use std::mem;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
@@ -22,8 +26,6 @@ use super::merge::Merge;
 use crate::rules::group::{Group, served_key};
 
 /// A new state keeps the start of a window that has grown by at most this many rows.
-///
-/// A transaction with more rows always goes out in parts, and only those are checked for an overrun.
 const MAX_GROWTH: usize = 1_000;
 /// Other streams run after this many keys.
 const STEP_KEYS: usize = 1_000;
@@ -36,8 +38,12 @@ pub(crate) struct Window {
     start: Vec<u8>,
     /// A hash of the granted spans for which the start was chosen. Under another grant, it could admit any number of rows.
     grant: [u8; 8],
-    /// The rows of the current transaction, once for each of their groups.
+    /// The window has at least this many rows. A resumed stream starts with 0, because a count would need a search.
+    min_rows: usize,
+    /// The rows that the current transaction has sent because of this window.
     puts: usize,
+    /// Whether the current transaction may have added a row below the start.
+    has_row_below: bool,
 }
 
 impl Window {
@@ -48,7 +54,9 @@ impl Window {
             last,
             start: Vec::new(),
             grant: [0; 8],
+            min_rows: 0,
             puts: 0,
+            has_row_below: false,
         }
     }
 
@@ -56,9 +64,28 @@ impl Window {
         self.start.is_empty() || compare_columns(columns, &self.start).is_ge()
     }
 
-    fn contains(&self, key: &[u8]) -> bool {
-        key.strip_prefix(&self.prefix[..])
-            .is_some_and(|columns| self.admits(columns))
+    /// Counts a change, and returns whether it belongs to the window.
+    fn observe(&mut self, change: &Change) -> bool {
+        let Some(columns) = change.key().strip_prefix(&self.prefix[..]) else {
+            return false;
+        };
+        if !self.admits(columns) {
+            let is_known = matches!(change.prev_value(), PrevValue::Value(_));
+            self.has_row_below |= change.value().is_some() && !is_known;
+            return false;
+        }
+        match (change.prev_value(), change.value()) {
+            (_, None) => self.min_rows = self.min_rows.saturating_sub(1),
+            (PrevValue::Absent, _) => self.min_rows += 1,
+            _ => {}
+        }
+        true
+    }
+
+    /// Ends a transaction. Returns whether it may have added one of the newest rows below the start.
+    fn end_transaction(&mut self) -> bool {
+        self.puts = 0;
+        mem::take(&mut self.has_row_below) && self.min_rows < self.last
     }
 }
 
@@ -103,6 +130,7 @@ impl terms::Windows for Windows {
             whole: request.whole.cloned(),
             windows,
             wants_prev: request.wants_prev,
+            needs_state: false,
             state: State::default(),
         }))
     }
@@ -114,7 +142,32 @@ struct Filter {
     whole: Option<Selector>,
     windows: Vec<Window>,
     wants_prev: bool,
+    needs_state: bool,
     state: State,
+}
+
+impl Filter {
+    /// Returns a change if the client gets it.
+    fn admit(&mut self, change: Change) -> Option<Change> {
+        let whole = self.whole.as_ref();
+        let mut is_selected = whole.is_some_and(|whole| whole.matches(change.key()));
+        for window in &mut self.windows {
+            let is_inside = window.observe(&change);
+            if is_inside && !is_selected {
+                is_selected = true;
+                // A parent that becomes visible brings all its children at once, and is no change of the grant.
+                window.puts += usize::from(change.value().is_some());
+                self.needs_state |= window.puts > window.last + MAX_GROWTH;
+            }
+        }
+        if !is_selected || self.needs_state {
+            return None;
+        }
+        if self.wants_prev {
+            return Some(change);
+        }
+        Some(change.with_prev_value(PrevValue::Unavailable))
+    }
 }
 
 /// The progress of one state.
@@ -122,7 +175,7 @@ struct Filter {
 struct State {
     /// The number of windows whose rows are known.
     searched: usize,
-    /// The keys of those rows, in the order of their bytes.
+    /// The keys of those rows. After the last search, they are in the order of their bytes.
     keys: Arc<Vec<Bytes>>,
     search: Option<Search>,
 }
@@ -146,9 +199,12 @@ impl Translator for Filter {
         }
         let keys = Arc::make_mut(&mut state.keys);
         keys.extend(search.finish(window));
-        keys.sort();
         state.searched += 1;
-        state.searched == self.windows.len()
+        if state.searched < self.windows.len() {
+            return false;
+        }
+        keys.sort();
+        true
     }
 
     fn cursor(&self, watched: &Selector) -> Cursor {
@@ -163,6 +219,7 @@ impl Translator for Filter {
 
     fn finish_state(&mut self) -> Option<String> {
         self.state = State::default();
+        self.needs_state = false;
         let starts = self
             .windows
             .iter()
@@ -171,35 +228,24 @@ impl Translator for Filter {
     }
 
     fn push(&mut self, event: EventRef<'_>) -> Option<Change> {
-        let key = served_key(event.key());
-        let is_whole = self.whole.as_ref().is_some_and(|whole| whole.matches(key));
-        if !is_whole {
-            let window = self
-                .windows
-                .iter_mut()
-                .find(|window| window.contains(key))?;
-            window.puts += usize::from(event.value().is_some());
-        }
-        if self.is_overrun() {
-            return None;
-        }
-        match &mut self.inner {
-            Some(inner) => inner.push(event),
-            None if self.wants_prev => Some(event.to_change()),
-            None => Some(event.to_change().with_prev_value(PrevValue::Unavailable)),
-        }
-    }
-
-    /// A parent that becomes visible brings all its children at once, and is no change of the grant.
-    fn is_overrun(&self) -> bool {
-        self.windows
-            .iter()
-            .any(|window| window.puts > window.last + MAX_GROWTH)
+        let change = match &mut self.inner {
+            Some(inner) => inner.push(event)?,
+            None => event.to_change(),
+        };
+        self.admit(change)
     }
 
     fn finish(&mut self) -> Option<Change> {
-        self.windows.iter_mut().for_each(|window| window.puts = 0);
-        self.inner.as_mut()?.finish()
+        let last = self.inner.as_mut().and_then(|inner| inner.finish());
+        let last = last.and_then(|change| self.admit(change));
+        for window in &mut self.windows {
+            self.needs_state |= window.end_transaction();
+        }
+        last
+    }
+
+    fn needs_state(&self) -> bool {
+        self.needs_state
     }
 }
 
@@ -305,6 +351,7 @@ impl Search {
                 .unwrap_or_default();
         }
         window.grant = self.grant;
+        window.min_rows = count.min(self.newest.len());
         self.newest.into_iter().rev().take(count).map(|row| row.key)
     }
 }
