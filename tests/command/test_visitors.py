@@ -48,6 +48,10 @@ class SqliteTest(teams.SqliteTeams):
         self.assertEqual(self.stream(None, prefix="people/").status, 401)
         self.assertEqual(self.stream(None, rows='{"table":"people","where":{"a":1}}').status, 401)
 
+    def test_visitor_gets_no_grant_without_claims(self):
+        self.serve_rules(FORUM + "grant projects")
+        self.assertEqual(self.state(None), PUBLIC)
+
     def test_public_child_follows_no_private_rule(self):
         self.serve_rules()
         self.assertEqual(self.state(token(sub=2, aal="aal2")), ["people/1", "projects/1", "projects/2", "tasks/1,1"])

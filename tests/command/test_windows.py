@@ -87,6 +87,48 @@ class SqliteTest(teams.SqliteTeams):
         self.assertEqual(again.next(), ("reset", {"reason": "new_window"}))
         self.assertEqual(ids(again.until("ready")), [5, 10])
 
+    def test_grouped_window_counts_its_rows(self):
+        self.add(5, 10)
+        self.join(1)
+        self.serve_with(GROUPED)
+        stream = self.stream(token(sub=7), rows=window(2), key="tasks/10", prev="false")
+        stream.until("ready")
+        self.commit("UPDATE tasks SET tag = 'full'", "INSERT INTO tasks VALUES(1, 1, NULL)")
+        self.assertEqual(ids(stream.until("changes")), [9, 10])
+        self.commit("UPDATE tasks SET tag = 'short'", "DELETE FROM tasks WHERE id = 10")
+        self.assertEqual(ids(stream.until("changes")), [9, 10])
+        self.commit("UPDATE tasks SET tag = 'replaced'", "INSERT INTO tasks VALUES(2, 1, NULL)")
+        self.assertEqual(stream.until("reset"), [])
+        self.assertEqual(ids(stream.until("ready")), [8, 9])
+        self.add(11, 11)
+        self.assertEqual(stream.until("changes"), ["tasks/11"])
+
+    def test_reload_repeats_no_later_transaction(self):
+        self.add(1, 100)
+        self.serve_with("--table tasks")
+        first = self.stream("operator", rows=window(99))
+        first.until("ready")
+        position = {"after": first.bookmark, "window": re.search(r'"window":"(.*?)"', first.text)[1]}
+        every = self.stream("operator")
+        every.until("ready")
+        self.add(0, 0)
+        every.until("changes")
+        # This transaction needs several parts.
+        self.commit(f"UPDATE tasks SET tag = '{'x' * 2000}'")
+        every.until("changes")
+        again = self.stream("operator", rows=window(99), **position)
+        again.until("ready")
+        self.add(101, 101)
+        self.assertEqual(again.until("changes"), ["tasks/101"])
+
+    def test_separate_transactions_are_no_flood(self):
+        self.serve_with("--table tasks")
+        stream = self.stream("operator", rows=window(1))
+        stream.until("ready")
+        for first in range(0, 1200, 100):
+            self.add(first, first + 99)
+            self.assertEqual(ids(stream.until("changes")), list(range(first, first + 100)))
+
     def test_short_list_has_no_start(self):
         self.add(5, 6)
         self.serve_with("--table tasks")

@@ -2,12 +2,15 @@
 
 use std::convert::Infallible;
 use std::sync::mpsc;
+use std::time::Instant;
 
-use kvwatch::mirror::Snapshot;
+use kvwatch::mirror::{Snapshot, View};
 use kvwatch::{
-    Builder, Change, Mirror, PrevValue, Replay, ReplayError, ReplayRequest, Replayed, Revision,
+    Builder, Change, EventRef, Mirror, PrevValue, Replay, ReplayError, ReplayRequest, Replayed,
+    Revision, Selector,
 };
-use kvwatch_http::Feed;
+use kvwatch_http::terms::{Cursor, Terms, Translator, WindowRequest, Windows};
+use kvwatch_http::{Feed, Grant};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -324,4 +327,64 @@ async fn escapes_the_line_breaks_of_unicode() {
     let text = events.text().await.unwrap();
     let escaped = r#"{"key":"\u0085","value":"Zoë\u2028\\\u2029…"}"#;
     assert!(text.contains(escaped), "{text}");
+}
+
+/// A window whose search never ends.
+#[derive(Clone, Copy, Debug)]
+struct EndlessSearch {
+    started: Instant,
+}
+
+impl Windows for EndlessSearch {
+    fn keys(&self) -> Selector {
+        Selector::all()
+    }
+
+    fn narrow(
+        &self,
+        _: Option<Box<dyn Translator>>,
+        _: WindowRequest<'_>,
+    ) -> Result<Box<dyn Translator>, &'static str> {
+        Ok(Box::new(*self))
+    }
+}
+
+impl Translator for EndlessSearch {
+    fn client_keys(&self, watched: &Selector) -> Selector {
+        watched.clone()
+    }
+
+    fn prepare_state(&mut self, _: &View, _: &Selector) -> bool {
+        assert!(self.started.elapsed() < HANG, "the search holds the thread");
+        false
+    }
+
+    fn cursor(&self, _: &Selector) -> Cursor {
+        Box::new(|_, _| None)
+    }
+
+    fn push(&mut self, _: EventRef<'_>) -> Option<Change> {
+        None
+    }
+
+    fn finish(&mut self) -> Option<Change> {
+        None
+    }
+}
+
+/// The runtime has one thread, so its timers fire only if the search yields.
+#[tokio::test]
+async fn a_long_search_yields_and_sends_heartbeats() {
+    let store = Store::new();
+    store.mirror.wait_for(0, HANG).unwrap();
+    let router = store.feed().heartbeat(SOON).authorize(async |_| {
+        let started = Instant::now();
+        let terms = Terms {
+            windows: Some(Box::new(EndlessSearch { started })),
+            ..Terms::default()
+        };
+        Ok(Grant::new(Selector::all()).with_terms(terms))
+    });
+    let mut events = Events::open(&router, "state=true").await;
+    events.expect(&["hello", "progress", "progress"]).await;
 }

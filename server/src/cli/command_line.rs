@@ -177,6 +177,17 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_that_was_set_has_no_reserve() {
+        let reserves = |words| {
+            let limits = read(words).unwrap().limits();
+            (limits.answer_bytes_for_writes, limits.watches_in_reserve)
+        };
+        assert_eq!(reserves(&[]), (64 << 20, 10_000));
+        assert_eq!(reserves(&["--max-answer-bytes=268435456"]), (0, 10_000));
+        assert_eq!(reserves(&["--max-watches-per-stream=4096"]), (64 << 20, 0));
+    }
+
+    #[test]
     fn urls_are_read_as_people_write_them() {
         let urls = [
             "--advertise-client-urls",

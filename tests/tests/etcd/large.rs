@@ -383,3 +383,33 @@ async fn lists_leave_no_memory_and_refuse_no_write() {
         server.memory("VmRSS") < before + (100 << 20)
     });
 }
+
+#[tokio::test]
+async fn each_kind_of_write_gets_the_reserve() {
+    let mut limits = Limits::default();
+    // No value fits without the reserve.
+    limits.answer_bytes_in_total = 50_000;
+    limits.answer_bytes_for_writes = 5_000_000;
+    let local = Local::start(1000, |builder| builder.limits(limits)).await;
+    let client = local.client().await;
+    fill(&client, 2, 500_000).await;
+    client.kv().range(all()).await.unwrap_err();
+    let request = Some(Operation::RequestRange(all()));
+    let txn = TxnRequest {
+        success: vec![put_in_txn("other", ""), RequestOp { request }],
+        ..TxnRequest::default()
+    };
+    client.kv().txn(txn).await.unwrap();
+    let put = PutRequest {
+        key: key(0).into(),
+        prev_kv: true,
+        ..PutRequest::default()
+    };
+    client.kv().put(put).await.unwrap();
+    let delete = DeleteRangeRequest {
+        key: key(1).into(),
+        prev_kv: true,
+        ..DeleteRangeRequest::default()
+    };
+    client.kv().delete_range(delete).await.unwrap();
+}

@@ -87,3 +87,15 @@ pub(super) fn child_entry(name: &Tuple, primary_key: &[u8]) -> Option<Box<[u8]>>
 fn entry(name: &Tuple, group: &Group) -> Box<[u8]> {
     name.before(&group.inherited().before(b""))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn child_with_its_parents_name_needs_no_entry() {
+        let name = Tuple::from_key(b"7,");
+        assert_eq!(child_entry(&name, b"7"), None);
+        assert!(child_entry(&name, b"70").is_some());
+    }
+}

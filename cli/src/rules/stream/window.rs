@@ -380,3 +380,21 @@ impl PartialOrd for Ranked {
         Some(self.cmp(other))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kvwatch::mirror::Snapshot;
+
+    use super::*;
+
+    #[test]
+    fn a_search_takes_bounded_steps() {
+        let mut state = Snapshot::at(1);
+        for id in 0..STEP_KEYS * 5 / 2 {
+            state.insert(format!("t/{id}"), "");
+        }
+        let view = state.into_view();
+        let mut search = Search::new(&Window::new(b"t/".into(), 1), &Selector::prefix("t/"));
+        assert_eq!([(); 3].map(|()| search.step(&view)), [false, false, true]);
+    }
+}

@@ -185,3 +185,36 @@ async fn a_copy_drops_exactly_the_compacted_rows() {
         (0..20).for_each(|_| check(&view, &states, rng));
     }
 }
+
+#[tokio::test]
+async fn a_past_count_outlives_its_view() {
+    let store = Arc::new(open(&MemoryDisk::default()).unwrap());
+    let mut states = BTreeMap::from([(1, Keys::new())]);
+    write(&store, &mut states, &mut Rng::with_seed(0)).await;
+    let database = store.database();
+    let keys = KeyRange::from_wire(key(0), "\0");
+    let view = ReadView::of(&database).unwrap();
+    let now = view.count(&keys, view.revision()).unwrap();
+    let then = view.count(&keys, 1).unwrap();
+    drop(view);
+    let kept = database
+        .past_counts
+        .get(&keys, 1, now, |_| panic!("the keys are counted again"));
+    assert_eq!(kept.unwrap(), then);
+}
+
+/// A restored file may have other keys at the same revision.
+#[tokio::test]
+async fn each_file_has_its_own_past_counts() {
+    for count in [1, 2] {
+        let store = Arc::new(open(&MemoryDisk::default()).unwrap());
+        let etcd = Etcd::builder(store.hub(), Arc::clone(&store)).build();
+        let puts = Vec::from_iter((0..count).map(|nth| (key(nth), Some(Bytes::new()))));
+        for _revision in [2, 3] {
+            etcd.txn(request(&puts)).await.unwrap();
+        }
+        let view = ReadView::of(&store.database()).unwrap();
+        let keys = KeyRange::from_wire(key(0), "\0");
+        assert_eq!(view.count(&keys, 2).unwrap(), count as u64);
+    }
+}
