@@ -198,14 +198,16 @@ class EveryPostgres:
 
     def test_a_thousand_callers_share_their_queries(self):
         link, source = self.link()
-        url = self.instance(source=source).url
+        url = self.instance("--alias=news=clock", "--public=news", source=source).url
         before, start, synced = len(link.requests), time.monotonic(), 0
         for wave in range(5):
             # The database responds only once all callers of a wave wait, however slowly they arrive.
             link.flowing.clear()
             callers = [http.client.HTTPConnection(url.removeprefix("http://"), timeout=LIMIT) for _ in range(200)]
             for nth, caller in enumerate(callers):
-                caller.request("GET", "/v1/watch?_sync=true", headers=bearer(token(sub=str(wave * 200 + nth))))
+                # Every other caller is a visitor.
+                login = bearer(token(sub=str(wave * 200 + nth))) if nth % 2 else {}
+                caller.request("GET", "/v1/watch?_sync=true", headers=login)
             self.request(url).until("ready")
             link.flowing.set()
             for caller in callers:
