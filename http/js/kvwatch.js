@@ -2334,6 +2334,8 @@ class Timing {
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
  */
 
+/** @typedef {{ resolve?: (credential: Credential) => void, prefetchDue?: number }} Round Shared by all calls since the last token. */
+
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
 const PROMPT_REFRESHES = 3;
 const REFRESH_PAUSE = 60_000;
@@ -2351,7 +2353,7 @@ class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {{ resolve?: (credential: Credential) => void, prefetchDue?: number }} Shared by all calls since the last token. */
+  /** @type {Round} */
   #round = {};
 
   /**
@@ -2399,6 +2401,15 @@ class Tokens {
     round.prefetchDue = performance.now() + TOKEN_OVERDUE;
     const credential = await this.#call().catch(() => undefined);
     round.prefetchDue = 0;
+    this.#receive(credential, round);
+  }
+
+  /**
+   * Keeps the first token of a round, also if nobody waits for it. Connections may end faster than tokens arrive.
+   * @param {Credential | undefined} credential
+   * @param {Round} round
+   */
+  #receive(credential, round) {
     if (credential && round === this.#round) {
       this.#last = credential;
       this.#round = {};
@@ -2424,19 +2435,18 @@ class Tokens {
         cancelRepeats();
         // A provider may serve one call at a time, so `sync` repeats only a call that is overdue.
         repeats.push(startTimer(Infinity, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
-        this.#call().then((credential) => round.resolve?.(credential), reject);
+        this.#call().then((credential) => this.#receive(credential, round), reject);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       overdue = setTimeout(report, TOKEN_OVERDUE);
       call();
     });
     try {
-      this.#last = await unlessAborted(result, signal);
+      await unlessAborted(result, signal);
     } finally {
       clearTimeout(overdue);
       cancelRepeats();
     }
-    this.#round = {};
     this.#isRefused = false;
     return this.#last;
   }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { ASK, DENIED, EMPTY, LAST, eventually, passTime, stopTimers } from "./scripted.js";
+import { ASK, DENIED, EMPTY, FULL, LAST, eventually, passTime, stopTimers } from "./scripted.js";
 import { changes, cut, event, greet, held, open, parametersOf, put, refuse, start, state, stay, synced, until } from "./scripted.js";
 
 const FOR_EVER = { timeout: Infinity };
@@ -50,6 +50,25 @@ test("two overlapping syncs wait for two tokens", async (t) => {
   deliver("slow");
   await Promise.all([first, second]);
   assert.equal(token.callCount(), 3);
+});
+
+test("a token that outlasts its connection serves sync", async (t) => {
+  const running = held(FULL);
+  const reloading = held(":\n");
+  const { map, token, requests } = await open(t, stay(FULL), running, reloading, stay(FULL), stay(synced(1, "e-1")));
+  await map.select("a");
+  let deliver;
+  token.mockImplementation(() => new Promise((resolve) => (deliver ??= resolve)));
+  const reset = event("reset", { reason: "new_window" }) + event("end", { reason: "digests" });
+  const call = map.sync(FOR_EVER);
+  await eventually(() => deliver);
+  running.write(reset);
+  await reloading.opened;
+  deliver("late");
+  reloading.write(FULL + reset);
+  await eventually(() => requests.length > 3);
+  assert.equal(tokensOf(requests)[3], "late");
+  await call;
 });
 
 test("a visitor's map notices a login, despite hangs", async (t) => {
