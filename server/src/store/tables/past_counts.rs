@@ -78,8 +78,19 @@ impl PastCounts {
         let alike = recent
             .iter()
             .filter(|known| known.revision == revision && known.keys.end() == keys.end());
+        // Writes distort the distances, so these decide only between the two neighbours.
+        let before = alike
+            .clone()
+            .filter(|known| known.keys.start() <= keys.start());
+        let after = alike.filter(|known| known.keys.start() >= keys.start());
+        let neighbours = [
+            before.max_by_key(|known| known.keys.start()),
+            after.min_by_key(|known| known.keys.start()),
+        ];
         let distance = |known: &&Known| known.now.abs_diff(now);
-        alike
+        neighbours
+            .into_iter()
+            .flatten()
             .min_by_key(distance)
             .filter(|known| distance(known) <= now)
             .cloned()
@@ -139,6 +150,17 @@ mod tests {
             Ok(read)
         });
         (found.unwrap(), read)
+    }
+
+    #[test]
+    fn a_growing_range_continues_from_its_neighbour() {
+        let counts = PastCounts::default();
+        page(&counts, 0, 1);
+        page(&counts, 10, 1);
+        // With 20 new keys, the third page has as many as the first one had.
+        let third = KeyRange::from_wire(vec![20], vec![200]);
+        let nearest = counts.nearest(&third, 1, 200).unwrap();
+        assert_eq!(nearest.keys.start()[..], [10]);
     }
 
     #[test]
