@@ -82,6 +82,7 @@ impl CommandLine {
         line.serve.listen = listen;
         line.serve.unset.answer_bytes = answer_bytes;
         line.serve.unset.watches_per_stream = watches_per_stream;
+        line.serve.unset.watches = true;
         Ok(line)
     }
 }
@@ -177,14 +178,17 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_was_set_has_no_reserve() {
+    fn a_total_that_was_set_has_no_reserve() {
         let reserves = |words| {
             let limits = read(words).unwrap().limits();
             (limits.answer_bytes_for_writes, limits.watches_in_reserve)
         };
         assert_eq!(reserves(&[]), (64 << 20, 10_000));
         assert_eq!(reserves(&["--max-answer-bytes=268435456"]), (0, 10_000));
-        assert_eq!(reserves(&["--max-watches-per-stream=4096"]), (64 << 20, 0));
+        assert_eq!(
+            reserves(&["--max-watches-per-stream=200000"]),
+            (64 << 20, 10_000)
+        );
     }
 
     #[test]

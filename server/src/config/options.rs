@@ -78,6 +78,7 @@ pub struct ServerOptions {
 pub(crate) struct UnsetLimits {
     pub(crate) answer_bytes: bool,
     pub(crate) watches_per_stream: bool,
+    pub(crate) watches: bool,
 }
 
 /// The options of version 0.1. [`ServerOptions`] has all options.
@@ -149,7 +150,7 @@ pub struct Args {
     #[arg(long, value_name = "STREAMS", default_value_t = 10_000, value_parser = value_parser!(u32).range(1..))]
     pub max_concurrent_streams: u32,
     /// The most watches on a stream. Clients in Go share one stream for all watches of a context. Without this flag,
-    /// the program limits only all watches together, to 100,000.
+    /// one stream may have all 100,000 watches of the program. Other connections then share 10,000 more.
     #[arg(long, value_name = "WATCHES", default_value_t = Limits::default().watches_per_stream)]
     pub max_watches_per_stream: usize,
     /// The seconds between progress notices to a quiet watch that requests them. 0: the default.
@@ -256,10 +257,12 @@ impl ServerOptions {
             limits.answer_bytes_alone = MOST_ANSWER_BYTES;
             limits.answer_bytes_for_writes = limits.txn_answer_bytes;
         }
+        if self.unset.watches {
+            limits.watches_in_reserve = limits.watches / 10;
+        }
         if self.unset.watches_per_stream {
             // The limits of the connection remain. They already decide the buffer of each watch.
             limits.watches_per_stream = limits.watches;
-            limits.watches_in_reserve = limits.watches / 10;
             limits.waiting_bytes = limits.waiting_bytes_per_connection;
         }
         if self.upkeep.quota_backend_bytes > 0 {
