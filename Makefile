@@ -18,7 +18,7 @@ TEST := $(CARGO) test --workspace --all-features
 TEST_THREADS := $(shell expr 4 '*' $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN))
 # A test among the targets gives the dependencies the same features.
 BUILD_AS_TESTED := $(CARGO) build --workspace --all-features --profile test --test house
-BUILD_SERVER := $(CARGO) build --release -p kvwatch-server
+BUILD_SERVER := $(CARGO) build --release -p kvwatch-server --features mimalloc
 
 .DEFAULT_GOAL := help
 
@@ -31,7 +31,7 @@ quickstart: ## a small store on redb, watched in every way
 
 .PHONY: server
 server: ## a server for etcd's clients (DATA=dir LISTEN=address)
-	$(CARGO) run --release -p kvwatch-server -- --data $(or $(DATA),target/server) \
+	$(CARGO) run --release -p kvwatch-server --features mimalloc -- --data $(or $(DATA),target/server) \
 	  --listen $(or $(LISTEN),127.0.0.1:2379)
 
 # Links an installed RocksDB, because compiling it takes very long. Its bindings are generated with libclang.

@@ -35,7 +35,7 @@ $(BENCHES): bench-%: etcd-and-server
 .PHONY: bench-crowd
 bench-crowd: ## clients that all return at once after a restart (W=serve, server, running, memory or restarts for a part); needs Node
 	@$(MAKE) -s packages DEBIAN_PACKAGES=etcd-server
-	$(CARGO) build --release -p kvwatch-server -p kvwatch-cli -p kvwatch-bench-etcd
+	$(CARGO) build --release -p kvwatch-server -p kvwatch-cli -p kvwatch-bench-etcd --features kvwatch-server/mimalloc
 	ulimit -n 16384 && target/release/kvwatch-bench-etcd --crowd $(W) $(ROUNDS:%=--rounds %)
 
 .PHONY: bench-log

@@ -33,7 +33,7 @@ def stage(name: str, crate: str, notices: str) -> Path:
 
 
 def has_server(target: str) -> bool:
-    """The server needs a Unix system. It also uses the system's allocator, and musl's makes threads wait."""
+    """The server needs a Unix system. It is untested with musl."""
     return "windows" not in target and "musl" not in target
 
 

@@ -204,7 +204,7 @@ fn beside_this_program() -> Result<PathBuf, AnyError> {
         Ok(program)
     } else {
         Err(format!(
-            "{} is missing: cargo build --release -p kvwatch-server",
+            "{} is missing: cargo build --release -p kvwatch-server --features mimalloc",
             program.display()
         )
         .into())
