@@ -196,13 +196,6 @@ export type Credential = {
      */
     calls: number;
 };
-/**
- * Shared by all calls since the last token.
- */
-export type Round = {
-    resolve?: (credential: Credential) => void;
-    prefetchDue?: number;
-};
 export type State = keyof typeof STATES;
 /**
  * A map at one moment. It never changes.

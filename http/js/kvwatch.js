@@ -2326,6 +2326,9 @@ class Timing {
 }
 
 // The token of each request.
+//
+// Calls of the token function may overlap, and outlast the connection that needed them. Each result counts, unless a later call has
+// returned first.
 
 
 /**
@@ -2333,8 +2336,6 @@ class Timing {
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
  */
-
-/** @typedef {{ resolve?: (credential: Credential) => void, prefetchDue?: number }} Round Shared by all calls since the last token. */
 
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
 const PROMPT_REFRESHES = 3;
@@ -2353,8 +2354,13 @@ class Tokens {
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
-  /** @type {Round} */
-  #round = {};
+  #startedCalls = 0;
+  /** The number of the latest call that has returned. */
+  #returnedCall = 0;
+  /** @type {{ end: Promise<void>, due: number, calls: number } | undefined} The latest call, until it fails or a token arrives. */
+  #running;
+  /** @type {((credential: Credential) => void) | undefined} */
+  #onToken;
 
   /**
    * @param {Options} options
@@ -2367,6 +2373,11 @@ class Tokens {
 
   get last() {
     return this.#last;
+  }
+
+  /** The last one, or an earlier one that has worked if that is refused or missing. The earlier one serves no later call of `sync`. */
+  get usable() {
+    return ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
   }
 
   get canChange() {
@@ -2394,66 +2405,53 @@ class Tokens {
 
   /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
   async prefetch() {
-    const round = this.#round;
-    if (performance.now() < (round.prefetchDue ?? 0)) {
-      return;
-    }
-    round.prefetchDue = performance.now() + TOKEN_OVERDUE;
-    const credential = await this.#call().catch(() => undefined);
-    round.prefetchDue = 0;
-    this.#receive(credential, round);
+    await (this.#timelyCall()?.end ?? this.#call()).catch(() => {});
   }
 
   /**
-   * Keeps the first token of a round, also if nobody waits for it. Connections may end faster than tokens arrive.
-   * @param {Credential | undefined} credential
-   * @param {Round} round
+   * Waits for a token for the calls of `sync`. Connections may end faster than tokens arrive, so they share a running call.
+   * @param {AbortSignal} signal
    */
-  #receive(credential, round) {
-    if (credential && round === this.#round) {
-      this.#last = credential;
-      this.#round = {};
-      round.resolve?.(credential);
-    }
+  forSync(signal) {
+    const running = this.#timelyCall();
+    return this.next(signal, () => {}, running?.calls === this.#syncs?.count ? running?.end : undefined);
   }
 
   /**
    * Waits for a token, and throws if the function does.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
+   * @param {Promise<void>} [running] Takes the place of the first call.
    */
-  async next(signal, onOverdue) {
-    const round = this.#round;
+  async next(signal, onOverdue, running) {
     /** @type {(() => void)[]} */
     const repeats = [];
     const cancelRepeats = () => repeats.splice(0).forEach((cancel) => cancel());
     let overdue;
     /** @type {Promise<Credential>} */
     const result = new Promise((resolve, reject) => {
-      round.resolve = resolve;
+      this.#onToken = resolve;
       const call = () => {
         cancelRepeats();
         // A provider may serve one call at a time, so `sync` repeats only a call that is overdue.
         repeats.push(startTimer(Infinity, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
-        this.#call().then((credential) => this.#receive(credential, round), reject);
+        (running ?? this.#call()).catch(reject);
+        running = undefined;
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       overdue = setTimeout(report, TOKEN_OVERDUE);
       call();
     });
     try {
-      await unlessAborted(result, signal);
+      return await unlessAborted(result, signal);
     } finally {
       clearTimeout(overdue);
       cancelRepeats();
     }
-    this.#isRefused = false;
-    return this.#last;
   }
 
   /**
    * Like `next`, for a request that replaces a working connection. If the function fails, an earlier token keeps the map live.
-   * It serves no later call of `sync`.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue]
    */
@@ -2462,12 +2460,39 @@ class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      this.#last = ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
+      this.#last = this.usable;
       return this.#last;
     }
   }
 
-  async #call() {
+  #timelyCall() {
+    return this.#running && performance.now() < this.#running.due ? this.#running : undefined;
+  }
+
+  #call() {
+    const number = ++this.#startedCalls;
+    const calls = this.#syncs?.count ?? 0;
+    const call = async () => {
+      try {
+        const token = await this.#ask();
+        if (number > this.#returnedCall) {
+          this.#returnedCall = number;
+          this.#last = { token, calls };
+          this.#isRefused = false;
+          this.#running = undefined;
+          this.#onToken?.(this.#last);
+        }
+      } finally {
+        if (number === this.#startedCalls) {
+          this.#running = undefined;
+        }
+      }
+    };
+    this.#running = { end: call(), due: performance.now() + TOKEN_OVERDUE, calls };
+    return this.#running.end;
+  }
+
+  async #ask() {
     const mayRefresh = this.#refreshes < PROMPT_REFRESHES || performance.now() - this.#refreshedAt >= REFRESH_PAUSE;
     const refused = Boolean(this.#isRefused && this.#last.token && mayRefresh);
     if (refused) {
@@ -2475,9 +2500,7 @@ class Tokens {
       this.#refreshedAt = performance.now();
     }
     const options = this.#options;
-    const calls = this.#syncs?.count ?? 0;
-    const token = typeof options.token === "function" ? await options.token({ refused }) : options.token;
-    return { token, calls };
+    return typeof options.token === "function" ? await options.token({ refused }) : options.token;
   }
 }
 
@@ -2491,7 +2514,7 @@ const RELEASE_DELAY = 5000;
 
 /**
  * - `token`: "new" waits for the token function. "renewed" takes the last token if the function fails, and "quick" also
- *   if it is overdue. "last" takes its last result, and "same" the token of the last connection.
+ *   if it is overdue. "last" takes its last usable result, and "same" the token of the last connection.
  * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
  * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
  */
@@ -2625,7 +2648,7 @@ class Session {
       case "same":
         return this.#credential ?? this.tokens.last;
       case "last":
-        return this.tokens.last;
+        return this.tokens.usable;
     }
   }
 
@@ -2774,9 +2797,9 @@ async function prepareSuccessor(running, session, syncs) {
       continue;
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
-    const { last } = session.tokens;
-    const isServed = failures === 0 && syncs.hasCallUpTo(last.calls);
-    const credential = isServed ? last : await session.tokens.next(signal, () => {}).catch(() => undefined);
+    const { last, isRefused } = session.tokens;
+    const isServed = failures === 0 && !isRefused && syncs.hasCallUpTo(last.calls);
+    const credential = isServed ? last : await session.tokens.forSync(signal).catch(() => undefined);
     if (!credential) {
       await backOff(failures++, signal, { call: syncs });
       continue;

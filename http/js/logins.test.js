@@ -52,23 +52,58 @@ test("two overlapping syncs wait for two tokens", async (t) => {
   assert.equal(token.callCount(), 3);
 });
 
-test("a token that outlasts its connection serves sync", async (t) => {
-  const running = held(FULL);
-  const reloading = held(":\n");
-  const { map, token, requests } = await open(t, stay(FULL), running, reloading, stay(FULL), stay(synced(1, "e-1")));
-  await map.select("a");
-  let deliver;
-  token.mockImplementation(() => new Promise((resolve) => (deliver ??= resolve)));
-  const reset = event("reset", { reason: "new_window" }) + event("end", { reason: "digests" });
-  const call = map.sync(FOR_EVER);
-  await eventually(() => deliver);
-  running.write(reset);
+const RESET = event("reset", { reason: "new_window" }) + event("end", { reason: "digests" });
+const SYNCED = Array(3).fill(stay(synced(1) + state(1)));
+
+/** Opens a map that offers digests. Its token function then waits for the test to call `deliveries`. */
+async function openSlow(t, ...answers) {
+  const opened = await open(t, stay(FULL), ...answers);
+  await opened.map.select("a");
+  const deliveries = [];
+  opened.token.mockImplementation(() => new Promise((resolve) => deliveries.push(resolve)));
+  t.mock.method(performance, "now", () => 0);
+  const call = opened.map.sync(FOR_EVER);
+  await eventually(() => deliveries.length);
+  return { ...opened, deliveries, call };
+}
+
+test("one slow token serves sync across resets", async (t) => {
+  const [running, reloading] = [held(FULL), held(":\n")];
+  const { requests, deliveries, call } = await openSlow(t, running, stay(FULL + RESET), reloading, ...SYNCED);
+  running.write(RESET);
   await reloading.opened;
-  deliver("late");
-  reloading.write(FULL + reset);
-  await eventually(() => requests.length > 3);
-  assert.equal(tokensOf(requests)[3], "late");
+  assert.equal(deliveries.length, 1);
+  deliveries[0]("late");
+  reloading.write(FULL);
   await call;
+  assert.deepEqual([tokensOf(requests)[4], deliveries.length], ["late", 1]);
+});
+
+test("no token of overlapping calls is wasted", async (t) => {
+  const [running, reloading] = [held(FULL), held(":\n")];
+  const { map, requests, deliveries, call } = await openSlow(t, running, stay(FULL + RESET), reloading, ...SYNCED);
+  const calls = [call, map.sync(FOR_EVER)];
+  running.write(RESET);
+  await reloading.opened;
+  deliveries[0]("first");
+  deliveries[1]("second");
+  reloading.write(FULL);
+  await eventually(() => requests[4]);
+  assert.equal(tokensOf(requests)[4], "second");
+  await Promise.all(calls);
+});
+
+test("a reset reuses no refused token", async (t) => {
+  const running = held(FULL);
+  const { requests, deliveries, call } = await openSlow(t, running, refuse(401, DENIED), stay(FULL), ...SYNCED);
+  deliveries[0]("bad");
+  await eventually(() => deliveries[1]);
+  running.write(RESET);
+  await eventually(() => requests[3]);
+  deliveries[1]("good");
+  assert.equal(tokensOf(requests)[3], "token");
+  await call;
+  assert.equal(tokensOf(requests)[4], "good");
 });
 
 test("a visitor's map notices a login, despite hangs", async (t) => {

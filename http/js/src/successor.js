@@ -23,9 +23,9 @@ export async function prepareSuccessor(running, session, syncs) {
       continue;
     }
     // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
-    const { last } = session.tokens;
-    const isServed = failures === 0 && syncs.hasCallUpTo(last.calls);
-    const credential = isServed ? last : await session.tokens.next(signal, () => {}).catch(() => undefined);
+    const { last, isRefused } = session.tokens;
+    const isServed = failures === 0 && !isRefused && syncs.hasCallUpTo(last.calls);
+    const credential = isServed ? last : await session.tokens.forSync(signal).catch(() => undefined);
     if (!credential) {
       await backOff(failures++, signal, { call: syncs });
       continue;
