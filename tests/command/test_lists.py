@@ -47,7 +47,7 @@ class ForumTest(CommandTest):
         self.addCleanup(browser().get_log, "browser")
         self.addCleanup(browser().get, "about:blank")
         browser().get(f"{self.server.url}/livez")
-        run(OPEN, example(PAGE, "posts.subscribe") + "\nObject.assign(window, { LiveMap, token, map, posts });", token)
+        run(OPEN, example(PAGE, "render(") + "\nObject.assign(window, { LiveMap, token, map, posts });", token)
         self.expect(PUBLIC[-50:])
 
     def scroll_back(self):
@@ -71,6 +71,17 @@ class ForumTest(CommandTest):
         self.scroll_back()
         self.assertEqual(run("await show(1, 150); return shown"), PUBLIC)
         self.assertEqual(run("await show(1, 10); return shown"), PUBLIC[-10:])
+
+    def test_a_list_outlasts_purges_and_imports(self):
+        self.open()
+        self.scroll_back()
+        run(example(PAGE, "hasShrunk"))
+        self.sql("DELETE FROM posts WHERE id > 10")
+        self.expect(PUBLIC[:10])
+        for last in range(1010, 3000, 1000):
+            self.sql("INSERT INTO posts SELECT value, 1, '' FROM json_each(?)", str(list(range(last - 999, last + 1))))
+            run("await map.sync()")
+        self.expect(list(range(1011, 2011)))
 
     def test_a_login_adds_the_private_rows(self):
         self.open()
