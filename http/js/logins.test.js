@@ -2,9 +2,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 
 import { ASK, DENIED, EMPTY, FULL, LAST, eventually, passTime, stopTimers } from "./scripted.js";
 import { changes, cut, event, greet, held, open, parametersOf, put, refuse, start, state, stay, synced, until } from "./scripted.js";
+import { Tokens } from "./src/tokens.js";
 
 const FOR_EVER = { timeout: Infinity };
 const VISIT = greet(1, { visitor: true }) + state(1);
@@ -104,6 +106,28 @@ test("a reset reuses no refused token", async (t) => {
   assert.equal(tokensOf(requests)[3], "token");
   await call;
   assert.equal(tokensOf(requests)[4], "good");
+});
+
+test("a handover without a token asks for another", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), refuse(429, DENIED), refuse(401, DENIED), ...SYNCED);
+  token.mockImplementation(() => "new");
+  token.mockImplementationOnce(() => null);
+  await map.sync(FOR_EVER);
+  assert.deepEqual(tokensOf(requests).slice(0, 4), ["token", undefined, undefined, "new"]);
+});
+
+test("a call from before a refusal keeps it", async () => {
+  const deliveries = [];
+  const tokens = new Tokens({ token: () => new Promise((resolve) => deliveries.push(resolve)) });
+  const { signal } = new AbortController();
+  const early = tokens.prefetch();
+  const next = tokens.next(signal);
+  deliveries[0]("cached");
+  await Promise.all([early, next]);
+  tokens.refuse();
+  deliveries[1]("cached");
+  await setImmediate();
+  assert.ok(tokens.isRefused);
 });
 
 test("a visitor's map notices a login, despite hangs", async (t) => {

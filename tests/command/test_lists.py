@@ -51,7 +51,7 @@ class ForumTest(CommandTest):
         self.expect(PUBLIC[-50:])
 
     def scroll_back(self):
-        self.assertEqual(run(example(PAGE, "const show") + "\nwindow.show = show; return shown;"), PUBLIC[-100:])
+        self.assertEqual(run(example(PAGE, "function show") + "\nObject.assign(window, { show, wanted }); return shown;"), PUBLIC[-100:])
 
     def expect(self, posts):
         eventually(lambda: run("return window.shown") == posts, lambda: (run("return window.shown"), browser().get_log("browser")))
@@ -75,13 +75,14 @@ class ForumTest(CommandTest):
     def test_a_list_outlasts_purges_and_imports(self):
         self.open()
         self.scroll_back()
-        run(example(PAGE, "hasShrunk"))
+        run(example(PAGE, "isShort"))
         self.sql("DELETE FROM posts WHERE id > 10")
         self.expect(PUBLIC[:10])
         for last in range(1010, 3000, 1000):
             self.sql("INSERT INTO posts SELECT value, 1, '' FROM json_each(?)", str(list(range(last - 999, last + 1))))
             run("await map.sync()")
-        self.expect(list(range(1011, 2011)))
+        self.expect(list(range(1911, 2011)))
+        self.assertEqual(run("await show(2, 50); await map.sync(); return shown"), [])
 
     def test_a_login_adds_the_private_rows(self):
         self.open()

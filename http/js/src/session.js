@@ -18,7 +18,7 @@ const RELEASE_DELAY = 5000;
 
 /**
  * - `token`: "new" waits for the token function. "renewed" takes the last token if the function fails, and "quick" also
- *   if it is overdue. "last" takes its last usable result, and "same" the token of the last connection.
+ *   if it is overdue. "last" takes its last result, and "same" the token of the last connection.
  * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
  * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
  */
@@ -152,7 +152,8 @@ export class Session {
       case "same":
         return this.#credential ?? this.tokens.last;
       case "last":
-        return this.tokens.usable;
+        // With an earlier token, a handover would succeed without serving `sync`, and start over at once.
+        return this.#isHandover ? this.tokens.last : this.tokens.usable;
     }
   }
 

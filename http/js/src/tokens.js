@@ -148,13 +148,15 @@ export class Tokens {
   #call() {
     const number = ++this.#startedCalls;
     const calls = this.#syncs?.count ?? 0;
+    const wasRefused = this.#isRefused;
     const call = async () => {
       try {
         const token = await this.#ask();
         if (number > this.#returnedCall) {
           this.#returnedCall = number;
+          // A call from before the refusal may return the refused token again.
+          this.#isRefused &&= !wasRefused && token === this.#last.token;
           this.#last = { token, calls };
-          this.#isRefused = false;
           this.#running = undefined;
           this.#onToken?.(this.#last);
         }
