@@ -2357,7 +2357,7 @@ class Tokens {
   #startedCalls = 0;
   /** The number of the latest call that has returned. */
   #returnedCall = 0;
-  /** @type {{ end: Promise<void>, due: number, calls: number } | undefined} The latest call, until it fails or a token arrives. */
+  /** @type {{ end: Promise<void>, due: number, calls: number } | undefined} The latest call, until it settles. */
   #running;
   /** @type {((credential: Credential) => void) | undefined} */
   #onToken;
@@ -2414,14 +2414,15 @@ class Tokens {
    */
   forSync(signal) {
     const running = this.#timelyCall();
-    return this.next(signal, () => {}, running?.calls === this.#syncs?.count ? running?.end : undefined);
+    const isUseful = running && this.#syncs?.hasCallUpTo(running.calls);
+    return this.next(signal, () => {}, isUseful ? running.end : undefined);
   }
 
   /**
    * Waits for a token, and throws if the function does.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
-   * @param {Promise<void>} [running] Takes the place of the first call.
+   * @param {Promise<void>} [running] Takes the place of the first call, until it is overdue.
    */
   async next(signal, onOverdue, running) {
     /** @type {(() => void)[]} */
@@ -2434,7 +2435,7 @@ class Tokens {
       const call = () => {
         cancelRepeats();
         // A provider may serve one call at a time, so `sync` repeats only a call that is overdue.
-        repeats.push(startTimer(Infinity, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
+        repeats.push(startTimer(running ? TOKEN_OVERDUE : Infinity, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
         (running ?? this.#call()).catch(reject);
         running = undefined;
       };
@@ -2481,7 +2482,6 @@ class Tokens {
           // A call from before the refusal may return the refused token again.
           this.#isRefused &&= !wasRefused && token === this.#last.token;
           this.#last = { token, calls };
-          this.#running = undefined;
           this.#onToken?.(this.#last);
         }
       } finally {
@@ -2628,7 +2628,7 @@ class Session {
     this.#isHandover = Boolean(successor || (this.#isHandover && this.resume?.syncs.isPending));
     this.#earlierCalls = this.resume?.syncs.count ?? 0;
     const hasFailed = STATES[this.#state].backoff === "always";
-    if (this.#state === "select" || (this.#isHandover && !hasFailed)) {
+    if (this.#state === "select" || this.#state === "login" || (this.#isHandover && !hasFailed)) {
       this.#releaseDue = performance.now() + RELEASE_DELAY;
     }
     return successor;
@@ -2807,7 +2807,7 @@ async function prepareSuccessor(running, session, syncs) {
       await backOff(failures++, signal, { call: syncs });
       continue;
     }
-    if (signal.aborted || !syncs.isPending) {
+    if (signal.aborted || !syncs.hasCallUpTo(credential.calls)) {
       continue;
     }
     const successor = new Connection(session);

@@ -81,18 +81,18 @@ test("one slow token serves sync across resets", async (t) => {
   assert.deepEqual([tokensOf(requests)[4], deliveries.length], ["late", 1]);
 });
 
-test("no token of overlapping calls is wasted", async (t) => {
-  const [running, reloading] = [held(FULL), held(":\n")];
-  const { map, requests, deliveries, call } = await openSlow(t, running, stay(FULL + RESET), reloading, ...SYNCED);
-  const calls = [call, map.sync(FOR_EVER)];
-  running.write(RESET);
-  await reloading.opened;
+test("overlapping calls build no queue at the provider", async () => {
+  const deliveries = [];
+  const syncs = Object.assign(new EventTarget(), { count: 1, hasCallUpTo: () => true });
+  const tokens = new Tokens({ token: () => new Promise((resolve) => deliveries.push(resolve)) }, syncs);
+  const { signal } = new AbortController();
+  const overlapping = [tokens.prefetch(), tokens.next(signal)];
   deliveries[0]("first");
+  await Promise.all(overlapping);
+  syncs.count++;
+  const next = tokens.forSync(signal);
   deliveries[1]("second");
-  reloading.write(FULL);
-  await eventually(() => requests[4]);
-  assert.equal(tokensOf(requests)[4], "second");
-  await Promise.all(calls);
+  assert.deepEqual([(await next).token, deliveries.length], ["second", 2]);
 });
 
 test("a reset reuses no refused token", async (t) => {
@@ -128,6 +128,17 @@ test("a call from before a refusal keeps it", async () => {
   deliveries[1]("cached");
   await setImmediate();
   assert.ok(tokens.isRefused);
+});
+
+test("a login outlasts the visitor's closed stream", async (t) => {
+  const { map, token } = await start(t, stay(VISIT), refuse(429, DENIED), LAST);
+  token.mockImplementation(() => null);
+  await map.ready;
+  const errors = [];
+  map.addEventListener("status", () => errors.push(map.error));
+  token.mockImplementation(() => "user");
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(errors.filter(Boolean), []);
 });
 
 test("a visitor's map notices a login, despite hangs", async (t) => {

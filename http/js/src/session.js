@@ -130,7 +130,7 @@ export class Session {
     this.#isHandover = Boolean(successor || (this.#isHandover && this.resume?.syncs.isPending));
     this.#earlierCalls = this.resume?.syncs.count ?? 0;
     const hasFailed = STATES[this.#state].backoff === "always";
-    if (this.#state === "select" || (this.#isHandover && !hasFailed)) {
+    if (this.#state === "select" || this.#state === "login" || (this.#isHandover && !hasFailed)) {
       this.#releaseDue = performance.now() + RELEASE_DELAY;
     }
     return successor;

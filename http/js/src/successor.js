@@ -30,7 +30,7 @@ export async function prepareSuccessor(running, session, syncs) {
       await backOff(failures++, signal, { call: syncs });
       continue;
     }
-    if (signal.aborted || !syncs.isPending) {
+    if (signal.aborted || !syncs.hasCallUpTo(credential.calls)) {
       continue;
     }
     const successor = new Connection(session);
