@@ -196,6 +196,20 @@ export type Credential = {
      */
     calls: number;
 };
+export type TokenCall = {
+    /**
+     * Rejects if the token function throws.
+     */
+    end: Promise<void>;
+    /**
+     * The time from which it is overdue.
+     */
+    due: number;
+    /**
+     * As in its credential.
+     */
+    calls: number;
+};
 export type State = keyof typeof STATES;
 /**
  * A map at one moment. It never changes.

@@ -2337,6 +2337,13 @@ class Timing {
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
  */
 
+/**
+ * @typedef {object} TokenCall
+ * @property {Promise<void>} end Rejects if the token function throws.
+ * @property {number} due The time from which it is overdue.
+ * @property {number} calls As in its credential.
+ */
+
 /** Providers limit refreshes. After this many in vain, the token function gets `refused` only once per pause. */
 const PROMPT_REFRESHES = 3;
 const REFRESH_PAUSE = 60_000;
@@ -2357,7 +2364,7 @@ class Tokens {
   #startedCalls = 0;
   /** The number of the latest call that has returned. */
   #returnedCall = 0;
-  /** @type {{ end: Promise<void>, due: number, calls: number } | undefined} The latest call, until it settles. */
+  /** @type {TokenCall | undefined} The latest call, until it settles. */
   #running;
   /** @type {((credential: Credential) => void) | undefined} */
   #onToken;
@@ -2415,14 +2422,14 @@ class Tokens {
   forSync(signal) {
     const running = this.#timelyCall();
     const isUseful = running && this.#syncs?.hasCallUpTo(running.calls);
-    return this.next(signal, () => {}, isUseful ? running.end : undefined);
+    return this.next(signal, () => {}, isUseful ? running : undefined);
   }
 
   /**
    * Waits for a token, and throws if the function does.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
-   * @param {Promise<void>} [running] Takes the place of the first call, until it is overdue.
+   * @param {TokenCall} [running] Takes the place of the first call, until it is overdue.
    */
   async next(signal, onOverdue, running) {
     /** @type {(() => void)[]} */
@@ -2435,8 +2442,9 @@ class Tokens {
       const call = () => {
         cancelRepeats();
         // A provider may serve one call at a time, so `sync` repeats only a call that is overdue.
-        repeats.push(startTimer(running ? TOKEN_OVERDUE : Infinity, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
-        (running ?? this.#call()).catch(reject);
+        const delay = running ? running.due - performance.now() : Infinity;
+        repeats.push(startTimer(delay, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
+        (running?.end ?? this.#call()).catch(reject);
         running = undefined;
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
@@ -2807,7 +2815,7 @@ async function prepareSuccessor(running, session, syncs) {
       await backOff(failures++, signal, { call: syncs });
       continue;
     }
-    if (signal.aborted || !syncs.hasCallUpTo(credential.calls)) {
+    if (signal.aborted || !syncs.isPending) {
       continue;
     }
     const successor = new Connection(session);

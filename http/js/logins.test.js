@@ -95,6 +95,20 @@ test("overlapping calls build no queue at the provider", async () => {
   assert.deepEqual([(await next).token, deliveries.length], ["second", 2]);
 });
 
+test("a shared call is repeated once overdue", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const now = t.mock.method(performance, "now", () => 0).mock;
+  const token = t.mock.fn(() => new Promise(() => {}));
+  const tokens = new Tokens({ token }, Object.assign(new EventTarget(), { count: 1, hasCallUpTo: () => true }));
+  tokens.prefetch();
+  now.mockImplementation(() => 4500);
+  tokens.forSync(new AbortController().signal);
+  assert.equal(token.mock.callCount(), 1);
+  now.mockImplementation(() => 5000);
+  t.mock.timers.tick(500);
+  assert.equal(token.mock.callCount(), 2);
+});
+
 test("a reset reuses no refused token", async (t) => {
   const running = held(FULL);
   const { requests, deliveries, call } = await openSlow(t, running, refuse(401, DENIED), stay(FULL), ...SYNCED);

@@ -30,7 +30,7 @@ export async function prepareSuccessor(running, session, syncs) {
       await backOff(failures++, signal, { call: syncs });
       continue;
     }
-    if (signal.aborted || !syncs.hasCallUpTo(credential.calls)) {
+    if (signal.aborted || !syncs.isPending) {
       continue;
     }
     const successor = new Connection(session);
