@@ -202,10 +202,6 @@ export type TokenCall = {
      */
     end: Promise<void>;
     /**
-     * The time from which it is overdue.
-     */
-    due: number;
-    /**
      * As in its credential.
      */
     calls: number;
@@ -385,7 +381,7 @@ declare namespace STATES {
         export { barrier_1 as barrier };
     }
     namespace crowded {
-        let token_2: "new";
+        let token_2: "quick";
         export { token_2 as token };
         let backoff_2: "always";
         export { backoff_2 as backoff };

@@ -10,6 +10,7 @@ import { Tokens } from "./src/tokens.js";
 
 const FOR_EVER = { timeout: Infinity };
 const VISIT = greet(1, { visitor: true }) + state(1);
+const FULL_SERVER = refuse(429, DENIED);
 const down = () => Promise.reject(new Error("the provider is down"));
 const tokensOf = (requests) => requests.map(({ headers }) => headers.authorization?.replace("Bearer ", ""));
 
@@ -109,6 +110,40 @@ test("a shared call is repeated once overdue", async (t) => {
   assert.equal(token.mock.callCount(), 2);
 });
 
+test("a call in the provider's queue is not overdue", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const now = t.mock.method(performance, "now", () => 0).mock;
+  const deliveries = [];
+  const syncs = Object.assign(new EventTarget(), { count: 1, hasCallUpTo: () => true });
+  const tokens = new Tokens({ token: () => new Promise((resolve) => deliveries.push(resolve)) }, syncs);
+  const { signal } = new AbortController();
+  const overlapping = [tokens.prefetch(), tokens.next(signal)];
+  now.mockImplementation(() => 4000);
+  deliveries[0]("first");
+  await Promise.all(overlapping);
+  const queued = tokens.forSync(signal);
+  now.mockImplementation(() => 8000);
+  t.mock.timers.tick(4000);
+  deliveries[1]("second");
+  assert.deepEqual([(await queued).token, deliveries.length], ["second", 2]);
+});
+
+test("an early token replaces no working stream", async (t) => {
+  const running = held(FULL);
+  const { map, requests, deliveries, call } = await openSlow(t, running, stay(synced(1, "e-1")), ...SYNCED);
+  running.write(event("end", { reason: "expired" }));
+  await eventually(() => deliveries[1]);
+  deliveries[0]("first");
+  await call;
+  const later = map.sync(FOR_EVER);
+  await eventually(() => deliveries[2]);
+  deliveries[1]("early");
+  await setImmediate();
+  deliveries[2]("late");
+  await later;
+  assert.ok(!tokensOf(requests).includes("early"));
+});
+
 test("a reset reuses no refused token", async (t) => {
   const running = held(FULL);
   const { requests, deliveries, call } = await openSlow(t, running, refuse(401, DENIED), stay(FULL), ...SYNCED);
@@ -123,11 +158,34 @@ test("a reset reuses no refused token", async (t) => {
 });
 
 test("a handover without a token asks for another", async (t) => {
-  const { map, token, requests } = await open(t, stay(EMPTY), refuse(429, DENIED), refuse(401, DENIED), ...SYNCED);
+  const calls = [];
+  const callAgain = (...request) => {
+    token.mockImplementationOnce(() => null);
+    calls.push(map.sync(FOR_EVER));
+    FULL_SERVER(...request);
+  };
+  const { map, token, requests } = await open(t, stay(EMPTY), FULL_SERVER, callAgain, refuse(401, DENIED), ...SYNCED);
+  token.mockImplementation(() => "new");
+  await map.sync(FOR_EVER);
+  await Promise.all(calls);
+  assert.deepEqual(tokensOf(requests).slice(0, 5), ["token", "new", "new", undefined, "new"]);
+});
+
+test("sync sends no request without the user's token", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), stay(synced(1, "e-1")));
   token.mockImplementation(() => "new");
   token.mockImplementationOnce(() => null);
   await map.sync(FOR_EVER);
-  assert.deepEqual(tokensOf(requests).slice(0, 4), ["token", undefined, undefined, "new"]);
+  assert.deepEqual(tokensOf(requests), ["token", "new"]);
+});
+
+test("a refused stream keeps the valid token", { timeout: 30_000 }, async (t) => {
+  const running = held(EMPTY);
+  const { map, token, requests } = await open(t, running, FULL_SERVER, LAST);
+  token.mockImplementation(down);
+  running.write(event("end", { reason: "expired" }));
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(tokensOf(requests), ["token", "token", "token"]);
 });
 
 test("a call from before a refusal keeps it", async () => {
@@ -145,7 +203,7 @@ test("a call from before a refusal keeps it", async () => {
 });
 
 test("a login outlasts the visitor's closed stream", async (t) => {
-  const { map, token } = await start(t, stay(VISIT), refuse(429, DENIED), LAST);
+  const { map, token } = await start(t, stay(VISIT), FULL_SERVER, LAST);
   token.mockImplementation(() => null);
   await map.ready;
   const errors = [];

@@ -26,11 +26,13 @@ export async function prepareSuccessor(running, session, syncs) {
     const { last, isRefused } = session.tokens;
     const isServed = failures === 0 && !isRefused && syncs.hasCallUpTo(last.calls);
     const credential = isServed ? last : await session.tokens.forSync(signal).catch(() => undefined);
-    if (!credential) {
+    // Login libraries also return no token when they fail.
+    if (!credential || (!credential.token && session.tokens.hasLoggedIn)) {
       await backOff(failures++, signal, { call: syncs });
       continue;
     }
-    if (signal.aborted || !syncs.isPending) {
+    // An earlier call of the token function may have returned first.
+    if (signal.aborted || !syncs.hasCallUpTo(credential.calls)) {
       continue;
     }
     const successor = new Connection(session);

@@ -2,6 +2,9 @@
 //
 // Calls of the token function may overlap, and outlast the connection that needed them. Each result counts, unless a later call has
 // returned first.
+//
+// A provider may serve one call at a time, so a call is *overdue* only after 5 seconds without any result. Only overdue calls are
+// repeated, which keeps the module from filling the queue of a provider that works.
 
 import { startTimer, unlessAborted } from "./wait.js";
 /** @import { Syncs } from "./syncs.js" */
@@ -16,7 +19,6 @@ import { startTimer, unlessAborted } from "./wait.js";
 /**
  * @typedef {object} TokenCall
  * @property {Promise<void>} end Rejects if the token function throws.
- * @property {number} due The time from which it is overdue.
  * @property {number} calls As in its credential.
  */
 
@@ -42,6 +44,8 @@ export class Tokens {
   #returnedCall = 0;
   /** @type {TokenCall | undefined} The latest call, until it settles. */
   #running;
+  /** The time from which that call is overdue. Each earlier call that settles postpones it. */
+  #due = 0;
   /** @type {((credential: Credential) => void) | undefined} */
   #onToken;
 
@@ -88,7 +92,7 @@ export class Tokens {
 
   /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
   async prefetch() {
-    await (this.#timelyCall()?.end ?? this.#call()).catch(() => {});
+    await (this.#timelyCall() ?? this.#call()).end.catch(() => {});
   }
 
   /**
@@ -105,33 +109,29 @@ export class Tokens {
    * Waits for a token, and throws if the function does.
    * @param {AbortSignal} signal
    * @param {(error: Error) => void} [onOverdue] Without it, the wait ends with that error.
-   * @param {TokenCall} [running] Takes the place of the first call, until it is overdue.
+   * @param {TokenCall} [shared] Takes the place of the first call, until it is overdue.
    */
-  async next(signal, onOverdue, running) {
-    /** @type {(() => void)[]} */
-    const repeats = [];
-    const cancelRepeats = () => repeats.splice(0).forEach((cancel) => cancel());
+  async next(signal, onOverdue, shared) {
+    let cancelRepeat = () => {};
     let overdue;
     /** @type {Promise<Credential>} */
     const result = new Promise((resolve, reject) => {
       this.#onToken = resolve;
-      const call = () => {
-        cancelRepeats();
-        // A provider may serve one call at a time, so `sync` repeats only a call that is overdue.
-        const delay = running ? running.due - performance.now() : Infinity;
-        repeats.push(startTimer(delay, call), startTimer(Infinity, call, { call: this.#syncs }, TOKEN_OVERDUE));
-        (running?.end ?? this.#call()).catch(reject);
-        running = undefined;
+      const follow = (/** @type {TokenCall} */ call) => {
+        call.end.catch(reject);
+        const left = this.#due - performance.now();
+        // The wait's own call may be a login dialog, so only `sync` or a wake-up repeats it.
+        cancelRepeat = startTimer(call === shared ? left : Infinity, () => follow(this.#call()), { call: this.#syncs }, left);
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       overdue = setTimeout(report, TOKEN_OVERDUE);
-      call();
+      follow(shared ?? this.#call());
     });
     try {
       return await unlessAborted(result, signal);
     } finally {
       clearTimeout(overdue);
-      cancelRepeats();
+      cancelRepeat();
     }
   }
 
@@ -151,7 +151,7 @@ export class Tokens {
   }
 
   #timelyCall() {
-    return this.#running && performance.now() < this.#running.due ? this.#running : undefined;
+    return performance.now() < this.#due ? this.#running : undefined;
   }
 
   #call() {
@@ -169,13 +169,15 @@ export class Tokens {
           this.#onToken?.(this.#last);
         }
       } finally {
+        this.#due = performance.now() + TOKEN_OVERDUE;
         if (number === this.#startedCalls) {
           this.#running = undefined;
         }
       }
     };
-    this.#running = { end: call(), due: performance.now() + TOKEN_OVERDUE, calls };
-    return this.#running.end;
+    this.#due = performance.now() + TOKEN_OVERDUE;
+    this.#running = { end: call(), calls };
+    return this.#running;
   }
 
   async #ask() {
