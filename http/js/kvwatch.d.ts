@@ -381,7 +381,7 @@ declare namespace STATES {
         export { barrier_1 as barrier };
     }
     namespace crowded {
-        let token_2: "quick";
+        let token_2: "new";
         export { token_2 as token };
         let backoff_2: "always";
         export { backoff_2 as backoff };

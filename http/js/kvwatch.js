@@ -2330,8 +2330,8 @@ class Timing {
 // Calls of the token function may overlap, and outlast the connection that needed them. Each result counts, unless a later call has
 // returned first.
 //
-// A provider may serve one call at a time, so a call is *overdue* only after 5 seconds without any result. Only overdue calls are
-// repeated, which keeps the module from filling the queue of a provider that works.
+// A provider may serve one call at a time, so a call is *overdue* only after 5 seconds without any result. `sync` repeats
+// only overdue calls, which keeps the module from filling the queue of a provider that works.
 
 
 /**
@@ -2436,16 +2436,20 @@ class Tokens {
    * @param {TokenCall} [shared] Takes the place of the first call, until it is overdue.
    */
   async next(signal, onOverdue, shared) {
-    let cancelRepeat = () => {};
+    /** @type {(() => void)[]} */
+    const repeats = [];
+    const cancelRepeats = () => repeats.splice(0).forEach((cancel) => cancel());
     let overdue;
     /** @type {Promise<Credential>} */
     const result = new Promise((resolve, reject) => {
       this.#onToken = resolve;
       const follow = (/** @type {TokenCall} */ call) => {
+        cancelRepeats();
         call.end.catch(reject);
         const left = this.#due - performance.now();
+        const repeat = () => follow(this.#call());
         // The wait's own call may be a login dialog, so only `sync` or a wake-up repeats it.
-        cancelRepeat = startTimer(call === shared ? left : Infinity, () => follow(this.#call()), { call: this.#syncs }, left);
+        repeats.push(startTimer(call === shared ? left : Infinity, repeat), startTimer(Infinity, repeat, { call: this.#syncs }, left));
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       overdue = setTimeout(report, TOKEN_OVERDUE);
@@ -2455,7 +2459,7 @@ class Tokens {
       return await unlessAborted(result, signal);
     } finally {
       clearTimeout(overdue);
-      cancelRepeat();
+      cancelRepeats();
     }
   }
 
@@ -2535,7 +2539,7 @@ const STATES = /** @type {const} */ ({
   pause: { token: "new", backoff: "never", barrier: "yes" },
   failed: { token: "new", backoff: "always", barrier: "no" },
   /** A limit on streams has refused the request. */
-  crowded: { token: "quick", backoff: "always", barrier: "unchanged" },
+  crowded: { token: "new", backoff: "always", barrier: "unchanged" },
   /** The token has expired, or the grant has changed. */
   permission: { token: "renewed", backoff: "idle", barrier: "no" },
   /** The token of a handover or of `select` has expired. */

@@ -179,15 +179,6 @@ test("sync sends no request without the user's token", async (t) => {
   assert.deepEqual(tokensOf(requests), ["token", "new"]);
 });
 
-test("a refused stream keeps the valid token", { timeout: 30_000 }, async (t) => {
-  const running = held(EMPTY);
-  const { map, token, requests } = await open(t, running, FULL_SERVER, LAST);
-  token.mockImplementation(down);
-  running.write(event("end", { reason: "expired" }));
-  await until(map, () => map.bookmark === "e-9");
-  assert.deepEqual(tokensOf(requests), ["token", "token", "token"]);
-});
-
 test("a call from before a refusal keeps it", async () => {
   const deliveries = [];
   const tokens = new Tokens({ token: () => new Promise((resolve) => deliveries.push(resolve)) });

@@ -335,7 +335,7 @@ test("a hanging token is reported, repeated and awaited", async (t) => {
   const calls = [];
   token.mockImplementation(() => new Promise((resolve) => calls.push(resolve)));
   await until(map, () => /token function/.test(map.error));
-  passTime(t, 5000);
+  passTime(t, 2000);
   goOnline();
   passTime(t, 5000);
   const call = map.sync(FOR_EVER);

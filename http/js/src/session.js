@@ -27,7 +27,7 @@ const STATES = /** @type {const} */ ({
   pause: { token: "new", backoff: "never", barrier: "yes" },
   failed: { token: "new", backoff: "always", barrier: "no" },
   /** A limit on streams has refused the request. */
-  crowded: { token: "quick", backoff: "always", barrier: "unchanged" },
+  crowded: { token: "new", backoff: "always", barrier: "unchanged" },
   /** The token has expired, or the grant has changed. */
   permission: { token: "renewed", backoff: "idle", barrier: "no" },
   /** The token of a handover or of `select` has expired. */

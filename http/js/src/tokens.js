@@ -3,8 +3,8 @@
 // Calls of the token function may overlap, and outlast the connection that needed them. Each result counts, unless a later call has
 // returned first.
 //
-// A provider may serve one call at a time, so a call is *overdue* only after 5 seconds without any result. Only overdue calls are
-// repeated, which keeps the module from filling the queue of a provider that works.
+// A provider may serve one call at a time, so a call is *overdue* only after 5 seconds without any result. `sync` repeats
+// only overdue calls, which keeps the module from filling the queue of a provider that works.
 
 import { startTimer, unlessAborted } from "./wait.js";
 /** @import { Syncs } from "./syncs.js" */
@@ -112,16 +112,20 @@ export class Tokens {
    * @param {TokenCall} [shared] Takes the place of the first call, until it is overdue.
    */
   async next(signal, onOverdue, shared) {
-    let cancelRepeat = () => {};
+    /** @type {(() => void)[]} */
+    const repeats = [];
+    const cancelRepeats = () => repeats.splice(0).forEach((cancel) => cancel());
     let overdue;
     /** @type {Promise<Credential>} */
     const result = new Promise((resolve, reject) => {
       this.#onToken = resolve;
       const follow = (/** @type {TokenCall} */ call) => {
+        cancelRepeats();
         call.end.catch(reject);
         const left = this.#due - performance.now();
+        const repeat = () => follow(this.#call());
         // The wait's own call may be a login dialog, so only `sync` or a wake-up repeats it.
-        cancelRepeat = startTimer(call === shared ? left : Infinity, () => follow(this.#call()), { call: this.#syncs }, left);
+        repeats.push(startTimer(call === shared ? left : Infinity, repeat), startTimer(Infinity, repeat, { call: this.#syncs }, left));
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
       overdue = setTimeout(report, TOKEN_OVERDUE);
@@ -131,7 +135,7 @@ export class Tokens {
       return await unlessAborted(result, signal);
     } finally {
       clearTimeout(overdue);
-      cancelRepeat();
+      cancelRepeats();
     }
   }
 
