@@ -7,7 +7,7 @@ use kvwatch_etcd::{KeyRange, KeyVisitor, ReadTransaction, RecordVisitor, StoreEr
 use redb5::{ReadOnlyTable, ReadableTable};
 
 use super::data_file::DataFile;
-use super::tables::counts::{COUNTS, count_now};
+use super::tables::counts::{COUNTS, count_now, estimate};
 use super::tables::past_counts::{PastCounts, count_by_log};
 use super::tables::scan::{count_alive, scan_alive};
 use super::tables::versions::Versions;
@@ -75,17 +75,13 @@ impl ReadTransaction for ReadView {
 
     fn count(&self, keys: &KeyRange, revision: Revision) -> Result<u64, StoreError> {
         let counts = self.redb.open_table(COUNTS).map_err(failed)?;
-        let now = count_now(&counts, &self.versions, keys)?;
         if revision == self.revision {
-            return Ok(now);
+            return count_now(&counts, &self.versions, keys);
         }
         let log = self.redb.open_table(LOG).map_err(failed)?;
-        self.past_counts.get(keys, revision, now, |part| {
-            let now = if part == keys {
-                now
-            } else {
-                count_now(&counts, &self.versions, part)?
-            };
+        let size = |part: &KeyRange| estimate(&counts, part);
+        self.past_counts.get(keys, revision, size, |part| {
+            let now = count_now(&counts, &self.versions, part)?;
             match count_by_log(&log, &self.versions, part, revision, now)? {
                 Some(count) => Ok(count),
                 None => count_alive(&self.versions, part, revision),

@@ -16,6 +16,7 @@ use kvwatch_etcd::{Etcd, KeyRange, Operation, ReadTransaction, Store as _};
 use super::{MemoryDisk, compact, open};
 use crate::progress::Progress;
 use crate::store::scrub::scrub_records;
+use crate::store::tables::VERSIONS;
 use crate::store::view::ReadView;
 use crate::store::{Store, StoreOptions};
 
@@ -194,13 +195,34 @@ async fn a_past_count_outlives_its_view() {
     let database = store.database();
     let keys = KeyRange::from_wire(key(0), "\0");
     let view = ReadView::of(&database).unwrap();
-    let now = view.count(&keys, view.revision()).unwrap();
     let then = view.count(&keys, 1).unwrap();
     drop(view);
-    let kept = database
-        .past_counts
-        .get(&keys, 1, now, |_| panic!("the keys are counted again"));
+    let count = |_: &KeyRange| panic!("the keys are counted again");
+    let kept = database.past_counts.get(&keys, 1, |_| Ok(1), count);
     assert_eq!(kept.unwrap(), then);
+}
+
+/// The rest of a range may have any number of deleted keys. A damaged record there shows who reads it.
+#[tokio::test]
+async fn a_later_page_reads_no_later_key() {
+    let store = Arc::new(open(&MemoryDisk::default()).unwrap());
+    let etcd = Etcd::builder(store.hub(), Arc::clone(&store)).build();
+    for value in [Some(Bytes::new()), None] {
+        let changes = Vec::from_iter((0..30).map(|nth| (key(nth), value.clone())));
+        etcd.txn(request(&changes)).await.unwrap();
+    }
+    let database = store.database();
+    let count_from = |nth| {
+        let keys = KeyRange::from_wire(key(nth), key(30));
+        ReadView::of(&database).unwrap().count(&keys, 2)
+    };
+    assert_eq!(count_from(0).unwrap(), 30);
+    let transaction = database.begin_write().unwrap();
+    let mut versions = transaction.open_table(VERSIONS).unwrap();
+    versions.insert((&key(29)[..], 3), &b"damaged"[..]).unwrap();
+    drop(versions);
+    transaction.commit().unwrap();
+    assert_eq!(count_from(10).unwrap(), 20);
 }
 
 /// A restored file may have other keys at the same revision.

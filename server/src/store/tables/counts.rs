@@ -126,6 +126,18 @@ pub(crate) fn count_now(
     })
 }
 
+/// The number of keys in the blocks that begin within a range. It reads no key.
+pub(crate) fn estimate(
+    counts: &impl ReadableTable<&'static [u8], u64>,
+    keys: &KeyRange,
+) -> Result<u64, StoreError> {
+    let mut total = 0;
+    for row in counts.range(keys.bounds()).map_err(failed)? {
+        total += row.map_err(failed)?.1.value();
+    }
+    Ok(total)
+}
+
 /// The first key of the block that this key is in, and the number of keys in it.
 fn block_of(
     counts: &impl ReadableTable<&'static [u8], u64>,

@@ -29,18 +29,19 @@ pub(crate) struct PastCounts(Mutex<VecDeque<Known>>);
 struct Known {
     keys: KeyRange,
     revision: Revision,
-    then: u64,
-    /// The count at the newest revision of that time. It only tells how far two ranges are apart.
-    now: u64,
+    count: u64,
 }
 
 impl PastCounts {
-    /// Returns the count at `revision` of a range that has `now` keys. `count` gets the part that is still unknown.
+    /// Returns the count of a range at `revision`.
+    ///
+    /// `count` gets the part that is still unknown. That is the range itself or the gap to a neighbour, whichever has
+    /// the least `size`.
     pub(crate) fn get(
         &self,
         keys: &KeyRange,
         revision: Revision,
-        now: u64,
+        size: impl Fn(&KeyRange) -> Result<u64, StoreError>,
         count: impl FnOnce(&KeyRange) -> Result<u64, StoreError>,
     ) -> Result<u64, StoreError> {
         let (start, end) = keys.to_wire();
@@ -48,15 +49,25 @@ impl PastCounts {
         if *keys.end() == End::Key || keys.is_empty() || start.len() + end.len() > KEPT_KEY_BYTES {
             return count(keys);
         }
-        let then = match self.nearest(keys, revision, now) {
+        let mut nearest = None;
+        let mut least = size(keys)?;
+        for known in self.neighbours(keys, revision).into_iter().flatten() {
+            let other = known.keys.start();
+            if *other == start {
+                return Ok(known.count);
+            }
+            let gap = KeyRange::from_wire(other.min(&start).clone(), other.max(&start).clone());
+            let gap_size = size(&gap)?;
+            // Deleted keys have no size, so a tie goes to the gap.
+            if gap_size <= least {
+                least = gap_size;
+                nearest = Some((known, gap));
+            }
+        }
+        let count = match nearest {
             None => count(keys)?,
-            Some(known) => match known.keys.start().clone() {
-                other if other == start => return Ok(known.then),
-                other if other < start => {
-                    known.then - count(&KeyRange::from_wire(other, start.clone()))?
-                }
-                other => known.then + count(&KeyRange::from_wire(start.clone(), other))?,
-            },
+            Some((known, gap)) if *known.keys.start() < start => known.count - count(&gap)?,
+            Some((known, gap)) => known.count + count(&gap)?,
         };
         // A copy does not keep the request's buffer in memory.
         let keys =
@@ -66,34 +77,25 @@ impl PastCounts {
         recent.push_front(Known {
             keys,
             revision,
-            then,
-            now,
+            count,
         });
-        Ok(then)
+        Ok(count)
     }
 
-    /// The known range with the same end that differs by the fewest keys, unless the range itself has fewer.
-    fn nearest(&self, keys: &KeyRange, revision: Revision, now: u64) -> Option<Known> {
+    /// The known ranges with the same end that start next after this one, and next before it.
+    fn neighbours(&self, keys: &KeyRange, revision: Revision) -> [Option<Known>; 2] {
         let recent = self.0.lock();
         let alike = recent
             .iter()
             .filter(|known| known.revision == revision && known.keys.end() == keys.end());
-        // Writes distort the distances, so these decide only between the two neighbours.
-        let before = alike
+        let after = alike
             .clone()
-            .filter(|known| known.keys.start() <= keys.start());
-        let after = alike.filter(|known| known.keys.start() >= keys.start());
-        let neighbours = [
-            before.max_by_key(|known| known.keys.start()),
-            after.min_by_key(|known| known.keys.start()),
-        ];
-        let distance = |known: &&Known| known.now.abs_diff(now);
-        neighbours
-            .into_iter()
-            .flatten()
-            .min_by_key(distance)
-            .filter(|known| distance(known) <= now)
-            .cloned()
+            .filter(|known| known.keys.start() >= keys.start());
+        let before = alike.filter(|known| known.keys.start() < keys.start());
+        [
+            after.min_by_key(|known| known.keys.start()).cloned(),
+            before.max_by_key(|known| known.keys.start()).cloned(),
+        ]
     }
 }
 
@@ -145,22 +147,12 @@ mod tests {
         let count = |keys: &KeyRange| (0..200).filter(|key| keys.contains(&[*key])).count() as u64;
         let keys = KeyRange::from_wire(vec![start], vec![200]);
         let mut read = 0;
-        let found = counts.get(&keys, revision, count(&keys), |part| {
+        let size = |part: &KeyRange| Ok(count(part));
+        let found = counts.get(&keys, revision, size, |part| {
             read = count(part);
             Ok(read)
         });
         (found.unwrap(), read)
-    }
-
-    #[test]
-    fn a_growing_range_continues_from_its_neighbour() {
-        let counts = PastCounts::default();
-        page(&counts, 0, 1);
-        page(&counts, 10, 1);
-        // With 20 new keys, the third page has as many as the first one had.
-        let third = KeyRange::from_wire(vec![20], vec![200]);
-        let nearest = counts.nearest(&third, 1, 200).unwrap();
-        assert_eq!(nearest.keys.start()[..], [10]);
     }
 
     #[test]
