@@ -147,6 +147,9 @@ class Name:
     def implied_key(self) -> list[str]:
         return [] if self.needs_key() else [column for column in self.compared() if column not in LISTS]
 
+    def is_public(self) -> bool:
+        return [rule.is_public for rule in self.rules] == [True]
+
     def key_columns(self) -> list[str]:
         return self.implied_key() if self.key is None else self.key
 
@@ -226,7 +229,7 @@ class RuleSet:
         return [rule for rule in self.links() if set(PRIMARY_KEYS[self.names[rule.source].table]) - set(rule.fields)]
 
     def memberships(self) -> list[Rule]:
-        return [rule for rule in self.loose_links() if not rule.is_public and not self._is_shared(self.names[rule.source])]
+        return [rule for rule in self.loose_links() if not self._inherits(rule)]
 
     def roles(self) -> list[str]:
         return [role for rule in self.rules() for role in rule.roles]
@@ -242,13 +245,19 @@ class RuleSet:
     def _granting_names(self) -> list[str]:
         return [*self.roles(), *[rule.source for rule in self.links()]]
 
-    def _is_shared(self, name: Name) -> bool:
-        return len(name.rules) == 1 and self._is_same_for_all(name.rules[0])
+    def _inherits(self, rule: Rule) -> bool:
+        """Returns whether the source of a link is a parent."""
+        source = self.names[rule.source]
+        if rule not in self.loose_links() or rule.is_public or source.is_public():
+            return True
+        compares_key = set(PRIMARY_KEYS[self.names[rule.name].table]) <= {join.column for join in rule.joins}
+        return compares_key and rule.name not in self._granting_names() and self._is_shared(source)
 
-    def _is_same_for_all(self, rule: Rule) -> bool:
-        if rule.tests_user():
+    def _is_shared(self, name: Name) -> bool:
+        if len(name.rules) != 1 or name.rules[0].tests_user():
             return False
-        return rule.is_public or not rule.source or self._is_shared(self.names[rule.source])
+        rule = name.rules[0]
+        return rule.is_public or not rule.source or (self._inherits(rule) and self._is_shared(self.names[rule.source]))
 
     def _depends_on_user(self, rule: Rule) -> bool:
         if rule.tests_user():
@@ -283,7 +292,7 @@ class RuleSet:
         # A set counts twice, because it is dropped unless a rule uses it.
         others = [other for other in self.names.values() for _ in range(1 + other.is_set) if other.public_rules() or not is_public]
         parents = [other for other in others if not self.is_simple or len(PRIMARY_KEYS[other.table]) == 1]
-        memberships = [other for other in others if is_public or self._may_grant(other) or self._is_shared(other)]
+        memberships = [other for other in others if is_public or self._may_grant(other) or other.is_public()]
         form = numbers.choices(["all", "claim", "parent", "membership"], [2, 4, 8 * bool(parents), 8 * bool(memberships)])[0]
         if form == "all":
             return []
@@ -300,6 +309,9 @@ class RuleSet:
             other = numbers.choice(memberships)
             field = numbers.choice(["user_id", "parent_id", "org", *(["id"] if "seat" in PRIMARY_KEYS[other.table] else [])])
             source, kind = other.name, other.type_of(field)
+            # Chance alone gives few shared links that grant one row each.
+            if self._is_shared(other) and kind == name.type_of("id") and numbers.random() < 0.5:
+                return [Comparison("id", source, field)]
         # An integer matches its text. The start refuses the reverse between two columns.
         if numbers.random() < 0.05:
             kind = "text" if (kind, source) == ("integer", "token") else "integer"

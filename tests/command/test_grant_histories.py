@@ -381,7 +381,8 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
             if rule in self.rules.memberships():
                 self.counts["memberships"] += 1
             else:
-                self.counts["public links" if rule.is_public else "shared links"] += 1
+                is_public = rule.is_public or self.rules.names[rule.source].is_public()
+                self.counts["public links" if is_public else "shared links"] += 1
 
     def describe(self, seed):
         rules = [f"{flag} {value}" for flag, value in self.rules.lines()]

@@ -103,16 +103,33 @@ class SqliteTest(teams.SqliteTeams):
         self.assertIn("all visitors together", self.stream(None).text)
         self.assertEqual(self.stream(token(sub=2, aal="aal2")).status, 200)
 
-    def test_shared_links_cost_a_user_nothing(self):
+    def follow_links(self, rules, keys):
+        """Serves 12,000 links, which must cost a user no memory and no stream. Links to 1 and 2 grant these keys."""
         links = ",".join(f"({id}, {id})" for id in range(2, 12_000))
         self.commit(f"INSERT INTO members(id, project_id) VALUES {links}")
-        self.serve_with("--set links=members --grant links --grant tasks.project_id=links.project_id --max-user-memory 1MB")
+        self.serve_with(f"--set links=members {rules} --max-user-memory 1MB")
         stream = self.stream(token(sub=7))
-        self.assertEqual(stream.until("ready"), ["tasks/2,2"])
+        self.assertEqual(stream.until("ready"), keys[1:])
         self.commit("INSERT INTO members(id, project_id) VALUES(0, 1), (1, 1)")
-        self.assertEqual(stream.until("changes"), ["tasks/1,1"])
+        self.assertEqual(stream.until("changes"), keys[:1])
         self.commit("DELETE FROM members WHERE id IN(1, 2)")
-        self.assertEqual(stream.until("changes"), ["tasks/2,2"])
+        self.assertEqual(stream.until("changes"), keys[1:])
+        self.assertEqual(self.stream(None).status, 401)
+
+    def test_shared_links_cost_a_user_nothing(self):
+        self.follow_links("--grant links --grant projects.id=links.project_id", ["projects/1,1", "projects/2,2"])
+
+    def test_public_links_may_grant_many_rows(self):
+        self.follow_links("--public links --grant tasks.project_id=links.project_id", ["tasks/1,1", "tasks/2,2"])
+
+    def test_links_to_many_rows_stay_memberships(self):
+        for rules in ["tasks.project_id=links.project_id", "projects.id=links.project_id --grant tasks.project_id=projects.id"]:
+            self.commit("DELETE FROM members")
+            self.serve_with(f"--set links=members --grant links --grant {rules}")
+            stream = self.stream(token(sub=7))
+            stream.until("ready")
+            self.commit("INSERT INTO members(id, project_id) VALUES(1, 1)")
+            self.assertEqual(stream.next(), ("end", {"reason": "expired"}))
 
     def test_second_rule_of_an_identity_warns(self):
         self.commit("CREATE TABLE accounts(id integer PRIMARY KEY, auth text UNIQUE, partial text, owner text, gone text, UNIQUE(owner, gone))")

@@ -156,14 +156,16 @@ impl Policy {
         !rule.is_public || self.rules[group.rule()].is_public
     }
 
-    /// Whether a table has one rule, which gives each user the same rows.
+    /// Whether a table has one rule, which gives each user the same rows without a membership.
     pub(super) fn is_shared(&self, table: usize) -> bool {
         let [only] = self.rules_for(table) else {
             return false;
         };
-        let has_shared_source = self
-            .source(only)
-            .is_none_or(|source| self.is_shared(source.table));
+        let has_shared_source = match &only.source {
+            None => true,
+            Some(Source::Parent(parent)) => self.is_shared(parent.table),
+            Some(Source::Membership(_)) => false,
+        };
         only.is_public || (!only.tests_user() && has_shared_source)
     }
 

@@ -190,7 +190,7 @@ impl Planner<'_> {
                 }
             }
         }
-        rule.source = source.map(|edge| self.source(edge, flag)).transpose()?;
+        rule.source = source.map(|edge| self.source(edge, &rule)).transpose()?;
         for name in &flag.roles {
             let role = self.add_edge(self.edge_from(name)?)?;
             if !self.policy.depends_on_user(self.policy.edges[role].table) {
@@ -239,10 +239,11 @@ impl Planner<'_> {
     }
 
     /// A rule inherits if the granting columns identify their row, or if everybody has the same granting rows.
-    fn source(&mut self, edge: Edge, flag: &RuleFlag) -> Result<Source, Cause> {
+    fn source(&mut self, edge: Edge, rule: &Rule) -> Result<Source, Cause> {
         let name = self.policy.tables[edge.table].name.clone();
         let rules = self.policy.rules_for(edge.table);
-        if flag.is_public && !rules.iter().any(|rule| rule.is_public) {
+        let follows_public = matches!(rules, [only] if only.is_public);
+        if rule.is_public && !rules.iter().any(|other| other.is_public) {
             return Err(Cause::NotPublic(name));
         }
         if self.identifies_row(&edge) {
@@ -253,21 +254,35 @@ impl Planner<'_> {
             if is_list(&column) {
                 self.warnings.insert(format!(
                     "{}: the list in `{name}.{}` counts as one value: move its members to a table of memberships",
-                    flag.label, column.name
+                    rule.label, column.name
                 ));
             }
         }
-        if !flag.is_public && !self.policy.depends_on_user(edge.table) {
+        if !rule.is_public && !self.policy.depends_on_user(edge.table) {
             self.warnings.insert(format!(
                 "{}: every user has all rows of `{name}`, and so gets all that they grant",
-                flag.label
+                rule.label
             ));
         }
-        // As a membership, each of its rows would be a group of every user.
-        if flag.is_public || self.policy.is_shared(edge.table) {
+        // As a membership, each shared row is a group of every user. As a parent, its change rewrites all rows that it grants,
+        // which delays other users. Without `public`, it therefore becomes a parent only where that costs nothing.
+        let is_link = self.policy.is_shared(edge.table) && self.grants_single_rows(rule);
+        if rule.is_public || follows_public || is_link {
             return Ok(Source::Parent(edge));
         }
         self.add_edge(edge).map(Source::Membership)
+    }
+
+    /// Whether each granting row leads to at most one row: the rule compares its table's key, and no rule builds on that table.
+    fn grants_single_rows(&self, rule: &Rule) -> bool {
+        let is_compared = |column: &Column| {
+            let mut scalars = rule.joined.iter().filter(|own| own.list.is_none());
+            scalars.any(|own| own.name == column.name)
+        };
+        let mut sources = self.keys.rules.grants.iter().flat_map(RuleFlag::sources);
+        self.key(rule.table).next().is_some()
+            && self.key(rule.table).all(is_compared)
+            && sources.all(|name| self.find(name) != Some(rule.table))
     }
 
     /// Whether the columns of an edge cover the key of its table.
