@@ -265,7 +265,7 @@ impl Planner<'_> {
             ));
         }
         // As a membership, each shared row is a group of every user. As a parent, its change rewrites all rows that it grants,
-        // which delays other users. Without `public`, it therefore becomes a parent only where that costs nothing.
+        // which delays other users. Without `public`, it therefore becomes a parent only if it grants one row.
         let is_link = self.policy.is_shared(edge.table) && self.grants_single_rows(rule);
         if rule.is_public || follows_public || is_link {
             return Ok(Source::Parent(edge));
