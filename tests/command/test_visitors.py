@@ -119,6 +119,19 @@ class SqliteTest(teams.SqliteTeams):
     def test_shared_links_cost_a_user_nothing(self):
         self.follow_links("--grant links --grant projects.id=links.project_id", ["projects/1,1", "projects/2,2"])
 
+    def test_row_may_change_together_with_its_link(self):
+        self.commit("CREATE TABLE files(id text PRIMARY KEY, tag text)")
+        self.install("files")
+        self.commit("INSERT INTO files VALUES('7', ''), ('a', ''), ('a b', ''), ('a,b', '')", "INSERT INTO notes(id, org) VALUES(1, 'a b')")
+        self.serve_with("--set links=notes --grant links --grant files.id=links.org")
+        stream = self.stream(token(sub=7))
+        self.assertEqual(stream.until("ready"), ["files/a b,a b"])
+        self.commit("UPDATE files SET tag = 'new'", "DELETE FROM notes", "INSERT INTO notes(id, org) VALUES(2, '7'), (3, 'a,b')")
+        name, data = stream.next()
+        changes = {change["key"]: change["value"] is not None for change in data["changes"]}
+        self.assertEqual((name, changes), ("changes", {"files/'7','7'": True, "files/a b,a b": False, "files/a%2Cb,a%2Cb": True}))
+        self.assertEqual(self.state(token(sub=7)), ["files/'7','7'", "files/a%2Cb,a%2Cb"])
+
     def test_public_links_may_grant_many_rows(self):
         self.follow_links("--public links --grant tasks.project_id=links.project_id", ["tasks/1,1", "tasks/2,2"])
 

@@ -170,7 +170,9 @@ impl Tables {
                 insert(key.clone(), entry.value().clone(), entry.revision());
                 continue;
             };
-            for table in tables.filter(|table| !table.is_grouped() && !table.is_withheld(rows)) {
+            // The groups add the rows of the other tables.
+            let tables = tables.filter(|table| !table.is_grouped() || table.is_linked);
+            for table in tables.filter(|table| !table.is_withheld(rows)) {
                 if let Some((key, value)) = table.derive(key, entry.value())? {
                     insert(key, value, entry.revision());
                 }

@@ -12,7 +12,7 @@ use kvwatch_rows::schema::{Column, Schema};
 use kvwatch_rows::table;
 use serde_json::{Value, json};
 
-use super::{Catalog, Grants, LeaseError, Rows, resolve};
+use super::{Catalog, Grants, LeaseError, Plan, Rows, resolve};
 use crate::args::Command;
 
 /// Serves the tables `t` and `u`, which have the columns `id`, `a` and `b`.
@@ -22,7 +22,11 @@ struct Server {
 }
 
 impl Server {
-    fn new(lines: &[&str], rows: &[(&str, Value, Value)]) -> Self {
+    fn followed() -> Selector {
+        Selector::any(["t", "u"].map(table))
+    }
+
+    fn plan(lines: &[&str]) -> Plan {
         let flags = lines
             .iter()
             .map(|line| format!("--{}", line.replacen(' ', "=", 1)));
@@ -39,9 +43,12 @@ impl Server {
         let schema = Schema::default();
         schema.set("t", columns.clone());
         schema.set("u", columns);
-        let followed = Selector::any(["t", "u"].map(table));
-        let (plan, _) =
-            resolve(&args.keys, &Catalog::read(&followed, Some(&schema), None)).unwrap();
+        let catalog = Catalog::read(&Self::followed(), Some(&schema), None);
+        resolve(&args.keys, &catalog).unwrap().0
+    }
+
+    fn new(lines: &[&str], rows: &[(&str, Value, Value)]) -> Self {
+        let plan = Self::plan(lines);
         let mut original = Snapshot::at(1);
         for (id, (table, a, b)) in rows.iter().enumerate() {
             original.insert(
@@ -52,7 +59,7 @@ impl Server {
         let original = original.into_view();
         let grants = Grants::new(&plan.policy, &plan.selector).unwrap();
         let mut rows = Rows::new(plan.policy, Some(Arc::clone(&grants)));
-        rows.start(&followed, &original).unwrap();
+        rows.start(&Self::followed(), &original).unwrap();
         let state = rows.reader()(&original, &Selector::all())
             .unwrap()
             .into_view();
@@ -132,4 +139,20 @@ fn hub_has_no_value_of_a_set() {
             .count(),
         1
     );
+}
+
+#[test]
+fn start_parses_only_the_rows_with_links() {
+    let starts_with_link_to = |id: u8| {
+        let plan = Server::plan(&["set links=u", "grant links", "grant t.id=links.a"]);
+        let mut original = Snapshot::at(1);
+        original.insert("t/1", r#"{"id":1}"#);
+        original.insert("t/2", "no row");
+        original.insert("u/1", json!({"id": 1, "a": id}).to_string());
+        let mut rows = Rows::new(plan.policy, None);
+        rows.start(&Server::followed(), &original.into_view())
+            .is_ok()
+    };
+    assert!(starts_with_link_to(1));
+    assert!(!starts_with_link_to(2));
 }

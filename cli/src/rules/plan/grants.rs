@@ -126,8 +126,10 @@ impl Planner<'_> {
             self.add_rule(nth, flag)
                 .map_err(|cause| cause.at(&flag.label))?;
         }
+        let is_linked = matches!(&self.policy.rules[first..], [only] if self.follows_links(only));
         let table = &mut self.policy.tables[nth];
         table.rules = first..self.policy.rules.len();
+        table.is_linked = is_linked;
         table.layout = if table.is_set {
             Layout::Grouped
         } else {
@@ -283,6 +285,15 @@ impl Planner<'_> {
         self.key(rule.table).next().is_some()
             && self.key(rule.table).all(is_compared)
             && sources.all(|name| self.find(name) != Some(rule.table))
+    }
+
+    /// Whether a rule inherits from links: rows with a key of their own, which name the only key column of its table.
+    fn follows_links(&self, rule: &Rule) -> bool {
+        let key = Vec::from_iter(self.key(rule.table));
+        let ([key], [own], Some(links)) = (&key[..], &rule.joined[..], rule.parent()) else {
+            return false;
+        };
+        own.list.is_none() && own.name == key.name && !self.identifies_row(links)
     }
 
     /// Whether the columns of an edge cover the key of its table.

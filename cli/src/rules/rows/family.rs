@@ -37,6 +37,23 @@ impl Family {
             .collect()
     }
 
+    /// The names of the parents that have a group, each once.
+    pub(super) fn names(&self) -> Vec<Tuple> {
+        let mut names = Vec::from_iter(self.parents.keys().map(|entry| Tuple::from_key(entry)));
+        names.dedup();
+        names
+    }
+
+    /// Whether a parent of this name has a group, or has changed in the current transaction.
+    pub(super) fn knows(&self, name: &Tuple) -> bool {
+        let start = &*name.before(b"");
+        let mut later = self.parents.range::<[u8], _>((Included(start), Unbounded));
+        later
+            .next()
+            .is_some_and(|(entry, _)| entry.starts_with(start))
+            || self.before.contains_key(name)
+    }
+
     /// The primary keys of the children whose parents have other groups than before the transaction. It may have other keys too.
     pub(super) fn moved(&self) -> impl Iterator<Item = &[u8]> {
         let changed = self

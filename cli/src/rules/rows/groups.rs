@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvwatch::mirror::View;
+use kvwatch::mirror::{Entry, View};
 use kvwatch::{Change, Revision};
 use kvwatch_rows::RekeyError;
 
@@ -12,7 +12,8 @@ use super::family::{Family, Moment, child_entry};
 use super::index::{Index, Level, Place};
 use super::member::{Member, publish};
 use super::table::Row;
-use crate::rules::policy::Policy;
+use crate::rules::group::Tuple;
+use crate::rules::policy::{Policy, Table};
 use crate::rules::users::Gains;
 
 pub(super) struct Groups {
@@ -73,7 +74,7 @@ impl Groups {
         Ok((groups, gains))
     }
 
-    /// Visits the rows of the grouped tables.
+    /// Visits the rows of the grouped tables. Of a linked table, it visits only the rows with a link.
     pub(super) fn read(
         policy: &Arc<Policy>,
         rows: &View,
@@ -95,21 +96,41 @@ impl Groups {
         for level in &self.levels {
             let table = &self.policy.tables[level.table];
             let prefix = &table.original_prefix[..];
-            for (key, entry) in rows
-                .range(prefix..)
-                .take_while(|(key, _)| key.starts_with(prefix))
-            {
+            let linked = self.links(table).map(Family::names);
+            let mut add = |key: &[u8], entry: &Entry| -> Result<(), RekeyError> {
                 let Some(row) = table.read(key, entry.value())? else {
-                    continue;
+                    return Ok(());
                 };
                 let place = self.index.place(&self.policy, level, &row, Moment::After)?;
                 for (rule, name) in &place.names {
                     self.index.families[*rule].add_parent(name, &place.groups);
                 }
                 visit(&row, &place, entry.revision());
+                Ok(())
+            };
+            if let Some(names) = linked {
+                for name in names {
+                    let key = [prefix, name.as_bytes()].concat();
+                    if let Some(entry) = rows.entry(&key) {
+                        add(&key, entry)?;
+                    }
+                }
+            } else {
+                rows.range(prefix..)
+                    .take_while(|(key, _)| key.starts_with(prefix))
+                    .try_for_each(|(key, entry)| add(key, entry))?;
             }
         }
         Ok(())
+    }
+
+    /// The parents of a linked table. Their names are the primary keys of all its rows that can have a group.
+    ///
+    /// Any other row grants nothing, and needs no [entry](child_entry).
+    fn links(&self, table: &Table) -> Option<&Family> {
+        table
+            .is_linked
+            .then(|| &self.index.families[table.rules.start])
     }
 
     /// Whether a change of this original key may change any place.
@@ -166,7 +187,11 @@ impl Groups {
     fn affected(&self, level: &Level, changed: &[Bytes]) -> Vec<Box<[u8]>> {
         let table = &self.policy.tables[level.table];
         let prefix = &table.original_prefix[..];
-        let own = changed.iter().filter_map(|key| key.strip_prefix(prefix));
+        let links = self.links(table);
+        let own = changed
+            .iter()
+            .filter_map(|key| key.strip_prefix(prefix))
+            .filter(|rest| links.is_none_or(|links| links.knows(&Tuple::from_key(rest))));
         let moved = self.index.families[table.rules.clone()]
             .iter()
             .flat_map(Family::moved);
