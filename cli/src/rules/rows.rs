@@ -170,7 +170,7 @@ impl Tables {
                 insert(key.clone(), entry.value().clone(), entry.revision());
                 continue;
             };
-            // The groups add the rows of the other tables.
+            // The groups add the rows of grouped tables, but skip those without a link.
             let tables = tables.filter(|table| !table.is_grouped() || table.is_linked);
             for table in tables.filter(|table| !table.is_withheld(rows)) {
                 if let Some((key, value)) = table.derive(key, entry.value())? {

@@ -142,7 +142,7 @@ fn hub_has_no_value_of_a_set() {
 }
 
 #[test]
-fn start_parses_only_the_rows_with_links() {
+fn index_skips_rows_without_a_link() {
     let starts_with_link_to = |id: u8| {
         let plan = Server::plan(&["set links=u", "grant links", "grant t.id=links.a"]);
         let mut original = Snapshot::at(1);

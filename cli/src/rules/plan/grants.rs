@@ -287,7 +287,9 @@ impl Planner<'_> {
             && sources.all(|name| self.find(name) != Some(rule.table))
     }
 
-    /// Whether a rule inherits from links: rows with a key of their own, which name the only key column of its table.
+    /// Whether a rule inherits from links that name the only key column of its table.
+    ///
+    /// A parent that shares this key is left out. It usually exists for each row, so a scan is cheaper than a search per row.
     fn follows_links(&self, rule: &Rule) -> bool {
         let key = Vec::from_iter(self.key(rule.table));
         let ([key], [own], Some(links)) = (&key[..], &rule.joined[..], rule.parent()) else {

@@ -126,7 +126,7 @@ impl Groups {
 
     /// The parents of a linked table. Their names are the primary keys of all its rows that can have a group.
     ///
-    /// Any other row grants nothing, and needs no [entry](child_entry).
+    /// Skipping any other row is safe: it grants nothing, and no row of this table needs an [entry](child_entry).
     fn links(&self, table: &Table) -> Option<&Family> {
         table
             .is_linked
