@@ -10,6 +10,7 @@
 //!
 //! The state thus has each value once, however many groups a row has.
 
+use std::borrow::Borrow;
 use std::fmt;
 
 use kvwatch_rows::encoding::{Cell, CellRef, print_column};
@@ -69,6 +70,13 @@ impl Tuple {
             .split(AND)
             .map(str::to_owned)
             .collect()
+    }
+}
+
+/// Maps find a tuple by its bytes, so it must hash and compare as they do.
+impl Borrow<[u8]> for Tuple {
+    fn borrow(&self) -> &[u8] {
+        &self.0
     }
 }
 

@@ -39,7 +39,8 @@ pub(crate) struct Table {
     /// A row belongs to the groups of all these rules.
     pub(super) rules: Range<usize>,
     pub(super) layout: Layout,
-    /// Whether its only rule inherits from links that name its primary key. The groups then never read a row without a link.
+    /// Whether its only rule inherits from links that name its primary key, and reads no other column. No rule builds on
+    /// such a table, so the groups index none of its rows, and ignore changes of rows without a link.
     pub(super) is_linked: bool,
     /// A set is never served. The hub only lists its rows in their groups, to explain rules.
     pub(super) is_set: bool,

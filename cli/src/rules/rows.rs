@@ -15,7 +15,7 @@ use kvwatch::{Change, Selector};
 use kvwatch_rows::RekeyError;
 use kvwatch_rows::derived::{Derivation, check_mirrored, replace, split_key};
 
-use self::groups::Groups;
+use self::groups::{Groups, Update};
 use super::group::CHANGES;
 use super::policy::{Policy, Table};
 use super::users::Grants;
@@ -77,13 +77,15 @@ impl Derivation for Rows {
             .as_mut()
             .expect("a hub starts before it changes");
         let mut changes = Vec::new();
-        let mut grouped = Vec::new();
+        let mut updates = Vec::new();
         for key in keys {
-            self.tables
-                .change(&key, rows.map(|rows| rows.get(&key)), &mut changes)?;
-            grouped.extend(groups.depend_on(&key).then_some(key));
+            let values = rows.map(|rows| rows.get(&key));
+            self.tables.change(&key, values, &mut changes)?;
+            if groups.depend_on(&key) {
+                updates.push(Update { key, values });
+            }
         }
-        let gains = groups.change(&grouped, rows, &mut changes)?;
+        let gains = groups.change(&updates, rows[1], &mut changes)?;
         if let Some(grants) = &self.grants {
             grants.observe(gains, rows[1]);
         }
@@ -170,9 +172,7 @@ impl Tables {
                 insert(key.clone(), entry.value().clone(), entry.revision());
                 continue;
             };
-            // The groups add the rows of grouped tables, but skip those without a link.
-            let tables = tables.filter(|table| !table.is_grouped() || table.is_linked);
-            for table in tables.filter(|table| !table.is_withheld(rows)) {
+            for table in tables.filter(|table| !table.is_grouped() && !table.is_withheld(rows)) {
                 if let Some((key, value)) = table.derive(key, entry.value())? {
                     insert(key, value, entry.revision());
                 }

@@ -9,7 +9,7 @@ use kvwatch::mirror::{Snapshot, View};
 use kvwatch_http::terms::Lease as _;
 use kvwatch_rows::derived::Derivation as _;
 use kvwatch_rows::schema::{Column, Schema};
-use kvwatch_rows::table;
+use kvwatch_rows::{RekeyError, table};
 use serde_json::{Value, json};
 
 use super::{Catalog, Grants, LeaseError, Plan, Rows, resolve};
@@ -141,18 +141,22 @@ fn hub_has_no_value_of_a_set() {
     );
 }
 
+/// Starts beside two rows of `t` without a link. The second has no columns.
+fn start_without_links(rule: &str) -> Result<Selector, RekeyError> {
+    let plan = Server::plan(&["set links=u", "grant links", rule]);
+    let mut original = Snapshot::at(1);
+    original.insert("t/1", r#"{"id":1,"b":1}"#);
+    original.insert("t/2", "{}");
+    Rows::new(plan.policy, None).start(&Server::followed(), &original.into_view())
+}
+
 #[test]
-fn index_skips_rows_without_a_link() {
-    let starts_with_link_to = |id: u8| {
-        let plan = Server::plan(&["set links=u", "grant links", "grant t.id=links.a"]);
-        let mut original = Snapshot::at(1);
-        original.insert("t/1", r#"{"id":1}"#);
-        original.insert("t/2", "no row");
-        original.insert("u/1", json!({"id": 1, "a": id}).to_string());
-        let mut rows = Rows::new(plan.policy, None);
-        rows.start(&Server::followed(), &original.into_view())
-            .is_ok()
-    };
-    assert!(starts_with_link_to(1));
-    assert!(!starts_with_link_to(2));
+fn start_skips_the_rows_of_a_linked_table() {
+    start_without_links("grant t.id=links.a").unwrap();
+}
+
+#[test]
+fn conditions_are_checked_also_without_a_link() {
+    let error = start_without_links("grant t.id=links.a if b=1").unwrap_err();
+    assert!(error.to_string().contains("no column"), "{error}");
 }

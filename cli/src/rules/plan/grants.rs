@@ -287,15 +287,15 @@ impl Planner<'_> {
             && sources.all(|name| self.find(name) != Some(rule.table))
     }
 
-    /// Whether a rule inherits from links that name the only key column of its table.
+    /// Whether a rule inherits from links that name the key of its table, and reads nothing else of a row.
     ///
-    /// A parent that shares this key is left out. It usually exists for each row, so a scan is cheaper than a search per row.
+    /// A parent that shares this key is left out. It usually exists for each row, so there would be nothing to skip.
     fn follows_links(&self, rule: &Rule) -> bool {
-        let key = Vec::from_iter(self.key(rule.table));
-        let ([key], [own], Some(links)) = (&key[..], &rule.joined[..], rule.parent()) else {
-            return false;
-        };
-        own.list.is_none() && own.name == key.name && !self.identifies_row(links)
+        let has_links = rule
+            .parent()
+            .is_some_and(|parent| !self.identifies_row(parent));
+        let reads_one_column = rule.compared().count() == 1 && rule.row_conditions.is_empty();
+        has_links && reads_one_column && self.grants_single_rows(rule)
     }
 
     /// Whether the columns of an edge cover the key of its table.

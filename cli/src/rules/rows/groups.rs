@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvwatch::mirror::{Entry, View};
+use kvwatch::mirror::View;
 use kvwatch::{Change, Revision};
 use kvwatch_rows::RekeyError;
 
@@ -12,9 +12,15 @@ use super::family::{Family, Moment, child_entry};
 use super::index::{Index, Level, Place};
 use super::member::{Member, publish};
 use super::table::Row;
-use crate::rules::group::Tuple;
-use crate::rules::policy::{Policy, Table};
+use crate::rules::policy::{Policy, Rule};
 use crate::rules::users::Gains;
+
+/// An original key, with its values before and after a transaction.
+#[derive(Clone)]
+pub(super) struct Update<'a> {
+    pub(super) key: Bytes,
+    pub(super) values: [Option<&'a Bytes>; 2],
+}
 
 pub(super) struct Groups {
     policy: Arc<Policy>,
@@ -45,8 +51,9 @@ impl Groups {
             }
         }
         levels.sort_by_key(|level| policy.tables[level.table].rules.start);
+        let family = |rule: &Rule| Family::new(policy.tables[rule.table].is_linked);
         let index = Index {
-            families: policy.rules.iter().map(|_| Family::default()).collect(),
+            families: policy.rules.iter().map(family).collect(),
             warned: is_follower.then(BTreeMap::new),
         };
         Self {
@@ -56,17 +63,23 @@ impl Groups {
         }
     }
 
-    /// Indexes the rows, to follow their changes. Also returns their links.
+    /// Indexes the rows, to follow their changes. Also returns what their memberships and roles grant.
     pub(super) fn load(policy: &Arc<Policy>, rows: &View) -> Result<(Self, Gains), RekeyError> {
         let mut groups = Self::new(policy, true);
         let mut gains = Gains::new();
         let mut children = vec![Vec::new(); policy.rules.len()];
-        groups.walk(rows, |row, place, _| {
-            place.count_links(1, &mut gains);
-            for (rule, name) in &place.parents {
-                children[*rule].extend(child_entry(name, row.primary_key));
+        for level in &groups.levels {
+            // The rows of a linked table grant nothing, and need no entry as children.
+            if policy.tables[level.table].is_linked {
+                continue;
             }
-        })?;
+            groups.index.walk(policy, level, rows, |row, place, _| {
+                place.count_links(1, &mut gains);
+                for (rule, name) in &place.parents {
+                    children[*rule].extend(child_entry(name, row.primary_key));
+                }
+            })?;
+        }
         // Collecting fills the nodes of a tree, where inserting would leave them half empty.
         for (family, children) in groups.index.families.iter_mut().zip(children) {
             family.children = children.into_iter().collect();
@@ -74,63 +87,24 @@ impl Groups {
         Ok((groups, gains))
     }
 
-    /// Visits the rows of the grouped tables. Of a linked table, it visits only the rows with a link.
+    /// Visits the rows of the grouped tables.
     pub(super) fn read(
         policy: &Arc<Policy>,
         rows: &View,
         mut visit: impl FnMut(Member<'_>, Revision),
     ) -> Result<(), RekeyError> {
-        Self::new(policy, false).walk(rows, |row, place, revision| {
-            if row.table.is_grouped() && !row.table.is_withheld(rows) {
-                visit(Member::new(row, &place.groups), revision);
-            }
-        })
-    }
-
-    /// Indexes all parents, and visits the rows of all levels.
-    fn walk(
-        &mut self,
-        rows: &View,
-        mut visit: impl FnMut(&Row<'_>, &Place, Revision),
-    ) -> Result<(), RekeyError> {
-        for level in &self.levels {
-            let table = &self.policy.tables[level.table];
-            let prefix = &table.original_prefix[..];
-            let linked = self.links(table).map(Family::names);
-            let mut add = |key: &[u8], entry: &Entry| -> Result<(), RekeyError> {
-                let Some(row) = table.read(key, entry.value())? else {
-                    return Ok(());
-                };
-                let place = self.index.place(&self.policy, level, &row, Moment::After)?;
-                for (rule, name) in &place.names {
-                    self.index.families[*rule].add_parent(name, &place.groups);
+        let mut groups = Self::new(policy, false);
+        let index = &mut groups.index;
+        for level in &groups.levels {
+            let table = &policy.tables[level.table];
+            let is_wanted = table.is_grouped() && !table.is_withheld(rows);
+            index.walk(policy, level, rows, |row, place, revision| {
+                if is_wanted {
+                    visit(Member::new(row, &place.groups), revision);
                 }
-                visit(&row, &place, entry.revision());
-                Ok(())
-            };
-            if let Some(names) = linked {
-                for name in names {
-                    let key = [prefix, name.as_bytes()].concat();
-                    if let Some(entry) = rows.entry(&key) {
-                        add(&key, entry)?;
-                    }
-                }
-            } else {
-                rows.range(prefix..)
-                    .take_while(|(key, _)| key.starts_with(prefix))
-                    .try_for_each(|(key, entry)| add(key, entry))?;
-            }
+            })?;
         }
         Ok(())
-    }
-
-    /// The parents of a linked table. Their names are the primary keys of all its rows that can have a group.
-    ///
-    /// Skipping any other row is safe: it grants nothing, and no row of this table needs an [entry](child_entry).
-    fn links(&self, table: &Table) -> Option<&Family> {
-        table
-            .is_linked
-            .then(|| &self.index.families[table.rules.start])
     }
 
     /// Whether a change of this original key may change any place.
@@ -142,36 +116,44 @@ impl Groups {
         tables.any(|table| key.starts_with(&table.original_prefix))
     }
 
-    /// Follows a transaction that has changed these original keys. Appends the events of the groups, and returns the
-    /// net changes of the links.
+    /// Follows the updates of a transaction, which lead to `rows`. Appends the events of the groups, and returns the net
+    /// gains of the memberships and roles.
     pub(super) fn change(
         &mut self,
-        keys: &[Bytes],
-        [before, after]: [&View; 2],
+        updates: &[Update<'_>],
+        rows: &View,
         changes: &mut Vec<Change>,
     ) -> Result<Gains, RekeyError> {
         let mut gains = Gains::new();
         for level in &self.levels {
             let table = &self.policy.tables[level.table];
-            for key in self.affected(level, keys) {
-                let mut find = |value: Option<_>, moment| {
-                    let row = value.map_or(Ok(None), |value| table.read(&key, value))?;
-                    let place = row
-                        .as_ref()
-                        .map(|row| self.index.place(&self.policy, level, row, moment));
-                    Ok::<_, RekeyError>((row, place.transpose()?.unwrap_or_default()))
+            for Update { key, values } in self.affected(level, updates, rows) {
+                let read =
+                    |value: Option<_>| value.map_or(Ok(None), |value| table.read(&key, value));
+                let old_row = read(values[0])?;
+                // If only a parent has changed, one reading serves both sides.
+                let second_reading;
+                let new_row = if values[0] == values[1] {
+                    &old_row
+                } else {
+                    second_reading = read(values[1])?;
+                    &second_reading
                 };
-                let (old_row, old) = find(before.get(&key), Moment::Before)?;
-                let (new_row, new) = find(after.get(&key), Moment::After)?;
+                let mut place = |row: &Option<Row<'_>>, moment| match row {
+                    Some(row) => self.index.place(&self.policy, level, row, moment),
+                    None => Ok(Place::default()),
+                };
+                let old = place(&old_row, Moment::Before)?;
+                let new = place(new_row, Moment::After)?;
                 if old != new {
                     self.index
                         .replace(&key[table.original_prefix.len()..], &old, &new);
                     old.count_links(-1, &mut gains);
                     new.count_links(1, &mut gains);
                 }
-                if table.is_grouped() && !table.is_withheld(after) {
-                    let old = old_row.map(|row| Member::new(&row, &old.groups));
-                    let new = new_row.map(|row| Member::new(&row, &new.groups));
+                if table.is_grouped() && !table.is_withheld(rows) {
+                    let old = old_row.as_ref().map(|row| Member::new(row, &old.groups));
+                    let new = new_row.as_ref().map(|row| Member::new(row, &new.groups));
                     publish(old.as_ref(), new.as_ref(), changes);
                 }
             }
@@ -183,21 +165,34 @@ impl Groups {
         Ok(gains)
     }
 
-    /// The original keys of a level that have changed, or whose parents have moved.
-    fn affected(&self, level: &Level, changed: &[Bytes]) -> Vec<Box<[u8]>> {
+    /// The rows of a level that have changed, or whose parents have moved, in the order of their keys.
+    fn affected<'a>(
+        &self,
+        level: &Level,
+        updates: &[Update<'a>],
+        rows: &'a View,
+    ) -> Vec<Update<'a>> {
         let table = &self.policy.tables[level.table];
         let prefix = &table.original_prefix[..];
-        let links = self.links(table);
-        let own = changed
-            .iter()
-            .filter_map(|key| key.strip_prefix(prefix))
-            .filter(|rest| links.is_none_or(|links| links.knows(&Tuple::from_key(rest))));
-        let moved = self.index.families[table.rules.clone()]
-            .iter()
-            .flat_map(Family::moved);
-        let mut keys = Vec::from_iter(own.chain(moved).map(|rest| [prefix, rest].concat().into()));
-        keys.sort_unstable();
-        keys.dedup();
-        keys
+        let own = updates.iter().filter(|update| {
+            let primary_key = update.key.strip_prefix(prefix);
+            primary_key.is_some_and(|primary_key| !self.index.lacks_link(table, primary_key))
+        });
+        let families = &self.index.families[table.rules.clone()];
+        let mut moved = Vec::from_iter(families.iter().flat_map(Family::moved));
+        // Searches in order find the nodes of the tree in the CPU's cache.
+        moved.sort_unstable();
+        moved.dedup();
+        let moved = moved.into_iter().filter_map(|primary_key| {
+            let key = Bytes::from([prefix, primary_key].concat());
+            let values = [Some(rows.get(&key)?); 2];
+            Some(Update { key, values })
+        });
+        let mut affected = Vec::from_iter(own.cloned().chain(moved));
+        // A row that has both changed and moved must keep its own update, which has its old value. `lacks_link` drops no
+        // moved row, and the sort is stable.
+        affected.sort_by(|a, b| a.key.cmp(&b.key));
+        affected.dedup_by(|a, b| a.key == b.key);
+        affected
     }
 }

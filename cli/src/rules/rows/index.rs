@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use kvwatch::Revision;
+use kvwatch::mirror::View;
 use kvwatch_rows::RekeyError;
 
 use super::family::{Family, Moment, child_entry};
 use super::table::Row;
 use crate::rules::group::{Group, Tuple};
 use crate::rules::list::{ListError, MAX_GROUPS};
-use crate::rules::policy::{Compared, Edge, Policy};
+use crate::rules::policy::{Compared, Edge, Policy, Table};
 use crate::rules::users::{Gains, Link};
 
 /// The least time between two warnings about the lists of one rule.
@@ -67,6 +69,39 @@ pub(super) struct Index {
 }
 
 impl Index {
+    /// Visits the rows of a level, and indexes them as parents. The levels above must come first.
+    pub(super) fn walk(
+        &mut self,
+        policy: &Policy,
+        level: &Level,
+        rows: &View,
+        mut visit: impl FnMut(&Row<'_>, &Place, Revision),
+    ) -> Result<(), RekeyError> {
+        let table = &policy.tables[level.table];
+        let prefix = &table.original_prefix[..];
+        let own = rows.range(prefix..);
+        for (key, entry) in own.take_while(|(key, _)| key.starts_with(prefix)) {
+            let Some(row) = table.read(key, entry.value())? else {
+                continue;
+            };
+            let place = if self.lacks_link(table, row.primary_key) {
+                Place::default()
+            } else {
+                self.place(policy, level, &row, Moment::After)?
+            };
+            for (rule, name) in &place.names {
+                self.families[*rule].add_parent(name, &place.groups);
+            }
+            visit(&row, &place, entry.revision());
+        }
+        Ok(())
+    }
+
+    /// Whether a row of a [linked](Table::is_linked) table needs no place.
+    pub(super) fn lacks_link(&self, table: &Table, primary_key: &[u8]) -> bool {
+        table.is_linked && self.families[table.rules.start].lacks_link(primary_key)
+    }
+
     pub(super) fn place(
         &mut self,
         policy: &Policy,
