@@ -333,5 +333,5 @@ class LimitTest(teams.SqliteTeams):
         keys = [f"tasks/3,{id}" for id in range(1000)]
         streams = [self.stream(claim(3, sub=sub), key=keys) for sub in "aab"]
         self.assertEqual([stream.status for stream in streams], [200, 429, 200])
-        self.assertIn("--max-user-memory", streams[1].text)
+        self.assertRegex(streams[1].text, r"--max-user-memory.*would take \d+ with this one.*fewer groups")
         self.assertEqual(self.stream(claim(3, sub="a")).status, 200)

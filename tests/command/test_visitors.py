@@ -144,6 +144,13 @@ class SqliteTest(teams.SqliteTeams):
             self.commit("INSERT INTO members(id, project_id) VALUES(1, 1)")
             self.assertEqual(stream.next(), ("end", {"reason": "expired"}))
 
+    def test_links_as_memberships_get_a_remedy(self):
+        rules = "set links=members\n{} links\ngrant projects.id=links.project_id\n"
+        children = "grant tasks.project_id=projects.id"
+        self.assertIn("Links for all users", self.explain(rules.format("grant") + children))
+        self.assertNotIn("takes memory", self.explain(rules.format("grant")))
+        self.assertNotIn("takes memory", self.explain(rules.format("public") + children))
+
     def test_second_rule_of_an_identity_warns(self):
         self.commit("CREATE TABLE accounts(id integer PRIMARY KEY, auth text UNIQUE, partial text, owner text, gone text, UNIQUE(owner, gone))")
         self.commit("CREATE UNIQUE INDEX living ON accounts(partial) WHERE gone IS NULL")

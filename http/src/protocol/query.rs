@@ -134,7 +134,12 @@ impl Query {
             }
             b"_types" => self.types = Some(value.to_owned()),
             [b'_', ..] => {}
-            _ => return Err("use key, prefix, from, to, after, state, prev, progress or lineage"),
+            _ => {
+                return Err(
+                    "use key, prefix, from, to, after, state, prev, progress or lineage, or with `kvwatch serve` also rows \
+                     or window",
+                );
+            }
         }
         Ok(())
     }

@@ -167,7 +167,11 @@ fn excess(
         ));
     }
     (total.bytes > *bytes).then(|| {
-        format!("a user's streams may take {bytes} bytes (--max-user-memory): close some, or send fewer selectors and headers")
+        format!(
+            "a user's streams may take {bytes} bytes (--max-user-memory), but would take {} with this one: close others, send \
+             fewer selectors and headers, or grant fewer groups",
+            total.bytes
+        )
     })
 }
 

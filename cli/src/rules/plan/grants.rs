@@ -268,9 +268,16 @@ impl Planner<'_> {
         }
         // As a membership, each shared row is a group of every user. As a parent, its change rewrites all rows that it grants,
         // which delays other users. Without `public`, it therefore becomes a parent only if it grants one row.
-        let is_link = self.policy.is_shared(edge.table) && self.grants_single_rows(rule);
-        if rule.is_public || follows_public || is_link {
+        let is_shared = self.policy.is_shared(edge.table);
+        if rule.is_public || follows_public || (is_shared && self.grants_single_rows(rule)) {
             return Ok(Source::Parent(edge));
+        }
+        if is_shared {
+            self.warnings.insert(format!(
+                "{}: each row of `{name}` takes memory of each user of this rule, and a new one ends their streams: if there \
+                 are many, see \"Links for all users\" in the manual",
+                rule.label
+            ));
         }
         self.add_edge(edge).map(Source::Membership)
     }
