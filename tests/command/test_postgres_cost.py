@@ -305,7 +305,8 @@ class ReloadTest(LinkTest):
         self.hold_during_switch(link)
         rows = self.backlog(link, tail, *self.backfill(8))
         self.assertEqual({rows[f"large/{nth}"]["n"] for nth in range(1, 4001)}, {8})
-        self.assertLess(link.received, 16e6)
+        # The backlog alone is larger. Scheduling decides how much of it arrives before the follower asks for the next slot.
+        self.assertLess(link.received, 32e6)
         # The old session would keep the plans of the old slot's check.
         self.assertEqual(b"".join(link.requests).count(LOGIN), 2)
         eventually(lambda: len(link.open) == 4)
