@@ -87,7 +87,7 @@ class SqliteTest(teams.SqliteTeams):
     def test_public_rule_reads_nothing_of_a_user(self):
         for rule in ["tasks.project_id=token.sub", "tasks if token.role=NULL", "tasks if projects"]:
             self.assertIn("no claims and no roles", self.explain(f"public projects\npublic {rule}", status=1))
-        self.assertIn("no public rule", self.explain("grant projects\npublic tasks.project_id=projects.id", status=1))
+        self.assertRegex(self.explain("grant projects\npublic tasks.project_id=projects.id", status=1), "no public rule.*in a set")
 
     def test_explain_shows_a_visitor(self):
         report = self.explain(FORUM)

@@ -55,7 +55,8 @@ pub(super) enum Cause {
     )]
     TwoSources,
     #[error(
-        "`{0}` has no public rule, so a visitor has none of its rows: add one, or write `grant` in place of `public`"
+        "`{0}` has no public rule, so a visitor has none of its rows: write `grant` in place of `public`, or add one. \
+         Visitors then get these rows, unless they are in a set: see \"Links for all users\" in the manual"
     )]
     NotPublic(String),
     #[error("a set is never served: add a --grant for a table")]
