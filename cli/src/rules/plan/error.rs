@@ -56,7 +56,7 @@ pub(super) enum Cause {
     TwoSources,
     #[error(
         "`{0}` has no public rule, so a visitor has none of its rows: write `grant` in place of `public`, or add one. \
-         Visitors then get these rows, unless they are in a set: see \"Links for all users\" in the manual"
+         A public rule shows these rows to visitors, unless they are in a set: see \"Links for all users\" in the manual"
     )]
     NotPublic(String),
     #[error("a set is never served: add a --grant for a table")]

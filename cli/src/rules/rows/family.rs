@@ -111,7 +111,7 @@ impl Family {
         // A cleared map would keep the capacity of the largest transaction, and each later one would scan it.
         self.before = HashMap::default();
         if let Some(links) = &mut self.links {
-            // The margin keeps a map from shrinking and growing in turns.
+            // The margin avoids shrinking and growing again with each transaction.
             links.shrink_to(2 * links.len());
         }
     }

@@ -131,7 +131,7 @@ impl Groups {
                 let read =
                     |value: Option<_>| value.map_or(Ok(None), |value| table.read(&key, value));
                 let old_row = read(values[0])?;
-                // If only a parent has changed, one reading serves both sides.
+                // If only a parent has changed, parse the row once.
                 let second_reading;
                 let new_row = if values[0] == values[1] {
                     &old_row
@@ -180,7 +180,7 @@ impl Groups {
         });
         let families = &self.index.families[table.rules.clone()];
         let mut moved = Vec::from_iter(families.iter().flat_map(Family::moved));
-        // Searches in order find the nodes of the tree in the CPU's cache.
+        // Lookups in key order cause fewer cache misses.
         moved.sort_unstable();
         moved.dedup();
         let moved = moved.into_iter().filter_map(|primary_key| {
