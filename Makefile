@@ -11,7 +11,7 @@ LIBRARIES := $(filter-out kvwatch-cli,$(PUBLISHED))
 RELEASED = $(or $(shell git describe --tags --abbrev=0 --match 'v*' 2>/dev/null),5e8d4c98)
 
 # Ends a test that hangs, by its name.
-LIMITED := --config 'target."cfg(all())".runner = "tests/limit.py"'
+LIMITED := --config 'target."cfg(all())".runner = "tests/support/limit.py"'
 # The packages as `make test` builds them: with other features everything would be built again.
 TEST := $(CARGO) test --workspace --all-features
 # Most tests wait: for a disk, a server, another thread.
@@ -87,7 +87,7 @@ test: ## the tests that need only Rust, a C compiler and python3
 	@echo 'released libraries, long random histories, limits on memory and files, and the models. `make test-all` runs them.'
 
 .PHONY: test-all
-test-all: models test-workspace js ui-test ## every test of CI; installs the tools that they need
+test-all: models test-workspace js test-command ## every test of CI; installs the tools that they need
 
 .PHONY: test-workspace
 test-workspace: packages python rust-client
@@ -109,14 +109,14 @@ models: ## the engine's schedules under loom and shuttle
 
 # Built as `test-workspace` builds, or `make test-all` would build the programs twice.
 # PICTURES names a directory for screenshots.
-.PHONY: ui-test
-ui-test: export CARGO_INCREMENTAL ?= 0
-ui-test: ## the command and the page; installs Chromium (T=pattern)
+.PHONY: test-command
+test-command: export CARGO_INCREMENTAL ?= 0
+test-command: ## the command and the page; installs Chromium (T=pattern)
 	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver curl etcd-client etcd-server jq nginx-light openssl postgresql python3-venv sqlite3'
-	@$(MAKE) -s ui-python tests/command/frameworks/node_modules/.package-lock.json
+	@$(MAKE) -s pytest tests/command/frameworks/node_modules/.package-lock.json
 	$(BUILD_AS_TESTED) --bin kvwatch --bin kvwatch-server
-	cd tests/command && PROGRAMS=../../target/debug ../../target/ui-python/bin/python -m pytest $(T:%=-k %)
-	$(if $(T),,KVWATCH=target/debug/kvwatch target/ui-python/bin/pytest -c tests/command/pytest.ini --rootdir . tests/platforms benches/regressions)
+	cd tests/command && PROGRAMS=../../target/debug ../../target/pytest/bin/python -m pytest $(T:%=-k %)
+	$(if $(T),,KVWATCH=target/debug/kvwatch target/pytest/bin/pytest -c tests/command/pytest.ini --rootdir . tests/platforms benches/regressions)
 
 ##@ Check and generate
 
@@ -207,10 +207,10 @@ python:
 	echo "installing $(PYTHON_CLIENT) from PyPI into target/python"; \
 	python3 -m venv target/python && target/python/bin/pip install -q $(PYTHON_CLIENT)
 
-.PHONY: ui-python
-ui-python:
-	test -x target/ui-python/bin/pip || python3 -m venv --clear target/ui-python
-	target/ui-python/bin/pip install -q -r tests/command/requirements.txt
+.PHONY: pytest
+pytest:
+	test -x target/pytest/bin/pip || python3 -m venv --clear target/pytest
+	target/pytest/bin/pip install -q -r tests/command/requirements.txt
 
 # Without Node, test_frameworks.py fails, but the other tests can run.
 tests/command/frameworks/node_modules/.package-lock.json: tests/command/frameworks/package.json tests/command/frameworks/package-lock.json
@@ -222,7 +222,7 @@ tests/command/frameworks/node_modules/.package-lock.json: tests/command/framewor
 rust-client:
 	@$(MAKE) -s packages DEBIAN_PACKAGES='protobuf-compiler libprotobuf-dev'
 	CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 \
-	  $(CARGO) build -q --manifest-path tests/etcd-client/Cargo.toml --target-dir target/etcd-client
+	  $(CARGO) build -q --manifest-path tests/clients/rust/Cargo.toml --target-dir target/etcd-client
 
 .PHONY: etcd-and-server
 etcd-and-server:

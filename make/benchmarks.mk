@@ -8,8 +8,8 @@ bench-% regressions: export PYTHONPATH := $(CURDIR)/benches:$(CURDIR)/tests/comm
 .PHONY: regressions
 regressions: ## the command beside the last release; fails if it is worse (W=postgres for some parts; BEFORE and AFTER name commits or binaries); needs Node
 	@$(MAKE) -s packages DEBIAN_PACKAGES='git postgresql python3-venv sqlite3'
-	@$(MAKE) -s ui-python
-	CARGO='$(CARGO)' target/ui-python/bin/python -B benches/regressions/main.py \
+	@$(MAKE) -s pytest
+	CARGO='$(CARGO)' target/pytest/bin/python -B benches/regressions/main.py \
 	  --before '$(or $(BEFORE),$(RELEASED))' --after '$(AFTER)' --parts '$(W)'
 
 .PHONY: bench
@@ -53,10 +53,10 @@ bench-users: ## the CPU time of `kvwatch serve` with 100 and 10,000 users, each 
 	python3 benches/http/users.py target/release/kvwatch
 
 .PHONY: bench-page
-bench-page: ui-python ## the JavaScript module in Chromium, with large tables and windows (BEFORE=another module, ARGS='--only windows')
+bench-page: pytest ## the JavaScript module in Chromium, with large tables and windows (BEFORE=another module, ARGS='--only windows')
 	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver'
 	$(CARGO) build --release -p kvwatch-cli
-	target/ui-python/bin/python -B benches/http/page.py target/release/kvwatch $(BEFORE) http/js/kvwatch.js $(ARGS)
+	target/pytest/bin/python -B benches/http/page.py target/release/kvwatch $(BEFORE) http/js/kvwatch.js $(ARGS)
 
 .PHONY: bench-rows
 bench-rows: ## the memory of `kvwatch serve` per row, on SQLite and PostgreSQL; ARGS='--rows 200000 --minutes 60' for a long run
@@ -90,9 +90,9 @@ bench-groups: ## the CPU time and resets of a new issue among 100 and 100,000, a
 .PHONY: bench-deploy
 bench-deploy: ## the bytes and CPU time of deploying three instances under 1,000 maps, and the time of sync() (KVWATCH=binary, BASELINE=binary); needs Node
 	@$(MAKE) -s packages DEBIAN_PACKAGES='nginx-light postgresql python3-venv'
-	@$(MAKE) -s ui-python
+	@$(MAKE) -s pytest
 	$(if $(KVWATCH),,$(CARGO) build --release -p kvwatch-cli)
-	target/ui-python/bin/python benches/http/deploy.py $(or $(KVWATCH),target/release/kvwatch) $(BASELINE:%=--baseline %) $(ARGS)
+	target/pytest/bin/python benches/http/deploy.py $(or $(KVWATCH),target/release/kvwatch) $(BASELINE:%=--baseline %) $(ARGS)
 
 .PHONY: bench-postgres
 bench-postgres: ## the command beside pg_recvlogical, wal2json and an npm client (W=peers, cost, polls, idle, refusal, memory, bulk, slot, load or far for a part; KVWATCH=binary); needs Node

@@ -18,9 +18,9 @@ soak: ## ten minutes of random rounds on real threads, judged (MINUTES=n for mor
 	$(CARGO) run --release -p kvwatch-tests --bin soak $(MINUTES)
 	CLOSES=$(or $(CLOSES),100000) ROUND_SECONDS=60 $(TEST) --test engine -- closes:: orderings:: wake_up
 
-.PHONY: ui-soak
-ui-soak: ## `ui-test` with 20 kills of the server under a browser and of `kvwatch run` (KILLS=n), 200 events under nginx, and the cost of the page's frames
-	KILLS=$(or $(KILLS),20) FRAMES=10 EVENTS=200 PYTEST_ADDOPTS='--numprocesses 0 --timeout 0 -s' $(MAKE) ui-test
+.PHONY: soak-command
+soak-command: ## `test-command` with 20 kills of the server under a browser and of `kvwatch run` (KILLS=n), 200 events under nginx, and the cost of the page's frames
+	KILLS=$(or $(KILLS),20) FRAMES=10 EVENTS=200 PYTEST_ADDOPTS='--numprocesses 0 --timeout 0 -s' $(MAKE) test-command
 
 .PHONY: histories
 histories: ## 2,000 random histories of each embedded source (HISTORIES=n, SEED=n), 300 over HTTP and 100 of the etcd source
@@ -35,19 +35,19 @@ freshness: ## 300 histories of slow links, frozen followers and migrations for e
 
 .PHONY: grant-histories
 grant-histories: ## 1,000 histories with random rules on each database, judged by SQL (HISTORIES=n, SEED=n)
-	HISTORIES=$(or $(HISTORIES),1000) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=_histories.py
+	HISTORIES=$(or $(HISTORIES),1000) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) test-command T=_histories.py
 
 .PHONY: incremental-histories
 incremental-histories: ## 500 histories of an index behind `run --incremental` on each database, judged by SQL (HISTORIES=n, SEED=n)
-	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_incremental_
+	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) test-command T=test_incremental_
 
 .PHONY: failure-histories
 failure-histories: ## 500 histories of outages, refusals and kills in each mode of `run` (HISTORIES=n, SEED=n)
-	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0' $(MAKE) ui-test T=test_failures_random.py
+	HISTORIES=$(or $(HISTORIES),500) PYTEST_ADDOPTS='--timeout 0' $(MAKE) test-command T=test_failures_random.py
 
 .PHONY: slot-histories
 slot-histories: ## 300 histories of `run --slot` with failures, kills, crashes, migrations and a spare, and 300 of a load (HISTORIES=n, SEED=n, KVWATCH_PG_BIN=directory)
-	HISTORIES=$(or $(HISTORIES),300) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) ui-test T=test_slot_random
+	HISTORIES=$(or $(HISTORIES),300) PYTEST_ADDOPTS='--timeout 0 -rP' $(MAKE) test-command T=test_slot_random
 
 .PHONY: rocksdb-test
 rocksdb-test: | $(ROCKSDB_DIR) ## 200 random histories of each kind on RocksDB (HISTORIES=n, SEED=n)
@@ -111,12 +111,12 @@ fuzz: ## ten minutes of each fuzz target (SECONDS=n for more); needs nightly Rus
 .PHONY: mutants
 mutants: packages python ## check that the tests notice 400 seeded bugs (FAULTS=n), another choice with SEED=n; hours
 	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver jq nginx-light sqlite3'
-	@$(MAKE) -s ui-python
+	@$(MAKE) -s pytest
 	@command -v cargo-mutants >/dev/null || $(CARGO) install --locked cargo-mutants
 	@command -v cargo-nextest >/dev/null || $(CARGO) install --locked cargo-nextest
-	tests/mutants $(or $(FAULTS),400) $(or $(SEED),1)
+	tests/mutants/run $(or $(FAULTS),400) $(or $(SEED),1)
 
-# Real threads, and nothing modelled. Some leak a watcher on purpose: tests/tests/memory looks for leaks.
+# Real threads, and nothing modelled. Some leak a watcher on purpose: tests/memory looks for leaks.
 CHECKED := promises:: cases:: threads::
 
 .PHONY: valgrind
@@ -155,7 +155,7 @@ coverage: ## which lines of core/src the tests reach; installs Debian's llvm-19 
 etcd-suites: ## etcd's own test suites against the server (T=pattern); installs Go and etcd's sources from Debian
 	$(MAKE) packages DEBIAN_PACKAGES='golang-etcd-server-dev golang-go etcd-client'
 	$(BUILD_SERVER)
-	tests/suites/run target/release/kvwatch-server $(or $(T),.)
+	tests/etcd-suites/run target/release/kvwatch-server $(or $(T),.)
 
 .PHONY: client-suites
 client-suites: ## the test suites of client libraries, on the server and on etcd (C="aetcd patroni" for some)

@@ -50,8 +50,8 @@ dist: ## wheels, npm packages, archives and crates, in dist/ (DIST_PROFILE=dev f
 dist-test: ## use the files of `make dist` without Rust: with pip, npx, chroot, etcdctl, Vite and Chromium (T=wheel for some); Linux only
 	@test -f dist/SHA256SUMS || { echo "there are no packages: run make dist"; exit 1; }
 	@$(MAKE) -s packages DEBIAN_PACKAGES='binutils chromium chromium-driver curl etcd-client python3-venv'
-	@$(MAKE) -s ui-python
-	PYTHONPATH=tests/command target/ui-python/bin/pytest -c tests/command/pytest.ini --rootdir . -n 0 packaging $(T:%=-k %)
+	@$(MAKE) -s pytest
+	PYTHONPATH=tests/command target/pytest/bin/pytest -c tests/command/pytest.ini --rootdir . -n 0 packaging $(T:%=-k %)
 
 .PHONY: workflows
 workflows: | target/actionlint ## check the GitHub workflows; installs actionlint and ShellCheck with micromamba

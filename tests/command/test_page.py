@@ -1,4 +1,4 @@
-"""The page of kvwatch-server and `kvwatch serve` in headless Chromium: `make ui-test`.
+"""The page of kvwatch-server and `kvwatch serve` in headless Chromium: `make test-command`.
 
 PICTURES=DIRECTORY saves screenshots. FRAMES=n measures the cost of a frame for n seconds.
 """
@@ -230,7 +230,7 @@ class PageTest(BrowserTest):
         self.wait(lambda: writer.written > 500)
         return writer
 
-    @unittest.skipUnless(FRAMES, "it measures time: make ui-soak")
+    @unittest.skipUnless(FRAMES, "it measures time: make soak-command")
     def test_many_changing_keys_stay_smooth(self):
         writer = self.start_writer()
         before, begin = writer.written, time.monotonic()

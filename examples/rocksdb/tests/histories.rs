@@ -1,38 +1,38 @@
-//! The suite of all sources, on RocksDB. `tests/tests/sources/main.rs` describes its rules and variables.
+//! The suite of all sources, on RocksDB. `tests/sources/main.rs` describes its rules and variables.
 #![allow(dead_code, reason = "other stores use the rest of the suite")]
 
 // The suite needs these parts of `kvwatch-tests`. The whole package takes minutes to build.
 extern crate self as kvwatch_tests;
-#[path = "../../../tests/src/checker.rs"]
+#[path = "../../../tests/support/checker.rs"]
 mod checker;
-#[path = "../../../tests/src/counting_waker.rs"]
+#[path = "../../../tests/support/counting_waker.rs"]
 mod counting_waker;
-#[path = "../../../tests/src/record.rs"]
+#[path = "../../../tests/support/record.rs"]
 mod record;
-#[path = "../../../tests/src/selector.rs"]
+#[path = "../../../tests/support/selector.rs"]
 mod selector;
 
-#[path = "../../../tests/tests/sources/files.rs"]
+#[path = "../../../tests/sources/files.rs"]
 mod files;
-#[path = "../../../tests/tests/sources/history.rs"]
+#[path = "../../../tests/sources/history.rs"]
 mod history;
-#[path = "../../../tests/tests/sources/ledger.rs"]
+#[path = "../../../tests/sources/ledger.rs"]
 mod ledger;
-#[path = "../../../tests/tests/sources/logged.rs"]
+#[path = "../../../tests/sources/logged.rs"]
 mod logged;
-#[path = "../../../tests/tests/sources/options.rs"]
+#[path = "../../../tests/sources/options.rs"]
 mod options;
-#[path = "../../../tests/tests/sources/process.rs"]
+#[path = "../../../tests/sources/process.rs"]
 mod process;
-#[path = "../../../tests/tests/sources/replica.rs"]
+#[path = "../../../tests/sources/replica.rs"]
 mod replica;
-#[path = "../../../tests/tests/sources/runner.rs"]
+#[path = "../../../tests/sources/runner.rs"]
 mod runner;
-#[path = "../../../tests/tests/sources/store.rs"]
+#[path = "../../../tests/sources/store.rs"]
 mod store;
-#[path = "../../../tests/tests/sources/threads.rs"]
+#[path = "../../../tests/sources/threads.rs"]
 mod threads;
-#[path = "../../../tests/tests/sources/watch.rs"]
+#[path = "../../../tests/sources/watch.rs"]
 mod watch;
 
 use std::path::Path;

@@ -19,7 +19,7 @@ use crate::runner::count;
 use crate::sqlite::{SCHEMA, Sqlite};
 use crate::store::{Store as _, row_key, row_value};
 
-#[path = "../../../../databases/postgres/tests/cluster.rs"]
+#[path = "../../../databases/postgres/tests/cluster.rs"]
 pub(crate) mod cluster;
 
 pub(crate) struct Postgres<const HAS_SLOT: bool> {

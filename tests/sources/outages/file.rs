@@ -14,7 +14,7 @@ use crate::files;
 use crate::store::{State, apply};
 
 #[expect(dead_code, reason = "its `main`")]
-#[path = "../../../../examples/source.rs"]
+#[path = "../../../examples/source.rs"]
 mod example;
 
 pub(crate) struct File {
@@ -88,7 +88,7 @@ impl Followed for File {
 
 #[test]
 fn page_shows_the_judged_code() {
-    let page = include_str!("../../../../docs/writing-a-source.md");
-    let code = include_str!("../../../../examples/source.rs");
+    let page = include_str!("../../../docs/writing-a-source.md");
+    let code = include_str!("../../../examples/source.rs");
     assert!(page.contains(code.split_once("\n\n").unwrap().1));
 }

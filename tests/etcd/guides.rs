@@ -7,7 +7,7 @@ use tokio::runtime::Runtime;
 
 use crate::etcdctl::Running;
 
-include!("../snippets/adapter.rs");
+include!("../support/snippets/adapter.rs");
 
 fn apply(runtime: &Runtime, watches: &mut Watches, index: Revision) {
     let changes = vec![Change::put("app/index", index.to_string())];
@@ -18,10 +18,10 @@ fn apply(runtime: &Runtime, watches: &mut Watches, index: Revision) {
 
 #[test]
 fn guide_shows_these_snippets() {
-    let guide = include_str!("../../../docs/etcd.md");
-    assert!(guide.contains(include_str!("../snippets/serve.rs")));
-    assert!(guide.contains(include_str!("../snippets/serve_with_tls.rs")));
-    assert!(guide.contains(include_str!("../snippets/cluster_key.rs")));
+    let guide = include_str!("../../docs/etcd.md");
+    assert!(guide.contains(include_str!("../support/snippets/serve.rs")));
+    assert!(guide.contains(include_str!("../support/snippets/serve_with_tls.rs")));
+    assert!(guide.contains(include_str!("../support/snippets/cluster_key.rs")));
 }
 
 mod plain {
@@ -29,7 +29,7 @@ mod plain {
 
     use super::{Etcdctl, Running, Runtime, Watches, apply, eventually, free_port};
 
-    include!("../snippets/serve.rs");
+    include!("../support/snippets/serve.rs");
 
     #[test]
     fn early_client_misses_nothing_across_a_reconnect() {
@@ -65,7 +65,7 @@ mod with_tls {
 
     use super::{Certificates, Etcdctl, Running, Runtime, Watches, apply};
 
-    include!("../snippets/serve_with_tls.rs");
+    include!("../support/snippets/serve_with_tls.rs");
 
     #[test]
     fn first_entry_reaches_a_user() {
@@ -108,7 +108,7 @@ mod in_cluster {
 
     use super::{Watches, free_port};
 
-    include!("../snippets/cluster_key.rs");
+    include!("../support/snippets/cluster_key.rs");
 
     #[tokio::test]
     async fn token_holds_wherever_the_key_is() {

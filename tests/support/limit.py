@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs a test binary for Cargo. A test that exceeds its time limit fails by its name, and so does the binary.
 
-    cargo test --config 'target."cfg(all())".runner = "tests/limit.py"'
+    cargo test --config 'target."cfg(all())".runner = "tests/support/limit.py"'
 
 The test harness names a test on its own thread once it has run for 60 seconds, and with one test thread before it
 runs. From then on this script counts. A binary without a harness (a doctest) is limited as a whole; rustdoc names it.

@@ -132,7 +132,7 @@ async fn restore(set: &mut Set, backup: &std::path::Path) {
     }
 }
 
-#[path = "../../../examples/etcd_source.rs"]
+#[path = "../../examples/etcd_source.rs"]
 #[allow(dead_code, reason = "its main function is for its user")]
 mod example;
 

@@ -1,6 +1,6 @@
 //! The adapter of `docs/migrating.md`, inside a simulated Raft node.
 
-include!("../snippets/adapter.rs");
+include!("../support/snippets/adapter.rs");
 
 mod tests {
     use std::sync::{Arc, Mutex};
@@ -37,8 +37,8 @@ mod tests {
 
     #[test]
     fn guide_shows_this_adapter() {
-        let adapter = include_str!("../snippets/adapter.rs");
-        assert!(include_str!("../../../docs/migrating.md").contains(adapter));
+        let adapter = include_str!("../support/snippets/adapter.rs");
+        assert!(include_str!("../../docs/migrating.md").contains(adapter));
     }
 
     #[tokio::test]

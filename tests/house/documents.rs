@@ -101,7 +101,7 @@ fn every_link_within_the_repository_leads_somewhere() {
 
 #[test]
 fn every_program_in_a_document_is_compiled() {
-    let tested = fs::read_to_string(repository().join("tests/src/lib.rs")).unwrap();
+    let tested = fs::read_to_string(repository().join("tests/support/lib.rs")).unwrap();
     for (path, text) in documents() {
         // `rs` would be shown like `rust`. Neither of these is compiled.
         for fence in ["```rs\n", "```rust,ignore"] {
@@ -116,7 +116,7 @@ fn every_program_in_a_document_is_compiled() {
         let is_tested = tested.contains(&format!("../../{name}\"")) || name.starts_with("core/");
         assert!(
             !has_programs || is_tested,
-            "{name} is missing in tests/src/lib.rs"
+            "{name} is missing in tests/support/lib.rs"
         );
         // rustdoc hides these lines, and GitHub does not.
         let blocks = text

@@ -1,6 +1,6 @@
 //! The change log on fjall: the example of `kvwatch-log`.
 
-#[path = "../../../databases/log/examples/fjall/watched.rs"]
+#[path = "../../databases/log/examples/fjall/watched.rs"]
 #[allow(dead_code, reason = "the tests of kvwatch-log use the rest")]
 pub(crate) mod watched;
 
