@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         terminal::set_quiet(follow.quiet);
         if follow.quiet {
             // This only says that PostgreSQL is polled, as the notice of SQLite's read-only mode does.
-            targets = targets.with_target("kvwatch_postgres::follow::state", LevelFilter::ERROR);
+            targets = targets.with_target("kvwatch_postgres::polling", LevelFilter::OFF);
         }
     } else {
         allocator::favor_memory();
@@ -70,9 +70,8 @@ fn main() -> ExitCode {
     let targets = targets
         .with_default(LevelFilter::WARN)
         // Each client is told of its own lag. A line for each of thousands would flood the log.
-        .with_target("kvwatch_core::engine::catch_up", LevelFilter::OFF)
-        // Each hub and each source on top of the store's repeats these. Its follower or the driver gives the cause.
-        .with_target("kvwatch_core::engine::deferred", LevelFilter::OFF)
+        .with_target("kvwatch_core::missed", LevelFilter::OFF)
+        // Each source on top of the store's repeats these. Its follower or the driver gives the cause.
         .with_target("kvwatch::source::layer", LevelFilter::OFF);
     let log = tracing_subscriber::fmt::layer()
         .with_writer(io::stderr)

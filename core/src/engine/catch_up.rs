@@ -14,7 +14,7 @@ use crate::log::runs::Runs;
 use crate::log::segment::{Run, SEGMENT_EVENTS, Segment};
 use crate::registry::queue::{Advanced, Queue, Unread};
 use crate::selector::{Part, Selector};
-use crate::sync::trace::emit;
+use crate::sync::trace::{MISSED, emit};
 
 /// A watcher of one key stops gathering steps once its matches hold this much memory.
 const MAX_GATHERED_BYTES: usize = 8 * 1024;
@@ -295,7 +295,7 @@ impl HistoryCursor {
             self.rare.get_or_insert_default().healing = Some(lagged);
         }
         engine.pipeline().counters.lagged.add(1);
-        emit!(warn, watcher = %queue.id, first, last, %reason, "watcher lagged");
+        emit!(warn, target: MISSED, watcher = %queue.id, first, last, %reason, "watcher lagged");
         lagged
     }
 }

@@ -8,7 +8,7 @@ use crate::id::WatcherId;
 use crate::lagged::Lagged;
 use crate::log::segment::Segment;
 use crate::registry::queue::Queue;
-use crate::sync::trace::emit;
+use crate::sync::trace::{MISSED, emit};
 use crate::sync::wait::Wakes;
 
 /// Collects, under the engine's locks, the work that runs user code or may take long: waking,
@@ -54,11 +54,11 @@ impl Deferred {
                     emit!(debug, %watcher, revision, "watcher fell behind");
                 }
                 TraceEvent::Cancelled(watcher, revision) => {
-                    emit!(warn, %watcher, revision, "watcher cancelled by its overflow");
+                    emit!(warn, target: MISSED, %watcher, revision, "watcher cancelled by its overflow");
                 }
                 TraceEvent::Gap(gap) => {
                     let Lagged { first, last, .. } = gap;
-                    emit!(warn, first, last, reason = %gap.reason, "revisions are missing");
+                    emit!(warn, target: MISSED, first, last, reason = %gap.reason, "revisions are missing");
                 }
             }
         }

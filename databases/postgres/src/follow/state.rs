@@ -21,6 +21,8 @@ use crate::plan::Plan;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(3));
 const REVOKED: &str = "the role may no longer read a published column";
+/// The target of the notice of polling, so that a program can omit it. `docs/operating.md` publishes the name.
+const POLLING: &str = "kvwatch_postgres::polling";
 
 /// The result of reading the tables.
 pub(super) struct Read {
@@ -246,7 +248,7 @@ impl State {
         let before = self.polling.send_replace(polling.cloned());
         match polling {
             _ if polling == before.as_ref() => {}
-            Some(obstacle) => tracing::warn!("polling, because {obstacle}"),
+            Some(obstacle) => tracing::warn!(target: POLLING, "polling, because {obstacle}"),
             None => tracing::info!("following each commit through a slot"),
         }
         before.is_some()
