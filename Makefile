@@ -12,12 +12,13 @@ RELEASED = $(or $(shell git describe --tags --abbrev=0 --match 'v*' 2>/dev/null)
 
 # Ends a test that hangs, by its name.
 LIMITED := --config 'target."cfg(all())".runner = "tests/support/limit.py"'
-# The packages as `make test` builds them: with other features everything would be built again.
-TEST := $(CARGO) test --workspace --all-features
+# The packages as CI builds them: with other features everything would be built again.
+EVERYTHING := --workspace --all-features
+TEST := $(CARGO) test $(EVERYTHING)
 # Most tests wait: for a disk, a server, another thread.
 TEST_THREADS := $(shell expr 4 '*' $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN))
 # A test among the targets gives the dependencies the same features.
-BUILD_AS_TESTED := $(CARGO) build --workspace --all-features --profile test --test house
+BUILD_AS_TESTED := $(CARGO) build $(EVERYTHING) --profile test --test house
 BUILD_SERVER := $(CARGO) build --release -p kvwatch-server --features mimalloc
 
 .DEFAULT_GOAL := help
@@ -73,15 +74,26 @@ FIRST_TESTS := engine fjall database crashes rekey sqlite files read_only http h
 WITH_PROMTOOL := prometheus_accepts
 # The one that needs the `script` of util-linux. That of macOS has other flags.
 WITHOUT_SCRIPT = $(shell script --version </dev/null 2>/dev/null | grep -q util-linux || echo --skip prints_columns_on_a_terminal)
-RUN_TESTS := RUST_TEST_THREADS=$(TEST_THREADS) $(TEST) $(LIMITED) --no-fail-fast
+# Builds only the packages of these programs, and optimizes little.
+FIRST_BUILD := --profile first $(patsubst %,-p kvwatch-%,cli http log redb rows sqlite tests) \
+  --no-default-features --features kvwatch-redb/uuid,kvwatch-tests/sources
+# `make test SHARED_BUILD=1` runs the same tests on the build that the other tiers need anyway.
+ifdef SHARED_BUILD
+FIRST_BUILD := $(EVERYTHING) --exclude kvwatch-released
+endif
+RUN_TESTS := RUST_TEST_THREADS=$(TEST_THREADS) $(CARGO) test $(LIMITED) --no-fail-fast
 
 # An incremental build from scratch takes a quarter longer.
-test test-rest test-workspace: export CARGO_INCREMENTAL ?= 0
+test test-rest test-workspace suite: export CARGO_INCREMENTAL ?= 0
 
-# Selecting packages with `-p` would change features, and the other tiers would build everything again.
+# The compiler's allocator takes less CPU time with huge pages, which many kernels give only on request.
+ifneq ($(wildcard /sys/kernel/mm/transparent_hugepage),)
+export MALLOC_CONF ?= thp:always,metadata_thp:always
+endif
+
 .PHONY: test
 test: ## the tests that need only Rust, a C compiler and python3
-	$(RUN_TESTS) --exclude kvwatch-released --test released $(FIRST_TESTS:%=--test %) \
+	$(RUN_TESTS) $(FIRST_BUILD) --test released $(FIRST_TESTS:%=--test %) \
 	  -- --skip $(WITH_PROMTOOL) --skip ::postgres:: $(WITHOUT_SCRIPT)
 	@echo 'Passed. Left out: etcd, the server, PostgreSQL, Prometheus, JavaScript, Python, Chromium, unit and doc tests, examples,'
 	@echo 'released libraries, long random histories, limits on memory and files, and the models. `make test-all` runs them.'
@@ -91,13 +103,18 @@ test-all: models test-workspace js test-command ## every test of CI; installs th
 
 .PHONY: test-workspace
 test-workspace: packages python rust-client
-	$(RUN_TESTS)
+	$(RUN_TESTS) $(EVERYTHING)
+
+.PHONY: suite
+suite: packages python rust-client ## one Rust suite of tests/ (S=engine T=pattern)
+	@test -n "$(S)" || { echo "name the suite: make suite S=engine"; exit 1; }
+	$(RUN_TESTS) $(EVERYTHING) --test $(S) $(T)
 
 # The rest of `test-workspace`, after `make test`.
 .PHONY: test-rest
 test-rest: packages python rust-client
-	KVWATCH_TESTED='$(FIRST_TESTS)' $(RUN_TESTS)
-	$(RUN_TESTS) $(FIRST_TESTS:%=--test %) -- $(WITH_PROMTOOL) ::postgres::
+	KVWATCH_TESTED='$(FIRST_TESTS)' $(RUN_TESTS) $(EVERYTHING)
+	$(RUN_TESTS) $(EVERYTHING) $(FIRST_TESTS:%=--test %) -- $(WITH_PROMTOOL) ::postgres::
 
 MODELS := $(CARGO) test $(LIMITED) -p kvwatch-core --lib $(MODELS_FLAGS)
 

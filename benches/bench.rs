@@ -1,4 +1,4 @@
-//! `cargo bench [-- WORKLOAD... --rounds N --out DIR --quick --peer NAME]`: kvwatch beside the
+//! `cargo bench -p kvwatch-benches [-- WORKLOAD... --rounds N --out DIR --quick --peer NAME]`: kvwatch beside the
 //! peers that this workspace builds. The same program as the binary `bench`.
 
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! A watcher in an async-std task: `cargo run --example async_std`.
+//! A watcher in an async-std task: `cargo run -p kvwatch-examples --example async_std`.
 //!
 //! async-std is discontinued. For new programs, see the `smol` example.
 

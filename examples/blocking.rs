@@ -1,5 +1,5 @@
 //! A watcher on a worker thread that has other work too, and is stopped by another thread:
-//! `cargo run --example blocking`.
+//! `cargo run -p kvwatch-examples --example blocking`.
 
 use std::error::Error;
 use std::thread;

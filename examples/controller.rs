@@ -1,5 +1,5 @@
 //! A controller that runs as many workers as each key `deploy/NAME` asks for:
-//! `cargo run --example controller`.
+//! `cargo run -p kvwatch-examples --example controller`.
 //!
 //! It reconciles each changed key with its current state, however often the key has changed, and
 //! retries failures with backoff.

@@ -1,4 +1,4 @@
-//! Serves a map to etcdctl: `cargo run --example etcd_serve --features etcd -- 127.0.0.1:2379`
+//! Serves a map to etcdctl: `cargo run -p kvwatch-examples --example etcd_serve --features etcd -- 127.0.0.1:2379`
 
 use std::{collections::BTreeMap, sync::Arc, sync::Mutex};
 

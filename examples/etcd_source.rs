@@ -1,7 +1,7 @@
 //! Prints the keys of an etcd cluster that start with a prefix, and then their changes:
 //!
 //! ```text
-//! cargo run --example etcd_source --features etcd -- http://127.0.0.1:2379 app/
+//! cargo run -p kvwatch-examples --example etcd_source --features etcd -- http://127.0.0.1:2379 app/
 //! ```
 
 use std::error::Error;

@@ -1,7 +1,7 @@
 //! Feature flags on redb. Browsers follow them, and miss nothing while this program is restarted:
 //!
 //! ```text
-//! cargo run --example flags_redb --features web -- flags.redb 127.0.0.1:8080
+//! cargo run -p kvwatch-examples --example flags_redb --features web -- flags.redb 127.0.0.1:8080
 //! curl -X PUT -d on http://127.0.0.1:8080/flags/dark-mode
 //! curl -N 'http://127.0.0.1:8080/v1/watch?prefix=flags/&state=true'
 //! ```

@@ -1,7 +1,7 @@
 //! Feature flags in SQLite. Browsers follow them, and resume after a restart. Any program may set a flag:
 //!
 //! ```text
-//! cargo run --example flags_sqlite --features sqlite,web -- flags.db 127.0.0.1:8080
+//! cargo run -p kvwatch-examples --example flags_sqlite --features sqlite,web -- flags.db 127.0.0.1:8080
 //! curl -N 'http://127.0.0.1:8080/v1/watch?prefix=flags/&state=true'
 //! curl -X PUT -d on http://127.0.0.1:8080/flags/dark-mode
 //! sqlite3 flags.db "REPLACE INTO flags VALUES('dark-mode', 'off')"

@@ -1,5 +1,5 @@
 //! A pool of workers that share the events of one watch through a flume channel:
-//! `cargo run --example flume`.
+//! `cargo run -p kvwatch-examples --example flume`.
 
 use std::error::Error;
 use std::thread;

@@ -1,5 +1,5 @@
 //! An apply loop with two watchers: a task, and `etcdctl watch --prefix app/`.
-//! `cargo run --example grpc --features etcd -- 127.0.0.1:2379`
+//! `cargo run -p kvwatch-examples --example grpc --features etcd -- 127.0.0.1:2379`
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! A hub's metrics in Prometheus's text format:
-//! `cargo run --example metrics --features metrics`.
+//! `cargo run -p kvwatch-examples --example metrics --features metrics`.
 
 use std::error::Error;
 use std::time::Duration;

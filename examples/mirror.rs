@@ -1,4 +1,4 @@
-//! A cache of settings that is always up to date: `cargo run --example mirror`.
+//! A cache of settings that is always up to date: `cargo run -p kvwatch-examples --example mirror`.
 
 use std::convert::Infallible;
 use std::error::Error;

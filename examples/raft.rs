@@ -1,5 +1,5 @@
 //! The apply path of a replicated store, and a client that moves to another node:
-//! `cargo run --example raft`. The `raft_cluster` demo runs a real Raft cluster.
+//! `cargo run -p kvwatch-examples --example raft`. The `raft_cluster` demo runs a real Raft cluster.
 
 use std::collections::BTreeMap;
 use std::error::Error;

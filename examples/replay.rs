@@ -1,5 +1,5 @@
 //! A job queue that survives being killed, on a store that has its own log:
-//! `cargo run --example replay -- DIR`. Kill it, and start it again.
+//! `cargo run -p kvwatch-examples --example replay -- DIR`. Kill it, and start it again.
 
 use std::sync::Arc;
 use std::{env, error::Error, thread};

@@ -1,4 +1,4 @@
-//! A watcher as a stream in a smol task: `cargo run --example smol`.
+//! A watcher as a stream in a smol task: `cargo run -p kvwatch-examples --example smol`.
 //!
 //! A watcher needs no runtime. It works in the same way on any other executor.
 

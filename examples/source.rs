@@ -1,4 +1,4 @@
-//! A source that follows a file of `key=value` lines: `cargo run --example source -- FILE`.
+//! A source that follows a file of `key=value` lines: `cargo run -p kvwatch-examples --example source -- FILE`.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

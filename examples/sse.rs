@@ -1,7 +1,7 @@
 //! A hub for browsers and scripts, over server-sent events:
 //!
 //! ```text
-//! cargo run --example sse --features web -- 127.0.0.1:8080
+//! cargo run -p kvwatch-examples --example sse --features web -- 127.0.0.1:8080
 //! curl -N 'http://127.0.0.1:8080/v1/watch?prefix=clock/'
 //! ```
 

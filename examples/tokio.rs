@@ -1,4 +1,4 @@
-//! A publisher and a watcher in tokio tasks: `cargo run --example tokio`.
+//! A publisher and a watcher in tokio tasks: `cargo run -p kvwatch-examples --example tokio`.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Settings in JSON, decoded once for all readers: `cargo run --example typed`.
+//! Settings in JSON, decoded once for all readers: `cargo run -p kvwatch-examples --example typed`.
 
 use std::convert::Infallible;
 use std::error::Error;

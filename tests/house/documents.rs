@@ -14,7 +14,8 @@ const MIN_EXAMPLES: usize = 60;
 /// The Markdown files that readers see.
 fn documents() -> Vec<(PathBuf, String)> {
     let mut documents = Vec::new();
-    for folder in ["", "docs", "docs/reference"].into_iter().chain(packages()) {
+    let folders = ["", "docs", "docs/reference", "tests"];
+    for folder in folders.into_iter().chain(packages()) {
         for file in fs::read_dir(repository().join(folder)).unwrap() {
             let path = file.unwrap().path();
             // The README of `kvwatch` is a link to the one of the repository.
@@ -182,6 +183,24 @@ fn docs_and_examples_use_the_primary_publish_methods() {
         }
     }
     assert!(uses.is_empty(), "{uses:#?}");
+}
+
+/// Without `-p`, Cargo sees only the default members, whose only program is the quickstart.
+#[test]
+fn cargo_lines_name_their_package() {
+    let examples = ["examples", "databases"].map(|folder| programs(&repository().join(folder)));
+    let mut unnamed = Vec::new();
+    for (path, text) in documents().into_iter().chain(examples.concat()) {
+        for line in text.lines() {
+            let has_any = |words: &[&str]| words.iter().any(|word| line.contains(word));
+            if has_any(&["cargo run", "cargo bench"])
+                && !has_any(&[" -p ", "--manifest-path", "--example quickstart"])
+            {
+                unnamed.push(format!("{}: {line}", path.display()));
+            }
+        }
+    }
+    assert!(unnamed.is_empty(), "{unnamed:#?}");
 }
 
 /// Files whose `pub` items serve the source crates, and are hidden from the API.

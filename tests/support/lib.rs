@@ -34,7 +34,7 @@ pub mod shared;
 pub mod stress;
 
 /// The programs in the README and the guides, which may use every crate of the workspace.
-#[cfg(all(doctest, feature = "sources"))]
+#[cfg(all(doctest, feature = "raft"))]
 mod documents {
     #[doc = include_str!("../../README.md")]
     mod readme {}
