@@ -32,3 +32,8 @@ mod release_118482cb;
 #[path = "../5e8d4c98/api.rs"]
 #[rustfmt::skip]
 mod release_5e8d4c98;
+
+#[allow(warnings, clippy::all, clippy::pedantic, clippy::restriction)]
+#[path = "../162b1c42/api.rs"]
+#[rustfmt::skip]
+mod release_162b1c42;

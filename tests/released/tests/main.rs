@@ -58,6 +58,11 @@ const SEVENTH: Release = Release {
     binary: env!("CARGO_BIN_EXE_released-5e8d4c98"),
 };
 
+const EIGHTH: Release = Release {
+    directory: "162b1c42",
+    binary: env!("CARGO_BIN_EXE_released-162b1c42"),
+};
+
 /// The frozen programs and data of a release.
 struct Release {
     directory: &'static str,

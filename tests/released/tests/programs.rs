@@ -1,7 +1,7 @@
 //! Programs that end by themselves. What they print is in the folder `output`.
 
 use crate::cluster::Cluster;
-use crate::{FIFTH, FIRST, FOURTH, Release, SECOND, SEVENTH, SIXTH, THIRD};
+use crate::{EIGHTH, FIFTH, FIRST, FOURTH, Release, SECOND, SEVENTH, SIXTH, THIRD};
 
 /// Compares what a program prints with what it printed at its release. There, `*` at the end of a line
 /// stands for a message to people, which may change.
@@ -61,6 +61,10 @@ prints_the_same! {
     SEVENTH: visible_and_served range_stream
 }
 
+prints_the_same! {
+    EIGHTH: drafts_and_node node_health
+}
+
 #[test]
 fn added_column() {
     let data = SIXTH.data();
@@ -88,6 +92,13 @@ fn postgres() {
 #[test]
 fn permanent_slot() {
     check_with_cluster(&SEVENTH, "permanent_slot");
+}
+
+mod postgres {
+    #[test]
+    fn loaded_slot() {
+        super::check_with_cluster(&crate::EIGHTH, "loaded_slot");
+    }
 }
 
 /// Its workers share the jobs as they like.
