@@ -9,6 +9,7 @@ mod etcd;
 mod http;
 mod json;
 mod jwt;
+mod node;
 mod run;
 #[path = "../tests/support.rs"]
 mod support;

@@ -3,9 +3,6 @@
 //! A release includes this file with `#[path]`, beside a module `digests` that reads its samples.
 
 use std::convert::Infallible;
-use std::fs;
-use std::io::Write;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,9 +16,11 @@ use serde_json::{Value, json};
 use super::digests::{RESTARTED, STARTED, SYNCED, parameter, runs, sample};
 use crate::http::{host, send};
 use crate::json::parse;
+pub(super) use crate::node::client;
+use crate::node::{add_balancer, route_to, tell};
 use crate::run::{Directory, stop};
 use crate::support::Running;
-use crate::users::{serve_users, token};
+use crate::users::serve_users;
 
 /// Serves the sample's table, and saves the server's module as `served.mjs`.
 pub(super) fn serve(directory: &Directory, expected: &Value) -> (Running, String) {
@@ -33,34 +32,13 @@ pub(super) fn serve(directory: &Directory, expected: &Value) -> (Running, String
     (server, address)
 }
 
-/// Runs a script as user 7, if Node is installed.
-pub(super) fn client(directory: &Directory, arguments: &str, address: &str) -> Option<Running> {
-    let mut node = directory.node()?;
-    node.args(arguments.split(' '));
-    node.args([format!("http://{address}"), token(&json!({"sub": "7"}))]);
-    Some(Running::start(node.stdin(Stdio::piped())))
-}
-
-/// Tells a script that the test has written, so that it calls `sync()`.
-fn notify(client: &mut Running) {
-    writeln!(client.process.stdin.as_mut().unwrap()).unwrap();
-}
-
 #[test]
 fn stored_module_syncs_and_survives_a_restart() {
     let (directory, expected) = sample();
     let steps = &expected["steps"];
-    let route_to = |address: &str| {
-        directory.write("next", address);
-        fs::rename(directory.path("next"), directory.path("address")).unwrap();
-    };
     directory.write("stored.mjs", &directory.read("kvwatch.js"));
-    directory.write(
-        "balancer.mjs",
-        include_str!("../118482cb/command/balancer.mjs"),
-    );
     let (mut server, address) = serve(&directory, &expected);
-    route_to(&address);
+    add_balancer(&directory, &address);
     let arguments = "--import ./balancer.mjs follow.mjs ./stored.mjs";
     let Some(mut client) = client(&directory, arguments, &address) else {
         return;
@@ -68,14 +46,14 @@ fn stored_module_syncs_and_survives_a_restart() {
     assert_eq!(parse(&client.prints("")), steps[STARTED]["rows"]);
 
     directory.sql(steps[SYNCED]["sql"].as_str().unwrap());
-    notify(&mut client);
+    tell(&mut client, "sync");
     assert_eq!(parse(&client.prints("")), steps[SYNCED]["rows"]);
 
-    fs::remove_file(directory.path("address")).unwrap();
+    route_to(&directory, None);
     stop(&mut server, "TERM");
     directory.sql(steps[RESTARTED]["sql"].as_str().unwrap());
     let (_server, address) = serve(&directory, &expected);
-    route_to(&address);
+    route_to(&directory, Some(&address));
     assert_eq!(parse(&client.prints("")), steps[RESTARTED]["rows"]);
 }
 
@@ -142,7 +120,7 @@ fn served_module_reads_stored_streams() {
         return;
     };
     assert_eq!(parse(&client.prints("")), steps[STARTED]["rows"]);
-    notify(&mut client);
+    tell(&mut client, "sync");
     assert_eq!(parse(&client.prints("")), steps[SYNCED]["rows"]);
     assert_eq!(parse(&client.prints("")), steps[RESTARTED]["rows"]);
     assert!(recording.has_kept_rows.load(Ordering::SeqCst));
