@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 use axum::Router;
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -19,6 +20,16 @@ pub(crate) fn host(router: Router) -> (Runtime, String) {
     let address = listener.local_addr().unwrap().to_string();
     runtime.spawn(axum::serve(listener, router).into_future());
     (runtime, address)
+}
+
+/// Returns the decoded values of a parameter in a query or a form.
+pub(crate) fn parameters(form: &str, name: &str) -> Vec<String> {
+    let form = form.replace('+', " ");
+    let pairs = form.split('&').filter_map(|pair| pair.split_once('='));
+    pairs
+        .filter(|(found, _)| *found == name)
+        .map(|(_, value)| percent_decode_str(value).decode_utf8_lossy().into_owned())
+        .collect()
 }
 
 pub(crate) struct Response {
@@ -72,6 +83,23 @@ impl Response {
         let mut text = String::new();
         self.body.read_to_string(&mut text).unwrap();
         text
+    }
+
+    /// Returns the text of a stream, up to and including the first event of this name.
+    #[track_caller]
+    pub(crate) fn text_through(mut self, event: &str) -> String {
+        let start = Instant::now();
+        let mut text = String::new();
+        loop {
+            assert!(start.elapsed() < HANG, "no {event} has come");
+            let lines = block(&mut self.body);
+            assert!(!lines.is_empty(), "the stream has ended before {event}");
+            text += &(lines.join("\n") + "\n\n");
+            let name = lines.iter().find_map(|line| line.strip_prefix("event:"));
+            if name.map(str::trim) == Some(event) {
+                return text;
+            }
+        }
     }
 
     #[track_caller]

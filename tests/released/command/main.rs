@@ -18,6 +18,8 @@ mod users;
 
 #[path = "../118482cb/command/main.rs"]
 mod release_118482cb;
+#[path = "../162b1c42/command/main.rs"]
+mod release_162b1c42;
 #[path = "../5e8d4c98/command/main.rs"]
 mod release_5e8d4c98;
 #[path = "../6944def/command/main.rs"]

@@ -44,6 +44,13 @@ impl Directory {
         fs::write(self.path(name), text).unwrap();
     }
 
+    /// Saves a text as Windows PowerShell does.
+    pub(crate) fn write_utf16(&self, name: &str, text: &str) {
+        let text = format!("\u{feff}{text}\n").replace('\n', "\r\n");
+        let bytes: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(self.path(name), bytes).unwrap();
+    }
+
     /// Runs statements on `app.db`, as another program.
     pub(crate) fn sql(&self, statements: &str) {
         self.connect().execute_batch(statements).unwrap();

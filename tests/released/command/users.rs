@@ -19,10 +19,13 @@ pub(crate) fn serve_users(directory: &Directory, flags: &str) -> (Running, Strin
     ))
 }
 
+/// Signs a token, which is valid for 15 minutes unless the claims have an `exp`.
 pub(crate) fn token(claims: &Value) -> String {
     let mut claims = claims.clone();
     claims["aud"] = json!("shop");
-    claims["exp"] = json!(now() + 900);
+    if claims["exp"].is_null() {
+        claims["exp"] = json!(now() + 900);
+    }
     sign(&claims, SECRET)
 }
 
