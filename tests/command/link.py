@@ -10,6 +10,8 @@ from contextlib import suppress
 from queue import Queue
 
 STATE = b"event: begin"
+# After this many seconds, a stream that has used its quota continues. A follower gives up a silent stream after 60.
+QUOTA_DEADLINE = 40
 
 
 class Link:
@@ -33,6 +35,8 @@ class Link:
         # Like `flowing`, for that stream alone.
         self.stream_flowing = threading.Event()
         self.stream_flowing.set()
+        # The bytes after which each such stream pauses, until its client closes it. It may exceed them by one chunk.
+        self.stream_quota = math.inf
         self.streams: weakref.WeakSet[socket.socket] = weakref.WeakSet()
         # The server's bytes per second, on each connection.
         self.rate = math.inf
@@ -61,19 +65,22 @@ class Link:
                 if self.is_cut:
                     return
                 self.open |= {client, server}
-            requests = threading.Thread(target=self._forward, args=(client, server, True), daemon=True)
+            ended = threading.Event()
+            requests = threading.Thread(target=self._forward, args=(client, server, True, ended), daemon=True)
             requests.start()
-            self._forward(server, client, False)
+            self._forward(server, client, False, ended)
             requests.join()
             with self.lock:
                 self.open -= {client, server}
 
-    def _forward(self, source: socket.socket, sink: socket.socket, is_request: bool) -> None:
+    def _forward(self, source: socket.socket, sink: socket.socket, is_request: bool, ended: threading.Event) -> None:
+        """Forwards one direction of a connection. The first direction that ends sets `ended`."""
         chunks: Queue[tuple[float, bytes] | None] = Queue()
         sink_closed = threading.Event()
         sender = threading.Thread(target=send_when_due, args=(chunks, source, sink, sink_closed), daemon=True)
         sender.start()
         last = b""
+        streamed = 0
         with suppress(OSError):
             # A socket that was shut down still has megabytes in its buffer, which never cross the link.
             while not sink_closed.is_set() and (data := source.recv(1 << 18)):
@@ -100,6 +107,14 @@ class Link:
                 if not delay:
                     # A slow receiver holds the sender back.
                     chunks.join()
+                if source in self.streams:
+                    streamed += len(data)
+                    if streamed >= self.stream_quota:
+                        if ended.wait(QUOTA_DEADLINE):
+                            break
+                        # The client needs the rest, which `received` then shows to the test.
+                        self.stream_quota = math.inf
+        ended.set()
         chunks.put(None)
         sender.join()
 

@@ -292,21 +292,18 @@ class ReloadTest(LinkTest):
         updates = [f"UPDATE large SET n = {nth // 10 + 1} WHERE id % 10 = {nth % 10}" for nth in range(10 * passes)]
         return ["ALTER TABLE large ADD n integer", *updates]
 
-    def hold_during_switch(self, link):
-        """Scheduling would decide how much of the backlog arrives while the follower opens its next slot."""
-        link.before_request = {LOGIN: link.stream_flowing.clear, b"START_REPLICATION": link.stream_flowing.set}
-
     def at_second_slot(self, link, action):
         """Holds the backlog until the follower has a second WAL sender, and then runs the action."""
         link.before_request = {LOGIN: link.stream_flowing.clear, b"IDENTIFY_SYSTEM": lambda: (link.stream_flowing.set(), action())}
 
     def test_large_backfill_is_skipped(self):
         link, tail = self.follow(large=4000)
-        self.hold_during_switch(link)
+        # The follower needs three queues of the backlog to decide. Each has at most 1.5 MB, with its last transaction.
+        link.stream_quota = 6e6
         rows = self.backlog(link, tail, *self.backfill(8))
         self.assertEqual({rows[f"large/{nth}"]["n"] for nth in range(1, 4001)}, {8})
-        # The backlog alone is larger. Scheduling decides how much of it arrives before the follower asks for the next slot.
-        self.assertLess(link.received, 32e6)
+        # The quota, and two reads of 4 MB. The backlog has 33 MB.
+        self.assertLess(link.received, 16e6)
         # The old session would keep the plans of the old slot's check.
         self.assertEqual(b"".join(link.requests).count(LOGIN), 2)
         eventually(lambda: len(link.open) == 4)
@@ -379,7 +376,8 @@ class ReloadTest(LinkTest):
 
     def test_repeated_refills_are_skipped(self):
         link, tail = self.follow(large=2000)
-        self.hold_during_switch(link)
+        # Each queue has one transaction of 2 MB, and a refill counts only when the next one truncates it.
+        link.stream_quota = 12e6
         self.backlog(link, tail, *[f"TRUNCATE large; {self.fill('large', 2000)}"] * 20)
         self.assertLess(link.received, 20e6)
 
