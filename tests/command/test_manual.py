@@ -4,6 +4,7 @@ import re
 import shutil
 
 import pytest
+from manual.output import Match, compare
 from manual.pages import ROOT, pages
 from manual.runner import run_page
 
@@ -49,3 +50,68 @@ def test_troubleshooting_quotes_messages_of_the_code():
 def test_wrong_examples_fail(text, message):
     with pytest.raises(AssertionError, match=message):
         run_page("page.md", text)
+
+
+def console(command, *lines, mark=""):
+    return "\n".join([f"<!-- test: {mark} -->" if mark else "", "```console", f"$ {command}", *lines, "```", ""])
+
+
+@pytest.mark.parametrize("lines", [[], ["2", "3"], ["1", "3"], ["1", "2"], ["...", "2"], ["2", "..."], ["1", "...", "2"]], ids=str)
+def test_extra_lines_fail(lines):
+    block = "\n".join(["```sh", "seq 3", "```", "<!-- test: output -->", "```text", *lines, "```"])
+    for text in [console("seq 3", *lines), console("seq 3 >&2", *lines), block]:
+        with pytest.raises(AssertionError, match="expected:"):
+            run_page("page.md", text)
+
+
+@pytest.mark.parametrize("lines", [["1", "2", "3"], ["..."], ["...", "3"], ["1", "...", "3"], ["1", "..."], ["1", "...", "2", "3"]], ids=str)
+def test_mark_stands_for_omitted_lines(lines):
+    run_page("page.md", console("seq 3", *lines))
+    run_page("page.md", console("seq 3; sleep infinity", *lines, mark="live 3"))
+
+
+def test_only_shown_output_is_compared():
+    run_page("page.md", "<!-- test: run seq 3 -->\n```sh\nseq 3\n```")
+
+
+@pytest.mark.parametrize("lines", [[], ["2", "3"], ["1", "3"], ["1", "2"]], ids=str)
+def test_extra_lines_of_live_commands_fail(lines):
+    with pytest.raises(AssertionError, match="expected:"):
+        run_page("page.md", console("seq 3; sleep infinity", *lines, mark="live 1"))
+
+
+def test_live_output_ends_with_its_command():
+    command = "trap 'echo 2; exit' TERM; echo 1; mkfifo idle; while :; do read -rt 0.05 <> idle || :; done"
+    run_page("page.md", console(command, "1", "...", mark="live 1"))
+    with pytest.raises(AssertionError, match=r"\[stdout\]\n1\n2"):
+        run_page("page.md", console(command, "1", mark="live 1"))
+
+
+def test_server_output_includes_later_sections():
+    # The comment makes it a server.
+    command = "echo listening on; eventually 'test -e go'; echo later; touch done; sleep infinity  # kvwatch serve"
+    later = "# Next\n<!-- test: run touch go; eventually 'test -e done' -->"
+    run_page("page.md", console(command, "listening on", "...") + later)
+    with pytest.raises(AssertionError, match=r"listening on\nlater"):
+        run_page("page.md", console(command, "listening on") + later)
+
+
+@pytest.mark.parametrize(("shown", "stdout", "stderr", "match"), [
+    ("a b x", "a\nb\n", "x\n", Match.WHOLE),
+    ("a x b", "a\nb\n", "x\n", Match.WHOLE),
+    ("x a b", "a\nb\n", "x\n", Match.WHOLE),
+    ("b a x", "a\nb\n", "x\n", Match.NONE),
+    ("a b", "a\nb\n", "x\n", Match.NONE),
+    # The first `a` must be that of stderr.
+    ("a x a b", "a\nb\n", "a\nx\n", Match.WHOLE),
+    ("x a", "a\n", "", Match.PARTIAL),
+    ("a b", "a\n", "", Match.PARTIAL),
+    ("a...", "ab\nac\n", "", Match.NONE),
+    ("a", "a \r\n\n", "", Match.WHOLE),
+    ("a", " a\n", "", Match.NONE),
+    ("a b", "a\n\nb\n", "", Match.NONE),
+    ("a  ...", "a\n\n", "", Match.WHOLE),
+    ("a", "a\n", "kvwatch: the source is live again\n", Match.WHOLE),
+])
+def test_compares_each_stream_in_its_order(shown, stdout, stderr, match):
+    assert compare(shown.split(" "), stdout, stderr) == match

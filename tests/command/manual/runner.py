@@ -2,6 +2,7 @@
 
 import re
 import shlex
+from collections import defaultdict
 
 from manual.pages import ROOT, Block, Command, Directive, Heading, Step, commands, parse
 from manual.sandbox import Sandbox
@@ -52,8 +53,10 @@ class Runner:
         self.servers: dict[str, Job] = {}
         self.followers: list[Job] = []
         self.jobs: list[Job] = []
-        # The output of a live command may depend on the commands below it.
+        # The output of a live command may depend on the commands below it, so the end of the section awaits it.
         self.pending: list[tuple[Job, list[str]]] = []
+        # That output is complete only when the command has stopped, which may be several sections later.
+        self.awaited: dict[Job, list[list[str]]] = defaultdict(list)
 
     def step(self, step: Step) -> None:
         match step:
@@ -92,15 +95,20 @@ class Runner:
             self.sandbox.write(marks["file"], self.sandbox.localize(block.text))
         elif "output" in marks:
             self.expect([job for job in self.jobs if marks["output"] in job.command][-1], block.text.splitlines())
+        elif block.language == "console":
+            for command in commands(block.text, "$ "):
+                if job := self.command(command, marks):
+                    self.expect(job, command.output)
         else:
-            for command in commands(block.text, "$ " if block.language == "console" else ""):
+            for command in commands(block.text):
                 self.command(command, marks)
 
-    def command(self, command: Command, marks: dict[str, str]) -> None:
+    def command(self, command: Command, marks: dict[str, str]) -> Job | None:
+        """Runs a command until it has ended or is ready. Returns `None` for a build command, which does not run."""
         if re.match("(cargo|make) ", command.text):
             assert not command.output, "the output of a build command needs `test: by`"
             check_build_command(command.text)
-            return
+            return None
         line = self.sandbox.localize_command(f"{marks.get('after', '')} {command.text}".strip())
         kind = next((pattern for pattern in LIVE if re.search(pattern, line)), None)
         has_end = kind is None or "status" in marks or re.search(r"--(once|help|version)\b", line)
@@ -110,7 +118,7 @@ class Runner:
         else:
             job = self.start_server(line) if kind == SERVER else self.start_follower(line)
             job.expect_pattern(re.escape(marks["live"]) if "live" in marks else LIVE[str(kind)])
-        self.expect(job, command.output)
+        return job
 
     def start(self, line: str, is_live: bool) -> Job:
         job = Job(line, self.sandbox.env, is_live)
@@ -133,7 +141,7 @@ class Runner:
 
     def expect(self, job: Job, lines: list[str]) -> None:
         lines = [self.sandbox.localize(line) for line in lines]
-        if job.is_live:
+        if job in [*self.followers, *self.servers.values()]:
             self.pending.append((job, lines))
         else:
             job.expect_lines(lines)
@@ -141,11 +149,14 @@ class Runner:
     def stop(self, job: Job) -> None:
         assert not job.process.poll(), f"a live command has failed:\n{job}"
         job.stop()
+        for lines in self.awaited.pop(job, []):
+            job.expect_lines(lines)
 
     def end_section(self) -> None:
         while self.pending:
             job, lines = self.pending.pop(0)
-            job.expect_lines(lines)
+            job.await_lines(lines)
+            self.awaited[job].append(lines)
         while self.followers:
             self.stop(self.followers.pop())
 

@@ -37,6 +37,8 @@ class Sandbox(contextlib.ExitStack):
             "REPOSITORY": str(ROOT),
             "ETCDCTL_API": "3",
         }
+        # curl shows its progress only if its output is no terminal.
+        self.write(".curlrc", "no-progress-meter\n")
         # Followers lock a file briefly, and the shell of SQLite does not wait by default.
         self._wrap("sqlite3", 'set -- -cmd ".timeout 60000" "$@"')
         self._wrap("etcdctl", f"""

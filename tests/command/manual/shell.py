@@ -6,10 +6,11 @@ import re
 import signal
 import subprocess
 import tempfile
-from collections.abc import Callable
 from pathlib import Path
 
 from processes import LIMIT, eventually
+
+from manual.output import Match, compare
 
 # Each command inherits the variables and the directory that the last one has left.
 PRELUDE = """
@@ -19,22 +20,6 @@ cd "$PWD"
 eventually() { until eval "$1"; do sleep 0.05; done; }
 """
 SAVE = '\nexport -p > "$HOME/.saved"; mv "$HOME/.saved" "$HOME/.variables"'
-
-
-def shows(expected: list[str], *outputs: str) -> bool:
-    """Whether the outputs have the expected lines, each output in that order. `...` matches any text."""
-    streams = [output.splitlines() for output in outputs]
-    for line in map(str.strip, expected):
-        if line in ("", "..."):
-            continue
-        pattern = re.compile(".*".join(map(re.escape, line.split("..."))))
-        for stream in streams:
-            if matches := [index for index, actual in enumerate(stream) if pattern.fullmatch(actual.strip())]:
-                del stream[: matches[0] + 1]
-                break
-        else:
-            return False
-    return True
 
 
 class Job:
@@ -50,7 +35,8 @@ class Job:
             )
 
     def __str__(self) -> str:
-        return f"$ {self.command}\n{''.join(self.outputs())[-3000:]}"
+        streams = [f"[{file.name}]\n{text[-3000:]}" for file, text in zip(self.files, self.outputs(), strict=True) if text]
+        return f"$ {self.command}\n{''.join(streams)}"
 
     def outputs(self) -> list[str]:
         return [file.read_text(errors="replace") for file in self.files]
@@ -60,18 +46,29 @@ class Job:
             self.process.wait(LIMIT)
         assert self.process.returncode == expected, f"status {self.process.returncode} instead of {expected}:\n{self}"
 
-    def expect_lines(self, lines: list[str]) -> None:
-        self._wait_for(lambda: shows(lines, *self.outputs()), "\n".join(lines))
+    def await_lines(self, shown: list[str]) -> None:
+        """Waits until a live command has printed these lines. Fails as soon as it prints another."""
+
+        def match() -> Match:
+            # The command may be in the middle of a line.
+            return compare(shown, *(output[: output.rfind("\n") + 1] for output in self.outputs()))
+
+        eventually(lambda: self.process.poll() is not None or match() != Match.PARTIAL, lambda: self._explain(shown))
+        assert match() != Match.NONE, self._explain(shown)
+
+    def expect_lines(self, shown: list[str]) -> None:
+        """Compares the whole output of a command that has ended."""
+        assert compare(shown, *self.outputs()) == Match.WHOLE, self._explain(shown)
 
     def expect_pattern(self, pattern: str) -> None:
-        self._wait_for(lambda: re.search(pattern, "".join(self.outputs())), pattern)
+        def is_printed() -> bool:
+            return re.search(pattern, "".join(self.outputs())) is not None
 
-    def _wait_for(self, condition: Callable[[], object], expected: str) -> None:
-        def explain() -> str:
-            return f"expected:\n{expected}\nfrom:\n{self}"
+        eventually(lambda: self.process.poll() is not None or is_printed(), lambda: self._explain([pattern]))
+        assert is_printed(), self._explain([pattern])
 
-        eventually(lambda: self.process.poll() is not None or condition(), explain)
-        assert condition(), explain()
+    def _explain(self, expected: list[str]) -> str:
+        return "\n".join(["expected:", *(expected or ["(no output)"]), "from:", str(self)])
 
     def _is_running(self) -> bool:
         # Zombies do not count, because the first process of a container may never reap them.
