@@ -52,8 +52,10 @@ $(ROCKSDB_DIR):
 
 ##@ Test
 
-# Incremental too, so that tests start soon after an edit. Unoptimized code needs larger stacks.
-UNOPTIMIZED := CARGO_PROFILE_DEV_DEBUG=0 RUST_MIN_STACK=16777216 $(CARGO) test --profile dev
+# Unoptimized code needs them.
+LARGE_STACKS := RUST_MIN_STACK=16777216
+# Incremental too, so that tests start soon after an edit.
+UNOPTIMIZED := CARGO_PROFILE_DEV_DEBUG=0 $(LARGE_STACKS) $(CARGO) test --profile dev
 # `kvwatch-tests` turns on every feature of the other two.
 QUICK := $(UNOPTIMIZED) -p kvwatch-core -p kvwatch -p kvwatch-tests --no-default-features
 
@@ -74,26 +76,29 @@ FIRST_TESTS := engine fjall database crashes rekey sqlite files read_only http h
 WITH_PROMTOOL := prometheus_accepts
 # The one that needs the `script` of util-linux. That of macOS has other flags.
 WITHOUT_SCRIPT = $(shell script --version </dev/null 2>/dev/null | grep -q util-linux || echo --skip prints_columns_on_a_terminal)
-# Builds only the packages of these programs, and optimizes little.
-FIRST_BUILD := --profile first $(patsubst %,-p kvwatch-%,cli http log redb rows sqlite tests) \
-  --no-default-features --features kvwatch-redb/uuid,kvwatch-tests/sources
-# `make test SHARED_BUILD=1` runs the same tests on the build that the other tiers need anyway.
-ifdef SHARED_BUILD
-FIRST_BUILD := $(EVERYTHING) --exclude kvwatch-released
-endif
 RUN_TESTS := RUST_TEST_THREADS=$(TEST_THREADS) $(CARGO) test $(LIMITED) --no-fail-fast
+RUN_ALL := $(RUN_TESTS) $(EVERYTHING)
+# The packages of FIRST_TESTS, and of the command's test `released`.
+FIRST_PACKAGES := cli http log redb rows sqlite tests
+ifdef SHARED_BUILD
+# The same tests on the build that the other tiers need anyway.
+RUN_FIRST := $(RUN_ALL) --exclude kvwatch-released
+else
+RUN_FIRST := $(LARGE_STACKS) $(RUN_TESTS) --profile first $(FIRST_PACKAGES:%=-p kvwatch-%) \
+  --no-default-features --features kvwatch-redb/uuid,kvwatch-tests/sources
+endif
 
 # An incremental build from scratch takes a quarter longer.
 test test-rest test-workspace suite: export CARGO_INCREMENTAL ?= 0
 
 # The compiler's allocator takes less CPU time with huge pages, which many kernels give only on request.
 ifneq ($(wildcard /sys/kernel/mm/transparent_hugepage),)
-export MALLOC_CONF ?= thp:always,metadata_thp:always
+test test-rest test-workspace test-command suite models lint: export MALLOC_CONF ?= thp:always,metadata_thp:always
 endif
 
 .PHONY: test
 test: ## the tests that need only Rust, a C compiler and python3
-	$(RUN_TESTS) $(FIRST_BUILD) --test released $(FIRST_TESTS:%=--test %) \
+	$(RUN_FIRST) --test released $(FIRST_TESTS:%=--test %) \
 	  -- --skip $(WITH_PROMTOOL) --skip ::postgres:: $(WITHOUT_SCRIPT)
 	@echo 'Passed. Left out: etcd, the server, PostgreSQL, Prometheus, JavaScript, Python, Chromium, unit and doc tests, examples,'
 	@echo 'released libraries, long random histories, limits on memory and files, and the models. `make test-all` runs them.'
@@ -103,18 +108,18 @@ test-all: models test-workspace js test-command ## every test of CI; installs th
 
 .PHONY: test-workspace
 test-workspace: packages python rust-client
-	$(RUN_TESTS) $(EVERYTHING)
+	$(RUN_ALL)
 
 .PHONY: suite
-suite: packages python rust-client ## one Rust suite of tests/ (S=engine T=pattern)
+suite: $(if $(filter etcd% sources,$(S)),packages python rust-client) ## one Rust suite of tests/ (S=engine T=pattern)
 	@test -n "$(S)" || { echo "name the suite: make suite S=engine"; exit 1; }
-	$(RUN_TESTS) $(EVERYTHING) --test $(S) $(T)
+	$(if $(filter $(S),$(FIRST_TESTS)),$(RUN_FIRST),$(RUN_ALL)) --test $(S) -- $(T) --skip $(WITH_PROMTOOL)
 
 # The rest of `test-workspace`, after `make test`.
 .PHONY: test-rest
 test-rest: packages python rust-client
-	KVWATCH_TESTED='$(FIRST_TESTS)' $(RUN_TESTS) $(EVERYTHING)
-	$(RUN_TESTS) $(EVERYTHING) $(FIRST_TESTS:%=--test %) -- $(WITH_PROMTOOL) ::postgres::
+	KVWATCH_TESTED='$(FIRST_TESTS)' $(RUN_ALL)
+	$(RUN_ALL) $(FIRST_TESTS:%=--test %) -- $(WITH_PROMTOOL) ::postgres::
 
 MODELS := $(CARGO) test $(LIMITED) -p kvwatch-core --lib $(MODELS_FLAGS)
 

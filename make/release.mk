@@ -5,6 +5,7 @@
 .PHONY: release-check
 release-check: ## CI, and then full seeds, ignored tests, the storm, features, packages, docs, installs, platforms, semver, real products, the soak and the regressions; hours
 	.ci/run
+	$(CARGO) test
 	$(MAKE) --keep-going test test-full test-ignored storm check msrv quickstart readme installs platforms semver products soak
 	$(MAKE) regressions
 

@@ -67,4 +67,4 @@ jobs:
           KVWATCH: target/debug/kvwatch${{ runner.os == 'Windows' && '.exe' || '' }}
       - name: Run the tests that the README offers
         if: runner.os == 'macOS'
-        run: make quick test
+        run: cargo test && make test

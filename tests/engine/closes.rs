@@ -323,7 +323,7 @@ fn bookmarkable_progress_stays_behind_what_was_read_when_the_read_closes_the_wat
     assert_eq!(ready_revisions(&mut resumed), [0; 0]);
 }
 
-/// Promise 7: a store that is read at `Hub::revision` right behind `Hub::watch` and the watcher's
+/// Exact start: a store that is read at `Hub::revision` right behind `Hub::watch` and the watcher's
 /// later events leave out nothing.
 #[test]
 fn exact_start_revision_is_not_above_the_revision_that_the_hub_names_after_it() {
