@@ -4,7 +4,8 @@ use std::mem;
 
 use futures::FutureExt as _;
 use kvwatch::{
-    Builder, Bytes, Change, PrevValue, PublishErrorKind, Selector, TryRecvError, WatchOptions,
+    Builder, Bytes, Change, Draft, PrevValue, PublishErrorKind, Revision, Selector, TryRecvError,
+    WatchOptions,
 };
 
 #[test]
@@ -45,6 +46,11 @@ fn draft_delivers_the_same_as_owned_changes() {
                 changes.push(change.with_prev_value(prev.map(Bytes::copy_from_slice)));
             }
             entries.push((revision, changes));
+            if random.u8(..3) == 0 {
+                let (failed, _) = entries.remove(random.usize(..entries.len()));
+                assert!(draft.rollback(failed));
+                assert!(!draft.rollback(failed));
+            }
         }
         assert_eq!(
             draft.publish().unwrap(),
@@ -122,4 +128,91 @@ fn discarded_draft_leaves_no_change() {
     mem::forget(leaked);
     publisher.draft().at(5).put("kept", "v").publish().unwrap();
     assert_eq!(watcher.try_recv().unwrap().key(), "kept");
+}
+
+/// What a watcher of everything gets from one draft, and from a later publish at revision 9.
+fn received(fill: impl FnOnce(&mut Draft<'_>)) -> Vec<String> {
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    fill(&mut publisher.draft());
+    publisher.draft().at(9).publish().unwrap();
+    let items = watcher.try_iter().map(|item| match item {
+        Ok(event) => format!("{} {}", event.revision(), event.key()),
+        Err(_) => "lag".to_owned(),
+    });
+    items.collect()
+}
+
+/// Like [`received`], for a draft that is published.
+fn published(fill: impl FnOnce(&mut Draft<'_>)) -> Vec<String> {
+    received(|draft| {
+        fill(draft);
+        draft.publish().unwrap();
+    })
+}
+
+#[test]
+fn rolled_back_draft_is_not_reported() {
+    assert!(received(|draft| assert!(draft.at(1).put("a", "").rollback(1))).is_empty());
+    assert!(received(|draft| assert!(draft.put("a", "").rollback(None))).is_empty());
+    assert!(received(|draft| assert!(draft.put("a", "").rollback(1))).is_empty());
+}
+
+#[test]
+fn draft_dropped_with_a_transaction_is_reported() {
+    let fill = |draft: &mut Draft<'_>| _ = draft.at(1).put("a", "").at(2).rollback(2);
+    assert_eq!(received(fill), ["lag"]);
+}
+
+#[test]
+fn rollback_takes_back_nothing_else() {
+    let others: [Option<Revision>; 4] = [Some(0), Some(2), Some(3), None];
+    let found = published(|draft| {
+        assert!(draft.at(1).put("a", "").at(2).put("b", "").rollback(2));
+        for other in others {
+            assert!(!draft.rollback(other));
+        }
+        draft.at(4).put("c", "");
+    });
+    assert_eq!(found, ["1 a", "4 c"]);
+}
+
+#[test]
+fn unnamed_rollback_spares_named_transactions() {
+    for name in [None, Some(1)] {
+        let found = published(|draft| {
+            assert!(draft.put("a", "").rollback(name));
+            assert!(!draft.at(1).put("b", "").rollback(None));
+        });
+        assert_eq!(found, ["1 b"]);
+    }
+    let found = published(|draft| {
+        draft.put("a", "").publish().unwrap();
+        assert!(!draft.at(2).put("b", "").rollback(None));
+    });
+    assert_eq!(found, ["1 a", "2 b"]);
+}
+
+#[test]
+fn later_changes_join_no_earlier_transaction() {
+    for has_begun in [true, false] {
+        let found = published(|draft| {
+            draft.at(1).put("a", "");
+            if has_begun {
+                draft.at(5).put("b", "");
+            }
+            draft.rollback(5);
+            draft.put("c", "");
+        });
+        assert_eq!(found, ["1 a", "5 c"]);
+    }
+}
+
+#[test]
+fn later_transaction_continues_after_a_rollback() {
+    let found = published(|draft| {
+        draft.at(1).put("a", "").at(2).put("b", "").rollback(1);
+        draft.put("c", "");
+    });
+    assert_eq!(found, ["2 b", "2 c"]);
 }

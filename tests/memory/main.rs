@@ -57,7 +57,9 @@ fn draft_allocates_nothing_per_short_change() {
     let [_, bytes] = [(); 2].map(|()| {
         let start = HEAP.total_allocated();
         for _ in 0..CHANGES {
-            publisher.draft().put([1; 16], [2; 64]).publish().unwrap();
+            let mut draft = publisher.draft();
+            draft.put([3; 16], [4; 64]).rollback(None);
+            draft.put([1; 16], [2; 64]).publish().unwrap();
         }
         HEAP.total_allocated() - start
     });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::pack::pack;
 use super::view::View;
 use crate::{Change, Revision, Selector};
 
@@ -199,7 +200,7 @@ impl SnapshotRequest {
 /// All keys and values of a selector at one revision: the result of a [`SnapshotReader`].
 ///
 /// A key may be inserted more than once, for example because two parts of a union match it. The last
-/// value wins. Keys and values are not copied, so a `Bytes` that is a slice of a larger buffer keeps
+/// value wins. `insert` copies no key or value, so a `Bytes` that is a slice of a larger buffer keeps
 /// the whole buffer in memory.
 ///
 /// ```
@@ -225,9 +226,24 @@ impl Snapshot {
         }
     }
 
-    /// Inserts a key, or replaces its value.
+    /// Inserts a key, or replaces its value. For borrowed slices, call [`insert_copy`](Self::insert_copy).
     pub fn insert(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.insert_at(key, value, self.view.revision);
+    }
+
+    /// Like [`insert`](Self::insert), but copies a borrowed key and value.
+    ///
+    /// ```
+    /// # use kvwatch::mirror::Snapshot;
+    /// let page = b"port80".to_vec();
+    /// let mut snapshot = Snapshot::at(7);
+    /// snapshot.insert_copy(&page[..4], &page[4..]);
+    /// drop(page);
+    /// assert_eq!(snapshot.get("port").unwrap(), "80");
+    /// ```
+    pub fn insert_copy(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        let (key, value) = pack(key.as_ref(), value.as_ref());
+        self.insert(key, value);
     }
 
     /// Like [`insert`](Self::insert), but also sets the revision of the key's last change, for

@@ -65,6 +65,32 @@ impl Chunk {
         *changes += 1;
     }
 
+    /// Removes the entries with this revision, and returns whether there was one.
+    ///
+    /// The search runs backwards, and ends at a lower revision. It misses an entry only if the chunk is out of order.
+    pub(crate) fn remove(&mut self, revision: Revision) -> bool {
+        let before = self.entries.len();
+        let mut end = self.records.len();
+        for nth in (0..before).rev() {
+            let (found, changes) = self.entries[nth];
+            if found < revision {
+                break;
+            }
+            let start = end - changes;
+            if found == revision {
+                self.records.remove(start..end);
+                self.entries.remove(nth);
+            }
+            end = start;
+        }
+        self.entries.len() < before
+    }
+
+    /// The revision of the last entry.
+    pub(crate) fn last_revision(&self) -> Option<Revision> {
+        self.entries.last().map(|entry| entry.0)
+    }
+
     /// Empties the chunk and keeps its memory for the next one, unless it is large.
     #[inline]
     pub(crate) fn clear(&mut self) {

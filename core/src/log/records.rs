@@ -11,6 +11,8 @@
 //! cache. Keeping the caller's `Bytes` would cost two cross-thread frees per event, long after the
 //! event left the cache.
 
+mod remove;
+
 use std::iter;
 use std::mem;
 use std::ops::{Deref, Range};

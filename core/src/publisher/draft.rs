@@ -10,8 +10,8 @@ use crate::sync::trace::emit;
 
 /// Changes that are copied from borrowed keys and values, and then published together. Returned by [`Publisher::draft`].
 ///
-/// The changes form one transaction under the next revision. A store with its own revisions calls [`at`](Self::at)
-/// before each transaction. Keys and values of up to 512 bytes go into one buffer, and longer ones take one
+/// Call [`at`](Self::at) with the store's revision before each transaction. Without it, the changes form one transaction
+/// under the next revision, and an empty draft takes none: a store that counts its commits would get ahead. Keys and values of up to 512 bytes go into one buffer, and longer ones take one
 /// allocation each. The next draft reuses that buffer, up to 256 changes or 256 KiB.
 ///
 /// ```
@@ -29,7 +29,7 @@ use crate::sync::trace::emit;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **Remember to call [`publish`](Self::publish).** Dropping a draft discards its unpublished changes, and logs a warning.
+/// **End each transaction with [`publish`](Self::publish) or [`rollback`](Self::rollback).** Dropping a draft discards its unpublished changes, and logs a warning.
 /// Revisions from `at` then count as [refused](Publisher::publish_transactions), so the store cannot skip them in silence.
 /// A leaked draft reports nothing.
 #[must_use = "a draft publishes nothing until you call `publish`"]
@@ -37,6 +37,10 @@ pub struct Draft<'a> {
     publisher: &'a mut Publisher,
     /// Only the store's own revisions can be skipped. The engine gives its own to the next publish.
     has_store_revisions: bool,
+    /// Whether the first transaction began without `at`.
+    has_unnamed: bool,
+    /// The revision that the next change begins again after a rollback, so that it joins no earlier transaction.
+    rolled_back: Option<Revision>,
 }
 
 /// # Publishing borrowed keys and values
@@ -61,6 +65,8 @@ impl Publisher {
         Draft {
             publisher: self,
             has_store_revisions: false,
+            has_unnamed: false,
+            rolled_back: None,
         }
     }
 }
@@ -71,6 +77,7 @@ impl Draft<'_> {
     #[inline]
     pub fn at(&mut self, revision: Revision) -> &mut Self {
         self.has_store_revisions = true;
+        self.rolled_back = None;
         self.publisher.drafted.begin(revision);
         self
     }
@@ -97,12 +104,53 @@ impl Draft<'_> {
     /// ```
     #[inline]
     pub fn push(&mut self, key: &[u8], value: Option<&[u8]>, prev: PrevValue<&[u8]>) -> &mut Self {
-        if self.publisher.drafted.len() == 0 {
+        if let Some(revision) = self.rolled_back {
+            self.at(revision);
+        } else if self.publisher.drafted.len() == 0 {
             let next = self.publisher.revision() + 1;
             self.publisher.drafted.begin(next);
+            self.has_unnamed = true;
         }
         self.publisher.drafted.push_borrowed(key, value, prev);
         self
+    }
+
+    /// Takes back the transaction with this revision, because the store has rolled it back. `None` names the
+    /// transaction that began without [`at`](Self::at). Returns whether the draft had that transaction.
+    ///
+    /// All other transactions stay, so you may repeat the call, or make it before the failed transaction's `at`. Watchers
+    /// get neither an event nor a lag, and the store may skip the revision or use it again. A further change without `at`
+    /// begins the transaction again, unless a later one has begun.
+    ///
+    /// If you cannot tell whether the store has committed, drop the draft instead.
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Selector};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// # let mut watcher = hub.watch(Selector::all())?;
+    /// let mut draft = publisher.draft();
+    /// draft.at(1).put("a", "1");
+    /// draft.at(2).put("b", "half of a failed entry");
+    /// draft.rollback(2);
+    /// draft.at(3).put("c", "3");
+    /// draft.publish()?;
+    /// assert_eq!([watcher.recv()?.revision(), watcher.recv()?.revision()], [1, 3]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn rollback(&mut self, revision: impl Into<Option<Revision>>) -> bool {
+        let next = self.publisher.revision() + 1;
+        let drafted = &mut self.publisher.drafted;
+        let Some(revision) = revision.into() else {
+            return mem::take(&mut self.has_unnamed) && drafted.remove(next);
+        };
+        let is_removed = drafted.remove(revision);
+        if is_removed && revision == next {
+            self.has_unnamed = false;
+        }
+        if drafted.last_revision() < Some(revision) {
+            self.rolled_back = Some(revision);
+        }
+        is_removed
     }
 
     /// Publishes the transactions, and returns the last published revision. The draft is then empty, and can take
@@ -144,6 +192,8 @@ impl Draft<'_> {
         let Publisher {
             sender, drafted, ..
         } = &mut *self.publisher;
+        self.has_unnamed = false;
+        self.rolled_back = None;
         let sent = if mem::take(&mut self.has_store_revisions) {
             sender.send_entries(drafted, wait)
         } else {
@@ -162,7 +212,11 @@ impl Draft<'_> {
         }
         let changes = drafted.records.len();
         drafted.clear();
-        emit!(warn, changes, "a draft was dropped without `publish`");
+        emit!(
+            warn,
+            changes,
+            "a draft was dropped without `publish` or `rollback`"
+        );
     }
 }
 
