@@ -64,6 +64,12 @@ pub(crate) fn key(number: usize) -> Bytes {
     Bytes::from(format!("key:{number:012}"))
 }
 
+/// The number of a [`key`].
+pub(crate) fn number_of(key: &[u8]) -> usize {
+    let digits = key["key:".len()..].iter();
+    digits.fold(0, |number, digit| number * 10 + usize::from(digit - b'0'))
+}
+
 /// A key that has no watcher.
 pub(crate) fn unwatched_key(number: usize) -> Bytes {
     Bytes::from(format!("not:{number:012}"))

@@ -20,6 +20,7 @@ mod sweep;
 mod tasks;
 mod throughput;
 mod turns;
+mod waiting_tasks;
 mod wake_all;
 
 use bytes::Bytes;
@@ -43,6 +44,7 @@ pub(crate) use sweep::Sweep;
 pub(crate) use tasks::Tasks;
 pub(crate) use throughput::{Allocation, Throughput};
 pub(crate) use turns::Turns;
+pub(crate) use waiting_tasks::WaitingTasks;
 pub(crate) use wake_all::WakeAll;
 
 use crate::events;
@@ -55,6 +57,7 @@ pub(crate) enum Job {
     Turns(Turns),
     FanOut(FanOut),
     ManyKeys(ManyKeys),
+    WaitingTasks(WaitingTasks),
     InStep(InStep),
     Publish(Publish),
     Latency(Latency),
@@ -84,6 +87,7 @@ impl Job {
             Self::Turns(job) => job.run(peer, setup),
             Self::FanOut(job) => job.run(peer, setup),
             Self::ManyKeys(job) => job.run(peer, setup),
+            Self::WaitingTasks(job) => job.run(peer, setup),
             Self::InStep(job) => job.run(peer, setup),
             Self::Publish(job) => job.run(peer, setup),
             Self::Latency(job) => job.run(peer, setup),

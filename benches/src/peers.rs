@@ -4,22 +4,26 @@
 
 mod async_broadcast;
 mod broadcast;
+mod direct;
 mod kvwatch;
 pub mod names;
 mod pipe;
 mod raw;
 mod router;
 mod sled;
+mod wakes;
 
 use std::fmt;
 
 pub use self::async_broadcast::AsyncBroadcast;
 pub use broadcast::{Broadcast, Shared};
+pub use direct::Direct;
 pub use kvwatch::Kvwatch;
 pub use pipe::Pipe;
 pub use raw::{Crossbeam, Flume, Rtrb, Single, TokioMpsc};
 pub use router::Router;
 pub use sled::Sled;
+pub use wakes::Wakes;
 
 use crate::events::Event;
 use crate::jobs::Job;
@@ -57,6 +61,7 @@ impl Peers {
             .with(Broadcast::<Event>::default())
             .with(Broadcast::<Shared>::default())
             .with(Router)
+            .with(Direct)
             .with(AsyncBroadcast)
             .with(Sled)
             .with(Rtrb)
@@ -64,6 +69,7 @@ impl Peers {
             .with(Flume)
             .with(TokioMpsc)
             .with(Pipe)
+            .with(Wakes)
     }
 
     /// Adds a peer.

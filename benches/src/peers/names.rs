@@ -21,6 +21,8 @@ pub const BROADCAST: &str = "broadcast";
 pub const BROADCAST_ARC: &str = "broadcast Arc";
 /// tokio's broadcast channel to one task, which forwards to a channel per watcher.
 pub const ROUTER: &str = "router";
+/// A map of tokio channels, to which the writer sends by itself.
+pub const DIRECT: &str = "direct";
 /// The async-broadcast channel, with events by value.
 pub const ASYNC_BROADCAST: &str = "async-broadcast";
 /// sled's `watch_prefix`.
@@ -41,3 +43,5 @@ pub const FLUME: &str = "flume";
 pub const TOKIO_MPSC: &str = "tokio mpsc";
 /// A crossbeam channel of events, a thread that collects them into segments, and a flume channel.
 pub const PIPE: &str = "pipe";
+/// Tasks that are woken, and get no event.
+pub const WAKES: &str = "only wakes";

@@ -78,10 +78,10 @@ impl Output for mpsc::UnboundedReceiver<Event> {
     }
 
     fn recv(&mut self) -> u64 {
-        self.blocking_recv().expect("the router runs").seq
+        self.blocking_recv().expect("the sender lives").seq
     }
 
     async fn recv_async(&mut self) -> u64 {
-        Self::recv(self).await.expect("the router runs").seq
+        Self::recv(self).await.expect("the sender lives").seq
     }
 }

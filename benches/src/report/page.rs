@@ -24,8 +24,10 @@ row with each other, not with another machine's.
   [sled](https://docs.rs/sled) know which watcher wants which key. tokio's `broadcast` (events by value, or behind an
   `Arc`), async-broadcast, bus, multiqueue2 and disruptor deliver every event to every receiver, which then filters by
   key. The receiver of disruptor never sleeps.
+- **Direct** is a map of unbounded tokio channels, to which the writer sends by itself. It has no prefixes, no history and no bound
+  for a slow watcher.
 - **Bare channels** have one receiver and match nothing. They are the limit, not an alternative. The *pipe* is two
-  channels and the thread between them, as in any engine with a dispatcher.
+  channels and the thread between them, as in any engine with a dispatcher. *Only wakes* is the limit for waiting tasks: it wakes them, and delivers nothing.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
 - On a *busy* runtime, eight pairs of tasks pass messages, and delays from task to task are counted in those. These rows need the feature `tokio`.
 - Where a *handler blocks*, a task publishes on a runtime with two workers. The first watcher that receives the event blocks its worker.
@@ -36,13 +38,14 @@ Each row shows the two best peers and the best bare channel. The command prints 
 without the bare channels, is **bold**. Comparisons with a million watchers run only three rounds.
 ";
 
-/// They match no keys and have one receiver.
-const CHANNELS: [&str; 5] = [
+/// They match no keys, and only show a limit.
+const CHANNELS: [&str; 6] = [
     names::RTRB,
     names::CROSSBEAM,
     names::FLUME,
     names::TOKIO_MPSC,
     names::PIPE,
+    names::WAKES,
 ];
 
 /// The rows that matter most, with their command and hardware.

@@ -209,7 +209,7 @@ fn draw_latencies(svg: &mut String, bars: &[Bar]) -> Drawn {
     Ok(())
 }
 
-/// Draws one bar per cell, from level with the better peer to the cell's ratio.
+/// Draws one bar per cell, from level with the best peer to the cell's ratio.
 fn draw_sweep(svg: &mut String, ratios: &[Ratio]) -> Drawn {
     let height = 110 + 18 * ratios.len() as u32;
     let (best, worst) = range(ratios.iter().map(|ratio| ratio.value));
@@ -227,7 +227,7 @@ fn draw_sweep(svg: &mut String, ratios: &[Ratio]) -> Drawn {
     chart
         .configure_mesh()
         .disable_y_mesh()
-        .x_desc("kvwatch / better peer; line: goal, red: missed, grey: no peer keeps up")
+        .x_desc("kvwatch / best peer; line: goal, red: missed, grey: no peer keeps up")
         .y_labels(0)
         .label_style(FONT)
         .draw()?;

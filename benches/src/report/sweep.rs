@@ -8,19 +8,19 @@ use crate::statistics;
 const METHOD: &str = "\
 Each case runs for 150 ms without a warm-up, and allocates events as it publishes them. A publishing thread runs beside
 one tokio worker. A publishing task shares two workers with the watchers, and yields while it waits. The *router* is a
-`broadcast` to one task, which forwards to a channel per watcher. kvwatch and the router also have an idle watcher.
+`broadcast` to one task, which forwards to a channel per watcher. kvwatch, the router and direct also have an idle watcher.
 
 - *work*: the store is saturated, and needs this long per write by itself.
 - *rate*: latency counts from when an event was due. A cell counts only if a peer keeps up, with a p50 below 1 ms.
 - *burst*: the store sleeps for 2 ms before each burst. Latency counts from the publish of the last event.
 
-A ratio is kvwatch's time divided by the better peer's: below 1, kvwatch is faster. CPU time is that of the whole process
+A ratio is kvwatch's time divided by the best peer's: below 1, kvwatch is faster. CPU time is that of the whole process
 per event. It includes the store's work, and its busy waiting at a fixed rate.
 
 In the plot of the sweep, a cell is red if its ratio exceeds the goal: 1.25 for a saturated store, and 2 for a latency.
 ";
 
-/// A cell's time, as a multiple of the better peer's.
+/// A cell's time, as a multiple of the best peer's.
 pub(super) struct Ratio {
     pub(super) cell: Cell,
     pub(super) value: f64,
@@ -53,7 +53,7 @@ pub(super) fn means(rows: &[Row]) -> String {
         return lines;
     }
     format!(
-        "\n| publisher | ratio to the better peer | cells | geometric mean | worst ratio | worst cell |\n\
+        "\n| publisher | ratio to the best peer | cells | geometric mean | worst ratio | worst cell |\n\
          | --- | --- | --- | --- | --- | --- |\n{lines}"
     )
 }
@@ -91,8 +91,8 @@ pub(super) fn section(rows: &[Row]) -> String {
             Family::FixedRate | Family::Bursts => "p50 / p99 / CPU time",
         };
         section.push_str(&format!(
-            "\n| {readings}, µs | kvwatch | router | broadcast | ratio |\n\
-             | --- | --- | --- | --- | --- |\n"
+            "\n| {readings}, µs | kvwatch | router | direct | broadcast | ratio |\n\
+             | --- | --- | --- | --- | --- | --- |\n"
         ));
         for cell_rows in rows.chunk_by(|a, b| a.cell == b.cell) {
             if let Some(ratio) = Ratio::from_row(&cell_rows[0])
@@ -106,7 +106,7 @@ pub(super) fn section(rows: &[Row]) -> String {
 }
 
 fn cell_line(rows: &[Row], ratio: &Ratio) -> String {
-    let columns = [names::OURS, names::ROUTER, names::BROADCAST].map(|peer| {
+    let columns = [names::OURS, names::ROUTER, names::DIRECT, names::BROADCAST].map(|peer| {
         let figure = |row: &Row| Some(row.unit.figure(estimate(row, peer)?.median));
         let figures: Vec<String> = rows.iter().filter_map(figure).collect();
         figures.join(" / ")

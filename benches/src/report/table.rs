@@ -4,11 +4,12 @@ use crate::peers::{Peers, names};
 use crate::row::{Estimate, Goal, Row, Unit, Verdict};
 
 /// The peers' columns, from left to right.
-const PEERS: [&str; 15] = [
+const PEERS: [&str; 17] = [
     names::D_ENGINE,
     names::BROADCAST,
     names::BROADCAST_ARC,
     names::ROUTER,
+    names::DIRECT,
     names::ASYNC_BROADCAST,
     names::SLED,
     names::BUS,
@@ -19,6 +20,7 @@ const PEERS: [&str; 15] = [
     names::FLUME,
     names::TOKIO_MPSC,
     names::PIPE,
+    names::WAKES,
     names::OURS,
 ];
 

@@ -1,9 +1,9 @@
-//! The apply loop of a Raft node, in both setups, beside d-engine's design on tokio's channels.
+//! The apply loop of a Raft node, in both setups, beside two designs on tokio's channels.
 
 use super::scale::Scale;
 use crate::group::Group;
 use crate::jobs::{Apply, Job, Shape};
-use crate::peers::names::{OURS, OURS_AS_TASK, ROUTER};
+use crate::peers::names::{DIRECT, OURS, OURS_AS_TASK, ROUTER};
 use crate::row::{RowSpec, Unit};
 
 /// Keys, watchers per key, and entries per chunk.
@@ -35,7 +35,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
         format!("{keys} × {watchers} watchers, chunks of {entries}")
     });
     let names = ["geometric mean".to_owned()].into_iter().chain(names);
-    let mut group = Group::new("Apply", &job, &[OURS, OURS_AS_TASK, ROUTER]);
+    let mut group = Group::new("Apply", &job, &[OURS, OURS_AS_TASK, ROUTER, DIRECT]);
     for (shape, name) in names.enumerate() {
         for (ours, setup) in [(OURS, "default"), (OURS_AS_TASK, "task")] {
             for (nth, (reading, goal)) in READINGS.into_iter().enumerate() {
@@ -44,7 +44,9 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                     Unit::Microseconds,
                     ours,
                 );
-                let mut row = row.reading(shape * READINGS.len() + nth).beside([ROUTER]);
+                let mut row = row
+                    .reading(shape * READINGS.len() + nth)
+                    .beside([ROUTER, DIRECT]);
                 if shape == 0 && ours == OURS_AS_TASK {
                     row = row.at_most(goal, &[ROUTER]);
                 }

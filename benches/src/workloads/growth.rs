@@ -23,8 +23,13 @@ fn group(scale: Scale, kind: WatchKind, kind_name: &str, plot: &'static str) -> 
     let label = |peer: &str, count| format!("{peer}, {}", abbreviate(count));
     let counts: Vec<usize> = scale.watchers(&COUNTS).collect();
     let mut group = Group::new("growth", &job(scale, kind, 0), &[]);
+    let peers: &[&str] = match kind {
+        WatchKind::Exact => &[OURS, D_ENGINE, DIRECT],
+        WatchKind::Prefix => &[OURS, D_ENGINE],
+    };
     for &count in &counts {
-        for peer in [OURS, D_ENGINE] {
+        let labels: Vec<String> = peers.iter().map(|peer| label(peer, count)).collect();
+        for &peer in peers {
             group = group.case(label(peer, count), peer, job(scale, kind, count));
         }
         let name = format!(
@@ -32,7 +37,7 @@ fn group(scale: Scale, kind: WatchKind, kind_name: &str, plot: &'static str) -> 
             abbreviate(count)
         );
         let mut row = RowSpec::new(name, Unit::Nanoseconds, label(OURS, count))
-            .beside([label(D_ENGINE, count).as_str()])
+            .beside(labels[1..].iter().map(String::as_str))
             .plot(plot, count);
         if count == counts[counts.len() - 1] {
             row = row.at_most(MAX_GROWTH, &[&label(OURS, counts[0])]);

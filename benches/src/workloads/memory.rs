@@ -18,10 +18,10 @@ pub(super) fn groups(_scale: Scale) -> Vec<Group> {
         );
         RowSpec::new(name, Unit::Bytes, OURS_NO_HISTORY)
             .reading(reading)
-            .beside([D_ENGINE])
+            .beside([D_ENGINE, DIRECT])
     };
     let idle = row("idle", 0).limit(360.0);
     let used = row("after one event drained and one pending poll", 1).limit(500.0);
-    let group = Group::new("memory", &job, &[OURS_NO_HISTORY, D_ENGINE]);
+    let group = Group::new("memory", &job, &[OURS_NO_HISTORY, D_ENGINE, DIRECT]);
     vec![group.row(idle).row(used)]
 }

@@ -10,10 +10,11 @@ use crate::row::{RowSpec, Unit};
 
 const WORKLOAD: &str = "Sharing";
 
-const ALL: [&str; 4] = [D_ENGINE, ROUTER, BROADCAST, BROADCAST_ARC];
-const BROADCASTS: [&str; 2] = [BROADCAST, BROADCAST_ARC];
+const ALL: [&str; 5] = [D_ENGINE, ROUTER, DIRECT, BROADCAST, BROADCAST_ARC];
+/// The peers that queue an event before their publish returns.
+const CHANNELS: [&str; 3] = [DIRECT, BROADCAST, BROADCAST_ARC];
 /// The peers whose receivers never see the events of other keys.
-const ROUTERS: [&str; 2] = [D_ENGINE, ROUTER];
+const ROUTERS: [&str; 3] = [D_ENGINE, ROUTER, DIRECT];
 
 pub(super) fn groups(scale: Scale) -> Vec<Group> {
     vec![
@@ -70,7 +71,7 @@ fn blocking_handler(scale: Scale, watchers: usize, waiter: &str, reading: usize)
     let name = format!("a handler blocks for 30 ms: {waiter}, p50");
     let headline = "the publisher's 1 ms timer while a handler blocks for 30 ms, p50";
     let row = delay(name, reading).headline((watchers == 1).then_some(headline));
-    compare(&job, &[D_ENGINE, ROUTER, BROADCAST], [row])
+    compare(&job, &[D_ENGINE, ROUTER, DIRECT, BROADCAST], [row])
 }
 
 fn busy_runtime(scale: Scale) -> Group {
@@ -90,7 +91,7 @@ fn same_events(scale: Scale, threads: usize, name: &str) -> Group {
     });
     compare(
         &job,
-        &BROADCASTS,
+        &CHANNELS,
         [RowSpec::new(name, Unit::Nanoseconds, OURS)],
     )
 }
@@ -106,6 +107,7 @@ fn borrowed(scale: Scale) -> Group {
     let copies = "kvwatch, copies";
     let owned = "kvwatch, owned";
     let plain_send = "broadcast, owned";
+    let direct_send = "direct, owned";
     let from_slices = [
         row(
             "publish slices with a draft (peers copy them into Bytes)",
@@ -113,11 +115,12 @@ fn borrowed(scale: Scale) -> Group {
         ),
         row("copy slices into Bytes, and publish those", copies),
     ];
-    compare(&job(Passing::Slices), &[BROADCAST], from_slices)
+    compare(&job(Passing::Slices), &[DIRECT, BROADCAST], from_slices)
         .case(copies, OURS, job(Passing::Copies))
         .case(owned, OURS, job(Passing::Owned))
         .case(plain_send, BROADCAST, job(Passing::Owned))
-        .row(row("publish existing Bytes (a plain send)", owned).beside([plain_send]))
+        .case(direct_send, DIRECT, job(Passing::Owned))
+        .row(row("publish existing Bytes (a plain send)", owned).beside([plain_send, direct_send]))
 }
 
 fn quiet_key(scale: Scale) -> Group {

@@ -1,4 +1,4 @@
-//! The whole curve, from a quiet store to a saturated one, beside two peers on tokio's channels.
+//! The whole curve, from a quiet store to a saturated one, beside three peers on tokio's channels.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::scale::Scale;
 use crate::cell::{Cell, Load, Publisher, Watchers};
 use crate::group::Group;
 use crate::jobs::{Job, Sweep};
-use crate::peers::names::{BROADCAST, OURS, ROUTER};
+use crate::peers::names::{BROADCAST, DIRECT, OURS, ROUTER};
 use crate::row::{RowSpec, Unit};
 
 const CASE_MILLIS: usize = 150;
@@ -82,8 +82,8 @@ fn group(cell: Cell, scale: Scale) -> Group {
             has_idle_watcher,
         })
     };
-    let mut group = Group::new("Sweep", &job(true), &[OURS, ROUTER]);
-    let mut peers = vec![ROUTER];
+    let mut group = Group::new("Sweep", &job(true), &[OURS, ROUTER, DIRECT]);
+    let mut peers = vec![ROUTER, DIRECT];
     // A broadcast wakes every receiver, so it competes only without watchers of other keys.
     if cell.watchers.keys() == 1 {
         group = group.case(BROADCAST, BROADCAST, job(false));

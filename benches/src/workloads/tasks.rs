@@ -3,7 +3,7 @@
 use super::scale::Scale;
 use crate::group::Group;
 use crate::jobs::{Job, Tasks};
-use crate::peers::names::{BROADCAST, OURS};
+use crate::peers::names::{BROADCAST, DIRECT, OURS};
 use crate::row::{RowSpec, Unit};
 
 const WORKLOAD: &str = "Tasks";
@@ -23,8 +23,8 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             |what: &str, case: &str| RowSpec::new(format!("{name}, {what}"), Unit::Messages, case);
 
         let delay = row("until the last of 200 watchers has the event", OURS);
-        let delay = delay.beside([BROADCAST]).at_most(2.0, &[BROADCAST]);
-        groups.push(Group::new(WORKLOAD, &job(200, 21), &[OURS, BROADCAST]).row(delay));
+        let delay = delay.beside([BROADCAST, DIRECT]).at_most(2.0, &[BROADCAST]);
+        groups.push(Group::new(WORKLOAD, &job(200, 21), &[OURS, BROADCAST, DIRECT]).row(delay));
 
         let alone = "one watcher";
         let beside_crowd = row("a publish beside 1,000 woken watchers", OURS);
@@ -46,8 +46,8 @@ fn idle(scale: Scale) -> Group {
         events: scale.of(300),
     });
     let row = RowSpec::new("2 idle workers, one watcher, p50", Unit::Microseconds, OURS)
-        .beside([BROADCAST])
+        .beside([BROADCAST, DIRECT])
         .at_most(8.0, &[BROADCAST])
         .headline("latency from task to task on an idle runtime, p50");
-    Group::new(WORKLOAD, &job, &[OURS, BROADCAST]).row(row)
+    Group::new(WORKLOAD, &job, &[OURS, BROADCAST, DIRECT]).row(row)
 }

@@ -19,7 +19,14 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             allocation,
         })
     };
-    let engines = [D_ENGINE, BROADCAST, BROADCAST_ARC, ASYNC_BROADCAST, SLED];
+    let engines = [
+        D_ENGINE,
+        DIRECT,
+        BROADCAST,
+        BROADCAST_ARC,
+        ASYNC_BROADCAST,
+        SLED,
+    ];
     let raw = [
         BUS, MULTIQUEUE, DISRUPTOR, RTRB, CROSSBEAM, FLUME, TOKIO_MPSC, PIPE,
     ];
@@ -30,7 +37,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
         .at_least(0.9, &[PIPE])
         .at_least(8.0, &[D_ENGINE])
         .at_least(1.5, &BROADCASTS);
-    let chunked = [OURS, D_ENGINE, BROADCAST, BROADCAST_ARC];
+    let chunked = [OURS, D_ENGINE, DIRECT, BROADCAST, BROADCAST_ARC];
     let many = RowSpec::new("the same, publish_transactions of 64", Unit::Events, OURS)
         .beside(chunked[1..].iter().copied())
         .at_least(10.0, &[D_ENGINE])

@@ -14,7 +14,14 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             receiving,
         })
     };
-    let peers = [OURS, D_ENGINE, BROADCAST, BROADCAST_ARC, ASYNC_BROADCAST];
+    let peers = [
+        OURS,
+        D_ENGINE,
+        DIRECT,
+        BROADCAST,
+        BROADCAST_ARC,
+        ASYNC_BROADCAST,
+    ];
     let owned = RowSpec::new(
         "1000 watchers of one key, tokio tasks",
         Unit::Deliveries,
@@ -24,7 +31,7 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
     .beside(peers[1..].iter().copied())
     .at_least(7.0, &[D_ENGINE])
     .at_least(1.8, &[BROADCAST, BROADCAST_ARC]);
-    let polled = [OURS, D_ENGINE, BROADCAST, BROADCAST_ARC];
+    let polled = [OURS, D_ENGINE, DIRECT, BROADCAST, BROADCAST_ARC];
     let by_reference = RowSpec::new(
         "the same, one thread polling (ours: recv_batch)",
         Unit::Deliveries,

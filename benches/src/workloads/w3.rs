@@ -2,7 +2,7 @@
 
 use super::scale::{Scale, abbreviate};
 use crate::group::Group;
-use crate::jobs::{InStep, Job, ManyKeys, WatchKind};
+use crate::jobs::{InStep, Job, ManyKeys, WaitingTasks, WatchKind};
 use crate::peers::names::*;
 use crate::row::{RowSpec, Unit};
 
@@ -26,14 +26,14 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
                     warm_up,
                 })
             };
-            let mut group =
-                Group::new("W3", &job(200_000, true), &[OURS, D_ENGINE]).with_watchers(watchers);
+            let mut group = Group::new("W3", &job(200_000, true), &[OURS, D_ENGINE, DIRECT])
+                .with_watchers(watchers);
             let name = format!("one watcher per key, {} keys", abbreviate(watchers));
             let mut row = RowSpec::new(name, Unit::Events, OURS)
                 .headline(
                     (watchers == 100_000).then_some("throughput to 100,000 watchers, one per key"),
                 )
-                .beside([D_ENGINE])
+                .beside([D_ENGINE, DIRECT])
                 .at_least(factor, &[D_ENGINE])
                 .plot("One watcher per key: publish, dispatch and drain", watchers);
             if watchers == LINEAR_PEERS_KEYS {
@@ -45,17 +45,38 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             group.row_and_variant(row, OURS_NOT_INLINE, &job(200_000, true))
         })
         .chain(counts[..3].iter().map(|&watchers| in_step(scale, watchers)))
+        .chain([1000, 100_000].map(|tasks| waiting_tasks(scale, tasks)))
         .collect()
+}
+
+fn waiting_tasks(scale: Scale, tasks: usize) -> Group {
+    let job = Job::WaitingTasks(WaitingTasks {
+        tasks,
+        events: scale.of(200_000),
+    });
+    let peers = [OURS, D_ENGINE, ROUTER, DIRECT, WAKES];
+    let headline = if tasks == 1000 {
+        "throughput to 1,000 waiting tasks, one per key"
+    } else {
+        "throughput to 100,000 waiting tasks, one per key"
+    };
+    let name = format!("one waiting task per key, {} keys", abbreviate(tasks));
+    let row = RowSpec::new(name, Unit::Events, OURS)
+        .headline(headline)
+        .beside(peers[1..].iter().copied())
+        // The goal is 0.65 of direct's time.
+        .at_least(1.54, &[DIRECT]);
+    Group::new("W3", &job, &peers).row(row)
 }
 
 fn in_step(scale: Scale, watchers: usize) -> Group {
     let events = scale.of(300_000);
     let name = format!("the same in a steady stream, {} keys", abbreviate(watchers));
-    let row = RowSpec::new(name, Unit::Events, OURS).beside([D_ENGINE]);
+    let row = RowSpec::new(name, Unit::Events, OURS).beside([D_ENGINE, DIRECT]);
     Group::new(
         "W3",
         &Job::InStep(InStep { watchers, events }),
-        &[OURS, D_ENGINE],
+        &[OURS, D_ENGINE, DIRECT],
     )
     .row(row)
 }

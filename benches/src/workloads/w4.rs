@@ -6,7 +6,7 @@ use crate::jobs::{Job, Latency, Load, Pace, Publish, ReceiverKind, TimedUntil, W
 use crate::peers::names::*;
 use crate::row::{RowSpec, Unit};
 
-const PEERS: [&str; 3] = [D_ENGINE, BROADCAST, BROADCAST_ARC];
+const PEERS: [&str; 4] = [D_ENGINE, DIRECT, BROADCAST, BROADCAST_ARC];
 
 fn job(matching: usize, load: Load, chunk: usize, bursts: usize) -> Job {
     Job::Publish(Publish {
@@ -108,7 +108,7 @@ fn hundred_latency(scale: Scale) -> Group {
         events: scale.of(200),
         pace: Pace::Sleep,
     });
-    let all = [OURS, OURS_NOT_INLINE, D_ENGINE, BROADCAST, BROADCAST_ARC];
+    let all = [&[OURS, OURS_NOT_INLINE], &PEERS[..]].concat();
     let name = "publish to receive, a hundred tokio tasks match, paced, p50";
     Group::new("W4", &job, &all)
         .row(RowSpec::new(name, Unit::Microseconds, OURS).beside(PEERS))

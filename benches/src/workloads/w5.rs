@@ -7,7 +7,7 @@ use crate::peers::names::*;
 use crate::row::{RowSpec, Unit};
 
 pub(super) fn groups(scale: Scale) -> Vec<Group> {
-    let engines = [D_ENGINE, BROADCAST, BROADCAST_ARC, ASYNC_BROADCAST];
+    let engines = [D_ENGINE, DIRECT, BROADCAST, BROADCAST_ARC, ASYNC_BROADCAST];
     let raw = [FLUME, TOKIO_MPSC];
     let blocking = [&engines[..], &[CROSSBEAM], &raw[..]].concat();
     let tasks = [&engines[..], &raw[..]].concat();

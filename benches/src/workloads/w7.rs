@@ -14,8 +14,8 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             publishing,
         })
     };
-    let quiet = [OURS, D_ENGINE, SLED];
-    let busy = [OURS, D_ENGINE];
+    let quiet = [OURS, D_ENGINE, DIRECT, SLED];
+    let busy = [OURS, D_ENGINE, DIRECT];
     let row = |name: &str, peers: &[&'static str]| {
         RowSpec::new(name, Unit::Registrations, OURS)
             .beside(peers[1..].iter().copied())

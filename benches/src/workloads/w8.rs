@@ -43,7 +43,7 @@ fn group(scale: Scale, watchers: usize, rate: u32, receiver: ReceiverKind, name:
         pace: Pace::Rate(rate),
     });
     let raw: &[&'static str] = if watchers == 1 { &[FLUME] } else { &[] };
-    let peers = [&[D_ENGINE, BROADCAST, BROADCAST_ARC], raw].concat();
+    let peers = [&[D_ENGINE, DIRECT, BROADCAST, BROADCAST_ARC], raw].concat();
     let name = format!("{watchers} {name}, {} events/s", abbreviate(rate as usize));
     let row = |what: &str, unit, reading| {
         RowSpec::new(format!("{name}, {what}"), unit, OURS)
@@ -52,7 +52,7 @@ fn group(scale: Scale, watchers: usize, rate: u32, receiver: ReceiverKind, name:
     };
     let mut p50 = row("p50", Unit::Microseconds, 0).headline(headline(watchers, rate, receiver));
     let mut p99 = row("p99", Unit::Microseconds, 1);
-    let rivals = &peers[..3];
+    let rivals = &peers[..4];
     match (watchers, rate, receiver) {
         (1, 1_000_000, receiver) => {
             let is_thread = receiver == ReceiverKind::Thread;
