@@ -2,7 +2,7 @@
 //!
 //! | question | guide |
 //! | --- | --- |
-//! | How do I add watches to my store? | [Add watches](https://github.com/kvwatch/kvwatch/blob/main/docs/library.md) |
+//! | How do I add watches to my store? | [`library`] |
 //! | Which receiver fits my job? | [`choosing`] |
 //! | Where do I publish if a store has multiple writers? | [`writers`] |
 //! | How do I test code that watches? | [`testing`] |
@@ -39,6 +39,7 @@ pub mod choosing;
 pub mod cost;
 pub mod errors;
 pub mod guarantees;
+pub mod library;
 pub mod shutdown;
 pub mod testing;
 pub mod writers;

@@ -1,7 +1,7 @@
 //! A library that adds watches to a key-value store: subscribe to a key, a prefix or a range, and receive every
 //! change once, in order. It was made for the apply path of a Raft node, and fits any store.
 //!
-//! **Start here: [Add watches to your store](https://github.com/kvwatch/kvwatch/blob/main/docs/library.md).**
+//! **Start here: [Add watches to your store](guide::library).**
 //!
 //! The store publishes each change after committing it. Watchers receive it on any thread, or in a task
 //! on any runtime:
@@ -55,6 +55,7 @@
 //!
 //! # Guides
 //!
+//! - [Add watches to your store](guide::library)
 //! - [Choosing a receiver](guide::choosing)
 //! - [Multiple writers](guide::writers)
 //! - [Testing](guide::testing)

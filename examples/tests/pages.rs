@@ -55,6 +55,24 @@ fn watchers_receive_in_threads_and_in_the_tasks_of_each_runtime() {
 }
 
 #[test]
+fn own_store_continues_its_revisions_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    for revision in [2, 4] {
+        let mut command = Command::new(program("own_store"));
+        let done = command
+            .arg(directory.path().join("store"))
+            .output()
+            .unwrap();
+        assert_eq!(
+            String::from_utf8(done.stdout).unwrap(),
+            format!(
+                "the mirror has 1 key at revision {revision}\nthe cache has {{b\"app/port\": b\"80\"}}\n"
+            )
+        );
+    }
+}
+
+#[test]
 fn workers_share_the_events_of_a_watch() {
     let out = run("flume");
     for job in 1..=100 {

@@ -29,6 +29,7 @@ mod mirror_views;
 mod model;
 mod numbers;
 mod orderings;
+mod own_store;
 mod progress;
 mod promises;
 #[cfg(feature = "sources")]

@@ -103,10 +103,15 @@ fn every_link_within_the_repository_leads_somewhere() {
 #[test]
 fn every_program_in_a_document_is_compiled() {
     let tested = fs::read_to_string(repository().join("tests/support/lib.rs")).unwrap();
+    let examples = programs(&repository().join("examples"));
     for (path, text) in documents() {
-        // `rs` would be shown like `rust`. Neither of these is compiled.
-        for fence in ["```rs\n", "```rust,ignore"] {
-            assert!(!text.contains(fence), "{}: {fence}", path.display());
+        // `rs` would be shown like `rust`, but not compiled.
+        assert!(!text.contains("```rs\n"), "{}", path.display());
+        // A block that does not compile alone must be a part of an example.
+        for rest in text.split("```rust,ignore").skip(1) {
+            let (part, _) = rest.split_once("```").unwrap();
+            let is_shown = examples.iter().any(|(_, code)| code.contains(part));
+            assert!(is_shown, "{}: no example has {part}", path.display());
         }
         let has_programs = text.contains("```rust");
         let name = path

@@ -72,6 +72,9 @@ mod documents {
     #[doc = include_str!("../../docs/reference/http.md")]
     mod http_reference {}
 
+    #[doc = include_str!("../../docs/guarantees.md")]
+    mod guarantees {}
+
     #[doc = include_str!("../../docs/library.md")]
     mod library {}
 

@@ -2,4 +2,5 @@
 //!
 //! See also [`Watcher`](crate::Watcher), [`Publisher`](crate::Publisher), [`Builder`](crate::Builder),
 //! [`Lagged`](crate::Lagged), [`Lineage`](crate::Lineage), [`Replay`](crate::Replay).
-#![doc = include_str!("guarantees.md")]
+// `kvwatch-tests` runs the program, which needs more of tokio.
+#![cfg_attr(not(doctest), doc = include_str!("guarantees.md"))]

@@ -8,6 +8,7 @@ from manual.pages import ROOT, Block, Command, Directive, Heading, Step, command
 from manual.sandbox import Sandbox
 from manual.shell import Job
 
+RUST = ("rust", "rust,ignore")
 SERVER = r"\bkvwatch serve\b(?![\s\S]*--explain)|\bkvwatch-server( -|$)|^etcd -"
 # Commands that do not end, and what each prints when it is ready.
 LIVE = {
@@ -30,7 +31,7 @@ def check_is_tested(block: Block, page: str, text: str) -> None:
     elif "file" in marks:
         assert text.count(marks["file"].split("/")[-1]) > 1, f"nothing uses {marks['file']}"
     elif not marks.keys() & {"diagram", "output"}:
-        is_tested = block.language in ("rust", "sh", "console") and not block.text.startswith("#!/")
+        is_tested = block.language in (*RUST, "sh", "console") and not block.text.startswith("#!/")
         assert is_tested, f"nothing tests the block at {page}:{block.line}: see tests/command/manual/README.md"
 
 
@@ -89,7 +90,7 @@ class Runner:
 
     def block(self, block: Block) -> None:
         marks = block.marks
-        if block.language == "rust" or marks.keys() & {"by", "diagram", "skip"}:
+        if block.language in RUST or marks.keys() & {"by", "diagram", "skip"}:
             return
         if "file" in marks:
             self.sandbox.write(marks["file"], self.sandbox.localize(block.text))

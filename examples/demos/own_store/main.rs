@@ -1,0 +1,187 @@
+//! A store with watches, and two copies of it: `cargo run -p kvwatch-examples --example own_store -- FILE`.
+//! `docs/library.md` explains each part.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use kvwatch::mirror::{Snapshot, SnapshotRequest};
+use kvwatch::{Builder, Bytes, Draft, Event, Hub, Mirror, Publisher};
+use kvwatch::{RecvError, Revision, Selector, Watcher};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+const DATA: TableDefinition<&[u8], &[u8]> = TableDefinition::new("data");
+const REVISION: TableDefinition<(), Revision> = TableDefinition::new("revision");
+
+pub(crate) struct Store {
+    database: Database,
+    publisher: Mutex<Publisher>,
+    pub(crate) hub: Hub,
+}
+
+/// The revision of the last commit, or 0 in a new store.
+fn last_revision(table: &impl ReadableTable<(), Revision>) -> Result<Revision> {
+    Ok(table.get(())?.map_or(0, |last| last.value()))
+}
+
+impl Store {
+    /// Commits puts and deletes together. A key without a value is deleted.
+    pub(crate) fn write(&self, writes: &[(&str, Option<&str>)]) -> Result<Revision> {
+        // This lock orders the commits. Hold it until the publish returns.
+        let mut publisher = self.publisher.lock().unwrap();
+        drop(publisher.reserve()?); // Fails after `close`, while nothing is committed yet.
+        let transaction = self.database.begin_write()?;
+        let revision = last_revision(&transaction.open_table(REVISION)?)? + 1;
+        transaction.open_table(REVISION)?.insert((), revision)?;
+
+        let mut draft = publisher.draft();
+        draft.at(revision);
+        if let Err(error) = apply(&transaction, writes, &mut draft) {
+            draft.rollback(revision);
+            return Err(error);
+        }
+        transaction.commit()?;
+        Ok(draft.publish()?)
+    }
+}
+
+fn apply(
+    transaction: &WriteTransaction,
+    writes: &[(&str, Option<&str>)],
+    draft: &mut Draft<'_>,
+) -> Result<()> {
+    let mut data = transaction.open_table(DATA)?;
+    for &(key, value) in writes {
+        if key.is_empty() {
+            return Err("a key must not be empty".into());
+        }
+        if let Some(value) = value {
+            data.insert(key.as_bytes(), value.as_bytes())?;
+            draft.put(key, value);
+        } else if data.remove(key.as_bytes())?.is_some() {
+            draft.delete(key);
+        }
+    }
+    Ok(())
+}
+
+impl Store {
+    /// Reads some keys and their revision, in one transaction.
+    pub(crate) fn read(&self, keys: &Selector) -> Result<Snapshot> {
+        let transaction = self.database.begin_read()?;
+        let mut snapshot = Snapshot::at(last_revision(&transaction.open_table(REVISION)?)?);
+        for row in transaction.open_table(DATA)?.iter()? {
+            let (key, value) = row?;
+            if keys.matches(key.value()) {
+                snapshot.insert_copy(key.value(), value.value());
+            }
+        }
+        Ok(snapshot)
+    }
+}
+
+pub(crate) struct Cache {
+    keys: Selector,
+    pub(crate) rows: BTreeMap<Bytes, Bytes>,
+    /// The revision of the last read. The rows already contain every event up to it.
+    read_at: Revision,
+}
+
+impl Cache {
+    pub(crate) fn start(store: &Store, keys: Selector) -> Result<(Self, Watcher)> {
+        // Watch first, or a commit could fall between the read and the watch.
+        let watcher = store.hub.watch(keys.clone())?;
+        Ok((Self::read(store, keys)?, watcher))
+    }
+
+    fn read(store: &Store, keys: Selector) -> Result<Self> {
+        let view = store.read(&keys)?.into_view();
+        let rows = view.iter().map(|(key, value)| (key.clone(), value.clone()));
+        Ok(Self {
+            keys,
+            rows: rows.collect(),
+            read_at: view.revision(),
+        })
+    }
+
+    fn apply(&mut self, event: &Event) {
+        if event.revision() <= self.read_at {
+            return;
+        }
+        match event.value_bytes() {
+            Some(value) => self.rows.insert(event.key_bytes(), value),
+            None => self.rows.remove(&event.key_bytes()),
+        };
+    }
+}
+
+impl Cache {
+    /// Takes one item of the watcher.
+    pub(crate) fn handle(
+        &mut self,
+        store: &Store,
+        item: std::result::Result<Event, RecvError>,
+    ) -> Result<()> {
+        match item {
+            Ok(event) => self.apply(&event),
+            Err(RecvError::Lagged(_)) => *self = Self::read(store, self.keys.clone())?,
+            Err(failed @ RecvError::Closed(_)) => return Err(failed.into()),
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn mirror(store: Arc<Store>, keys: Selector) -> Result<Mirror> {
+    let hub = store.hub.clone();
+    let read = move |request: SnapshotRequest| store.read(request.selector());
+    let (mirror, mut driver) = Mirror::watch(&hub, keys, read)?;
+    thread::spawn(move || driver.run_retrying(kvwatch::Backoff::default()));
+    Ok(mirror)
+}
+
+impl Store {
+    pub(crate) fn open(path: &Path, engine: Builder) -> Result<Self> {
+        let database = Database::create(path)?;
+        let transaction = database.begin_write()?;
+        transaction.open_table(DATA)?; // Creates it, so that a new store can be read.
+        let last = last_revision(&transaction.open_table(REVISION)?)?;
+        transaction.commit()?;
+
+        let (publisher, hub) = engine.start_revision(last).spawn()?;
+        Ok(Self {
+            database,
+            publisher: Mutex::new(publisher),
+            hub,
+        })
+    }
+}
+
+impl Store {
+    pub(crate) fn close(&self) -> Result<()> {
+        let mut publisher = self.publisher.lock().unwrap();
+        Ok(publisher.close(Duration::from_secs(60))?)
+    }
+}
+
+fn main() -> Result<()> {
+    let path = std::env::args_os().nth(1).ok_or("name the store's file")?;
+    let store = Arc::new(Store::open(path.as_ref(), Builder::new())?);
+    let mirror = mirror(store.clone(), Selector::prefix("app/"))?;
+    let (mut cache, mut watcher) = Cache::start(&store, Selector::prefix("app/"))?;
+
+    store.write(&[("app/port", Some("80")), ("web/port", Some("443"))])?;
+    let revision = store.write(&[("app/missing", None)])?; // This commit changes nothing.
+    let view = mirror.wait_for(revision, Duration::from_secs(60))?;
+    println!("the mirror has {} key at revision {revision}", view.len());
+
+    store.close()?;
+    for item in watcher.iter() {
+        cache.handle(&store, item)?;
+    }
+    println!("the cache has {:?}", cache.rows);
+    Ok(())
+}

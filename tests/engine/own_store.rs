@@ -1,0 +1,135 @@
+//! The store of `docs/library.md`, with several writers, lags and restarts.
+
+#[path = "../../examples/demos/own_store/main.rs"]
+#[allow(dead_code, reason = "`main` runs in the tests of the examples")]
+mod example;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread;
+
+use futures::StreamExt as _;
+use futures::channel::oneshot;
+use futures::executor::block_on;
+use kvwatch::mirror::View;
+use kvwatch::{Builder, Bytes, Selector, Watcher};
+use kvwatch_tests::{HANG, eventually};
+
+use self::example::{Cache, Store};
+
+type Rows = BTreeMap<Bytes, Bytes>;
+
+fn keys() -> Selector {
+    Selector::prefix("app/")
+}
+
+fn rows(view: &View) -> Rows {
+    let rows = view.iter();
+    rows.map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
+}
+
+/// A third of the commits change nothing, and a sixth of the transactions fail halfway.
+fn write(store: &Store, seed: u64) {
+    let mut random = fastrand::Rng::with_seed(seed);
+    for round in 0..30 {
+        let [key, other] = [(); 2].map(|()| format!("app/{}", random.u8(..)));
+        let value = format!("{seed}-{round}");
+        let put = (key.as_str(), Some(value.as_str()));
+        match round % 6 {
+            0 | 1 => _ = store.write(&[("app/missing", None)]).unwrap(),
+            2 => _ = store.write(&[put, ("", None)]).unwrap_err(),
+            3 => {
+                _ = store
+                    .write(&[put, (&other, None), ("web/a", Some(""))])
+                    .unwrap()
+            }
+            _ => _ = store.write(&[put, (&other, Some(&value))]).unwrap(),
+        }
+    }
+}
+
+/// Runs `beside` while four threads write.
+fn write_beside(store: &Store, seed: u64, beside: impl FnOnce()) {
+    thread::scope(|scope| {
+        for writer in 0..4 {
+            scope.spawn(move || write(store, seed * 4 + writer));
+        }
+        beside();
+    });
+}
+
+async fn follow(store: Arc<Store>, mut cache: Cache, mut watcher: Watcher) -> Rows {
+    while let Some(item) = watcher.next().await {
+        cache.handle(&store, item).unwrap();
+    }
+    cache.rows
+}
+
+/// Starts a copy for a thread, for tokio and for async-std. The returned function lets them receive.
+fn start_copies(
+    store: &Arc<Store>,
+    tokio: &tokio::runtime::Runtime,
+) -> impl FnOnce() -> [oneshot::Receiver<Rows>; 3] + use<> {
+    let copies = [(); 3].map(|()| (store.clone(), Cache::start(store, keys()).unwrap()));
+    let tokio = tokio.handle().clone();
+    move || {
+        let [on_thread, on_tokio, on_async_std] = copies;
+        let (from_thread, thread_rows) = oneshot::channel();
+        thread::spawn(move || {
+            let (store, (mut cache, mut watcher)) = on_thread;
+            for item in watcher.iter() {
+                cache.handle(&store, item).unwrap();
+            }
+            from_thread.send(cache.rows)
+        });
+        let task = |(store, (cache, watcher))| {
+            let (done, rows) = oneshot::channel();
+            (
+                async { done.send(follow(store, cache, watcher).await) },
+                rows,
+            )
+        };
+        let (future, tokio_rows) = task(on_tokio);
+        tokio.spawn(future);
+        let (future, async_std_rows) = task(on_async_std);
+        async_std::task::spawn(future);
+        [thread_rows, tokio_rows, async_std_rows]
+    }
+}
+
+#[test]
+fn every_copy_equals_the_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let tokio = tokio::runtime::Runtime::new().unwrap();
+    for start in 0..3 {
+        let engine = Builder::new().history_events(8).queue_capacity(4);
+        let store = Arc::new(Store::open(&directory.path().join("store"), engine).unwrap());
+        let mirror = example::mirror(store.clone(), keys()).unwrap();
+        let mut copies = Vec::from(start_copies(&store, &tokio)());
+
+        // These copies receive nothing until the history has lost their events.
+        let release_slow = start_copies(&store, &tokio);
+        write_beside(&store, start * 2, || {
+            copies.extend(start_copies(&store, &tokio)());
+        });
+        write_beside(&store, start * 2 + 1, || copies.extend(release_slow()));
+        eventually("the slow copies lag", || store.hub.stats().lagged >= 3);
+        // These follow many empty commits, and precede further changes.
+        copies.extend(start_copies(&store, &tokio)());
+        store
+            .write(&[("app/late", Some(&start.to_string()))])
+            .unwrap();
+
+        let stored = store.read(&keys()).unwrap().into_view();
+        store.close().unwrap();
+        store.write(&[("app/closed", Some(""))]).unwrap_err();
+        for copy in copies {
+            assert_eq!(block_on(copy).unwrap(), rows(&stored));
+        }
+        let view = mirror.wait_for(stored.revision(), HANG).unwrap();
+        assert_eq!(rows(&view), rows(&stored));
+        assert_eq!(store.read(&keys()).unwrap().revision(), stored.revision());
+        eventually("the file is free", || Arc::strong_count(&store) == 1);
+    }
+}
