@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use tokio::runtime;
 
-use super::receivers::{WatchKind, publish_all};
+use super::receivers::{self, WatchKind, publish_all};
 use crate::events::{self, WARM_UP};
 use crate::peer::{Hub, Output, Peer, Setup};
 use crate::progress::{Progress, Window};
@@ -28,7 +28,8 @@ impl WaitingTasks {
             runtime: runtime.handle().clone(),
             capacity: setup.capacity,
         });
-        let last = WARM_UP + self.events;
+        let warm_up = receivers::warm_up(peer, WARM_UP.max(self.tasks));
+        let last = warm_up + self.events;
         let progress = Arc::new(Progress::new(1, last as u64));
         let received = Arc::new(AtomicU64::new(0));
         for number in 0..self.tasks {
@@ -39,15 +40,14 @@ impl WaitingTasks {
                 Arc::clone(&progress),
             ));
         }
-        let keys = events::random(self.tasks).take(last).map(events::key);
-        let mut events = events::from_keys(1, keys).into_iter();
-        // Spawned tasks start in order, so all others wait once this one has run.
-        let started = runtime.block_on(runtime.spawn(async {}));
-        started.expect("it does not panic");
+        // The warm-up reaches every task, so that each waits when the clock starts.
+        let in_turn = (0..self.tasks).cycle().take(warm_up);
+        let numbers = in_turn.chain(events::random(self.tasks).take(self.events));
+        let mut events = events::from_keys(1, numbers.map(events::key)).into_iter();
 
         let mut window = Window::new(&progress);
-        publish_all(&mut input, &mut window, events.by_ref().take(WARM_UP));
-        progress.wait_for(WARM_UP as u64);
+        publish_all(&mut input, &mut window, events.by_ref().take(warm_up));
+        progress.wait_for(warm_up as u64);
         let start = Instant::now();
         publish_all(&mut input, &mut window, events.by_ref());
         progress.wait_for(last as u64);

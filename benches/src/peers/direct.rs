@@ -53,18 +53,37 @@ impl Peer for Direct {
     }
 }
 
+impl Channels {
+    /// Takes the lock once for all events.
+    #[inline]
+    fn send(&self, events: impl IntoIterator<Item = Event>) {
+        let by_key = self.by_key.read().expect("no holder panics");
+        for event in events {
+            let channels = by_key.get(&event.key);
+            let Some((last, others)) = channels.and_then(|all| all.split_last()) else {
+                continue;
+            };
+            // A send cannot fail, because a watcher leaves the map before it drops its channel.
+            for channel in others {
+                _ = channel.sender.send(event.clone());
+            }
+            _ = last.sender.send(event);
+        }
+    }
+}
+
 impl Input for Arc<Channels> {
     #[inline]
     fn publish(&mut self, event: Event) {
-        let by_key = self.by_key.read().expect("no holder panics");
-        let Some((last, others)) = by_key.get(&event.key).and_then(|all| all.split_last()) else {
-            return;
-        };
-        // A send cannot fail, because a watcher leaves the map before it drops its channel.
-        for channel in others {
-            _ = channel.sender.send(event.clone());
-        }
-        _ = last.sender.send(event);
+        self.send([event]);
+    }
+
+    async fn apply(&mut self, events: impl Iterator<Item = Event> + Send) {
+        self.send(events);
+    }
+
+    fn publish_chunk(&mut self, events: &mut Vec<Event>) {
+        self.send(events.drain(..));
     }
 }
 
