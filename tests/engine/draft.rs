@@ -216,3 +216,50 @@ fn later_transaction_continues_after_a_rollback() {
     });
     assert_eq!(found, ["2 b", "2 c"]);
 }
+
+#[test]
+fn unnamed_rollback_finds_a_restarted_transaction() {
+    let found = published(|draft| {
+        draft.at(1).put("a", "").at(2).put("b", "").rollback(2);
+        assert!(draft.put("c", "").rollback(None));
+        assert!(!draft.rollback(None));
+    });
+    assert_eq!(found, ["1 a"]);
+}
+
+#[test]
+fn repeated_rollback_redirects_no_change() {
+    let found = published(|draft| {
+        draft.at(1).put("a", "").publish().unwrap();
+        draft.rollback(1);
+        draft.put("b", "").at(3).rollback(3);
+        draft.at(4).rollback(4);
+        draft.rollback(3);
+        draft.put("c", "");
+    });
+    assert_eq!(found, ["1 a", "2 b", "4 c"]);
+}
+
+#[test]
+fn rollback_leaves_an_unordered_draft_refused() {
+    let found = received(|draft| {
+        draft.at(5).put("a", "").at(3).put("b", "");
+        assert!(!draft.rollback(3));
+        assert_eq!(draft.publish().unwrap_err().input().len(), 2);
+        assert!(draft.at(6).rollback(6));
+    });
+    assert_eq!(found, ["lag"]);
+}
+
+#[test]
+fn retried_chunk_may_roll_back_an_entry() {
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let mut watcher = hub.watch("k").unwrap();
+    // The first commit fails.
+    publisher.draft().at(1).at(2).at(3);
+    let mut draft = publisher.draft();
+    draft.at(1).put("k", "").at(2).put("k", "").rollback(2);
+    draft.at(3).put("k", "").publish().unwrap();
+    let revisions = watcher.try_iter().map(|event| event.unwrap().revision());
+    assert_eq!(Vec::from_iter(revisions), [1, 3]);
+}

@@ -13,7 +13,8 @@ use futures::channel::oneshot;
 use futures::executor::block_on;
 use kvwatch::mirror::View;
 use kvwatch::{Builder, Bytes, Selector, Watcher};
-use kvwatch_tests::{HANG, eventually};
+use kvwatch_tests::HANG;
+use redb::TableDefinition;
 
 use self::example::{Cache, Store};
 
@@ -81,6 +82,7 @@ fn start_copies(
             for item in watcher.iter() {
                 cache.handle(&store, item).unwrap();
             }
+            drop(store);
             from_thread.send(cache.rows)
         });
         let task = |(store, (cache, watcher))| {
@@ -105,7 +107,7 @@ fn every_copy_equals_the_store() {
     for start in 0..3 {
         let engine = Builder::new().history_events(8).queue_capacity(4);
         let store = Arc::new(Store::open(&directory.path().join("store"), engine).unwrap());
-        let mirror = example::mirror(store.clone(), keys()).unwrap();
+        let (mirror, mirror_thread) = example::mirror(store.clone(), keys()).unwrap();
         let mut copies = Vec::from(start_copies(&store, &tokio)());
 
         // These copies receive nothing until the history has lost their events.
@@ -114,7 +116,6 @@ fn every_copy_equals_the_store() {
             copies.extend(start_copies(&store, &tokio)());
         });
         write_beside(&store, start * 2 + 1, || copies.extend(release_slow()));
-        eventually("the slow copies lag", || store.hub.stats().lagged >= 3);
         // These follow many empty commits, and precede further changes.
         copies.extend(start_copies(&store, &tokio)());
         store
@@ -127,9 +128,29 @@ fn every_copy_equals_the_store() {
         for copy in copies {
             assert_eq!(block_on(copy).unwrap(), rows(&stored));
         }
+        assert!(store.hub.stats().lagged >= 3);
         let view = mirror.wait_for(stored.revision(), HANG).unwrap();
         assert_eq!(rows(&view), rows(&stored));
         assert_eq!(store.read(&keys()).unwrap().revision(), stored.revision());
-        eventually("the file is free", || Arc::strong_count(&store) == 1);
+        mirror_thread.join().unwrap();
     }
+}
+
+#[test]
+fn close_reports_an_unpublished_commit() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(&directory.path().join("store"), Builder::new()).unwrap();
+    let (mut cache, mut watcher) = Cache::start(&store, keys()).unwrap();
+    let transaction = store.database.begin_write().unwrap();
+    let data = transaction.open_table(TableDefinition::<&[u8], &[u8]>::new("data"));
+    data.unwrap().insert(&b"app/a"[..], &b"1"[..]).unwrap();
+    let revision = transaction.open_table(TableDefinition::<(), u64>::new("revision"));
+    revision.unwrap().insert((), 1).unwrap();
+    transaction.commit().unwrap();
+
+    store.close().unwrap();
+    for item in watcher.iter() {
+        cache.handle(&store, item).unwrap();
+    }
+    assert_eq!(cache.rows, Rows::from([("app/a".into(), "1".into())]));
 }

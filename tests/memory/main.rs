@@ -68,6 +68,19 @@ fn draft_allocates_nothing_per_short_change() {
 }
 
 #[test]
+fn rollback_frees_a_large_draft() {
+    let _alone = ALONE.lock();
+    let (mut publisher, _hub, _dispatcher) = Builder::new().build().unwrap();
+    let start = HEAP.allocated();
+    let mut draft = publisher.draft();
+    for _ in 0..100_000 {
+        draft.put([1; 16], [2; 64]);
+    }
+    assert!(draft.rollback(None));
+    assert!(HEAP.allocated() < start + (1 << 20));
+}
+
+#[test]
 fn empty_ingress_holds_no_memory() {
     let _alone = ALONE.lock();
     let small = Builder::new().ingress_capacity(16).build().unwrap();

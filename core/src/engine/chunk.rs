@@ -65,28 +65,22 @@ impl Chunk {
         *changes += 1;
     }
 
-    /// Removes the entries with this revision, and returns whether there was one.
-    ///
-    /// The search runs backwards, and ends at a lower revision. It misses an entry only if the chunk is out of order.
+    /// Removes the entry with this revision, and returns whether there was one. The entries must be [in order](Self::check).
     pub(crate) fn remove(&mut self, revision: Revision) -> bool {
-        let before = self.entries.len();
-        let mut end = self.records.len();
-        for nth in (0..before).rev() {
-            let (found, changes) = self.entries[nth];
-            if found < revision {
-                break;
-            }
-            let start = end - changes;
-            if found == revision {
-                self.records.remove(start..end);
-                self.entries.remove(nth);
-            }
-            end = start;
+        let Some(nth) = self.position(revision) else {
+            return false;
+        };
+        self.entries.remove(nth);
+        if self.entries.is_empty() {
+            self.clear();
+        } else {
+            self.records.remove(revision);
         }
-        self.entries.len() < before
+        true
     }
 
     /// The revision of the last entry.
+    #[inline]
     pub(crate) fn last_revision(&self) -> Option<Revision> {
         self.entries.last().map(|entry| entry.0)
     }
@@ -114,10 +108,14 @@ impl Chunk {
 
     /// Whether an entry has this revision. The entries must be [in order](Self::check).
     pub(crate) fn contains(&self, revision: Revision) -> bool {
+        self.position(revision).is_some()
+    }
+
+    fn position(&self, revision: Revision) -> Option<usize> {
         let found = self
             .entries
             .binary_search_by_key(&revision, |entry| entry.0);
-        found.is_ok()
+        found.ok()
     }
 
     /// The keys of all changes.

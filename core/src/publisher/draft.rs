@@ -11,8 +11,10 @@ use crate::sync::trace::emit;
 /// Changes that are copied from borrowed keys and values, and then published together. Returned by [`Publisher::draft`].
 ///
 /// Call [`at`](Self::at) with the store's revision before each transaction. Without it, the changes form one transaction
-/// under the next revision, and an empty draft takes none: a store that counts its commits would get ahead. Keys and values of up to 512 bytes go into one buffer, and longer ones take one
-/// allocation each. The next draft reuses that buffer, up to 256 changes or 256 KiB.
+/// under the next revision, and an empty draft takes none: a store that counts its commits would get ahead.
+///
+/// Keys and values of up to 512 bytes go into one buffer, and longer ones take one allocation each. The next draft
+/// reuses that buffer, up to 256 changes or 256 KiB.
 ///
 /// ```
 /// # use kvwatch_core::Builder;
@@ -35,12 +37,12 @@ use crate::sync::trace::emit;
 #[must_use = "a draft publishes nothing until you call `publish`"]
 pub struct Draft<'a> {
     publisher: &'a mut Publisher,
-    /// Only the store's own revisions can be skipped. The engine gives its own to the next publish.
-    has_store_revisions: bool,
-    /// Whether the first transaction began without `at`.
-    has_unnamed: bool,
-    /// The revision that the next change begins again after a rollback, so that it joins no earlier transaction.
-    rolled_back: Option<Revision>,
+    /// The store's revision for the next change. `None` if the engine chooses it, which it then never skips.
+    current: Option<Revision>,
+    /// The last transaction that a change has begun, instead of `at`.
+    unnamed: Option<Revision>,
+    /// Whether the revisions increase. Otherwise a revision names no single transaction, and `publish` refuses them all.
+    is_ordered: bool,
 }
 
 /// # Publishing borrowed keys and values
@@ -64,9 +66,9 @@ impl Publisher {
         }
         Draft {
             publisher: self,
-            has_store_revisions: false,
-            has_unnamed: false,
-            rolled_back: None,
+            current: None,
+            unnamed: None,
+            is_ordered: true,
         }
     }
 }
@@ -76,8 +78,8 @@ impl Draft<'_> {
     /// transaction may stay empty.
     #[inline]
     pub fn at(&mut self, revision: Revision) -> &mut Self {
-        self.has_store_revisions = true;
-        self.rolled_back = None;
+        self.is_ordered &= self.publisher.drafted.last_revision() < Some(revision);
+        self.current = Some(revision);
         self.publisher.drafted.begin(revision);
         self
     }
@@ -104,12 +106,10 @@ impl Draft<'_> {
     /// ```
     #[inline]
     pub fn push(&mut self, key: &[u8], value: Option<&[u8]>, prev: PrevValue<&[u8]>) -> &mut Self {
-        if let Some(revision) = self.rolled_back {
-            self.at(revision);
-        } else if self.publisher.drafted.len() == 0 {
-            let next = self.publisher.revision() + 1;
-            self.publisher.drafted.begin(next);
-            self.has_unnamed = true;
+        let revision = self.current.unwrap_or(self.publisher.revision() + 1);
+        if self.publisher.drafted.last_revision() != Some(revision) {
+            self.publisher.drafted.begin(revision);
+            self.unnamed = Some(revision);
         }
         self.publisher.drafted.push_borrowed(key, value, prev);
         self
@@ -119,10 +119,13 @@ impl Draft<'_> {
     /// transaction that began without [`at`](Self::at). Returns whether the draft had that transaction.
     ///
     /// All other transactions stay, so you may repeat the call, or make it before the failed transaction's `at`. Watchers
-    /// get neither an event nor a lag, and the store may skip the revision or use it again. A further change without `at`
-    /// begins the transaction again, unless a later one has begun.
+    /// get neither an event nor a lag. A further change without `at` begins the transaction again, unless a later one has begun.
     ///
+    /// The revision is then free. If the store has used it up, as a failed Raft entry does, call `at` again to publish it empty.
     /// If you cannot tell whether the store has committed, drop the draft instead.
+    ///
+    /// The call moves all later changes, so take several transactions back from the newest to the oldest. It does nothing
+    /// after a refused publish, or in a draft whose revisions do not increase, which `publish` refuses.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Selector};
@@ -138,19 +141,27 @@ impl Draft<'_> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn rollback(&mut self, revision: impl Into<Option<Revision>>) -> bool {
-        let next = self.publisher.revision() + 1;
-        let drafted = &mut self.publisher.drafted;
-        let Some(revision) = revision.into() else {
-            return mem::take(&mut self.has_unnamed) && drafted.remove(next);
+        if !self.is_ordered {
+            return false;
+        }
+        let Publisher {
+            sender, drafted, ..
+        } = &mut *self.publisher;
+        let named = revision.into();
+        if named > Some(sender.last()) {
+            // The failed transaction may not have begun, and its further changes must not join the one before.
+            self.current = self.current.max(named);
+        }
+        let Some(revision) = named.or(self.unnamed) else {
+            return false;
         };
-        let is_removed = drafted.remove(revision);
-        if is_removed && revision == next {
-            self.has_unnamed = false;
+        self.unnamed.take_if(|unnamed| *unnamed == revision);
+        if !drafted.remove(revision) {
+            return false;
         }
-        if drafted.last_revision() < Some(revision) {
-            self.rolled_back = Some(revision);
-        }
-        is_removed
+        // The store has run this transaction again, so an earlier attempt was not committed either.
+        sender.note_rolled_back(revision);
+        true
     }
 
     /// Publishes the transactions, and returns the last published revision. The draft is then empty, and can take
@@ -192,9 +203,9 @@ impl Draft<'_> {
         let Publisher {
             sender, drafted, ..
         } = &mut *self.publisher;
-        self.has_unnamed = false;
-        self.rolled_back = None;
-        let sent = if mem::take(&mut self.has_store_revisions) {
+        self.unnamed = None;
+        self.is_ordered = true;
+        let sent = if self.current.take().is_some() {
             sender.send_entries(drafted, wait)
         } else {
             sender.send_chunk(drafted, wait)
@@ -207,7 +218,7 @@ impl Draft<'_> {
         let Publisher {
             sender, drafted, ..
         } = &mut *self.publisher;
-        if self.has_store_revisions {
+        if self.current.is_some() {
             sender.note_unpublished(drafted.revisions());
         }
         let changes = drafted.records.len();

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kvwatch::mirror::{Snapshot, SnapshotRequest};
-use kvwatch::{Builder, Bytes, Draft, Event, Hub, Mirror, Publisher};
+use kvwatch::{Backoff, Builder, Bytes, Draft, Event, Hub, Mirror, Publisher};
 use kvwatch::{RecvError, Revision, Selector, Watcher};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
@@ -18,7 +18,7 @@ const DATA: TableDefinition<&[u8], &[u8]> = TableDefinition::new("data");
 const REVISION: TableDefinition<(), Revision> = TableDefinition::new("revision");
 
 pub(crate) struct Store {
-    database: Database,
+    pub(crate) database: Database,
     publisher: Mutex<Publisher>,
     pub(crate) hub: Hub,
 }
@@ -135,12 +135,16 @@ impl Cache {
     }
 }
 
-pub(crate) fn mirror(store: Arc<Store>, keys: Selector) -> Result<Mirror> {
+pub(crate) fn mirror(store: Arc<Store>, keys: Selector) -> Result<(Mirror, JoinHandle<()>)> {
     let hub = store.hub.clone();
     let read = move |request: SnapshotRequest| store.read(request.selector());
     let (mirror, mut driver) = Mirror::watch(&hub, keys, read)?;
-    thread::spawn(move || driver.run_retrying(kvwatch::Backoff::default()));
-    Ok(mirror)
+    let thread = thread::spawn(move || {
+        if let Err(error) = driver.run_retrying(Backoff::default()) {
+            eprintln!("the mirror has stopped: {error}");
+        }
+    });
+    Ok((mirror, thread))
 }
 
 impl Store {
@@ -162,15 +166,27 @@ impl Store {
 
 impl Store {
     pub(crate) fn close(&self) -> Result<()> {
-        let mut publisher = self.publisher.lock().unwrap();
+        let locked = self.publisher.lock();
+        // The panic of a writer must not keep the consumers waiting.
+        let mut publisher = locked.unwrap_or_else(PoisonError::into_inner);
+        // A write that failed may have committed, without a publish. Watchers then get a lag.
+        if let Ok(last) = self.revision()
+            && last > publisher.revision()
+        {
+            publisher.lost(last)?;
+        }
         Ok(publisher.close(Duration::from_secs(60))?)
+    }
+
+    fn revision(&self) -> Result<Revision> {
+        last_revision(&self.database.begin_read()?.open_table(REVISION)?)
     }
 }
 
 fn main() -> Result<()> {
     let path = std::env::args_os().nth(1).ok_or("name the store's file")?;
     let store = Arc::new(Store::open(path.as_ref(), Builder::new())?);
-    let mirror = mirror(store.clone(), Selector::prefix("app/"))?;
+    let (mirror, mirror_thread) = mirror(store.clone(), Selector::prefix("app/"))?;
     let (mut cache, mut watcher) = Cache::start(&store, Selector::prefix("app/"))?;
 
     store.write(&[("app/port", Some("80")), ("web/port", Some("443"))])?;
@@ -183,5 +199,6 @@ fn main() -> Result<()> {
         cache.handle(&store, item)?;
     }
     println!("the cache has {:?}", cache.rows);
+    mirror_thread.join().expect("the mirror does not panic");
     Ok(())
 }

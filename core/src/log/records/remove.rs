@@ -1,19 +1,24 @@
 //! Removing records that are not shared yet.
 
-use std::ops::Range;
-
 use super::{ABSENT, MAX_COPIED, Records, SHARED, UNAVAILABLE};
+use crate::change::Revision;
 
 impl Records {
-    /// Removes some records with their bytes, and keeps the memory. Takes time for the records from the first of them on.
-    pub(crate) fn remove(&mut self, range: Range<usize>) {
-        let (bytes_start, shared_start) = self.offsets(range.start);
-        let (bytes_end, shared_end) = self.offsets(range.end);
+    /// Removes the records of a revision with their bytes, and keeps the memory. The records must be in order.
+    pub(crate) fn remove(&mut self, revision: Revision) {
+        let start = self
+            .list
+            .partition_point(|record| record.revision < revision);
+        let end = self
+            .list
+            .partition_point(|record| record.revision <= revision);
+        let (bytes_start, shared_start) = self.offsets(start);
+        let (bytes_end, shared_end) = self.offsets(end);
         self.bytes.drain(bytes_start..bytes_end);
         for bytes in self.shared.0.drain(shared_start..shared_end) {
             self.shared_bytes -= bytes.len();
         }
-        for record in &mut self.list[range.end..] {
+        for record in &mut self.list[end..] {
             for slice in [&mut record.key, &mut record.value, &mut record.prev] {
                 match slice.length {
                     SHARED => slice.start -= (shared_end - shared_start) as u32,
@@ -22,7 +27,7 @@ impl Records {
                 }
             }
         }
-        self.list.drain(range);
+        self.list.drain(start..end);
     }
 
     /// Where the records from `nth` on begin in `bytes` and in `shared`. Both follow the order of the records.
