@@ -35,7 +35,7 @@ struct Args {
     /// Measure only the rows of the summary, which include those of the README
     #[arg(long)]
     summary: bool,
-    /// The folder of the pages for readers: renews the summary, and without --summary also the appendix
+    /// The folder of the pages for readers: renews the summary and the README above it, and without --summary also the appendix
     #[arg(long, conflicts_with_all = ["workloads", "peer", "rows", "quick", "options"])]
     page: Option<PathBuf>,
     /// Measure only this peer, by its name in the table (may be repeated)

@@ -75,14 +75,21 @@ impl Report {
         page::summary(&self.rows, self.rounds, &self.machine)
     }
 
-    /// Replaces the summary in the [page](page) of a folder, and returns the file's path.
+    /// Replaces the summary in the [page](page) of a folder and in the README above it, and returns their paths.
     ///
     /// # Errors
     /// As [`write`](Self::write).
     pub(crate) fn write_summary(&self, folder: &Path) -> Result<Vec<PathBuf>, String> {
-        let before = fs::read_to_string(folder.join(page::FILE)).unwrap_or_default();
-        let after = page::with_summary(&before, &self.summary());
-        write_all(folder, vec![(page::FILE.to_owned(), after)])
+        let speed = page::speed(&self.rows, &self.machine);
+        let sections = [
+            (page::FILE, page::SUMMARY_HEADING, self.summary()),
+            (page::README, page::README_HEADING, speed),
+        ];
+        let files = sections.map(|(file, heading, text)| {
+            let before = fs::read_to_string(folder.join(file)).unwrap_or_default();
+            (file.to_owned(), page::with_section(&before, heading, &text))
+        });
+        write_all(folder, files.into())
     }
 
     /// Writes the appendix with its plots into a folder, and returns the files' paths.

@@ -11,7 +11,10 @@ use crate::workloads::Workload;
 pub(super) const FILE: &str = "benchmarks.md";
 pub(super) const APPENDIX: &str = "benchmark-tables.md";
 
-const SUMMARY_HEADING: &str = "\n## The engine\n";
+pub(super) const README: &str = "../README.md";
+
+pub(super) const SUMMARY_HEADING: &str = "\n## The engine\n";
+pub(super) const README_HEADING: &str = "\n## Speed\n";
 
 const METHOD: &str = "
 ## Method
@@ -56,11 +59,22 @@ pub(super) fn summary(rows: &[Row], rounds: usize, machine: &str) -> String {
     )
 }
 
-/// Replaces the summary of a page, or appends one.
-pub(super) fn with_summary(page: &str, summary: &str) -> String {
-    let (before, rest) = page.split_once(SUMMARY_HEADING).unwrap_or((page, ""));
+/// The README's section.
+pub(super) fn speed(rows: &[Row], machine: &str) -> String {
+    let hardware = machine.lines().next().unwrap_or_default();
+    format!(
+        "{}\n`make bench` measures these rows, on {hardware}\n\
+         *Direct* is a map of tokio channels, to which the writer sends by itself. [Benchmarks](docs/{FILE}) has more rows,\n\
+         and also covers `kvwatch serve`, PostgreSQL and the server beside etcd.\n",
+        summary::render_short(rows, |peer| !CHANNELS.contains(&peer)),
+    )
+}
+
+/// Replaces a section of a page, or appends it.
+pub(super) fn with_section(page: &str, heading: &str, text: &str) -> String {
+    let (before, rest) = page.split_once(heading).unwrap_or((page, ""));
     let after = rest.find("\n## ").map_or("", |start| &rest[start..]);
-    format!("{before}{SUMMARY_HEADING}\n{summary}{after}")
+    format!("{before}{heading}\n{text}{after}")
 }
 
 /// The appendix. `plots` are the names of the files beside it.
@@ -166,6 +180,9 @@ mod tests {
     #[test]
     fn replaces_only_the_summary() {
         let page = "# Title\n\n## The engine\n\nold\n\n## HTTP\n\nkept\n";
-        assert_eq!(with_summary(page, "new\n"), page.replace("old", "new"));
+        assert_eq!(
+            with_section(page, SUMMARY_HEADING, "new\n"),
+            page.replace("old", "new")
+        );
     }
 }

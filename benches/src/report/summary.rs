@@ -1,5 +1,7 @@
 //! The first table of the page: the rows that matter most, as ratios to the best peer.
 
+use std::borrow::Borrow;
+
 use crate::peers::names;
 use crate::row::{Estimate, Row};
 use crate::statistics;
@@ -12,13 +14,38 @@ rounds, and the spread is their middle half. A row is a tie if its spread includ
 | --- | --- | --- | --- | --- | --- |
 ";
 
+/// The headlines of the README's rows.
+const IN_README: [&str; 6] = [
+    "throughput to 100,000 watchers, one per key",
+    "throughput to 100,000 waiting tasks, one per key",
+    "throughput to 1,000 tasks that watch one key",
+    "throughput to one thread",
+    "latency from task to task on an idle runtime, p50",
+    "cost of a publish that wakes 100 tasks",
+];
+
 /// The table. `is_rival` tells the peers that compete from the bare channels.
 pub(super) fn render(rows: &[Row], is_rival: impl Fn(&str) -> bool) -> String {
-    let lines = rows.iter().filter_map(|row| line(row, &is_rival));
-    lines.fold(HEAD.to_owned(), |table, line| table + &line)
+    let lines = rows.iter().filter_map(|row| cells(row, &is_rival));
+    lines.fold(HEAD.to_owned(), |table, cells| table + &line(&cells))
 }
 
-fn line(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<String> {
+/// The README's rows of that table, without the ratios.
+pub(super) fn render_short(rows: &[Row], is_rival: impl Fn(&str) -> bool) -> String {
+    let mut table = line(&["workload", "kvwatch", "best peer", "faster"]) + &line(&["---"; 4]);
+    for headline in IN_README {
+        let row = rows.iter().find(|row| row.headline == Some(headline));
+        let cells = row.and_then(|row| cells(row, &is_rival));
+        table += &line(&cells.expect("the summary has this row")[..4]);
+    }
+    table
+}
+
+fn line(cells: &[impl Borrow<str>]) -> String {
+    format!("| {} |\n", cells.join(" | "))
+}
+
+fn cells(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<[String; 6]> {
     let (title, ours) = (row.headline?, row.ours.as_ref()?);
     let rivals = row.peers.iter().filter(|(name, _)| is_rival(name));
     let measured = rivals.filter_map(|(name, estimate)| Some((name, estimate.as_ref()?)));
@@ -33,12 +60,14 @@ fn line(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<String> {
     let quartile = |fraction| (statistics::percentile(&ratios, fraction) * 100.0).round() / 100.0;
     let low = quartile(0.25);
     let high = quartile(0.75);
-    let faster = faster(name, low, high);
-    Some(format!(
-        "| {title} | {} | {name}: {} | {faster} | {ratio:.2} | {low:.2} to {high:.2} |\n",
+    Some([
+        title.to_owned(),
         row.unit.format(ours.median),
-        row.unit.figure(best.median),
-    ))
+        format!("{name}: {}", row.unit.figure(best.median)),
+        faster(name, low, high),
+        format!("{ratio:.2}"),
+        format!("{low:.2} to {high:.2}"),
+    ])
 }
 
 /// The cell that names the winner, given the spread of the ratio.
@@ -83,7 +112,7 @@ mod tests {
             headline: Some("latency"),
         };
         assert_eq!(
-            line(&row, |name| name != "bare").unwrap(),
+            line(&cells(&row, |name| name != "bare").unwrap()),
             "| latency | 10.0 µs | fast: 5.00 | **fast** | 0.50 | 0.25 to 0.60 |\n"
         );
     }

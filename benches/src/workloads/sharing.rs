@@ -81,7 +81,8 @@ fn busy_runtime(scale: Scale) -> Group {
         events: scale.of(4_000),
     });
     let name = "a thread publishes 20k events/s to 1,000 tasks, one per key, on a busy runtime";
-    compare(&job, &ROUTERS, percentiles(name))
+    // d-engine has the design of the router, and the appendix shows only two peers.
+    compare(&job, &[ROUTER, DIRECT], percentiles(name))
 }
 
 fn same_events(scale: Scale, threads: usize, name: &str) -> Group {
