@@ -259,7 +259,19 @@ fn retried_chunk_may_roll_back_an_entry() {
     publisher.draft().at(1).at(2).at(3);
     let mut draft = publisher.draft();
     draft.at(1).put("k", "").at(2).put("k", "").rollback(2);
-    draft.at(3).put("k", "").publish().unwrap();
+    draft.at(2).at(3).put("k", "").publish().unwrap();
     let revisions = watcher.try_iter().map(|event| event.unwrap().revision());
     assert_eq!(Vec::from_iter(revisions), [1, 3]);
+}
+
+#[test]
+fn rollback_hides_no_dropped_attempt() {
+    let (mut publisher, hub) = Builder::new().spawn().unwrap();
+    let mut watcher = hub.watch("k").unwrap();
+    // This commit fails, but may have reached the store.
+    publisher.draft().at(1).put("k", "");
+    let mut draft = publisher.draft();
+    draft.at(1).rollback(1);
+    draft.at(2).publish().unwrap();
+    assert!(matches!(watcher.try_recv(), Err(TryRecvError::Lagged(lag)) if lag.last == 1));
 }

@@ -118,11 +118,18 @@ fn every_copy_equals_the_store() {
         write_beside(&store, start * 2 + 1, || copies.extend(release_slow()));
         // These follow many empty commits, and precede further changes.
         copies.extend(start_copies(&store, &tokio)());
+        let (mut late, mut watcher) = Cache::start(&store, keys()).unwrap();
         store
             .write(&[("app/late", Some(&start.to_string()))])
             .unwrap();
 
         let stored = store.read(&keys()).unwrap().into_view();
+        // Check before `close`, whose lag would repair wrong copies.
+        for item in watcher.try_iter() {
+            late.handle(&store, item).unwrap();
+        }
+        assert!(late.rows == rows(&stored), "the copy has skipped a change");
+        assert_eq!(store.hub.revision(), stored.revision());
         store.close().unwrap();
         store.write(&[("app/closed", Some(""))]).unwrap_err();
         for copy in copies {

@@ -118,11 +118,14 @@ impl Draft<'_> {
     /// Takes back the transaction with this revision, because the store has rolled it back. `None` names the
     /// transaction that began without [`at`](Self::at). Returns whether the draft had that transaction.
     ///
-    /// All other transactions stay, so you may repeat the call, or make it before the failed transaction's `at`. Watchers
-    /// get neither an event nor a lag. A further change without `at` begins the transaction again, unless a later one has begun.
+    /// All other transactions stay, so you may repeat the call, or make it before the failed transaction's `at`. The call
+    /// causes neither an event nor a lag. A further change without `at` begins the transaction again, unless a later one has begun.
     ///
     /// The revision is then free. If the store has used it up, as a failed Raft entry does, call `at` again to publish it empty.
-    /// If you cannot tell whether the store has committed, drop the draft instead.
+    ///
+    /// If you cannot tell whether the store has committed, drop the draft instead, and then read the store's revision again.
+    /// Publishing a revision later declares that the dropped attempt was not committed. A rollback declares nothing about that
+    /// attempt, so its revision still counts as refused.
     ///
     /// The call moves all later changes, so take several transactions back from the newest to the oldest. It does nothing
     /// after a refused publish, or in a draft whose revisions do not increase, which `publish` refuses.
@@ -156,12 +159,7 @@ impl Draft<'_> {
             return false;
         };
         self.unnamed.take_if(|unnamed| *unnamed == revision);
-        if !drafted.remove(revision) {
-            return false;
-        }
-        // The store has run this transaction again, so an earlier attempt was not committed either.
-        sender.note_rolled_back(revision);
-        true
+        drafted.remove(revision)
     }
 
     /// Publishes the transactions, and returns the last published revision. The draft is then empty, and can take

@@ -165,11 +165,6 @@ impl Sender {
         }
     }
 
-    /// Forgets an unpublished revision, because the store has not committed it.
-    pub(crate) fn note_rolled_back(&mut self, revision: Revision) {
-        self.unpublished.remove(&revision);
-    }
-
     /// Checks that no unpublished revision is missing between two others of this chunk.
     fn check_passed_over(&self, chunk: &Chunk) -> Result<(), PublishErrorKind> {
         if self.unpublished.is_empty() {
