@@ -41,9 +41,8 @@ fn write(store: &Store, seed: u64) {
             0 | 1 => _ = store.write(&[("app/missing", None)]).unwrap(),
             2 => _ = store.write(&[put, ("", None)]).unwrap_err(),
             3 => {
-                _ = store
-                    .write(&[put, (&other, None), ("web/a", Some(""))])
-                    .unwrap()
+                let writes = [put, (&other, None), ("web/a", Some(""))];
+                store.write(&writes).unwrap();
             }
             _ => _ = store.write(&[put, (&other, Some(&value))]).unwrap(),
         }
