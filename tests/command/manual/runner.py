@@ -36,7 +36,7 @@ def check_is_tested(block: Block, page: str, text: str) -> None:
 
 
 def check_build_command(command: str) -> None:
-    """Builds take minutes, so this checks only their names. `make readme` and examples/tests run them."""
+    """Builds take minutes, so this checks only their names. `make release-check` and examples/tests run them."""
     if target := re.match(r"make ([\w-]+)", command):
         makefiles = [ROOT / "Makefile", *ROOT.glob("make/*.mk")]
         assert any(f"\n{target[1]}:" in file.read_text() for file in makefiles), f"no such target: {command}"
@@ -45,7 +45,7 @@ def check_build_command(command: str) -> None:
         is_listed = any(f'name = "{name[1]}"' in manifest.read_text() for manifest in manifests)
         assert is_listed or any(ROOT.glob(f"databases/*/examples/{name[1]}*")), f"no such example: {command}"
     else:
-        assert re.match("cargo (add|install) ", command), f"nothing tests `{command}`"
+        assert re.match("cargo (add|install|test) ", command), f"nothing tests `{command}`"
 
 
 class Runner:
