@@ -52,7 +52,7 @@ $(ROCKSDB_DIR):
 
 ##@ Test
 
-# Unoptimized code needs them.
+# Unoptimized tests overflow the default stack.
 LARGE_STACKS := RUST_MIN_STACK=16777216
 # Incremental too, so that tests start soon after an edit.
 UNOPTIMIZED := CARGO_PROFILE_DEV_DEBUG=0 $(LARGE_STACKS) $(CARGO) test --profile dev

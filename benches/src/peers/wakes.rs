@@ -1,4 +1,4 @@
-//! The floor for waiting tasks: tasks that are only woken.
+//! Tasks that are only woken, once per event: the cost of the runtime itself.
 
 use std::future::poll_fn;
 use std::sync::atomic::AtomicU64;

@@ -30,7 +30,9 @@ row with each other, not with another machine's.
 - **Direct** is a map of unbounded tokio channels, to which the writer sends by itself. It has no prefixes, no history and no bound
   for a slow watcher.
 - **Bare channels** have one receiver and match nothing. They are the limit, not an alternative. The *pipe* is two
-  channels and the thread between them, as in any engine with a dispatcher. *Only wakes* is the limit for waiting tasks: it wakes them, and delivers nothing.
+  channels and the thread between them, as in any engine with a dispatcher.
+- **Only wakes** wakes a task for each event, and delivers nothing. It shows the cost of tokio's wakes and polls. It is no strict
+  limit, because an engine can deliver several events with one wake.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
 - On a *busy* runtime, eight pairs of tasks pass messages, and delays from task to task are counted in those. These rows need the feature `tokio`.
 - Where a *handler blocks*, a task publishes on a runtime with two workers. The first watcher that receives the event blocks its worker.
@@ -41,7 +43,7 @@ Each row shows the two best peers and the best bare channel. The command prints 
 without the bare channels, is **bold**. Comparisons with a million watchers run only three rounds.
 ";
 
-/// They match no keys, and only show a limit.
+/// They match no keys, and are no alternative to kvwatch.
 const CHANNELS: [&str; 6] = [
     names::RTRB,
     names::CROSSBEAM,
