@@ -269,6 +269,14 @@ impl Records {
         self.list.push(record);
     }
 
+    /// Empty memory that fits copies of these records exactly.
+    pub(crate) fn sized_for<'a>(records: impl ExactSizeIterator<Item = &'a Record>) -> Self {
+        let events = records.len();
+        let slices = records.flat_map(|record| [record.key, record.value, record.prev]);
+        let lengths = slices.map(|slice| slice.length as usize);
+        Self::with_capacity(events, lengths.filter(|length| *length <= MAX_COPIED).sum())
+    }
+
     /// Appends the record `nth` of `other`, which keeps none of the caller's own `Bytes` of it.
     pub(crate) fn move_from(&mut self, other: &mut Self, nth: usize) {
         let record = other.list[nth];

@@ -46,7 +46,14 @@ impl Runs {
     }
 
     pub(crate) fn pop_front(&mut self) -> Option<Run> {
-        let next = self.more.as_mut().and_then(|more| more.pop_front());
+        let next = self.more.as_mut().and_then(|more| {
+            let next = more.pop_front()?;
+            if more.is_empty() {
+                // Rewinds the ring, so that the next runs reuse the same cache lines.
+                more.clear();
+            }
+            Some(next)
+        });
         std::mem::replace(&mut self.first, next)
     }
 

@@ -152,7 +152,10 @@ impl Picking {
             Self::Span { end, .. } if span.end <= *end => {}
             Self::Span { end, .. } if span.start <= *end => *end = span.end,
             Self::Span { start, end } => {
-                *self = Self::List((*start..*end).chain(span).collect());
+                // Most lists get no third span, and an exact size saves `finish` a reallocation.
+                let mut list = Vec::with_capacity((*start..*end).len() + span.len());
+                list.extend((*start..*end).chain(span));
+                *self = Self::List(list);
             }
             Self::List(list) => {
                 let next = list.last().map_or(0, |last| last + 1);
@@ -223,7 +226,7 @@ impl Run {
     /// Copies the run into a segment of its own.
     pub(crate) fn detach(self) -> Self {
         let count = self.len();
-        let mut own = Records::default();
+        let mut own = Records::sized_for((0..count).map(|nth| self.record(nth)));
         self.copy_into(&mut own);
         own.set_epoch(self.records.epoch());
         Self {
