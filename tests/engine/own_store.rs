@@ -6,15 +6,17 @@ mod example;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{io, thread};
 
 use futures::StreamExt as _;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use kvwatch::mirror::View;
-use kvwatch::{Builder, Bytes, Selector, Watcher};
-use kvwatch_tests::HANG;
-use redb::TableDefinition;
+use kvwatch::{Builder, Bytes, RecvError, Selector, Watcher};
+use kvwatch_tests::{HANG, join_in_time};
+use redb::backends::InMemoryBackend;
+use redb::{Database, StorageBackend, TableDefinition};
 
 use self::example::{Cache, Store};
 
@@ -159,4 +161,55 @@ fn close_reports_an_unpublished_commit() {
         cache.handle(&store, item).unwrap();
     }
     assert_eq!(cache.rows, Rows::from([("app/a".into(), "1".into())]));
+}
+
+/// A disk that takes every write, but can fail to confirm it.
+#[derive(Debug, Default)]
+struct Disk {
+    memory: InMemoryBackend,
+    fails: Arc<AtomicBool>,
+}
+
+impl StorageBackend for Disk {
+    fn len(&self) -> io::Result<u64> {
+        self.memory.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.memory.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.memory.set_len(len)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.memory.write(offset, data)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        if self.fails.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the disk has failed"));
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn close_reports_a_commit_in_doubt() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut store = Store::open(&directory.path().join("store"), Builder::new()).unwrap();
+    let disk = Disk::default();
+    let fails = Arc::clone(&disk.fails);
+    store.database = Database::builder().create_with_backend(disk).unwrap();
+    let store = Arc::new(store);
+    store.write(&[("app/a", Some("1"))]).unwrap();
+    let mut watcher = store.hub.watch(keys()).unwrap();
+    let (_mirror, mirror_thread) = example::mirror(Arc::clone(&store), keys()).unwrap();
+
+    fails.store(true, Ordering::Relaxed);
+    store.write(&[("app/a", Some("2"))]).unwrap_err();
+    store.close().unwrap();
+    assert!(matches!(watcher.recv(), Err(RecvError::Lagged(lag)) if lag.last == 2));
+    join_in_time(mirror_thread);
 }

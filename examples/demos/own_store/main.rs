@@ -169,17 +169,17 @@ impl Store {
         let locked = self.publisher.lock();
         // The panic of a writer must not keep the consumers waiting.
         let mut publisher = locked.unwrap_or_else(PoisonError::into_inner);
-        // A write that failed may have committed, without a publish. Watchers then get a lag.
-        if let Ok(last) = self.revision()
-            && last > publisher.revision()
-        {
+        // A write that failed may have committed, without a publish. Watchers then get a lag, also in doubt.
+        let last = self.revision().unwrap_or(publisher.revision() + 1);
+        if last > publisher.revision() {
             publisher.lost(last)?;
         }
         Ok(publisher.close(Duration::from_secs(60))?)
     }
 
     fn revision(&self) -> Result<Revision> {
-        last_revision(&self.database.begin_read()?.open_table(REVISION)?)
+        // After a failed commit, redb refuses writers. Its readers still see the old state.
+        last_revision(&self.database.begin_write()?.open_table(REVISION)?)
     }
 }
 
