@@ -1,9 +1,10 @@
-//! The identity of the server, which is the only member of its cluster.
+//! The identity of the server.
 
 /// The identity that clients see. Start from [`Identity::default`] and override fields.
 ///
 /// Choose `cluster_id` when you create the store, and keep it. Clients take a server with another id for
-/// another store.
+/// another store. The nodes of a cluster share that id, and each has its own `member_id`. There,
+/// [`Etcd::set_cluster`](crate::Etcd::set_cluster) replaces the term, the name and the URLs.
 ///
 /// ```
 /// use kvwatch_etcd::Identity;
@@ -27,7 +28,7 @@ pub struct Identity {
     /// The URLs for clients, such as `http://127.0.0.1:2379`. For `0.0.0.0` and `[::]`, each client is told
     /// the address that it has reached. Default: none, and each client is told the URL that it used.
     pub client_urls: Vec<String>,
-    /// The URLs for other members. There are none, but some programs take a member without them for one that
+    /// The URLs for other members. Some programs take a member without them for one that
     /// never started. Default: the client URLs.
     pub peer_urls: Vec<String>,
     /// The version of etcd to report, by which some clients choose their behaviour. Default: `3.5.13`, the

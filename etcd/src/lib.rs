@@ -65,7 +65,8 @@
 //! | `Lock` | Lock, Unlock |
 //! | `Election` | Campaign, Proclaim, Leader, Observe, Resign |
 //!
-//! Calls that need several members, such as MemberAdd and MoveLeader, are refused. Errors have etcd's codes and messages: [`RequestError`] lists them.
+//! A node of a cluster calls `set_cluster` and `set_has_leader` on its [`Etcd`], and `read_barrier` on the builder. Requests that change the
+//! cluster, such as MemberAdd and MoveLeader, are refused. Errors have etcd's codes and messages: [`RequestError`] lists them.
 //! [The reference](https://github.com/kvwatch/kvwatch/blob/main/docs/reference/etcd-api.md#differences-from-etcd) lists the differences from
 //! etcd.
 //!

@@ -9,10 +9,12 @@
 //!     kv, lease, maintenance, cluster, auth, watch
 //!       member_urls  what clients are told of the server's addresses
 //!       etcd         Etcd: a store and what all services share
+//!       barrier      the wait before a linearizable read
 //!       leader       whether the node has one
 //!       stop         the signal that ends one server's streams
 //!       followed     the histories of a source, one after the other
 //!       context        the history that is served, and its bounds
+//!         node         the server's identity, and the members of its cluster
 //!         waiters      requests that wait for a lock or an election
 //!         claims       requests that share the key of a lock
 //!         quota        how many streams and watches are open
@@ -28,6 +30,7 @@ mod alarms;
 mod any_authority;
 mod auth;
 mod authorize;
+mod barrier;
 mod builder;
 mod claims;
 mod cluster;
@@ -46,6 +49,7 @@ mod lock;
 mod logins;
 mod maintenance;
 mod member_urls;
+mod node;
 mod partial_requests;
 mod quota;
 mod range_stream;
@@ -72,6 +76,8 @@ pub use self::layer::{Bounded, BoundsLayer};
 #[cfg(feature = "gateway")]
 pub(crate) use self::layer::{Deadline, Timer};
 pub use self::lease::KeepAlive;
+#[cfg(feature = "proxy")]
+pub(crate) use self::node::Node;
 #[cfg(feature = "gateway")]
 pub(crate) use self::partial_requests::PartialRequest;
 #[cfg(feature = "proxy")]

@@ -1,5 +1,8 @@
 //! What a node of a cluster controls: its stop, its leader and its health.
 
+mod barrier;
+mod members;
+
 use std::io::{self, Read, Seek};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +40,10 @@ impl Node {
     async fn with_grace(grace: Duration) -> Self {
         let (publisher, hub) = Builder::new().spawn().unwrap();
         let etcd = Etcd::for_hub(hub.clone()).build();
+        Self::serve(publisher, hub, etcd, grace).await
+    }
+
+    async fn serve(publisher: Publisher, hub: Hub, etcd: Etcd<HubStore>, grace: Duration) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (stop, stopped) = oneshot::channel();

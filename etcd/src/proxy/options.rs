@@ -18,7 +18,7 @@ use super::tls::{InvalidTls, UpstreamTls};
 use super::upstream::Upstream;
 use crate::identity::Identity;
 use crate::limits::Limits;
-use crate::services::{Bounds, Followed};
+use crate::services::{Bounds, Followed, Node};
 use crate::source::addresses::without_secrets;
 use crate::source::{ConnectError, EtcdSource, endpoint_url};
 
@@ -244,10 +244,12 @@ impl EtcdProxy {
         let members = urls.map(|url| Member::new(url, self.tls.clone()));
         let upstream = Upstream::new(members.collect());
         let handle = source.clone();
-        let identity = move || Identity {
-            cluster_id: handle.status().cluster_id,
-            name: "kvwatch-proxy".to_owned(),
-            ..Identity::default()
+        let node = move || {
+            Node::new(Identity {
+                cluster_id: handle.status().cluster_id,
+                name: "kvwatch-proxy".to_owned(),
+                ..Identity::default()
+            })
         };
         let (state, receiver) = watch::channel(State {
             is_ready: false,
@@ -257,7 +259,7 @@ impl EtcdProxy {
             bounds: Bounds::new(self.limits, self.progress_interval),
             state: receiver,
             source: source.clone(),
-            followed: Followed::new(source.source(), identity),
+            followed: Followed::new(source.source(), node),
             permissions: Permissions::new(),
             compaction: Compaction::new(),
             earlier: EarlierWatches::new(),

@@ -86,6 +86,14 @@ impl Query {
         matches!(&self.kind, QueryKind::Range(range) | QueryKind::Page(range, _) if range.serializable)
     }
 
+    /// Whether the client accepts the state of a node that lags.
+    pub(crate) fn is_serializable(&self) -> bool {
+        match &self.kind {
+            QueryKind::Txn(request, _) => txn::is_serializable(request),
+            _ => self.may_be_stale(),
+        }
+    }
+
     /// Whether it reads this key, and no other.
     pub(crate) fn is_get_of(&self, key: &str) -> bool {
         matches!(&self.kind, QueryKind::Range(range) if range.key == key && range.range_end.is_empty())

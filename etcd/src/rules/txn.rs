@@ -36,6 +36,14 @@ pub(crate) fn only_reads(request: &TxnRequest) -> bool {
     })
 }
 
+/// Whether all operations are serializable ranges. Unlike in etcd, conditions alone are not serializable, because their
+/// client has not asked for that.
+pub(super) fn is_serializable(request: &TxnRequest) -> bool {
+    let mut all = request.success.iter().chain(&request.failure).peekable();
+    all.peek().is_some()
+        && all.all(|operation| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable))
+}
+
 /// Runs a transaction that [`check::txn`](super::check::txn) allowed. All conditions, nested ones
 /// too, see the store as it was before the transaction. What it reads before its first write must be read
 /// until `deadline`.

@@ -50,7 +50,7 @@ impl<S: Store> Etcd<S> {
     /// The alarms of this kind; of every kind for `NONE`.
     pub(crate) fn alarms(&self, kind: i32) -> Vec<AlarmMember> {
         let records = self.store.system_records().current().by_name;
-        let own = self.history.identity.member_id;
+        let own = self.history.node.id();
         let mut alarms = Vec::new();
         for alarm in Alarm::named(kind) {
             let record = records.get(alarm.record());
@@ -91,7 +91,7 @@ impl<S: Store> Etcd<S> {
         if !is_raised && !self.alarms(kind).contains(&changed) {
             return Ok(Vec::new());
         }
-        let own = self.history.identity.member_id;
+        let own = self.history.node.id();
         self.write(alarm.set(member_id, own, is_raised)).await?;
         if is_raised {
             tracing::warn!(?alarm, member_id, "an alarm is raised");

@@ -1,5 +1,6 @@
 //! Builds the services, to be mounted into a tonic server.
 
+use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,10 +8,12 @@ use std::time::Duration;
 use kvwatch::Hub;
 use kvwatch::source::Source;
 
+use super::barrier::Barrier;
 use super::context::{Bounds, History};
 use super::etcd::Etcd;
 use super::followed::Followed;
 use super::leader::Leader;
+use super::node::Node;
 use super::stop::Stop;
 use super::users::{LoginSettings, SignedTokens, User, Users};
 use super::watch::WatchServer;
@@ -50,6 +53,7 @@ pub struct EtcdBuilder<S> {
     users: Vec<User>,
     logins: LoginSettings,
     progress_interval: Duration,
+    barrier: Option<Barrier>,
 }
 
 impl<S: Store> EtcdBuilder<S> {
@@ -195,18 +199,71 @@ impl<S: Store> EtcdBuilder<S> {
         self
     }
 
+    /// Makes reads on a node of a cluster linearizable. Default: none, and a node responds from its own state, however old.
+    ///
+    /// The future of `barrier` must resolve once this node has applied and published everything that the cluster committed
+    /// before the call. With Raft, ask the leader for its read index, and wait until the hub has reached it.
+    ///
+    /// | request | calls `barrier` |
+    /// | --- | --- |
+    /// | `Range`, `RangeStream` | once, unless it is `serializable` |
+    /// | a transaction that only reads | once, unless it has ranges, and all are `serializable` |
+    /// | `LeaseTimeToLive`, `LeaseLeases` | once |
+    /// | locks and elections | for each of their reads |
+    /// | a read of keys that the user may not read | never |
+    /// | watches, writes, `MemberList`, `Status` | never |
+    ///
+    /// The client gets UNAVAILABLE if the future fails, if it takes longer than `timeout`, or if the node
+    /// [loses its leader](Etcd::set_has_leader). The future's error goes to the log. Choose a timeout that leaves clients time to
+    /// try another node: `etcdctl` gives up after 5 s.
+    ///
+    /// Concurrent requests call `barrier` concurrently. Its future is dropped when the request ends, so it must be cancel safe.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// # async fn read_index_of_leader() -> std::io::Result<u64> { Ok(1) }
+    /// # fn example(mirror: kvwatch::Mirror) {
+    /// let hub = mirror.hub();
+    /// let barrier = move || {
+    ///     let hub = hub.clone();
+    ///     async move {
+    ///         hub.wait_for_async(read_index_of_leader().await?).await?;
+    ///         Ok(())
+    ///     }
+    /// };
+    /// let etcd = kvwatch_etcd::Etcd::for_mirror(mirror).read_barrier(Duration::from_secs(2), barrier).build();
+    /// # }
+    /// ```
+    pub fn read_barrier<F>(
+        mut self,
+        timeout: Duration,
+        barrier: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send + 'static,
+    {
+        self.barrier = Some(Barrier {
+            begin: Box::new(move || Box::pin(barrier())),
+            timeout,
+        });
+        self
+    }
+
     /// Builds the services. Starts no task and no thread.
     #[must_use]
     pub fn build(self) -> Etcd<S> {
         let users = Users::new(Arc::clone(&self.store), self.users, self.logins);
-        let identity = self.identity.clone();
+        let node = Node::new(self.identity);
+        let history = History::new(self.hub, Arc::clone(&node));
         Etcd {
-            followed: (self.source).map(|source| Followed::new(source, move || identity.clone())),
+            followed: (self.source).map(|source| Followed::new(source, move || Arc::clone(&node))),
             store: self.store,
-            history: History::new(self.hub, self.identity),
+            history,
             bounds: Bounds::new(self.limits, self.progress_interval),
             users: Arc::new(users),
             leader: Leader::default(),
+            barrier: self.barrier.map(Arc::new),
             stop: Stop::default(),
         }
     }
@@ -254,6 +311,7 @@ impl<S: Store> Etcd<S> {
             users: Vec::new(),
             logins: LoginSettings::default(),
             progress_interval: PROGRESS_INTERVAL,
+            barrier: None,
         }
     }
 
@@ -394,7 +452,7 @@ impl<S: Store> Etcd<S> {
             .max_decoding_message_size(self.bounds.limits.decoded_bytes())
     }
 
-    /// `etcdserverpb.Cluster`: MemberList, which lists one member.
+    /// `etcdserverpb.Cluster`: MemberList, which lists this server, or the members from [`set_cluster`](Self::set_cluster).
     ///
     /// Some clients then connect to the member's [`client_urls`](Identity::client_urls):
     ///

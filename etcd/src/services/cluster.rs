@@ -1,4 +1,4 @@
-//! `etcdserverpb.Cluster`, whose only member is this server.
+//! `etcdserverpb.Cluster`, which lists the members and refuses to change them.
 
 use tonic::{Request, Response, Status};
 
@@ -17,11 +17,6 @@ use crate::wire::etcdserverpb::{
 const TO_A_CLUSTER: &str = "this server is a cluster of one member. For several, save a snapshot with \
                             `etcdctl snapshot save`, and restore it into a cluster of etcd";
 
-/// Refuses what only several members can do.
-fn needs_cluster(call: &str) -> Status {
-    Status::failed_precondition(format!("kvwatch: {call} is not possible: {TO_A_CLUSTER}"))
-}
-
 #[tonic::async_trait]
 impl<S: Store> Cluster for Etcd<S> {
     async fn member_list(
@@ -29,23 +24,25 @@ impl<S: Store> Cluster for Etcd<S> {
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         self.caller(request.metadata())?;
-        let identity = &self.history.identity;
-        let client_urls = member_urls(&identity.client_urls, &request);
-        let peer_urls = if identity.peer_urls.is_empty() {
-            client_urls.clone()
-        } else {
-            identity.peer_urls.clone()
-        };
-        let member = Member {
-            id: identity.member_id,
-            name: identity.name.clone(),
-            peer_ur_ls: peer_urls,
-            client_ur_ls: client_urls,
-            is_learner: false,
-        };
+        let node = &self.history.node;
+        let mut members = node.membership().members.clone();
+        // A client that syncs its endpoints would be left without any.
+        if members.is_empty() {
+            return Err(Status::unavailable(
+                "kvwatch: this node knows no members yet: try another endpoint",
+            ));
+        }
+        for member in &mut members {
+            if member.id == node.id() {
+                member.client_ur_ls = member_urls(&member.client_ur_ls, &request);
+            }
+            if member.peer_ur_ls.is_empty() {
+                member.peer_ur_ls.clone_from(&member.client_ur_ls);
+            }
+        }
         Ok(Response::new(MemberListResponse {
             header: self.header(),
-            members: vec![member],
+            members,
         }))
     }
 
@@ -54,43 +51,55 @@ impl<S: Store> Cluster for Etcd<S> {
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
         self.caller(request.metadata())?;
-        Err(needs_cluster("adding a member"))
+        Err(self.refuse_change("adding a member"))
     }
 
     async fn member_remove(
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        self.check_member(&request, request.get_ref().id)?;
-        Err(needs_cluster("removing the last member"))
+        self.find_member(&request, request.get_ref().id)?;
+        if self.history.node.membership().members.len() == 1 {
+            return Err(self.refuse_change("removing the last member"));
+        }
+        Err(self.refuse_change("removing a member"))
     }
 
     async fn member_update(
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        self.check_member(&request, request.get_ref().id)?;
-        Err(needs_cluster("changing the URLs for other members"))
+        self.find_member(&request, request.get_ref().id)?;
+        Err(self.refuse_change("changing the URLs for other members"))
     }
 
     async fn member_promote(
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        self.check_member(&request, request.get_ref().id)?;
+        if self.find_member(&request, request.get_ref().id)?.is_learner {
+            return Err(self.refuse_change("promoting a learner"));
+        }
         let refused = "etcdserver: can only promote a learner member";
         Err(Status::failed_precondition(refused))
     }
 }
 
 impl<S: Store> Etcd<S> {
-    /// Requires that the member exists, with etcd's error.
-    fn check_member<T>(&self, request: &Request<T>, id: u64) -> Result<(), Status> {
+    /// Returns a member, or etcd's error for an unknown one.
+    fn find_member<T>(&self, request: &Request<T>, id: u64) -> Result<Member, Status> {
         self.caller(request.metadata())?;
-        if id == self.history.identity.member_id {
-            return Ok(());
-        }
-        Err(Status::not_found("etcdserver: member not found"))
+        let member = self.history.node.membership().member(id).cloned();
+        member.ok_or_else(|| Status::not_found("etcdserver: member not found"))
+    }
+
+    fn refuse_change(&self, change: &str) -> Status {
+        let remedy = if self.history.node.membership().is_stated {
+            "the program that runs this cluster manages its members. Use its own tools"
+        } else {
+            TO_A_CLUSTER
+        };
+        Status::failed_precondition(format!("kvwatch: {change} is not possible: {remedy}"))
     }
 
     /// The answer to `Maintenance.MoveLeader`.
@@ -99,11 +108,16 @@ impl<S: Store> Etcd<S> {
         request: &Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         self.caller(request.metadata())?;
+        let membership = self.history.node.membership();
+        let leads = membership.leader == Some(self.history.node.id()) && self.leader.exists();
+        if membership.is_stated && !leads {
+            return Err(Status::failed_precondition("etcdserver: not leader"));
+        }
         // It stays where it is, as in etcd. The answer has no header there.
-        if request.get_ref().target_id == self.history.identity.member_id {
+        if request.get_ref().target_id == self.history.node.id() {
             return Ok(Response::new(MoveLeaderResponse::default()));
         }
-        Err(needs_cluster("moving the leader"))
+        Err(self.refuse_change("moving the leader"))
     }
 
     /// The answer to `Maintenance.Downgrade`.
@@ -112,6 +126,9 @@ impl<S: Store> Etcd<S> {
         request: &Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
         self.caller(request.metadata())?;
+        if self.history.node.membership().is_stated {
+            return Err(self.refuse_change("a downgrade"));
+        }
         Err(Status::failed_precondition(
             "kvwatch: there is no cluster to downgrade: stop the server, and start the older release on the \
              same folder",

@@ -9,10 +9,9 @@ use kvwatch::{Hub, Watcher};
 
 use super::claims::Claims;
 use super::event_cache::EventCache;
+use super::node::Node;
 use super::quota::Quota;
 use super::waiters::Waiters;
-use crate::header;
-use crate::identity::Identity;
 use crate::limits::Limits;
 use crate::wire::etcdserverpb::ResponseHeader;
 
@@ -20,17 +19,17 @@ use crate::wire::etcdserverpb::ResponseHeader;
 #[derive(Clone)]
 pub(crate) struct History {
     pub(crate) hub: Hub,
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) node: Arc<Node>,
     pub(crate) event_cache: Arc<EventCache>,
     /// Guards the warning about a watch at revision 0.
     pub(crate) warned_of_zero: Arc<Once>,
 }
 
 impl History {
-    pub(crate) fn new(hub: Hub, identity: Identity) -> Self {
+    pub(crate) fn new(hub: Hub, node: Arc<Node>) -> Self {
         Self {
             hub,
-            identity: Arc::new(identity),
+            node,
             event_cache: Arc::default(),
             warned_of_zero: Arc::new(Once::new()),
         }
@@ -38,13 +37,13 @@ impl History {
 
     /// A complete header with the hub's current revision.
     pub(crate) fn header(&self) -> Option<ResponseHeader> {
-        header::full(&self.identity, self.hub.revision())
+        self.node.header(self.hub.revision())
     }
 
     /// Completes a header that has only a revision.
     pub(crate) fn fill_header(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
-        *header = header::full(&self.identity, revision.cast_unsigned());
+        *header = self.node.header(revision.cast_unsigned());
     }
 }
 
@@ -52,7 +51,7 @@ impl fmt::Debug for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("History")
             .field("hub", &self.hub)
-            .field("identity", &self.identity)
+            .field("node", &self.node)
             .finish_non_exhaustive()
     }
 }

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
+use super::barrier::Barrier;
 use super::context::{Bounds, History};
 use super::followed::Followed;
 use super::leader::{Leader, REQUIRES_LEADER};
@@ -18,7 +19,7 @@ use super::users::{Caller, Token, Users};
 use crate::error::{RequestError, StoreError};
 use crate::rules::{Answer, AnswerPermit, Operation, Purpose, Query, Reply};
 use crate::store::Store;
-use crate::wire::etcdserverpb::ResponseHeader;
+use crate::wire::etcdserverpb::{Member, ResponseHeader};
 
 /// The services of etcd's API over one hub and one store.
 ///
@@ -78,6 +79,7 @@ pub struct Etcd<S> {
     pub(crate) bounds: Bounds,
     pub(crate) users: Arc<Users>,
     pub(crate) leader: Leader,
+    pub(crate) barrier: Option<Arc<Barrier>>,
     pub(crate) stop: Stop,
 }
 
@@ -90,6 +92,7 @@ impl<S> Clone for Etcd<S> {
             bounds: self.bounds.clone(),
             users: Arc::clone(&self.users),
             leader: self.leader.clone(),
+            barrier: self.barrier.clone(),
             stop: self.stop.clone(),
         }
     }
@@ -109,13 +112,72 @@ impl<S: Store> Etcd<S> {
     /// | `Maintenance.Status` | reports no leader, and that error |
     /// | `grpc.health.v1` | reports NOT_SERVING |
     ///
+    /// `false` acts at once, so **do not report an election.** It would move the watches of all healthy nodes, and a watch of a
+    /// quiet key may be too old to resume. Wait for three election timeouts, as etcd does. Without a
+    /// [barrier](crate::EtcdBuilder::read_barrier), reads can be stale during that wait.
+    ///
+    /// Report `false` on a learner too, because it starts no election, and may never notice that it is cut off.
+    ///
     /// ```
-    /// # fn example(etcd: &kvwatch_etcd::Etcd<kvwatch_etcd::HubStore>, current_leader: Option<u64>) {
-    /// etcd.set_has_leader(current_leader.is_some());
-    /// # }
+    /// use std::time::Duration;
+    /// use kvwatch_etcd::{Etcd, Store};
+    /// use tokio::{sync::watch, time::timeout};
+    ///
+    /// /// `in_contact` is true on a voter that hears from its leader, and on a leader that hears from a majority.
+    /// async fn report(etcd: Etcd<impl Store>, mut in_contact: watch::Receiver<bool>, election_timeout: Duration) {
+    ///     etcd.set_has_leader(false);
+    ///     while in_contact.wait_for(|contact| *contact).await.is_ok() {
+    ///         etcd.set_has_leader(true);
+    ///         if in_contact.wait_for(|contact| !contact).await.is_err() {
+    ///             break;
+    ///         }
+    ///         if timeout(3 * election_timeout, in_contact.wait_for(|contact| *contact)).await.is_err() {
+    ///             etcd.set_has_leader(false);
+    ///         }
+    ///     }
+    ///     etcd.set_has_leader(false);
+    /// }
     /// ```
     pub fn set_has_leader(&self, has_leader: bool) {
         self.leader.set(has_leader);
+    }
+
+    /// States the members of this node's cluster, the ID of its leader, and the Raft term. Call it before you serve, and after each
+    /// change. Default: the node leads a cluster of one. Clones share the setting.
+    ///
+    /// `MemberList`, `Status` and all headers report these values. Requests that would change them stay refused.
+    ///
+    /// - Include this node, under its [`member_id`](crate::Identity::member_id). Only in that entry does the client's address of the
+    ///   node replace `0.0.0.0`, so give the other members URLs that clients can reach.
+    /// - Give each member a name, and an ID above 0. Clients skip a member without a name, and take leader 0 for none.
+    /// - Peer URLs default to the client URLs. Without any member, `MemberList` fails with UNAVAILABLE.
+    /// - A `leader` of `None` ends no stream and refuses no read. [`set_has_leader(false)`](Self::set_has_leader) does, and also
+    ///   overrides a stated leader.
+    /// - Pass the term of the last applied entry, as etcd does. A node that is cut off keeps raising its own term, and would
+    ///   look newer than the healthy ones.
+    ///
+    /// ```
+    /// use kvwatch_etcd::wire::etcdserverpb::Member;
+    ///
+    /// # let (_publisher, hub) = kvwatch::Builder::new().spawn()?;
+    /// # let etcd = kvwatch_etcd::Etcd::for_hub(hub).build();
+    /// let members = [1, 2, 3].map(|id| Member {
+    ///     id,
+    ///     name: format!("node-{id}"),
+    ///     client_ur_ls: vec![format!("http://node-{id}.example:2379")],
+    ///     ..Member::default()
+    /// });
+    /// etcd.set_cluster(members, Some(2), 7);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn set_cluster(
+        &self,
+        members: impl IntoIterator<Item = Member>,
+        leader: Option<u64>,
+        term: u64,
+    ) {
+        let members = members.into_iter().collect();
+        self.history.node.set_membership(members, leader, term);
     }
 
     /// Calls `observe` for each new watch, for the page of `kvwatch-server`. Only the first call has an effect.
@@ -139,7 +201,7 @@ impl<S: Store> Etcd<S> {
 
     /// A complete header for contents that were read at `revision`.
     pub(crate) fn header_at(&self, revision: Revision) -> Option<ResponseHeader> {
-        crate::header::full(&self.history.identity, revision)
+        self.history.node.header(revision)
     }
 
     /// Completes a header that has only a revision.
@@ -162,6 +224,28 @@ impl<S: Store> Etcd<S> {
 
     pub(crate) async fn read(&self, query: Query) -> Result<Reply, Status> {
         reply(self.store.read(query).await)
+    }
+
+    /// Waits for the node's barrier, if it has one.
+    pub(crate) async fn wait_until_current(&self) -> Result<(), Status> {
+        match &self.barrier {
+            // Boxed, so that the future of a read stays small on a server without a barrier.
+            Some(barrier) => Box::pin(barrier.wait(&self.leader)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Like [`read_waiting`](Self::read_waiting), for a request's first read of keys, which may need the barrier.
+    pub(crate) async fn read_current(
+        &self,
+        answer: &Arc<AnswerPermit>,
+        query: impl Fn(&Self, Arc<AnswerPermit>) -> Result<Query, Status> + Send + Sync + 'static,
+    ) -> Result<Reply, Status> {
+        // Building the query checks the permissions, so a refused request costs the cluster nothing.
+        if self.barrier.is_some() && !query(self, Arc::clone(answer))?.is_serializable() {
+            self.wait_until_current().await?;
+        }
+        self.read_waiting(answer, query).await
     }
 
     /// Reads, and waits while other answers leave too little for this one.

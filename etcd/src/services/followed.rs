@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout_at};
 
 use super::context::History;
-use crate::identity::Identity;
+use super::node::Node;
 
 /// A source that is not live for longer has no leader. etcd reports a lost leader after about as long.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,20 +21,20 @@ const RESET_SPREAD: Duration = Duration::from_secs(3);
 /// A source, as services see it.
 pub(crate) struct Followed {
     pub(crate) source: Source,
-    identity: Box<dyn Fn() -> Identity + Send + Sync>,
+    node: Box<dyn Fn() -> Arc<Node> + Send + Sync>,
     /// The current history, and the last revision of those before it.
     state: Mutex<(History, Revision)>,
 }
 
 impl Followed {
-    /// `identity` is called for each new history.
+    /// `node` is called for each new history.
     pub(crate) fn new(
         source: Source,
-        identity: impl Fn() -> Identity + Send + Sync + 'static,
+        node: impl Fn() -> Arc<Node> + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Self {
-            state: Mutex::new((History::new(source.hub(), identity()), 0)),
-            identity: Box::new(identity),
+            state: Mutex::new((History::new(source.hub(), node()), 0)),
+            node: Box::new(node),
             source,
         })
     }
@@ -45,7 +45,7 @@ impl Followed {
         if hub.epoch() == epoch {
             return known;
         }
-        let mut next = History::new(hub, (self.identity)());
+        let mut next = History::new(hub, (self.node)());
         let mut state = self.state.lock();
         // Unless another caller was first.
         if state.0.hub.epoch() == epoch {

@@ -39,7 +39,7 @@ impl<S: Store> Kv for Etcd<S> {
             self.leader.require()?;
         }
         let answer = self.answer_permit(Purpose::Read);
-        let read = self.read_waiting(&answer, move |etcd, answer| {
+        let read = self.read_current(&answer, move |etcd, answer| {
             let caller = etcd.caller(request.metadata())?;
             let query = Query::range(request.get_ref().clone(), answer)?;
             authorize_range(&caller, request.get_ref())?;
@@ -115,7 +115,7 @@ impl<S: Store> Kv for Etcd<S> {
         let answer = AnswerPermit::of_txn(&self.bounds.quota.answers, limits, purpose);
         // A malformed transaction is refused as such before a missing permission is reported.
         let reply = if purpose == Purpose::Read {
-            let read = self.read_waiting(&answer, move |etcd, answer| {
+            let read = self.read_current(&answer, move |etcd, answer| {
                 let caller = etcd.admit_txn(&metadata, &request)?;
                 let query = Query::txn(request.clone(), &etcd.bounds.limits, answer)?;
                 authorize_txn(&caller, &request)?;

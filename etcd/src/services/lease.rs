@@ -10,6 +10,7 @@ use futures_core::Stream;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tonic::codegen::BoxFuture;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::authorize::write_permission;
@@ -27,6 +28,14 @@ use crate::wire::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+
+impl<S: Store> Etcd<S> {
+    /// Waits for the barrier on behalf of a known user. A node that lags would report a new lease as expired.
+    async fn admit_lease_read(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        self.caller(metadata)?;
+        self.wait_until_current().await
+    }
+}
 
 #[tonic::async_trait]
 impl<S: Store> Lease for Etcd<S> {
@@ -103,6 +112,7 @@ impl<S: Store> Lease for Etcd<S> {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+        self.admit_lease_read(request.metadata()).await?;
         let caller = self.caller(request.metadata())?;
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let header = self.header();
@@ -140,6 +150,7 @@ impl<S: Store> Lease for Etcd<S> {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
+        self.admit_lease_read(request.metadata()).await?;
         let answer = self.answer_permit(Purpose::Read);
         let (header, ids) = loop {
             let caller = self.caller(request.metadata())?;

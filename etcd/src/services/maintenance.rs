@@ -4,6 +4,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::etcd::Etcd;
+use crate::error::RequestError;
 use crate::store::{Size, Store};
 use crate::wire::etcdserverpb::maintenance_server::Maintenance;
 use crate::wire::etcdserverpb::{
@@ -29,22 +30,23 @@ impl<S: Store> Maintenance for Etcd<S> {
         let size = divisible(self.store.size());
         let revision = self.current().hub.revision();
         let mut errors = self.faults();
-        let mut leader = self.history.identity.member_id;
-        if let Err(error) = self.leader.require() {
-            errors.push(error.to_string());
-            leader = 0;
+        let membership = self.history.node.membership();
+        let leader = membership.leader.filter(|_| self.leader.exists());
+        if leader.is_none() {
+            errors.push(RequestError::NoLeader.to_string());
         }
+        let own = membership.member(self.history.node.id());
         Ok(Response::new(StatusResponse {
             header: self.header(),
-            version: self.history.identity.version.clone(),
+            version: self.history.node.identity.version.clone(),
             db_size: size.allocated.cast_signed(),
-            leader,
+            leader: leader.unwrap_or(0),
             raft_index: revision,
-            raft_term: self.history.identity.raft_term,
+            raft_term: membership.term,
             raft_applied_index: revision,
             errors,
             db_size_in_use: size.used.cast_signed(),
-            is_learner: false,
+            is_learner: own.is_some_and(|member| member.is_learner),
         }))
     }
 

@@ -48,7 +48,7 @@ fn urls(configured: &[String], uri: Option<&Uri>, local: Option<SocketAddr>) -> 
 fn reachable(url: &str, used: &Authority, local: Option<SocketAddr>) -> Option<String> {
     let url: Uri = url.parse().ok()?;
     let host = url.host()?.trim_matches(['[', ']']);
-    if !host.parse::<IpAddr>().ok()?.is_unspecified() {
+    if url.scheme_str() == Some("unix") || !host.parse::<IpAddr>().ok()?.is_unspecified() {
         return None;
     }
     // The client's port may be one that is forwarded to the server's.
@@ -131,6 +131,7 @@ mod tests {
                 local,
                 "https://b:2380",
             ),
+            ("unix://0.0.0.0:2379", None, local, "unix://0.0.0.0:2379"),
             ("http://0.0.0.0:2379", None, None, "http://0.0.0.0:2379"),
         ] {
             let configured: Vec<_> = configured

@@ -28,7 +28,7 @@ impl<S: Store> Etcd<S> {
         let (metadata, extensions, request) = request.into_parts();
         let answer = self.answer_permit(Purpose::Read);
         let whole = request.clone();
-        let first = self.read_waiting(&answer, move |etcd, answer| {
+        let first = self.read_current(&answer, move |etcd, answer| {
             let caller = etcd.caller(&metadata)?;
             let query = etcd.page_query(&whole, answer)?;
             authorize_range(&caller, &whole)?;

@@ -87,7 +87,7 @@ impl<S: Store> Etcd<S> {
         let responses = Responses {
             header: self.header_at(file.revision.unwrap_or(before)),
             file,
-            version: self.history.identity.version.clone(),
+            version: self.history.node.identity.version.clone(),
         };
         Ok(Response::new(Box::pin(responses)))
     }

@@ -68,7 +68,7 @@ impl<S: Store> Etcd<S> {
             quota,
             "the store has reached its quota, so puts are refused"
         );
-        let own = self.history.identity.member_id;
+        let own = self.history.node.id();
         self.write(Alarm::NoSpace.set(own, own, true)).await?;
         Err(RequestError::NoSpace.into())
     }

@@ -10,7 +10,6 @@ use tonic::Status;
 use tonic::codegen::{BoxFuture, BoxStream};
 
 use crate::error::RequestError;
-use crate::header;
 use crate::services::lock::{Client, keys, oldest};
 use crate::store::Store;
 use crate::wire::v3electionpb::LeaderResponse;
@@ -96,7 +95,7 @@ impl<S: Store> Observer<S> {
     fn response(&self, event: &Event) -> LeaderResponse {
         let etcd = &self.client.etcd;
         LeaderResponse {
-            header: header::full(&etcd.history.identity, event.revision()),
+            header: etcd.header_at(event.revision()),
             kv: etcd.store.event(event.as_ref()).kv,
         }
     }

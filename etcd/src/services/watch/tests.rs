@@ -31,6 +31,7 @@ use super::stream::{NO_WATCH, WatchStream};
 use crate::identity::Identity;
 use crate::limits::Limits;
 use crate::services::context::{Bounds, History};
+use crate::services::node::Node;
 use crate::services::users::Token;
 use crate::wire::etcdserverpb::watch_request::RequestUnion;
 use crate::wire::etcdserverpb::{
@@ -143,7 +144,7 @@ impl Client {
 }
 
 fn history(hub: Hub) -> History {
-    History::new(hub, Identity::default())
+    History::new(hub, Node::new(Identity::default()))
 }
 
 #[tokio::test]

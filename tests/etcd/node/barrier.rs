@@ -1,0 +1,225 @@
+//! Reads on a node with a barrier, which each test ends by hand.
+
+use std::io;
+use std::time::Duration;
+
+use kvwatch::mirror::Snapshot;
+use kvwatch::{Builder, Change, Mirror, Selector};
+use kvwatch_etcd::wire::etcdserverpb::request_op::Request;
+use kvwatch_etcd::wire::etcdserverpb::{
+    AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse,
+    RequestOp, TxnRequest,
+};
+use kvwatch_etcd::{Etcd, User};
+use kvwatch_tests::HANG;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+
+use super::{Node, request, watch};
+
+/// The barriers that have begun. Sending resolves one, and dropping fails it.
+struct Barriers(flume::Receiver<oneshot::Sender<()>>);
+
+impl Barriers {
+    async fn next(&self) -> oneshot::Sender<()> {
+        timeout(HANG, self.0.recv_async()).await.unwrap().unwrap()
+    }
+
+    /// Resolves and counts the barriers of some requests.
+    async fn count(&self, requests: impl Future) -> usize {
+        let mut count = 0;
+        let resolving = async {
+            loop {
+                self.next().await.send(()).unwrap();
+                count += 1;
+            }
+        };
+        tokio::select! {
+            _ = requests => {}
+            () = resolving => {}
+        }
+        count
+    }
+}
+
+async fn start(limit: Duration, user: Option<User>) -> (Node, Barriers) {
+    let (publisher, hub) = Builder::new().start_revision(1).spawn().unwrap();
+    let read = |_| io::Result::Ok(Snapshot::at(1));
+    let (mirror, mut driver) = Mirror::watch(&hub, Selector::all(), read).unwrap();
+    tokio::spawn(async move { driver.run_async().await });
+    let (begun, barriers) = flume::unbounded();
+    let mut builder = Etcd::for_mirror(mirror).read_barrier(limit, move || {
+        let (barrier, resolved) = oneshot::channel();
+        begun.send(barrier).unwrap();
+        async { resolved.await.map_err(|_| "a secret host is down".into()) }
+    });
+    if let Some(user) = user {
+        builder = builder.user(user);
+    }
+    let node = Node::serve(publisher, hub, builder.build(), HANG).await;
+    (node, Barriers(barriers))
+}
+
+fn range(serializable: bool) -> RangeRequest {
+    RangeRequest {
+        key: "a".into(),
+        range_end: "z".into(),
+        serializable,
+        ..RangeRequest::default()
+    }
+}
+
+fn txn(serializable: &[bool]) -> TxnRequest {
+    let operations = serializable.iter().map(|&serializable| RequestOp {
+        request: Some(Request::RequestRange(range(serializable))),
+    });
+    TxnRequest {
+        success: operations.collect(),
+        ..TxnRequest::default()
+    }
+}
+
+fn spawn_read(node: &Node) -> JoinHandle<Result<Response<RangeResponse>, Status>> {
+    let mut kv = node.client.kv();
+    tokio::spawn(async move { kv.range(range(false)).await })
+}
+
+#[tokio::test]
+async fn read_sees_what_its_barrier_waited_for() {
+    let (mut node, barriers) = start(HANG, None).await;
+    let read = spawn_read(&node);
+    let barrier = barriers.next().await;
+    node.publisher.publish(Change::put("k", "new")).unwrap();
+    barrier.send(()).unwrap();
+    assert_eq!(read.await.unwrap().unwrap().get_ref().kvs[0].value, "new");
+}
+
+#[tokio::test]
+async fn each_default_read_has_one_barrier() {
+    let (mut node, barriers) = start(HANG, None).await;
+    let pages = ["a", "b", "c"].map(|key| Change::put(key, vec![0; 1 << 20]));
+    node.publisher.publish_transaction(pages).unwrap();
+    for (command, count) in [
+        (&["get", "k"][..], 1),
+        (&["endpoint", "health"], 1),
+        (&["get", "k", "--consistency=s"], 0),
+        (&["endpoint", "status"], 0),
+        (&["member", "list"], 0),
+    ] {
+        let running = async { assert!(node.etcdctl(command).await.0) };
+        assert_eq!(barriers.count(running).await, count, "{command:?}");
+    }
+    for (ranges, count) in [
+        (&[false, false][..], 1),
+        (&[true, false], 1),
+        (&[], 1),
+        (&[true, true], 0),
+    ] {
+        let reading = async { node.client.kv().txn(txn(ranges)).await.unwrap() };
+        assert_eq!(barriers.count(reading).await, count, "{ranges:?}");
+    }
+    for (serializable, count) in [(false, 1), (true, 0)] {
+        let streaming = async {
+            let mut pages = node
+                .client
+                .kv()
+                .range_stream(range(serializable))
+                .await
+                .unwrap();
+            for _ in 0..3 {
+                pages.get_mut().message().await.unwrap().unwrap();
+            }
+        };
+        assert_eq!(barriers.count(streaming).await, count);
+    }
+    let mut leases = node.client.lease();
+    assert_eq!(
+        barriers
+            .count(leases.lease_leases(LeaseLeasesRequest {}))
+            .await,
+        1
+    );
+    assert_eq!(
+        barriers
+            .count(leases.lease_time_to_live(LeaseTimeToLiveRequest::default()))
+            .await,
+        1
+    );
+    assert_eq!(
+        barriers
+            .count(watch(&node.client, request("k", false)))
+            .await,
+        0
+    );
+}
+
+#[tokio::test]
+async fn refused_read_begins_no_barrier() {
+    let (node, barriers) = start(HANG, Some(User::new("anna", "secret"))).await;
+    let login = AuthenticateRequest {
+        name: "anna".into(),
+        password: "secret".into(),
+    };
+    let login = node.client.auth().authenticate(login).await.unwrap();
+    let anna = node.client.with_token(&login.get_ref().token);
+    let reading = async {
+        let refusals = [
+            anna.kv()
+                .range(anna.request(range(false)))
+                .await
+                .unwrap_err(),
+            anna.kv()
+                .range_stream(anna.request(range(false)))
+                .await
+                .unwrap_err(),
+            anna.kv()
+                .txn(anna.request(txn(&[false])))
+                .await
+                .unwrap_err(),
+        ];
+        assert_eq!(
+            refusals.map(|status| status.code()),
+            [Code::PermissionDenied; 3]
+        );
+    };
+    assert_eq!(barriers.count(reading).await, 0);
+}
+
+#[tokio::test]
+async fn stuck_and_cancelled_reads_block_no_other() {
+    let (node, barriers) = start(Duration::MAX, None).await;
+    let stuck = spawn_read(&node);
+    let _unresolved = barriers.next().await;
+    let cancelled = spawn_read(&node);
+    let mut dropped = barriers.next().await;
+    cancelled.abort();
+    timeout(HANG, dropped.closed()).await.unwrap();
+
+    let later = async { spawn_read(&node).await.unwrap().unwrap() };
+    assert_eq!(barriers.count(later).await, 1);
+    node.etcd.set_has_leader(false);
+    assert_eq!(
+        stuck.await.unwrap().unwrap_err().message(),
+        "etcdserver: no leader"
+    );
+}
+
+#[tokio::test]
+async fn failed_barrier_is_unavailable() {
+    let (node, barriers) = start(HANG, None).await;
+    let read = spawn_read(&node);
+    drop(barriers.next().await);
+    let refusal = read.await.unwrap().unwrap_err();
+    assert_eq!(refusal.code(), Code::Unavailable);
+    assert!(!refusal.message().contains("secret"), "{refusal}");
+}
+
+#[tokio::test]
+async fn late_barrier_is_unavailable() {
+    let (node, _barriers) = start(Duration::from_millis(10), None).await;
+    let refusal = spawn_read(&node).await.unwrap().unwrap_err();
+    assert_eq!(refusal.code(), Code::Unavailable);
+    assert_eq!(refusal.message(), "etcdserver: request timed out");
+}
