@@ -187,7 +187,7 @@ impl Client {
         Ok(Self {
             node: id,
             watch: WatchStream::new(node.hub.watch(Selector::prefix(PREFIX))?),
-            mirror: mirror(node)?,
+            mirror: node.mirror(Selector::prefix(PREFIX))?,
         })
     }
 
@@ -197,7 +197,7 @@ impl Client {
         let watcher = node.hub.watch_with(Selector::prefix(PREFIX), options)?;
         self.node = id;
         self.watch = WatchStream::new(watcher);
-        self.mirror = mirror(node)?;
+        self.mirror = node.mirror(Selector::prefix(PREFIX))?;
         Ok(())
     }
 
@@ -238,13 +238,4 @@ impl Client {
         writeln!(out, "  node {}, mirror: {}", self.node, entries.join(" "))?;
         Ok(lags)
     }
-}
-
-/// A mirror that runs until its node stops.
-fn mirror(node: &Node) -> Result<Mirror, AnyError> {
-    let store = node.store.clone();
-    let read = move |request| store.read(request);
-    let (mirror, mut driver) = Mirror::watch(&node.hub, Selector::prefix(PREFIX), read)?;
-    tokio::spawn(async move { driver.run_async().await });
-    Ok(mirror)
 }

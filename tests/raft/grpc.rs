@@ -1,92 +1,196 @@
-//! `etcdctl` on all endpoints of the example's cluster.
+//! `etcdctl watch` on the example's cluster.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use kvwatch::{Builder, Change, Revision, WatchOptions};
 use kvwatch_examples::raft_cluster::cluster::Cluster;
-use kvwatch_examples::raft_cluster::grpc::Servers;
 use kvwatch_tests::HANG;
-use kvwatch_tests::etcd::Etcdctl;
+use openraft::{ChangeMembers, Config};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::process::{ChildStdout, Command};
-use tokio::time::{sleep, timeout};
+use tokio::process::{Child, ChildStdout};
+use tokio::time::timeout;
 
-struct Output {
+use crate::served::{Served, until};
+
+/// A watch of the key `k`.
+struct Watch {
+    _etcdctl: Child,
     lines: Lines<BufReader<ChildStdout>>,
     revisions: Vec<Revision>,
 }
 
-impl Output {
-    /// Writes, and waits until the client has printed the change.
-    async fn follow_a_write(&mut self, cluster: &Cluster) {
-        let written = cluster.write(vec![Change::put("k", "v")]).await.unwrap();
-        while self.revisions.last() < Some(&written) {
+impl Watch {
+    async fn start(served: &Served, nodes: &[u64]) -> Self {
+        let mut command = served.etcdctl(nodes, &["watch", "k", "--rev=1", "--write-out=json"]);
+        let mut etcdctl = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut watch = Self {
+            lines: BufReader::new(etcdctl.stdout.take().unwrap()).lines(),
+            _etcdctl: etcdctl,
+            revisions: Vec::new(),
+        };
+        watch.follow_a_write(served).await;
+        watch
+    }
+
+    /// Writes, and waits until the client has printed the change. Returns the node that sent it.
+    async fn follow_a_write(&mut self, served: &Served) -> u64 {
+        let written = served.put("k").await;
+        loop {
             let line = timeout(HANG, self.lines.next_line())
                 .await
                 .unwrap()
                 .unwrap();
-            let line = line.expect("etcdctl runs");
-            let response: serde_json::Value = line.parse().unwrap();
+            let response: serde_json::Value = line.expect("etcdctl runs").parse().unwrap();
             let events = response["Events"].as_array().unwrap().iter();
             self.revisions
                 .extend(events.map(|event| event["kv"]["mod_revision"].as_u64().unwrap()));
+            if self.revisions.last() >= Some(&written) {
+                return response["Header"]["member_id"].as_u64().unwrap();
+            }
         }
     }
-}
 
-async fn node_of_client(cluster: &Cluster) -> u64 {
-    loop {
-        if let Some((id, _)) = cluster
-            .nodes()
-            .find(|(_, node)| !node.hub.watchers().is_empty())
-        {
-            return id;
-        }
-        sleep(Duration::from_millis(5)).await;
+    async fn assert_complete(&self, cluster: &Cluster) {
+        let id = cluster.leader().await;
+        cluster.wait_for(id, *self.revisions.last().unwrap()).await;
+        let options = WatchOptions::new().start_revision(1);
+        let mut all = cluster.node(id).hub.watch_with("k", options).unwrap();
+        assert_eq!(self.revisions, kvwatch_tests::ready_revisions(&mut all));
     }
 }
 
 #[tokio::test]
 async fn etcdctl_gets_each_change_once() {
-    let mut cluster = Cluster::start(3, Cluster::config(), Builder::new)
-        .await
-        .unwrap();
-    let mut servers = Servers::start(&cluster).unwrap();
-    let watch = ["watch", "k", "--rev=1", "--write-out=json"];
-    let mut command = Command::from(Etcdctl::new(&servers.endpoints()).command(&watch));
-    let mut etcdctl = command
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let lines = BufReader::new(etcdctl.stdout.take().unwrap()).lines();
-    let mut output = Output {
-        lines,
-        revisions: Vec::new(),
-    };
-    output.follow_a_write(&cluster).await;
-
+    let mut served = Served::start().await;
+    let mut watch = Watch::start(&served, &[1, 2, 3]).await;
     for _ in 0..3 {
-        let id = node_of_client(&cluster).await;
-        cluster.network.cut_off(id);
-        output.follow_a_write(&cluster).await;
-        cluster.network.mend(id);
-        cluster
-            .wait_for(id, *output.revisions.last().unwrap())
+        let id = watch.follow_a_write(&served).await;
+        served.cluster.network.cut_off(id);
+        watch.follow_a_write(&served).await;
+        served.cluster.network.mend(id);
+        served
+            .cluster
+            .wait_for(id, *watch.revisions.last().unwrap())
             .await;
     }
     for id in 1..=3 {
-        servers.restart(&mut cluster, id).await.unwrap();
-        output.follow_a_write(&cluster).await;
+        served
+            .servers
+            .restart(&mut served.cluster, id)
+            .await
+            .unwrap();
+        watch.follow_a_write(&served).await;
     }
+    watch.assert_complete(&served.cluster).await;
+    served.cluster.stop().await.unwrap();
+}
 
-    cluster.wait_for(1, *output.revisions.last().unwrap()).await;
-    let mut all = cluster
-        .node(1)
-        .hub
-        .watch_with("k", WatchOptions::new().start_revision(1))
-        .unwrap();
-    assert_eq!(output.revisions, kvwatch_tests::ready_revisions(&mut all));
-    cluster.stop().await.unwrap();
+#[tokio::test]
+async fn quiet_watches_survive_an_election() {
+    // Long timeouts leave a busy machine time for the election.
+    let config = Config {
+        election_timeout_min: 500,
+        election_timeout_max: 3000,
+        ..Cluster::config()
+    };
+    let served = Served::with(config, || Builder::new().history_events(100)).await;
+    let leader = served.cluster.leader().await;
+    let healthy = Vec::from_iter((1..=3).filter(|id| *id != leader));
+    let mut watches = Vec::new();
+    for id in healthy.repeat(3) {
+        watches.push(Watch::start(&served, &[id]).await);
+    }
+    // These push the watches' last revision out of the history, so none could resume.
+    for _ in 0..20 {
+        let others = vec![Change::put("other", "v"); 50];
+        served.cluster.write(others).await.unwrap();
+    }
+    served.cluster.network.cut_off(leader);
+    // The first vote is lost, so a node stays without a leader until the next one.
+    served.cluster.network.cut_off(healthy[0]);
+    let has_no_leader = |&id| {
+        served
+            .cluster
+            .node(id)
+            .raft
+            .metrics()
+            .borrow()
+            .current_leader
+            .is_none()
+    };
+    until("an election begins", async || {
+        healthy.iter().any(has_no_leader)
+    })
+    .await;
+    served.cluster.network.mend(healthy[0]);
+    for watch in &mut watches {
+        watch.follow_a_write(&served).await;
+    }
+    served.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn client_leaves_a_node_whose_raft_stands_still() {
+    let served = Served::start().await;
+    let mut watch = Watch::start(&served, &[1, 2, 3]).await;
+    let id = watch.follow_a_write(&served).await;
+    served.cluster.node(id).raft.runtime_config().tick(false);
+    served.cluster.network.cut_off(id);
+    assert_ne!(watch.follow_a_write(&served).await, id);
+    served.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn client_leaves_a_node_that_no_longer_votes() {
+    for stays_as_learner in [true, false] {
+        let served = Served::start().await;
+        let mut watch = Watch::start(&served, &[1, 2, 3]).await;
+        let id = watch.follow_a_write(&served).await;
+        served
+            .change(ChangeMembers::RemoveVoters([id].into()), stays_as_learner)
+            .await;
+        if stays_as_learner {
+            served
+                .cluster
+                .wait_for(id, served.put("demoted").await)
+                .await;
+            served.cluster.network.cut_off(id);
+        }
+        until("the client moves", async || {
+            watch.follow_a_write(&served).await != id
+        })
+        .await;
+        watch.assert_complete(&served.cluster).await;
+        served.cluster.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn learner_serves_only_after_its_promotion() {
+    let mut served = Served::start().await;
+    served.add_learner(4).await;
+    let succeeds = async |arguments| {
+        served
+            .etcdctl(&[4], arguments)
+            .output()
+            .await
+            .unwrap()
+            .status
+            .success()
+    };
+    assert!(succeeds(&["get", "k", "--consistency=s"]).await);
+    assert!(!succeeds(&["endpoint", "health"]).await);
+    let mut watch = Watch::start(&served, &[4, 1]).await;
+    assert_eq!(watch.follow_a_write(&served).await, 1);
+
+    served
+        .change(ChangeMembers::AddVoterIds([4].into()), true)
+        .await;
+    until("it is healthy", async || {
+        succeeds(&["endpoint", "health"]).await
+    })
+    .await;
+    assert!(!succeeds(&["put", "k", "v"]).await);
+    Watch::start(&served, &[4]).await;
+    served.cluster.stop().await.unwrap();
 }

@@ -5,7 +5,10 @@
 mod client;
 mod grpc;
 mod history;
+mod members;
+mod reads;
 mod schedule;
+mod served;
 
 use kvwatch_tests::in_time;
 use schedule::{Figures, run};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvwatch::{Builder, Change, Hub, Revision};
+use kvwatch::{Builder, Change, Hub, Mirror, Revision, Selector};
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{Config, LogId, Raft, ServerState, SnapshotPolicy};
 use tokio::time::{sleep, timeout};
@@ -37,6 +37,18 @@ pub struct Node {
 }
 
 impl Node {
+    /// Starts a mirror that runs until this node stops.
+    ///
+    /// # Errors
+    /// If the node has stopped.
+    pub fn mirror(&self, keys: Selector) -> Result<Mirror, AnyError> {
+        let store = self.store.clone();
+        let read = move |request| store.read(request);
+        let (mirror, mut driver) = Mirror::watch(&self.hub, keys, read)?;
+        tokio::spawn(async move { driver.run_async().await });
+        Ok(mirror)
+    }
+
     /// The last entry that this node has applied.
     #[must_use]
     pub fn last_applied(&self) -> Option<LogId<u64>> {
@@ -83,13 +95,20 @@ impl Cluster {
             nodes: BTreeMap::new(),
         };
         for id in 1..=nodes {
-            cluster
-                .start_node(id, Log::default(), SnapshotFile::default())
-                .await?;
+            cluster.start_empty_node(id).await?;
         }
         let members: BTreeMap<u64, ()> = (1..=nodes).map(|id| (id, ())).collect();
         cluster.node(1).raft.initialize(members).await?;
         Ok(cluster)
+    }
+
+    /// Starts a node with an empty log. It joins when the leader adds it.
+    ///
+    /// # Errors
+    /// If the node cannot be started.
+    pub async fn start_empty_node(&mut self, id: u64) -> Result<(), AnyError> {
+        self.start_node(id, Log::default(), SnapshotFile::default())
+            .await
     }
 
     /// Starts a node from its log and its snapshot.

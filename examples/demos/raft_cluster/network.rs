@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvwatch::Revision;
 use openraft::error::{
     Fatal, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable,
 };
@@ -18,6 +19,7 @@ use openraft::{OptionalSend, Raft, RaftNetwork, RaftNetworkFactory, Snapshot, Vo
 use parking_lot::Mutex;
 
 use super::state_machine::TypeConfig;
+use crate::AnyError;
 
 /// How long a node waits before it calls an unreachable node again.
 const RETRY: Duration = Duration::from_millis(10);
@@ -33,6 +35,7 @@ pub struct Network {
 struct Links {
     nodes: BTreeMap<u64, Raft<TypeConfig>>,
     cut_off: BTreeSet<u64>,
+    client_urls: BTreeMap<u64, String>,
 }
 
 impl Network {
@@ -61,6 +64,36 @@ impl Network {
     pub fn is_cut_off(&self, id: u64) -> bool {
         self.links.lock().cut_off.contains(&id)
     }
+
+    /// Announces where a node serves its clients. Across processes, keep this in openraft's `Node`.
+    pub fn set_client_url(&self, id: u64, url: String) {
+        self.links.lock().client_urls.insert(id, url);
+    }
+
+    /// Where a node serves its clients.
+    #[must_use]
+    pub fn client_url(&self, id: u64) -> Option<String> {
+        self.links.lock().client_urls.get(&id).cloned()
+    }
+
+    /// Asks the leader for an index that covers every committed entry.
+    ///
+    /// # Errors
+    /// If the link is cut, or no majority confirms that this node still leads.
+    pub async fn read_index(&self, from: u64, leader: u64) -> Result<Revision, AnyError> {
+        let link = Port::new(self, from).new_client(leader, &()).await;
+        let index = read_index(&link.target()?).await;
+        link.target()?;
+        index
+    }
+}
+
+/// The leader's side of [`Network::read_index`].
+async fn read_index(leader: &Raft<TypeConfig>) -> Result<Revision, AnyError> {
+    let (confirmed, _applied) = leader.get_read_log_id().await?;
+    // A leader that has restarted may have forgotten which of its entries are committed.
+    let last = leader.metrics().borrow().last_log_index;
+    Ok(last.max(confirmed.map(|entry| entry.index)).unwrap_or(0))
 }
 
 /// The network as one node uses it.
