@@ -21,7 +21,7 @@ pub use self::http::HttpOptions;
 pub(crate) use self::listen_address::Place;
 pub use self::listen_address::{InvalidAddress, ListenAddress};
 pub use self::login::LoginOptions;
-pub(crate) use self::options::ProxyArgs;
 pub use self::options::{Args, ServerOptions};
+pub(crate) use self::options::{ProxyArgs, url_hosts};
 pub use self::ui::UiOptions;
 pub use self::upkeep::{AutoCompaction, UpkeepOptions};

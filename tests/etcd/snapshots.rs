@@ -1,6 +1,7 @@
 //! Snapshots, hashes and defragmentation.
 
 mod kills;
+mod schedule;
 mod serving;
 mod sources;
 mod targets;

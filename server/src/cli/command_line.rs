@@ -201,5 +201,15 @@ mod tests {
         let told = ["http://Db.example:1", "https://[::1]:2"];
         assert_eq!(options.args.advertise_client_urls, told);
         read(&["--advertise-client-urls", "http://db.example"]).unwrap_err();
+        let sockets = read(&[
+            "--advertise-client-urls",
+            " UNIX:///run/Kv.sock/,unix://a:1",
+        ])
+        .unwrap();
+        assert_eq!(
+            sockets.args.advertise_client_urls,
+            ["unix:///run/Kv.sock", "unix://a:1"]
+        );
+        read(&["--advertise-client-urls", "unix://"]).unwrap_err();
     }
 }

@@ -86,6 +86,12 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), AnyError> {
     for warning in warnings {
         eprintln!("warning: {warning}");
     }
+    if args.bump_revision.unwrap_or(0) == 0 {
+        eprintln!(
+            "warning: clients that have seen revisions after {revision} can miss events when they resume their \
+             watches. If there are any, restore into a new directory with --bump-revision 1000000000"
+        );
+    }
     let data = args.data.display();
     println!(
         "{data} has {keys} keys at revision {revision}. Start it: kvwatch-server --data {data}"

@@ -106,7 +106,7 @@ pub struct Args {
     pub listen: SocketAddr,
     /// The URLs for clients that ask for the members. Set them behind a load balancer, a forwarded port, or
     /// with --upstream. Default: the addresses of --listen; with --upstream, etcd's own URLs.
-    #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = Url)]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = Url(advertised_url))]
     pub advertise_client_urls: Vec<String>,
     /// The server's certificate chain (PEM). Turns TLS on.
     #[arg(
@@ -178,7 +178,7 @@ pub struct Args {
 pub struct ProxyArgs {
     /// The URLs of an etcd cluster's members. Makes the server a watch proxy in front of them. If etcd has
     /// users, set the environment variable KVWATCH_UPSTREAM_USER to the proxy's own, as NAME:PASSWORD.
-    #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = Url, conflicts_with = "data")]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = Url(url), conflicts_with = "data")]
     pub upstream: Vec<String>,
     /// The CA of the members' certificates (PEM). Without it, the proxy trusts the system's CAs.
     #[arg(
@@ -304,9 +304,9 @@ fn up_to<T: TryFrom<usize>>(most: usize) -> impl Fn(&str) -> Result<T, String> +
     }
 }
 
-/// Parses with [`url`]. Unlike clap's own errors, a refusal does not repeat the value, which may hold a password.
+/// Parses with this function. Unlike clap's own errors, a refusal does not repeat the value, which may hold a password.
 #[derive(Clone)]
-struct Url;
+struct Url(fn(&str) -> Result<String, &'static str>);
 
 impl TypedValueParser for Url {
     type Value = String;
@@ -317,12 +317,26 @@ impl TypedValueParser for Url {
         flag: Option<&clap::Arg>,
         value: &OsStr,
     ) -> Result<String, clap::Error> {
-        url(value.to_str().unwrap_or_default()).map_err(|reason| {
+        self.0(value.to_str().unwrap_or_default()).map_err(|reason| {
             let flag = flag.map(ToString::to_string).unwrap_or_default();
             let message = format!("invalid value for '{flag}': {reason}\n");
             clap::Error::raw(ErrorKind::ValueValidation, message).with_cmd(command)
         })
     }
+}
+
+/// Like [`url`], but clients can also be sent to a unix socket.
+fn advertised_url(text: &str) -> Result<String, &'static str> {
+    match text.trim().trim_end_matches('/').split_once("://") {
+        Some((scheme, path)) if scheme.eq_ignore_ascii_case("unix") => Ok(format!("unix://{path}")),
+        _ => url(text).map_err(|_| "must be http://HOST:PORT, https://HOST:PORT or unix://PATH"),
+    }
+}
+
+/// The hosts of advertised URLs. The path of a unix socket can look like one, and is left out.
+pub(crate) fn url_hosts(urls: &[String]) -> impl Iterator<Item = String> {
+    let urls = urls.iter().filter(|url| !url.starts_with("unix:"));
+    urls.filter_map(|url| Some(url.parse::<Uri>().ok()?.host()?.to_owned()))
 }
 
 /// A URL that clients can connect to, in the form that they compare.

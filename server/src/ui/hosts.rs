@@ -8,11 +8,11 @@ use std::net::IpAddr;
 
 use axum::extract::{Request, State};
 use axum::http::uri::Authority;
-use axum::http::{StatusCode, Uri, Version, header};
+use axum::http::{StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::config::{ListenAddress, Place};
+use crate::config::{ListenAddress, Place, url_hosts};
 
 /// The names of a server.
 #[derive(Clone, Debug)]
@@ -26,8 +26,7 @@ pub(super) struct Hosts {
 impl Hosts {
     /// The names of a server that was told to listen on `address`, is bound to `bound`, and has these URLs.
     pub(super) fn new(address: &ListenAddress, bound: &ListenAddress, urls: &[String]) -> Self {
-        let url_host = |url: &String| Some(url.parse::<Uri>().ok()?.host()?.to_lowercase());
-        let mut names: Vec<_> = urls.iter().filter_map(url_host).collect();
+        let mut names: Vec<_> = url_hosts(urls).map(|host| host.to_lowercase()).collect();
         names.push("localhost".to_owned());
         if let Place::Named(name, _) = &address.place {
             names.push(name.to_lowercase());

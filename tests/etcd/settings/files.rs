@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use kvwatch_tests::etcd::{Etcdctl, ServerProcess};
+
 use super::{PROGRAM, free_address, start};
 
 fn start_with_file(text: &str, arguments: &[&str]) -> Result<String, String> {
@@ -115,4 +117,36 @@ fn reads_files_with_any_line_end() {
         let log = start_with_file(&text, &[]).unwrap();
         assert!(log.contains("snapshot-count"), "{end:?}: {log}");
     }
+}
+
+#[test]
+fn advertises_a_unix_socket() {
+    let url = "unix://etcd.client:1234";
+    start_with_file(
+        &format!("listen-client-urls: {url}\nadvertise-client-urls: {url}\n"),
+        &[],
+    )
+    .unwrap();
+    let refused = start(&["--upstream", url], &[]).unwrap_err();
+    assert!(
+        refused.contains("must be http://HOST:PORT or https://"),
+        "{refused}"
+    );
+
+    let directory = tempfile::tempdir().unwrap();
+    let script =
+        format!(r#"cd "$1" && exec "$0" --listen-client-urls {url} --advertise-client-urls {url}"#);
+    let _server = ServerProcess::start_line(&[
+        "sh",
+        "-c",
+        &script,
+        PROGRAM,
+        directory.path().to_str().unwrap(),
+    ]);
+    let mut list = Etcdctl::new(url).command(&["member", "list"]);
+    let output = list.current_dir(&directory).output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains(url),
+        "{output:?}"
+    );
 }

@@ -7,9 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use rcgen::{CertifiedKey, generate_simple_self_signed};
-use tonic::codegen::http::Uri;
 
-use crate::config::ServerOptions;
+use crate::config::{ServerOptions, url_hosts};
 use crate::error::AnyError;
 use crate::store::disk::Folder;
 
@@ -44,8 +43,7 @@ fn names(options: &ServerOptions) -> BTreeSet<String> {
             .iter()
             .filter_map(|address| Some(address.socket_address()?.ip().to_string())),
     );
-    let urls = options.args.advertise_client_urls.iter();
-    let hosts = urls.filter_map(|url| Some(url.parse::<Uri>().ok()?.host()?.to_owned()));
+    let hosts = url_hosts(&options.args.advertise_client_urls);
     names.extend(hosts.map(|host| host.trim_matches(['[', ']']).to_owned()));
     names
 }
