@@ -5,6 +5,7 @@
 //!   rows      the derived keys, and the groups of each row
 //!   users     the groups of each user, and the leases of their streams
 //!   stream    the rows and events of some groups, as one client sees them
+//!   audience  the tables that anybody can read
 //!     policy    the tables and their rules
 //!       group     a group, and its keys in the hub
 //!       list      the members of a list in a column
@@ -14,6 +15,7 @@
 //! Rows and users both belong to groups, and a user gets the rows of their groups. Nothing here touches a database or a
 //! connection: `rows` serves the hook of `kvwatch-rows`, and `users` and `stream` that of `kvwatch-http`.
 
+mod audience;
 mod group;
 mod list;
 mod plan;

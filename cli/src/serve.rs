@@ -71,6 +71,7 @@ pub(crate) async fn run(mut args: Serve, stop: Stop) -> Result<(), Error> {
     let Some((handle, driver)) = opened.transpose()? else {
         return Ok(());
     };
+    handle.origin().policy.audience().iter().for_each(say);
     let (app, page) = router(&args, handle, access, stop.clone());
     // `tap_io` makes axum pass the client's address on.
     let listener = listener.tap_io(|_| ());

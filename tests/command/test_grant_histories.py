@@ -11,6 +11,7 @@ import json
 import math
 import os
 import random
+import re
 import time
 
 import teams
@@ -365,7 +366,23 @@ class DrawnSqliteTest(Histories, teams.SqliteTeams):
             with contextlib.closing(Stream(self.server.url, token(**claims))) as stream:
                 assert stream.status == 403 and any(str(condition) in stream.text for condition in failed), (claims, stream.text)
             self.counts["refusals"] += 1
-        self.server.kill()
+        self.server.terminate()
+        if not self.is_released:
+            self.check_audience(numbers)
+
+    def check_audience(self, numbers):
+        """SQL must give a visitor and a stranger no row of a table that the start has not named."""
+        lines = dict(re.findall(r"a (visitor|stranger).* may read rows of: (.*)", "".join(self.server.messages)))
+        # Most of the tested values also occur in rows, so strangers have them only in claims that no rule compares.
+        compared = {part.field.partition(".")[0] for rule in self.rules.rules() for part in rule.comparisons if part.source == "token"}
+        unknown = {"sub": "99", "projects": 99, "email": "b", "role": "b", "app": {"orgs": "b"}}
+        strangers = [draw_claims(numbers, "99") | {claim: unknown[claim] for claim in compared} for _ in range(8)]
+        readers = [VISITOR, *[claims for claims in strangers if not self.judge.failed_requirements(claims)]]
+        for claims, rows in zip(readers, self.judge.select(readers, {table: table for table in self.tables.types}), strict=True):
+            line = lines.get("visitor" if claims is VISITOR else "stranger", "")
+            read = {name for name, _ in rows} & set(self.names())
+            assert read <= {entry.partition(" ")[0] for entry in line.split(", ")}, (claims, read, line)
+            self.counts["tables that anybody read"] += len(read)
 
     def check_private_tables(self):
         for name in self.rules.served():

@@ -153,7 +153,7 @@ class StrangerTest(CommandTest):
         # Only the log of a stopped server is complete.
         trial = self.serve(*line)
         trial.terminate()
-        warnings = [message for message in trial.messages if not re.search("keys: 1$|read-only mode", message)]
+        warnings = [message for message in trial.messages if not re.search("keys: 1$|read-only mode|may read rows of", message)]
         self.assertEqual(warnings, [])
         self.server = self.serve(*line)
 

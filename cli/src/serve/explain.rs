@@ -6,7 +6,7 @@ use super::users::max_groups;
 use crate::args::Serve;
 use crate::error::Error;
 use crate::source::{self, Start};
-use crate::terminal::print;
+use crate::terminal::{print, say};
 
 pub(super) async fn run(args: &Serve, claims: &Value) -> Result<(), Error> {
     let (handle, _driver) = source::open(&args.keys, Start::MIRROR).await?;
@@ -15,6 +15,7 @@ pub(super) async fn run(args: &Serve, claims: &Value) -> Result<(), Error> {
         .grants
         .as_ref()
         .ok_or("--explain needs a rule: add --grant")?;
+    origin.policy.audience().iter().for_each(say);
     let rows = origin
         .state(Error::is_lock)
         .await?

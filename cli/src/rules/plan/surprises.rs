@@ -1,18 +1,30 @@
 //! Warnings about rules that work, but probably show more or less than their author meant.
 
+use std::collections::BTreeSet;
+
 use kvwatch_rows::schema::{Column, ForeignKey};
 
 use super::tables::Planner;
 use crate::args::Alias;
 use crate::rules::policy::{Claim, Condition, Edge, Rule, Table};
 
+/// The kinds of rules through which users get rows of a table, also those of its ancestors.
+#[derive(Clone, Copy, Default)]
+struct Grounds<'a> {
+    /// A `public` rule whose rows reach every user.
+    public: Option<&'a Rule>,
+    is_personal: bool,
+}
+
 impl Planner<'_> {
     pub(super) fn warn_of_surprises(&mut self) {
         let mut warnings = Vec::new();
+        let grounds = self.grounds();
         for rule in &self.policy.rules {
             let found = self
                 .open_parent(rule)
                 .or_else(|| self.shared_identity(rule))
+                .or_else(|| self.public_parent(rule, &grounds))
                 .into_iter()
                 .chain(self.partial_key(rule));
             warnings.extend(found.map(|text| format!("{}: {text}", rule.label)));
@@ -83,6 +95,40 @@ impl Planner<'_> {
             "it also follows `{}`, so users get its rows for each row of `{}` that they can read: to follow only `{}`, put \
              that rule on a set, as in --set me={}, and compare with the set",
             other.label.line, parent.name, own.label.line, parent.original
+        ))
+    }
+
+    fn grounds(&self) -> Vec<Grounds<'_>> {
+        let mut all = vec![Grounds::default(); self.policy.tables.len()];
+        for rule in &self.policy.rules {
+            let source = self.policy.source(rule);
+            let inherited = source.map(|source| all[source.table]).unwrap_or_default();
+            let own = &mut all[rule.table];
+            if rule.is_public {
+                own.public = Some(rule);
+            } else if rule.tests_user() {
+                own.is_personal = true;
+            } else {
+                own.public = own.public.or(inherited.public);
+                own.is_personal |= inherited.is_personal;
+            }
+        }
+        all
+    }
+
+    /// A rule that was written for a user's own parents also follows the public ones.
+    fn public_parent(&self, rule: &Rule, grounds: &[Grounds<'_>]) -> Option<String> {
+        let nth = self.private_parent(rule)?;
+        let public = grounds[nth].public?;
+        let mut siblings = self.policy.rules_for(rule.table).iter();
+        let is_meant = siblings.any(|sibling| sibling.is_public && covers(sibling, rule));
+        if is_meant || rule.tests_user() || !grounds[nth].is_personal {
+            return None;
+        }
+        Some(format!(
+            "it also follows `{}`, so anybody who signs up gets those rows of `{}`: to keep them private, compare with a set \
+             that has only the personal rule. \"Children of public rows\" in the manual shows that, and how to share them",
+            public.label.line, self.policy.tables[rule.table].name
         ))
     }
 
@@ -220,6 +266,21 @@ impl Planner<'_> {
             .iter()
             .flat_map(|column| column.foreign_keys.iter().map(move |key| (column, key)))
     }
+}
+
+/// Whether `wide` makes the same comparisons with the same parent as `narrow`, and has no further condition.
+fn covers(wide: &Rule, narrow: &Rule) -> bool {
+    let mut conditions = wide.row_conditions.iter();
+    joins(wide) == joins(narrow)
+        && conditions.all(|condition| narrow.row_conditions.contains(condition))
+}
+
+/// A rule's parent, and the pairs of compared columns.
+fn joins(rule: &Rule) -> Option<(usize, BTreeSet<(&str, &str)>)> {
+    let parent = rule.parent()?;
+    let pairs = rule.joined.iter().zip(&parent.columns);
+    let pairs = pairs.map(|(own, (other, _))| (&*own.name, &**other));
+    Some((parent.table, pairs.collect()))
 }
 
 /// A column of a foreign key, with the column that it references.
