@@ -1,6 +1,7 @@
 """`public` rules, and rows that are the same for everybody."""
 
 import resource
+import time
 
 import httpx
 import teams
@@ -47,6 +48,33 @@ class SqliteTest(teams.SqliteTeams):
         self.assertEqual(stream.until("changes"), ["projects/2", "tasks/2,2"])
         self.assertEqual(self.stream(None, prefix="people/").status, 401)
         self.assertEqual(self.stream(None, rows='{"table":"people","where":{"a":1}}').status, 401)
+
+    def test_visitor_resumes_only_across_recent_commits(self):
+        self.serve_rules()
+        user = token(sub=2, aal="aal2")
+        streams = {login: self.stream(login) for login in [None, user, "operator"]}
+        old = {login: stream.until("ready") and stream.bookmark for login, stream in streams.items()}
+        connected = streams[None]
+        self.commit("UPDATE tasks SET tag = 'doxxed' WHERE id = 1")
+        connected.until("changes")
+        self.commit("UPDATE tasks SET tag = 'redacted' WHERE id = 1")
+        connected.until("changes")
+        current = connected.bookmark
+        self.assertEqual(self.stream(None, after=old[None]).next()[0], "changes")
+        self.commit("INSERT INTO notes(id) VALUES(1)")
+
+        # The age of the commits is the input.
+        time.sleep(61)
+        self.commit("UPDATE tasks SET tag = 'new' WHERE id = 1")
+        for state, last in [("true", "ready"), ("false", "progress")]:
+            late = self.stream(None, after=old[None], state=state)
+            self.assertEqual(late.next(), ("reset", {"reason": "new_grant"}))
+            late.until(last)
+            self.assertNotIn("doxxed", late.text)
+        resumed = [self.stream(login, after=old[login]) for login in [user, "operator"]]
+        for stream in [connected, self.stream(None, after=current), *resumed]:
+            self.assertIn("tasks/1,1", stream.until("changes"))
+            self.assertNotIn("reset", stream.seen)
 
     def test_visitor_gets_no_grant_without_claims(self):
         self.serve_rules(FORUM + "grant projects")

@@ -88,6 +88,9 @@ impl Derivation for Rows {
         let gains = groups.change(&updates, rows[1], &mut changes)?;
         if let Some(grants) = &self.grants {
             grants.observe(gains, rows[1]);
+            if !changes.is_empty() {
+                grants.note_commit(rows[1].revision());
+            }
         }
         Ok(changes)
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   leases     the grant of each open stream, and its revocation
+//!     horizon    how far back a visitor may resume
 //!     report     what a user would get
 //!     reasons    why a rule gives a user nothing
 //!     holding    the groups of one user
@@ -23,6 +24,7 @@
 pub(crate) mod claims;
 mod ended;
 mod holding;
+mod horizon;
 mod leases;
 mod links;
 mod reasons;

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use kvwatch::mirror::View;
 use kvwatch::{Revision, Selector};
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 
 use super::claims::{self, Claimed};
 use super::holding::{Holding, Known, LeaseError};
+use super::horizon::Horizon;
 use super::links::{Gains, Link};
 use super::reasons::{self, ReasonLog};
 use super::report;
@@ -34,6 +36,7 @@ pub(crate) struct Grants {
     /// Gives each set of keys an epoch. Each hub has another seed.
     epochs: RandomState,
     state: Mutex<State>,
+    horizon: Mutex<Horizon>,
     /// Only the observer's thread uses it.
     was_in_doubt: AtomicBool,
     log: ReasonLog,
@@ -103,6 +106,7 @@ impl Grants {
             nothing: nothing(served)?,
             epochs: RandomState::new(),
             state: Mutex::default(),
+            horizon: Mutex::default(),
             was_in_doubt: AtomicBool::new(true),
             log: ReasonLog::default(),
         }))
@@ -173,10 +177,14 @@ impl Grants {
         let grants = Arc::clone(self);
         let keys = holding.keys(&self.policy);
         let epoch = self.epochs.hash_one(&keys);
+        let mut since = holding.since();
+        if is_visitor {
+            since = since.max(self.horizon.lock().advance(Instant::now()));
+        }
         Ok(Granted {
             keys,
             groups_of_sets: holding.groups_of_sets(&self.policy),
-            since: holding.since(),
+            since,
             lease: Lease {
                 grants,
                 id,
@@ -185,6 +193,11 @@ impl Grants {
                 revoked,
             },
         })
+    }
+
+    /// Dates a transaction that has events.
+    pub(in crate::rules) fn note_commit(&self, revision: Revision) {
+        self.horizon.lock().note_commit(revision, Instant::now());
     }
 
     /// Applies a transaction, and revokes the leases whose keys it changes. `rows` are the database's rows after it.
