@@ -347,7 +347,8 @@ class RuleSet:
             # A key that starts with a compared column needs no group in front.
             compared = [column for column in name.compared() if column not in LISTS]
             more = numbers.sample([*compared, "user_id", "parent_id", "org", "state"], numbers.choice([0, 0, 1, 1, 2]))
-            key = list(dict.fromkeys(name.implied_key() + more))
+            is_free = len(more) == 1 and not self.is_simple
+            key = more if is_free else list(dict.fromkeys(name.implied_key() + more))
             name.key = key if key or name.needs_key() else None
 
     def _draw_columns(self, numbers: Random, name: Name) -> None:

@@ -239,7 +239,7 @@ class RuleTest(teams.SqliteTeams):
             (1, "`members` has no rule", "--grant tasks.project_id=members.project_id --table members"),
             (1, "--key tasks=", f"{TASKS} --grant TASKS"),
             (1, "cycle", "--grant tasks.id=notes.id --grant notes.id=tasks.id"),
-            (1, "must start with `project_id`", f"{TASKS} --key tasks=id"),
+            (1, "no column `projectid`", f"{TASKS} --key tasks=projectid"),
             (1, "cannot be hidden", f"{TASKS} --columns tasks=tag"),
             (1, "cannot be hidden", f"{TASKS} --columns members=user_id"),
             (1, "TABLE.COLUMN=VALUE", f"{TASKS} --where member.active=true"),

@@ -45,7 +45,7 @@ pub(super) fn key(text: &str) -> Result<KeyColumns, String> {
         columns
             .into_iter()
             .flat_map(|list| list.split(','))
-            .map(|name| name.trim().to_owned()),
+            .map(|name| name.trim().trim_matches('"').to_owned()),
     );
     let table = table.trim().to_owned();
     if table.is_empty() || columns.iter().any(String::is_empty) {

@@ -204,15 +204,15 @@ impl Rule {
 }
 
 impl Layout {
-    /// The cheapest layout for a table with these rules.
-    pub(super) fn choose(rules: &[Rule]) -> Self {
+    /// The cheapest layout for a table with these rules, whose keys may start with the compared column.
+    pub(super) fn choose(rules: &[Rule], starts_with_group: bool) -> Self {
         let [only] = rules else {
             return Self::Grouped;
         };
         match Vec::from_iter(only.compared())[..] {
             _ if only.parent().is_some() || !only.row_conditions.is_empty() => Self::Grouped,
             [] => Self::Whole,
-            [column] if column.list.is_none() => Self::Keyed,
+            [_] if starts_with_group => Self::Keyed,
             _ => Self::Grouped,
         }
     }

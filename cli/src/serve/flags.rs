@@ -77,7 +77,7 @@ fn warnings(args: &Serve) -> Vec<String> {
     // A filter on another column keeps no users apart.
     let is_narrowed = args.keys.conditions.iter().any(|flag| {
         let column = flag.name.rsplit('.').next().unwrap_or_default();
-        let is_owner = |owner: &&String| owner.eq_ignore_ascii_case(column);
+        let is_owner = |owner: &&String| owner.eq_ignore_ascii_case(column.trim_matches('"'));
         !flag.is_negated && owners.iter().any(is_owner)
     });
     if !args.keys.key_columns.is_empty() && !args.keys.has_users && !is_narrowed {

@@ -83,8 +83,6 @@ pub(super) enum Cause {
         "the rules form a cycle: let one of them compare with token.CLAIM, or use --set or --alias"
     )]
     Cycle,
-    #[error("the table's --key must start with `{0}`")]
-    OtherKey(String),
     #[error(
         "no row could match, because `{0}` and `{1}` differ in type: compare two columns of the same type"
     )]

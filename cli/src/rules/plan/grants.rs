@@ -111,16 +111,19 @@ impl Planner<'_> {
             .key_columns
             .iter()
             .find(|flag| self.find(&flag.table) == Some(nth));
-        match (flags, key) {
-            _ if self.policy.tables[nth].is_set => self.policy.tables[nth].leading.clear(),
+        let starts_with_group = match (flags, key) {
+            _ if self.policy.tables[nth].is_set => {
+                self.policy.tables[nth].leading.clear();
+                false
+            }
             ([only], _) if only.comparisons.len() <= 1 => self
                 .imply_key(nth, only, key.is_some())
                 .map_err(|cause| cause.at(&only.label))?,
             ([flag] | [_, flag, ..], None) => {
                 return Err(Cause::NoKey(self.policy.tables[nth].name.clone()).at(&flag.label));
             }
-            _ => {}
-        }
+            _ => false,
+        };
         let first = self.policy.rules.len();
         for flag in flags {
             self.add_rule(nth, flag)
@@ -133,27 +136,29 @@ impl Planner<'_> {
         table.layout = if table.is_set {
             Layout::Grouped
         } else {
-            Layout::choose(&self.policy.rules[first..])
+            Layout::choose(&self.policy.rules[first..], starts_with_group)
         };
         Ok(())
     }
 
-    /// The keys of a table with one `=` rule start with the compared column.
-    fn imply_key(&mut self, nth: usize, flag: &RuleFlag, has_key: bool) -> Result<(), Cause> {
+    /// By default, the keys of a table with one `=` rule start with the compared column. Returns whether they do.
+    fn imply_key(&mut self, nth: usize, flag: &RuleFlag, has_key: bool) -> Result<bool, Cause> {
         let Some(comparison) = flag
             .comparisons
             .first()
             .filter(|comparison| !comparison.is_list)
         else {
-            return Ok(());
+            return Ok(false);
         };
         let column = self.column(nth, &comparison.column)?;
-        match self.policy.tables[nth].leading.first().cloned() {
-            None if !has_key => self.policy.tables[nth].leading.push(column.name),
-            Some(first) if self.column(nth, &first)? == column => {}
-            _ => return Err(Cause::OtherKey(column.name)),
+        if !has_key {
+            self.policy.tables[nth].leading.push(column.name);
+            return Ok(true);
         }
-        Ok(())
+        match self.policy.tables[nth].leading.first().cloned() {
+            Some(first) => Ok(self.column(nth, &first)? == column),
+            None => Ok(false),
+        }
     }
 
     fn add_rule(&mut self, nth: usize, flag: &RuleFlag) -> Result<(), Cause> {

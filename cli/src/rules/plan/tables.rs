@@ -103,6 +103,7 @@ impl<'a> Planner<'a> {
 
     /// Finds a column as rows do: by its exact name, or else in any case. Without a schema, every name passes.
     pub(super) fn column(&mut self, nth: usize, name: &str) -> Result<Column, Cause> {
+        let name = name.trim_matches('"');
         let table = self.policy.tables[nth].original.clone();
         let Some(columns) = self.catalog.get(&table) else {
             return Ok(Column {
@@ -110,7 +111,6 @@ impl<'a> Planner<'a> {
                 ..Column::default()
             });
         };
-        let name = name.trim_matches('"');
         let Some(column) = find_column(columns, name, |column| &column.name) else {
             if self.catalog.is_generated(&table, name) {
                 return Err(Cause::Generated(table, name.to_owned()));
