@@ -15,6 +15,7 @@ mod guard;
 mod health;
 mod leased;
 mod listener;
+mod module;
 mod opening;
 #[cfg(feature = "page")]
 mod page_gate;

@@ -456,6 +456,17 @@ class GzipTest(Instances):
         self.assertTrue(inflater.eof)
         self.assertEqual(json.loads(text.rsplit(b"data: ", 1)[1])["reason"], "shutdown")
 
+    def test_module_is_compressed_and_sent_once(self):
+        urls = [f"{self.instance(*flags).url}/v1/kvwatch.js" for flags in [[], ["--gzip"]]]
+        plain, compressed = [httpx.get(url, timeout=LIMIT) for url in urls]
+        self.assertEqual(compressed.text, plain.text)
+        self.assertLess(compressed.num_bytes_downloaded, plain.num_bytes_downloaded / 2)
+        for url in urls:
+            again = httpx.get(url, headers={"if-none-match": plain.headers["etag"]}, timeout=LIMIT)
+            self.assertEqual((again.status_code, again.text, again.headers["cache-control"]), (304, "", "no-cache"))
+            upgraded = httpx.get(url, headers={"if-none-match": 'W/"0123456789abcdef"'}, timeout=LIMIT)
+            self.assertEqual(upgraded.text, plain.text)
+
     def test_gzip_needs_the_flag_and_the_client(self):
         plain, gzip = self.instance().url, self.instance("--gzip").url
         for url, codings in [(plain, "gzip"), (gzip, "identity"), (gzip, "br, gzip;q=0")]:

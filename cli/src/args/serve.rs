@@ -50,7 +50,7 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     #[arg(help_heading = help::USERS, hide_short_help = true)]
     pub(crate) max_user_memory: Option<usize>,
-    /// Compress states for clients that accept it
+    /// Compress states and the JavaScript module
     ///
     /// Changes are neither compressed nor delayed.
     #[arg(long, help_heading = help::SERVER)]

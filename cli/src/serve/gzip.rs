@@ -1,4 +1,4 @@
-//! `--gzip`: compressed states within a stream that holds no compressor and delays nothing.
+//! `--gzip`: the compressed module, and compressed states within a stream that holds no compressor and delays nothing.
 //!
 //! Each page of a state is compressed by itself, and ends at a byte boundary. All other events go out as deflate's
 //! stored blocks. A stream thus keeps only its checksum, and large changes stay shared between streams.
@@ -25,23 +25,28 @@ thread_local! {
 }
 
 pub(super) async fn compress(request: Request, next: Next) -> Response {
-    let is_wanted = request.uri().path() == "/v1/watch" && accepts_gzip(request.headers());
+    let is_module = request.uri().path() == "/v1/kvwatch.js";
+    if !is_module && request.uri().path() != "/v1/watch" {
+        return next.run(request).await;
+    }
+    let is_wanted = accepts_gzip(request.headers());
     let mut response = next.run(request).await;
+    response.headers_mut().append(VARY, ACCEPT_ENCODING.into());
     if !is_wanted || response.status() != 200 {
         return response;
     }
     let headers = response.headers_mut();
     headers.remove(CONTENT_LENGTH);
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    headers.append(VARY, ACCEPT_ENCODING.into());
     response.map(|body| {
         let mut crc = Crc::new();
         let chunks = body
             .into_data_stream()
             .map_ok(Some)
             .chain(stream::iter([Ok(None)]));
-        let blocks = chunks
-            .map_ok(move |chunk| stream::iter(encode(chunk, &mut crc)).map(Ok::<_, axum::Error>));
+        let blocks = chunks.map_ok(move |chunk| {
+            stream::iter(encode(chunk, is_module, &mut crc)).map(Ok::<_, axum::Error>)
+        });
         Body::from_stream(
             stream::iter([Ok(Bytes::from_static(HEADER))]).chain(blocks.try_flatten()),
         )
@@ -63,7 +68,7 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
 }
 
 /// Encodes a chunk, or the end of the stream.
-fn encode(chunk: Option<Bytes>, crc: &mut Crc) -> Vec<Bytes> {
+fn encode(chunk: Option<Bytes>, is_module: bool, crc: &mut Crc) -> Vec<Bytes> {
     let Some(mut chunk) = chunk else {
         return vec![
             [
@@ -77,7 +82,9 @@ fn encode(chunk: Option<Bytes>, crc: &mut Crc) -> Vec<Bytes> {
     };
     crc.update(&chunk);
     let is_state = chunk.starts_with(b"event: state\n") || chunk.starts_with(b"event: keep\n");
-    if is_state && let Some(deflated) = deflate(&chunk) {
+    if (is_state || is_module)
+        && let Some(deflated) = deflate(&chunk)
+    {
         return vec![deflated];
     }
     let mut blocks = Vec::new();

@@ -22,6 +22,7 @@ use super::followed::Followed;
 use super::grant::Grant;
 use super::guard::{Guard, guard};
 use super::health::{metrics, probes};
+use super::module::module;
 use super::quota::MAX_STREAMS;
 use super::refusal::Refusal;
 use super::shared::{Authorize, OnWatch, Served, Shared};
@@ -29,13 +30,6 @@ use super::start::LOG_CHECKS;
 use super::timers::Shutdown;
 use super::watch::watch;
 use crate::protocol::PATH;
-
-const MODULE_HEADERS: [(&str, &str); 3] = [
-    ("content-type", "text/javascript; charset=utf-8"),
-    // The module must match the server, also after an upgrade.
-    ("cache-control", "no-cache"),
-    ("x-content-type-options", "nosniff"),
-];
 
 /// Builds a read-only axum router that serves a hub at `/v1/watch`, as server-sent events.
 ///
@@ -325,7 +319,6 @@ impl Feed {
             database: self.database,
         };
         let preflight = async || StatusCode::NO_CONTENT;
-        let module = async || (MODULE_HEADERS, include_str!("../../js/kvwatch.js"));
         let declarations = async || include_str!("../../js/kvwatch.d.ts");
         let mut guarded = Router::new()
             .route(PATH, get(watch).post(watch).options(preflight))
