@@ -1,5 +1,6 @@
 """`public` rules, and rows that are the same for everybody."""
 
+import contextlib
 import resource
 import time
 
@@ -71,6 +72,9 @@ class SqliteTest(teams.SqliteTeams):
             self.assertEqual(late.next(), ("reset", {"reason": "new_grant"}))
             late.until(last)
             self.assertNotIn("doxxed", late.text)
+        with contextlib.closing(teams.Stream(self.serve(self.server.url).url, None, after=old[None])) as relayed:
+            self.assertEqual(relayed.until("ready"), PUBLIC)
+            self.assertNotIn("doxxed", relayed.text)
         resumed = [self.stream(login, after=old[login]) for login in [user, "operator"]]
         for stream in [connected, self.stream(None, after=current), *resumed]:
             self.assertIn("tasks/1,1", stream.until("changes"))

@@ -16,7 +16,7 @@ use crate::terminal::quote;
 const HTTP: Kind = Kind {
     is_remote: true,
     why_removed: "the server does not have them, or the output was too slow",
-    why_diverged: "the server has restarted, or its source was restored or replaced",
+    why_diverged: "the server has restarted, the grant does not reach back that far, or its source was restored or replaced",
     why_no_resume: None,
     explain: |error| error.downcast().map(|it| explain(&it)),
 };

@@ -167,6 +167,8 @@ async fn fetch(
             Message::Progress(revision, _) => upto = upto.max(revision),
             Message::Lagged { first, last, heals } => gap = Some((first, last + u64::from(heals))),
             Message::Oversized(revision) => gap = Some((revision, revision)),
+            // The server has this history, but the grant does not reach back that far.
+            Message::Reset if upto == after => return Ok(Step::Gone(last.revision)),
             _ => return Err(ClientError::unreachable("its history was replaced")),
         }
         match gap {
