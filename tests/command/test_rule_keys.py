@@ -18,8 +18,8 @@ class SqliteTest(teams.SqliteTeams):
 
     def test_quotes_work_wherever_a_column_is_named(self):
         self.commit('CREATE TABLE "Vote"(id integer PRIMARY KEY, "userId" integer, "createdAt" text, "isOpen" integer)')
-        self.install("Vote")
-        self.serve_with('--grant "Vote"."userId"=token.sub --key Vote="userId","createdAt" --where Vote."isOpen"=1 --columns Vote="userId","createdAt"')
+        self.kvwatch("install", self.source, "--table=Vote", '--columns=id,"userId","createdAt","isOpen"')
+        self.serve_with('--grant Vote."userId"=token.sub --key Vote="userId","createdAt" --where Vote."isOpen"=1 --columns Vote="userId","createdAt"')
         stream = self.stream(token(sub=7), rows='{"table":"Vote","where":{"userId":7}}')
         self.assertEqual(stream.until("ready"), [])
         self.commit("""INSERT INTO "Vote" VALUES(1, 7, 'today', 1), (2, 8, 'today', 1), (3, 7, 'today', 0)""")

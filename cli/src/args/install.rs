@@ -84,7 +84,7 @@ impl Install {
         if self.tables.len() > 1 {
             return Err("--columns belongs to one table: install each table by itself");
         }
-        let columns = columns.iter().map(|column| column.trim());
+        let columns = columns.iter().map(|column| column.trim().trim_matches('"'));
         Ok(Some(columns.filter(|column| !column.is_empty()).collect()))
     }
 
