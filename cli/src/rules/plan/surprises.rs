@@ -11,7 +11,7 @@ use crate::rules::policy::{Claim, Condition, Edge, Rule, Table};
 /// The kinds of rules through which users get rows of a table, also those of its ancestors.
 #[derive(Clone, Copy, Default)]
 struct Grounds<'a> {
-    /// A `public` rule whose rows reach every user.
+    /// A `public` rule whose rows may reach every user.
     public: Option<&'a Rule>,
     is_personal: bool,
 }
@@ -106,11 +106,12 @@ impl Planner<'_> {
             let own = &mut all[rule.table];
             if rule.is_public {
                 own.public = Some(rule);
-            } else if rule.tests_user() {
-                own.is_personal = true;
-            } else {
+                continue;
+            }
+            own.is_personal |= rule.tests_user() || inherited.is_personal;
+            // A stranger may meet conditions on claims.
+            if rule.claims.is_empty() && rule.roles.is_empty() {
                 own.public = own.public.or(inherited.public);
-                own.is_personal |= inherited.is_personal;
             }
         }
         all
@@ -126,7 +127,7 @@ impl Planner<'_> {
             return None;
         }
         Some(format!(
-            "it also follows `{}`, so anybody who signs up gets those rows of `{}`: to keep them private, compare with a set \
+            "it also follows `{}`, so anybody who signs up may get those rows of `{}`: to keep them private, compare with a set \
              that has only the personal rule. \"Children of public rows\" in the manual shows that, and how to share them",
             public.label.line, self.policy.tables[rule.table].name
         ))
