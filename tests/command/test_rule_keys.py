@@ -17,17 +17,18 @@ class SqliteTest(teams.SqliteTeams):
         self.assertEqual(stream.until("changes"), ["feed/f,6"])
 
     def test_quotes_work_wherever_a_column_is_named(self):
-        self.commit('CREATE TABLE "Vote"(id integer PRIMARY KEY, "userId" integer, "createdAt" text, "isOpen" integer)')
-        self.kvwatch("install", self.source, "--table=Vote", '--columns=id,"userId","createdAt","isOpen"')
-        self.serve_with('--grant Vote."userId"=token.sub --key Vote="userId","createdAt" --where Vote."isOpen"=1 --columns Vote="userId","createdAt"')
-        stream = self.stream(token(sub=7), rows='{"table":"Vote","where":{"userId":7}}')
+        self.commit('CREATE TABLE vote(id integer PRIMARY KEY, "userId" integer, "createdAt" text, "isOpen" integer)')
+        columns = ['--columns=id,"userId","createdAt","isOpen"'] if self.source == self.file else []
+        self.kvwatch("install", self.source, "--table=vote", *columns)
+        self.serve_with('--grant vote."userId"=token.sub --key vote="userId","createdAt" --where vote."isOpen"=1 --columns vote="userId","createdAt"')
+        stream = self.stream(token(sub=7), rows='{"table":"vote","where":{"userId":7}}')
         self.assertEqual(stream.until("ready"), [])
-        self.commit("""INSERT INTO "Vote" VALUES(1, 7, 'today', 1), (2, 8, 'today', 1), (3, 7, 'today', 0)""")
-        self.assertEqual(stream.until("changes"), ["Vote/7,today,1"])
-        for source in [self.source, self.serve(self.source, "--table=Vote").url]:
-            printed = self.kvwatch("tail", source, "--once", '--key=Vote="createdAt"', '--where="userId"=8')
-            self.assertIn('"Vote/today,2"', printed)
-            self.assertNotIn('"Vote/today,1"', printed)
+        self.commit("""INSERT INTO vote VALUES(1, 7, 'today', 1), (2, 8, 'today', 1), (3, 7, 'today', 0)""")
+        self.assertEqual(stream.until("changes"), ["vote/7,today,1"])
+        for source in [self.source, self.serve(self.source, "--table=vote").url]:
+            printed = self.kvwatch("tail", source, "--once", '--key=vote="createdAt"', '--where="userId"=8')
+            self.assertIn('"vote/today,2"', printed)
+            self.assertNotIn('"vote/today,1"', printed)
 
 
 class PostgresTest(SqliteTest, teams.PostgresTeams):

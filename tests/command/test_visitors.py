@@ -72,7 +72,8 @@ class SqliteTest(teams.SqliteTeams):
             self.assertEqual(late.next(), ("reset", {"reason": "new_grant"}))
             late.until(last)
             self.assertNotIn("doxxed", late.text)
-        with contextlib.closing(teams.Stream(self.serve(self.server.url).url, None, after=old[None])) as relayed:
+        relay = self.serve(self.server.url, "--table=projects", "--table=tasks")
+        with contextlib.closing(teams.Stream(relay.url, None, after=old[None])) as relayed:
             self.assertEqual(relayed.until("ready"), PUBLIC)
             self.assertNotIn("doxxed", relayed.text)
         resumed = [self.stream(login, after=old[login]) for login in [user, "operator"]]
