@@ -77,6 +77,7 @@ class SqliteTest(teams.SqliteTeams):
             self.assertEqual(relayed.until("ready"), PUBLIC)
             self.assertNotIn("doxxed", relayed.text)
         resumed = [self.stream(login, after=old[login]) for login in [user, "operator"]]
+        resumed.append(self.enterContext(contextlib.closing(teams.Stream(relay.url, None, after=current))))
         for stream in [connected, self.stream(None, after=current), *resumed]:
             self.assertIn("tasks/1,1", stream.until("changes"))
             self.assertNotIn("reset", stream.seen)

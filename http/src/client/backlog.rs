@@ -54,6 +54,8 @@ enum Step {
     Read(Replayed),
     /// The server lacks the changes from the first wanted revision up to this one.
     Gone(Revision),
+    /// The grant begins after the first wanted revision. The server does not say where, so a later read may succeed.
+    Refused,
 }
 
 impl Backlog {
@@ -131,6 +133,7 @@ impl Replay for Backlog {
                 self.note_gap(request.from..=last);
                 gone(last)
             }
+            Ok(Ok(Step::Refused)) => gone(request.to),
             Ok(Err(error)) => Err(ReplayError::Unavailable(error.into())),
             Err(RecvTimeoutError::Timeout) => {
                 self.state.lock().pending.push(fetch);
@@ -167,8 +170,7 @@ async fn fetch(
             Message::Progress(revision, _) => upto = upto.max(revision),
             Message::Lagged { first, last, heals } => gap = Some((first, last + u64::from(heals))),
             Message::Oversized(revision) => gap = Some((revision, revision)),
-            // The server has this history, but the grant does not reach back that far.
-            Message::Reset if upto == after => return Ok(Step::Gone(last.revision)),
+            Message::Reset if upto == after => return Ok(Step::Refused),
             _ => return Err(ClientError::unreachable("its history was replaced")),
         }
         match gap {
