@@ -3,8 +3,10 @@
 use std::process::Stdio;
 
 use kvwatch::{Builder, Change, Revision, WatchOptions};
+use kvwatch_etcd::wire::etcdserverpb::WatchCreateRequest;
 use kvwatch_examples::raft_cluster::cluster::Cluster;
 use kvwatch_tests::HANG;
+use kvwatch_tests::etcd::Client;
 use openraft::{ChangeMembers, Config};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
@@ -192,5 +194,24 @@ async fn learner_serves_only_after_its_promotion() {
     .await;
     assert!(!succeeds(&["put", "k", "v"]).await);
     Watch::start(&served, &[4]).await;
+    served.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn quiet_watch_learns_its_position_before_any_crash() {
+    let served = Served::start().await;
+    let request = WatchCreateRequest {
+        key: "quiet".into(),
+        progress_notify: true,
+        ..WatchCreateRequest::default()
+    };
+    let client = Client::connect(&served.address(1)).await;
+    let mut stream = client.watch_with(request).await.unwrap();
+    assert!(stream.next().await.unwrap().created);
+    let written = served.put("other").await.cast_signed();
+    until("progress arrives", async || {
+        stream.next().await.unwrap().header.unwrap().revision >= written
+    })
+    .await;
     served.cluster.stop().await.unwrap();
 }

@@ -121,21 +121,15 @@ impl<S: Store> Etcd<S> {
     /// ```
     /// use std::time::Duration;
     /// use kvwatch_etcd::{Etcd, Store};
-    /// use tokio::{sync::watch, time::timeout};
+    /// use tokio::{sync::Notify, time::timeout};
     ///
-    /// /// `in_contact` is true on a voter that hears from its leader, and on a leader that hears from a majority.
-    /// async fn report(etcd: Etcd<impl Store>, mut in_contact: watch::Receiver<bool>, election_timeout: Duration) {
+    /// /// A voter notifies `contact` each time it hears from its leader, and a leader each time it hears from a majority.
+    /// async fn report(etcd: Etcd<impl Store>, contact: &Notify, election_timeout: Duration) {
     ///     etcd.set_has_leader(false);
-    ///     while in_contact.wait_for(|contact| *contact).await.is_ok() {
-    ///         etcd.set_has_leader(true);
-    ///         if in_contact.wait_for(|contact| !contact).await.is_err() {
-    ///             break;
-    ///         }
-    ///         if timeout(3 * election_timeout, in_contact.wait_for(|contact| *contact)).await.is_err() {
-    ///             etcd.set_has_leader(false);
-    ///         }
+    ///     loop {
+    ///         let heard = timeout(3 * election_timeout, contact.notified()).await;
+    ///         etcd.set_has_leader(heard.is_ok());
     ///     }
-    ///     etcd.set_has_leader(false);
     /// }
     /// ```
     pub fn set_has_leader(&self, has_leader: bool) {

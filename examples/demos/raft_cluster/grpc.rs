@@ -21,6 +21,8 @@ use crate::AnyError;
 const GRACE: Duration = Duration::from_secs(10);
 /// How long a read waits for its node to catch up. `etcdctl` then has 3 s left to try another node.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that crashes sends no last progress. The other nodes' history must cover this time.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves one node until its state machine ends. The mirror has all of its keys.
 async fn serve(
@@ -41,6 +43,7 @@ async fn serve(
     };
     let etcd = Etcd::for_mirror(mirror)
         .identity(identity)
+        .progress_interval(PROGRESS_INTERVAL)
         .read_barrier(READ_TIMEOUT, barrier)
         .build();
     let serving = etcd
@@ -51,7 +54,6 @@ async fn serve(
             report_members(&etcd, &raft, &network),
             report_contact(&etcd, &raft)
         );
-        pending::<()>().await;
     };
     tokio::select! {
         // The first reports must precede the first request.
@@ -65,7 +67,7 @@ async fn serve(
 /// Waits until this node has published every entry that the cluster has committed by now.
 async fn catch_up(raft: Raft<TypeConfig>, network: Network, hub: Hub) -> Result<(), AnyError> {
     let id = raft.metrics().borrow().id;
-    // A read outlasts an election. The barrier's timeout ends this loop.
+    // Ask again during an election. The barrier's timeout ends this loop.
     loop {
         if let Some(leader) = raft.current_leader().await
             && let Ok(index) = network.read_index(id, leader).await
@@ -98,25 +100,24 @@ async fn report_members(etcd: &Etcd<HubStore>, raft: &Raft<TypeConfig>, network:
     }
 }
 
-/// Sends clients away while this node is cut off or stalled, and once Raft has stopped.
+/// Sends clients away while this node has not heard from its cluster. It never returns.
 async fn report_contact(etcd: &Etcd<HubStore>, raft: &Raft<TypeConfig>) {
     let election_timeout = Duration::from_millis(raft.config().election_timeout_max);
     let mut metrics = raft.metrics();
     etcd.set_has_leader(is_in_contact(&metrics.borrow(), election_timeout));
-    while metrics.has_changed().is_ok() {
-        // Only new metrics count. Raft renews them at each tick, unless it hangs on its disk.
+    loop {
+        // Only new metrics count. Raft renews them at each tick, unless it has stopped or hangs on its disk.
         let contact = async {
             while metrics.changed().await.is_ok() {
                 if is_in_contact(&metrics.borrow(), election_timeout) {
-                    return true;
+                    return;
                 }
             }
-            false
+            pending().await
         };
         // An election is no outage. Like etcd, wait for its result before clients have to move.
-        etcd.set_has_leader(timeout(3 * election_timeout, contact).await == Ok(true));
+        etcd.set_has_leader(timeout(3 * election_timeout, contact).await.is_ok());
     }
-    etcd.set_has_leader(false);
 }
 
 fn is_in_contact(metrics: &RaftMetrics<u64, ()>, election_timeout: Duration) -> bool {
