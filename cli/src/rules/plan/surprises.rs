@@ -11,7 +11,7 @@ use crate::rules::policy::{Claim, Condition, Edge, Rule, Table};
 /// The kinds of rules through which users get rows of a table, also those of its ancestors.
 #[derive(Clone, Copy, Default)]
 struct Grounds<'a> {
-    /// A `public` rule whose rows may reach every user.
+    /// A `public` rule whose rows reach users who do not own them.
     public: Option<&'a Rule>,
     is_personal: bool,
 }
@@ -109,8 +109,8 @@ impl Planner<'_> {
                 continue;
             }
             own.is_personal |= rule.tests_user() || inherited.is_personal;
-            // A stranger may meet conditions on claims.
-            if rule.claims.is_empty() && rule.roles.is_empty() {
+            // Conditions and roles admit a user to all rows of a rule. Only a comparison narrows them to her own.
+            if rule.claims.is_empty() {
                 own.public = own.public.or(inherited.public);
             }
         }
@@ -127,7 +127,7 @@ impl Planner<'_> {
             return None;
         }
         Some(format!(
-            "it also follows `{}`, so anybody who signs up may get those rows of `{}`: to keep them private, compare with a set \
+            "it also follows `{}`, so users get rows of `{}` that are not their own: to keep them private, compare with a set \
              that has only the personal rule. \"Children of public rows\" in the manual shows that, and how to share them",
             public.label.line, self.policy.tables[rule.table].name
         ))
