@@ -215,3 +215,40 @@ async fn quiet_watch_learns_its_position_before_any_crash() {
     .await;
     served.cluster.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn stop_waits_for_a_slow_watcher() {
+    let served = Served::start().await;
+    let request = WatchCreateRequest {
+        key: "k".into(),
+        ..WatchCreateRequest::default()
+    };
+    let client = Client::connect(&served.address(1)).await;
+    let mut stream = client.watch_with(request).await.unwrap();
+    assert!(stream.next().await.unwrap().created);
+    // More than a connection buffers.
+    let flood = vec![Change::put("k", vec![0; 1 << 19])];
+    let mut written = 0;
+    for _ in 0..20 {
+        written = served.cluster.write(flood.clone()).await.unwrap();
+    }
+    served.cluster.wait_for(1, written).await;
+    let hub = served.cluster.node(3).hub.clone();
+    let stopping = tokio::spawn(served.servers.stop(served.cluster));
+    hub.ended().await;
+
+    let mut received = 0;
+    while let Ok(response) = stream.next().await {
+        assert!(received > 0 || !stopping.is_finished());
+        received = response
+            .events
+            .last()
+            .unwrap()
+            .kv
+            .as_ref()
+            .unwrap()
+            .mod_revision;
+    }
+    assert_eq!(received, written.cast_signed());
+    stopping.await.unwrap().unwrap();
+}

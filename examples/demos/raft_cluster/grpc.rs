@@ -195,6 +195,19 @@ impl Servers {
         Vec::from_iter(addresses.map(|address| address.to_string())).join(",")
     }
 
+    /// Stops all nodes, and waits until their clients have read their last events, or the grace period is over.
+    ///
+    /// # Errors
+    /// If a node or a server has failed.
+    pub async fn stop(self, cluster: Cluster) -> Result<(), AnyError> {
+        drop(self.listeners);
+        cluster.stop().await?;
+        for task in self.tasks.into_values() {
+            task.await??;
+        }
+        Ok(())
+    }
+
     /// Restarts a node and its server.
     ///
     /// # Errors
