@@ -46,8 +46,9 @@ class AudienceTest(teams.SqliteTeams):
     def test_each_descendant_warns_once(self):
         self.assertEqual(self.warned(*OWNED, OPEN, "grant notes.id=tasks.id"), ["notes", "tasks"])
         self.assertEqual(self.warned(*OWNED, "public projects"), ["tasks"])
-        for_users = f"{OWNED[-1]} if token.sub!=NULL"
-        self.assertEqual(self.warned(*OWNED[:-1], OPEN, for_users, "grant notes.id=tasks.id"), ["notes"])
+        for test in ["token.sub!=NULL", "people"]:
+            guarded = [*OWNED[:-1], f"{OWNED[-1]} if {test}", "grant people.id=token.sub"]
+            self.assertEqual(self.warned(*guarded, OPEN, "grant notes.id=tasks.id"), ["notes"])
 
     def test_only_an_equal_public_rule_ends_the_warning(self):
         self.assertEqual(self.warned(*OWNED, OPEN, "public tasks.project_id=projects.id"), [])

@@ -6,6 +6,7 @@ import time
 
 import httpx
 import teams
+from link import Link
 from teams import token
 from users import bearer
 
@@ -72,10 +73,15 @@ class SqliteTest(teams.SqliteTeams):
             self.assertEqual(late.next(), ("reset", {"reason": "new_grant"}))
             late.until(last)
             self.assertNotIn("doxxed", late.text)
-        relay = self.serve(self.server.url, "--table=projects", "--table=tasks")
-        with contextlib.closing(teams.Stream(relay.url, None, after=old[None])) as relayed:
-            self.assertEqual(relayed.until("ready"), PUBLIC)
-            self.assertNotIn("doxxed", relayed.text)
+        # A relay shares the reads of several selectors, and gets the refusal only after a delay.
+        link = Link(self.server.url.removeprefix("http://"))
+        self.addCleanup(link.stop)
+        link.delay = 0.2
+        relay = self.serve(f"http://{link.address}", "--table=projects", "--table=tasks")
+        relayed = {key: self.enterContext(contextlib.closing(teams.Stream(relay.url, None, after=old[None], key=key))) for key in PUBLIC}
+        for key, stream in relayed.items():
+            self.assertEqual(stream.until("ready"), [key])
+            self.assertNotIn("doxxed", stream.text)
         resumed = [self.stream(login, after=old[login]) for login in [user, "operator"]]
         resumed.append(self.enterContext(contextlib.closing(teams.Stream(relay.url, None, after=current))))
         for stream in [connected, self.stream(None, after=current), *resumed]:

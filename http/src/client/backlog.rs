@@ -40,6 +40,8 @@ pub(super) struct Backlog {
 struct State {
     /// The last revisions that the server could not send. Not every watcher has to ask for them again.
     gap: Option<RangeInclusive<Revision>>,
+    /// The grant begins after this revision, so the server refuses every read from here or earlier.
+    refused: Revision,
     /// Fetches that have outlasted their read.
     pending: Vec<Fetch>,
 }
@@ -117,6 +119,9 @@ impl Replay for Backlog {
     fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
         let gone = |last: Revision| Err(ReplayError::Compacted { oldest: last + 1 });
         let closed = || ReplayError::Failed(ClientError::Closed.into());
+        if request.from <= self.state.lock().refused {
+            return gone(request.to);
+        }
         let gap = self.state.lock().gap.clone();
         let shared = match (self.link.get(), gap) {
             (None, _) => return gone(request.to),
@@ -133,7 +138,11 @@ impl Replay for Backlog {
                 self.note_gap(request.from..=last);
                 gone(last)
             }
-            Ok(Ok(Step::Refused)) => gone(request.to),
+            Ok(Ok(Step::Refused)) => {
+                let mut state = self.state.lock();
+                state.refused = state.refused.max(request.from);
+                gone(request.to)
+            }
             Ok(Err(error)) => Err(ReplayError::Unavailable(error.into())),
             Err(RecvTimeoutError::Timeout) => {
                 self.state.lock().pending.push(fetch);
