@@ -113,7 +113,7 @@ async fn report_contact(etcd: &Etcd<HubStore>, raft: &Raft<TypeConfig>) {
                     return;
                 }
             }
-            pending().await
+            pending::<()>().await;
         };
         // An election is no outage. Like etcd, wait for its result before clients have to move.
         etcd.set_has_leader(timeout(3 * election_timeout, contact).await.is_ok());
