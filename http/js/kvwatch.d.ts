@@ -437,20 +437,28 @@ declare namespace STATES {
         export { barrier_8 as barrier };
     }
     namespace select {
-        let token_9: "same";
+        let token_9: "optional";
         export { token_9 as token };
         let backoff_9: "never";
         export { backoff_9 as backoff };
         let barrier_9: "no";
         export { barrier_9 as barrier };
     }
-    namespace login {
-        let token_10: "last";
+    namespace revert {
+        let token_10: "stream";
         export { token_10 as token };
         let backoff_10: "never";
         export { backoff_10 as backoff };
         let barrier_10: "no";
         export { barrier_10 as barrier };
+    }
+    namespace login {
+        let token_11: "last";
+        export { token_11 as token };
+        let backoff_11: "never";
+        export { backoff_11 as backoff };
+        let barrier_11: "no";
+        export { barrier_11 as barrier };
     }
 }
 export {};

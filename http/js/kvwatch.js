@@ -747,6 +747,7 @@ function sipHash(key, message, length) {
 // In milliseconds.
 const FIRST_RETRY = 250;
 const LONGEST_RETRY = 10_000;
+const LONGEST_LOGIN_CHECK = 8000;
 /** Timers stand still during a suspend, so a wait compares the clocks this often. */
 const CLOCK_CHECK = 1000;
 /** After a wake-up, a silence of this length counts as a failure. A server that waits sends a comment each second. */
@@ -802,6 +803,15 @@ function backOff(failures, signal, events) {
   // The random part keeps the clients of a restarted server from returning at the same moment.
   const delay = Math.min(FIRST_RETRY * 2 ** failures, LONGEST_RETRY) * (0.5 + Math.random() / 2);
   return waitFor(signal, { online: network(), ...events }, delay);
+}
+
+/**
+ * Waits until a visitor should check for a login again.
+ * @param {number} checks
+ * @param {AbortSignal} signal
+ */
+function waitForLogin(checks, signal) {
+  return waitFor(signal, { online: network() }, Math.min(FIRST_RETRY * 2 ** checks, LONGEST_LOGIN_CHECK));
 }
 
 /**
@@ -1328,6 +1338,8 @@ class Selection {
 
 /** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
 class Selections extends EventTarget {
+  /** Whether `select` was called after the session last asked for a token. Its rows may need newer claims. */
+  needsToken = false;
   #options;
   #beforeResolve;
   /** @type {Selection | undefined} */
@@ -1370,6 +1382,7 @@ class Selections extends EventTarget {
     // A handler of scrolling repeats its call until the rows arrive.
     if (this.#calls.length === 0 || !selection.equals(this.wanted())) {
       this.#wanted = selection;
+      this.needsToken = true;
       this.dispatchEvent(new Event("select"));
     }
     return new Promise((resolve, reject) => this.#calls.push({ resolve, reject }));
@@ -2057,7 +2070,7 @@ class Connection {
    */
   open(credential) {
     this.credential = credential;
-    // `select` does not interrupt the wait for a token.
+    // `select` does not interrupt the work on digests.
     this.selection = this.#session.selections.wanted();
     this.greeting = this.#request(credential).then(() => this.next());
   }
@@ -2254,7 +2267,8 @@ function* finishBacklog(update, { state }, status, signal) {
  * @param {Connection} connection
  * @param {Session} session
  */
-async function awaitLogin(connection, { tokens, resume }) {
+async function awaitLogin(connection, session) {
+  const { tokens, resume } = session;
   const { signal } = connection;
   async function ask() {
     await tokens.prefetch();
@@ -2263,8 +2277,8 @@ async function awaitLogin(connection, { tokens, resume }) {
       connection.close("login");
     }
   }
-  for (let attempts = 0; ; attempts++) {
-    await backOff(attempts, signal);
+  for (; ; session.loginChecks++) {
+    await waitForLogin(session.loginChecks, signal);
     if (signal.aborted) {
       return;
     }
@@ -2360,6 +2374,10 @@ class Tokens {
   #last = { token: undefined, calls: 0 };
   /** @type {Credential | undefined} The last one with a token that has opened a stream. */
   #accepted;
+  /** @type {Credential | undefined} That of the last stream, which may be a visitor's. */
+  #streamed;
+  /** Whether `select` has waited in vain, and no call has been in time since. */
+  #isSlow = false;
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
@@ -2411,7 +2429,19 @@ class Tokens {
   /** @param {Credential | undefined} credential The server has accepted it. */
   accept(credential) {
     this.#accepted = credential?.token ? credential : this.#accepted;
+    this.#streamed = credential;
     this.#refreshes = 0;
+  }
+
+  /** @param {Token} token */
+  isUntried(token) {
+    return Boolean(token) && token !== this.#streamed?.token;
+  }
+
+  /** Returns to the token of the last stream. */
+  revert() {
+    this.#last = this.#streamed ?? this.#last;
+    return this.#last;
   }
 
   /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
@@ -2427,6 +2457,30 @@ class Tokens {
     const running = this.#timelyCall();
     const isUseful = running && this.#syncs?.hasCallUpTo(running.calls);
     return this.next(signal, () => {}, isUseful ? running : undefined);
+  }
+
+  /**
+   * Asks for a token for `select`, which goes on without it if the function fails.
+   * @param {AbortSignal} signal
+   */
+  async forSelect(signal) {
+    const call = (this.#isSlow && this.#timelyCall()) || this.#call();
+    let timer;
+    /** @type {Promise<"overdue" | "returned" | "thrown">} */
+    const result = new Promise((resolve) => {
+      timer = setTimeout(() => resolve("overdue"), this.#isSlow ? 0 : TOKEN_OVERDUE);
+      call.end.then(() => resolve("returned"), () => resolve("thrown"));
+    });
+    try {
+      const outcome = await unlessAborted(result, signal);
+      if (outcome === "overdue") {
+        this.#isSlow = true;
+        return this.usable;
+      }
+      return outcome === "returned" && this.#last.token ? this.#last : this.revert();
+    } finally {
+      clearTimeout(timer);
+    }
   }
 
   /**
@@ -2486,6 +2540,7 @@ class Tokens {
     const number = ++this.#startedCalls;
     const calls = this.#syncs?.count ?? 0;
     const wasRefused = this.#isRefused;
+    const due = performance.now() + TOKEN_OVERDUE;
     const call = async () => {
       try {
         const token = await this.#ask();
@@ -2497,13 +2552,14 @@ class Tokens {
           this.#onToken?.(this.#last);
         }
       } finally {
+        this.#isSlow &&= performance.now() >= due;
         this.#due = performance.now() + TOKEN_OVERDUE;
         if (number === this.#startedCalls) {
           this.#running = undefined;
         }
       }
     };
-    this.#due = performance.now() + TOKEN_OVERDUE;
+    this.#due = due;
     this.#running = { end: call(), calls };
     return this.#running;
   }
@@ -2552,7 +2608,8 @@ const STATES = /** @type {const} */ ({
   digests: { token: "quick", backoff: "repeated", barrier: "unchanged" },
   /** A successor needs the place of the connection. */
   sync: { token: "quick", backoff: "never", barrier: "yes" },
-  select: { token: "same", backoff: "never", barrier: "no" },
+  select: { token: "optional", backoff: "never", barrier: "no" },
+  revert: { token: "stream", backoff: "never", barrier: "no" },
   /** A visitor has got a token. */
   login: { token: "last", backoff: "never", barrier: "no" },
 });
@@ -2561,6 +2618,8 @@ const STATES = /** @type {const} */ ({
 
 class Session {
   timing = new Timing();
+  /** How often a visitor has checked for a login, on all connections. */
+  loginChecks = 0;
   /** @type {State} */
   #state = "pause";
   /** @type {Credential | undefined} That of the last connection. */
@@ -2576,6 +2635,7 @@ class Session {
   #crowded = 0;
   /** A call of `sync` may need several requests. In such a *handover*, they share the successor's token. */
   #isHandover = false;
+  #isSelect = false;
   /** The time by which the server should have freed the stream that the map has closed. */
   #releaseDue = 0;
 
@@ -2642,7 +2702,7 @@ class Session {
     this.#isHandover = Boolean(successor || (this.#isHandover && this.resume?.syncs.isPending));
     this.#earlierCalls = this.resume?.syncs.count ?? 0;
     const hasFailed = STATES[this.#state].backoff === "always";
-    if (this.#state === "select" || this.#state === "login" || (this.#isHandover && !hasFailed)) {
+    if (this.#state === "select" || this.#state === "revert" || this.#state === "login" || (this.#isHandover && !hasFailed)) {
       this.#releaseDue = performance.now() + RELEASE_DELAY;
     }
     return successor;
@@ -2654,7 +2714,14 @@ class Session {
    */
   credential(signal) {
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
+    this.#isSelect = this.selections.needsToken;
+    this.#isHandover &&= !this.#isSelect;
+    this.selections.needsToken = false;
     switch (this.#tokenKind()) {
+      case "optional":
+        return this.tokens.forSelect(signal);
+      case "stream":
+        return this.tokens.revert();
       case "new":
         return this.tokens.next(signal, report);
       case "renewed":
@@ -2671,6 +2738,9 @@ class Session {
 
   /** The requests of one call of `sync` or `select` wait at most once for the token function. */
   #tokenKind() {
+    if (this.#isSelect && !["pause", "failed", "permission", "outdated"].includes(this.#state)) {
+      return "optional";
+    }
     const continues = this.#state === "digests" || this.#state === "crowded";
     if (continues && this.selections.canRevert) {
       return "same";
@@ -2731,7 +2801,7 @@ class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && (this.#isHandover || this.#tokenKind() === "same") && this.tokens.canChange) {
+    if (isUnauthorized && (this.#isHandover || ["same", "optional", "stream"].includes(this.#tokenKind())) && this.tokens.canChange) {
       this.tokens.refuse();
       return "outdated";
     }
@@ -2751,7 +2821,7 @@ class Session {
     if (error instanceof RefusedError && !isReleasing && this.#refusesSelect(error, connection)) {
       this.selections.revert(error);
       this.resume?.forgetFailures();
-      return "select";
+      return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {
       throw error;
@@ -2771,7 +2841,8 @@ class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, { credential }) {
-    const needsToken = status === 401 && (credential?.token || this.tokens.hasLoggedIn);
+    const isBadRefresh = this.#state === "outdated" && this.tokens.isUntried(credential?.token);
+    const needsToken = status === 401 && !isBadRefresh && (credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 
@@ -2985,9 +3056,15 @@ async function* attempt(connection, session) {
   try {
     if (!isSuccessor) {
       // A new selection always needs a state, so its digests need not wait for the server's request.
-      const needsState = session.state === "digests" || (session.state === "select" && !connection.selection.after);
+      const needsState = session.state === "digests" || (["select", "revert"].includes(session.state) && !connection.selection.after);
       await resume?.prepare(needsState, connection.signal);
-      connection.open(await session.credential(connection.signal));
+      const credential = await session.credential(connection.signal);
+      // `select` does not interrupt the wait, which may be a login dialog. But the token is then older than the call.
+      if (session.selections.needsToken) {
+        connection.close("select");
+        connection.signal.throwIfAborted();
+      }
+      connection.open(credential);
     } else if (!(await canTakeOver(connection, session))) {
       return false;
     }

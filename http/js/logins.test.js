@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import { ASK, DENIED, EMPTY, FULL, LAST, eventually, passTime, stopTimers } from "./scripted.js";
+import { ASK, DENIED, EMPTY, FULL, LAST, eventually, passTime, stopTimers, tokensOf } from "./scripted.js";
 import { changes, cut, event, greet, held, open, parametersOf, put, refuse, start, state, stay, synced, until } from "./scripted.js";
 import { Tokens } from "./src/tokens.js";
 
@@ -12,7 +12,6 @@ const FOR_EVER = { timeout: Infinity };
 const VISIT = greet(1, { visitor: true }) + state(1);
 const FULL_SERVER = refuse(429, DENIED);
 const down = () => Promise.reject(new Error("the provider is down"));
-const tokensOf = (requests) => requests.map(({ headers }) => headers.authorization?.replace("Bearer ", ""));
 
 test("sync outlasts a token function that throws once", async (t) => {
   const { map, token, requests } = await open(t, stay(EMPTY), ASK, stay(synced(2) + state(2, put("new/1", "1"))));

@@ -62,6 +62,7 @@ export async function until(store, condition) {
 
 export const greet = (revision, fields, id) => event("hello", { heartbeat: 600_000, revision: `${revision}`, ...fields }, id);
 export const parametersOf = ({ url, body }) => Object.fromEntries(new URLSearchParams(body || url.split("?")[1]));
+export const tokensOf = (requests) => requests.map(({ headers }) => headers.authorization?.replace("Bearer ", ""));
 
 export const ROWS = Array.from({ length: 200 }, (_, nth) => put(`a/${1000 + nth}`, `[${nth}]`));
 export const EMPTY = hello() + state(1);

@@ -2,9 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 
 import { LiveMap, parseRow } from "./kvwatch.js";
-import { ASK, DENIED, EMPTY, FULL, LAST, ROWS, eventually, stopTimers } from "./scripted.js";
+import { ASK, DENIED, EMPTY, FULL, LAST, ROWS, eventually, retime, stopTimers, tokensOf } from "./scripted.js";
 import { changes, cut, event, greet, held, hello, keepAll, open, parametersOf, put, refuse, serve, start, state, stay, synced, until } from "./scripted.js";
 
 const NEWEST = { table: "a", last: 5 };
@@ -64,7 +65,7 @@ test("select drops a successor, and not its sync", async (t) => {
   await successor.opened;
   await Promise.all([map.select("a"), call, requests[1].closed]);
   assert.deepEqual([asked().slice(3), sent(requests, "prefix").slice(3)], [["moved", "true ask e-2"], ["a/", "a/"]]);
-  assert.deepEqual(requests.slice(2).map(({ headers }) => headers.authorization), ["Bearer token", "Bearer token", "Bearer untried"]);
+  assert.deepEqual(tokensOf(requests).slice(2), ["untried", "untried", "untried"]);
 });
 
 test("no successor brings an earlier window back", async (t) => {
@@ -112,13 +113,79 @@ test("select waits only briefly for a stream", async (t) => {
   assert.deepEqual(asked(), ["", "moved digests", "moved ask", "moved ask e-1"]);
 });
 
-test("select needs a token only after a refusal", async (t) => {
-  const { map, token } = await open(t, stay(EMPTY), refuse(429, DENIED), stay(EMPTY), refuse(401, DENIED), LAST);
+test("the requests of one select share a new token", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), refuse(429, DENIED), stay(EMPTY), refuse(401, DENIED), LAST);
   t.mock.method(performance, "now", () => 0);
+  token.mockImplementation(({ refused }) => (refused ? "refreshed" : "tenant"));
   await map.select("a");
-  assert.equal(token.callCount(), 1);
+  assert.equal(token.callCount(), 2);
   await map.select("b");
-  assert.deepEqual(token.calls[1].arguments, [{ refused: true }]);
+  assert.deepEqual(tokensOf(requests), ["token", "tenant", "tenant", "tenant", "refreshed"]);
+});
+
+test("select takes no token from before its call", async (t) => {
+  stopTimers(t);
+  const { map, token, requests } = await open(t, stay(EMPTY), LAST);
+  let deliver;
+  token.mockImplementation(() => "new tenant");
+  token.mockImplementationOnce(() => new Promise((resolve) => (deliver = resolve)));
+  const first = map.select("a");
+  await eventually(() => deliver || requests[1]);
+  const second = map.select("b");
+  deliver("old tenant");
+  await Promise.all([first, second]);
+  assert.deepEqual(tokensOf(requests), ["token", "new tenant"]);
+});
+
+for (const [name, failure] of Object.entries({ throws: () => Promise.reject(new Error("down")), "returns nothing": () => null })) {
+  test(`select outlasts a function that ${name}`, async (t) => {
+    const { map, token, requests } = await open(t, stay(FULL), refuse(405), LAST);
+    token.mockImplementation(failure);
+    await map.select("a");
+    assert.deepEqual([tokensOf(requests), token.callCount(), map.error], [["token", "token", "token"], 2, undefined]);
+  });
+}
+
+test("a hanging function delays only one select", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), LAST, LAST, LAST);
+  const now = t.mock.method(performance, "now", () => 0).mock;
+  // Only the first wait ever ends.
+  retime(t, (delay) => (delay !== 5000 ? delay : requests.length === 1 ? 0 : 2 ** 30));
+  token.mockImplementation(() => new Promise(() => {}));
+  await map.select("a");
+  await map.select("b");
+  now.mockImplementation(() => 5000);
+  token.mockImplementation(() => "recovered");
+  await map.select("c");
+  assert.deepEqual(tokensOf(requests), ["token", "token", "token", "recovered"]);
+});
+
+for (const statuses of [[403], [401, 401]]) {
+  test(`select returns to the old token after ${statuses[0]}`, async (t) => {
+    const answer = (response, request) => (tokensOf([request])[0] === "token" ? LAST : refuse(statuses[0], DENIED))(response);
+    const { map, token, requests } = await open(t, stay(EMPTY), answer, answer, answer);
+    token.mockImplementation(() => "bad");
+    await assert.rejects(map.select("a"), { status: statuses[0] });
+    await until(map, () => map.bookmark === "e-9");
+    assert.deepEqual(tokensOf(requests), ["token", ...statuses.map(() => "bad"), "token"]);
+  });
+}
+
+test("scrolling restarts no backoff of a visitor", async (t) => {
+  const visit = stay(greet(1, { visitor: true }) + state(1));
+  const { map, token, backoff } = await start(t, ...Array(6).fill(visit));
+  backoff.mockImplementation(() => 0);
+  t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+  t.mock.method(performance, "now", () => Date.now());
+  const times = [];
+  token.mockImplementation(() => void times.push(Date.now()));
+  await map.ready;
+  while (Date.now() < 45_000) {
+    t.mock.timers.tick(125);
+    await (Date.now() % 4000 === 0 && Date.now() <= 20_000 ? map.select({ table: "a", last: Date.now() }) : setImmediate());
+  }
+  assert.ok(times.length <= 16, `${times}`);
+  assert.ok(times.every((time, nth) => (times[nth + 1] ?? Date.now()) - time < 10_000), `${times}`);
 });
 
 test("select takes no older state", async (t) => {

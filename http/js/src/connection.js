@@ -46,7 +46,7 @@ export class Connection {
    */
   open(credential) {
     this.credential = credential;
-    // `select` does not interrupt the wait for a token.
+    // `select` does not interrupt the work on digests.
     this.selection = this.#session.selections.wanted();
     this.greeting = this.#request(credential).then(() => this.next());
   }

@@ -1,7 +1,7 @@
 // The updates of one connection.
 
 import { assembler, endReason, epochOf, revisionOf } from "./updates.js";
-import { backOff } from "./wait.js";
+import { waitForLogin } from "./wait.js";
 /** @import { Connection } from "./connection.js" */
 /** @import { Session, State } from "./session.js" */
 /** @import { StatusReporter } from "./status.js" */
@@ -121,7 +121,8 @@ function* finishBacklog(update, { state }, status, signal) {
  * @param {Connection} connection
  * @param {Session} session
  */
-async function awaitLogin(connection, { tokens, resume }) {
+async function awaitLogin(connection, session) {
+  const { tokens, resume } = session;
   const { signal } = connection;
   async function ask() {
     await tokens.prefetch();
@@ -130,8 +131,8 @@ async function awaitLogin(connection, { tokens, resume }) {
       connection.close("login");
     }
   }
-  for (let attempts = 0; ; attempts++) {
-    await backOff(attempts, signal);
+  for (; ; session.loginChecks++) {
+    await waitForLogin(session.loginChecks, signal);
     if (signal.aborted) {
       return;
     }

@@ -55,6 +55,8 @@ export class Selection {
 
 /** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
 export class Selections extends EventTarget {
+  /** Whether `select` was called after the session last asked for a token. Its rows may need newer claims. */
+  needsToken = false;
   #options;
   #beforeResolve;
   /** @type {Selection | undefined} */
@@ -97,6 +99,7 @@ export class Selections extends EventTarget {
     // A handler of scrolling repeats its call until the rows arrive.
     if (this.#calls.length === 0 || !selection.equals(this.wanted())) {
       this.#wanted = selection;
+      this.needsToken = true;
       this.dispatchEvent(new Event("select"));
     }
     return new Promise((resolve, reject) => this.#calls.push({ resolve, reject }));

@@ -40,7 +40,8 @@ const STATES = /** @type {const} */ ({
   digests: { token: "quick", backoff: "repeated", barrier: "unchanged" },
   /** A successor needs the place of the connection. */
   sync: { token: "quick", backoff: "never", barrier: "yes" },
-  select: { token: "same", backoff: "never", barrier: "no" },
+  select: { token: "optional", backoff: "never", barrier: "no" },
+  revert: { token: "stream", backoff: "never", barrier: "no" },
   /** A visitor has got a token. */
   login: { token: "last", backoff: "never", barrier: "no" },
 });
@@ -49,6 +50,8 @@ const STATES = /** @type {const} */ ({
 
 export class Session {
   timing = new Timing();
+  /** How often a visitor has checked for a login, on all connections. */
+  loginChecks = 0;
   /** @type {State} */
   #state = "pause";
   /** @type {Credential | undefined} That of the last connection. */
@@ -64,6 +67,7 @@ export class Session {
   #crowded = 0;
   /** A call of `sync` may need several requests. In such a *handover*, they share the successor's token. */
   #isHandover = false;
+  #isSelect = false;
   /** The time by which the server should have freed the stream that the map has closed. */
   #releaseDue = 0;
 
@@ -130,7 +134,7 @@ export class Session {
     this.#isHandover = Boolean(successor || (this.#isHandover && this.resume?.syncs.isPending));
     this.#earlierCalls = this.resume?.syncs.count ?? 0;
     const hasFailed = STATES[this.#state].backoff === "always";
-    if (this.#state === "select" || this.#state === "login" || (this.#isHandover && !hasFailed)) {
+    if (this.#state === "select" || this.#state === "revert" || this.#state === "login" || (this.#isHandover && !hasFailed)) {
       this.#releaseDue = performance.now() + RELEASE_DELAY;
     }
     return successor;
@@ -142,7 +146,14 @@ export class Session {
    */
   credential(signal) {
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
+    this.#isSelect = this.selections.needsToken;
+    this.#isHandover &&= !this.#isSelect;
+    this.selections.needsToken = false;
     switch (this.#tokenKind()) {
+      case "optional":
+        return this.tokens.forSelect(signal);
+      case "stream":
+        return this.tokens.revert();
       case "new":
         return this.tokens.next(signal, report);
       case "renewed":
@@ -159,6 +170,9 @@ export class Session {
 
   /** The requests of one call of `sync` or `select` wait at most once for the token function. */
   #tokenKind() {
+    if (this.#isSelect && !["pause", "failed", "permission", "outdated"].includes(this.#state)) {
+      return "optional";
+    }
     const continues = this.#state === "digests" || this.#state === "crowded";
     if (continues && this.selections.canRevert) {
       return "same";
@@ -219,7 +233,7 @@ export class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && (this.#isHandover || this.#tokenKind() === "same") && this.tokens.canChange) {
+    if (isUnauthorized && (this.#isHandover || ["same", "optional", "stream"].includes(this.#tokenKind())) && this.tokens.canChange) {
       this.tokens.refuse();
       return "outdated";
     }
@@ -239,7 +253,7 @@ export class Session {
     if (error instanceof RefusedError && !isReleasing && this.#refusesSelect(error, connection)) {
       this.selections.revert(error);
       this.resume?.forgetFailures();
-      return "select";
+      return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {
       throw error;
@@ -259,7 +273,8 @@ export class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, { credential }) {
-    const needsToken = status === 401 && (credential?.token || this.tokens.hasLoggedIn);
+    const isBadRefresh = this.#state === "outdated" && this.tokens.isUntried(credential?.token);
+    const needsToken = status === 401 && !isBadRefresh && (credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 

@@ -36,6 +36,10 @@ export class Tokens {
   #last = { token: undefined, calls: 0 };
   /** @type {Credential | undefined} The last one with a token that has opened a stream. */
   #accepted;
+  /** @type {Credential | undefined} That of the last stream, which may be a visitor's. */
+  #streamed;
+  /** Whether `select` has waited in vain, and no call has been in time since. */
+  #isSlow = false;
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
@@ -87,7 +91,19 @@ export class Tokens {
   /** @param {Credential | undefined} credential The server has accepted it. */
   accept(credential) {
     this.#accepted = credential?.token ? credential : this.#accepted;
+    this.#streamed = credential;
     this.#refreshes = 0;
+  }
+
+  /** @param {Token} token */
+  isUntried(token) {
+    return Boolean(token) && token !== this.#streamed?.token;
+  }
+
+  /** Returns to the token of the last stream. */
+  revert() {
+    this.#last = this.#streamed ?? this.#last;
+    return this.#last;
   }
 
   /** Asks for a token that nobody waits for yet. It becomes the last one, and a failure changes nothing. */
@@ -103,6 +119,30 @@ export class Tokens {
     const running = this.#timelyCall();
     const isUseful = running && this.#syncs?.hasCallUpTo(running.calls);
     return this.next(signal, () => {}, isUseful ? running : undefined);
+  }
+
+  /**
+   * Asks for a token for `select`, which goes on without it if the function fails.
+   * @param {AbortSignal} signal
+   */
+  async forSelect(signal) {
+    const call = (this.#isSlow && this.#timelyCall()) || this.#call();
+    let timer;
+    /** @type {Promise<"overdue" | "returned" | "thrown">} */
+    const result = new Promise((resolve) => {
+      timer = setTimeout(() => resolve("overdue"), this.#isSlow ? 0 : TOKEN_OVERDUE);
+      call.end.then(() => resolve("returned"), () => resolve("thrown"));
+    });
+    try {
+      const outcome = await unlessAborted(result, signal);
+      if (outcome === "overdue") {
+        this.#isSlow = true;
+        return this.usable;
+      }
+      return outcome === "returned" && this.#last.token ? this.#last : this.revert();
+    } finally {
+      clearTimeout(timer);
+    }
   }
 
   /**
@@ -162,6 +202,7 @@ export class Tokens {
     const number = ++this.#startedCalls;
     const calls = this.#syncs?.count ?? 0;
     const wasRefused = this.#isRefused;
+    const due = performance.now() + TOKEN_OVERDUE;
     const call = async () => {
       try {
         const token = await this.#ask();
@@ -173,13 +214,14 @@ export class Tokens {
           this.#onToken?.(this.#last);
         }
       } finally {
+        this.#isSlow &&= performance.now() >= due;
         this.#due = performance.now() + TOKEN_OVERDUE;
         if (number === this.#startedCalls) {
           this.#running = undefined;
         }
       }
     };
-    this.#due = performance.now() + TOKEN_OVERDUE;
+    this.#due = due;
     this.#running = { end: call(), calls };
     return this.#running;
   }

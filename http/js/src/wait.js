@@ -3,6 +3,7 @@
 // In milliseconds.
 const FIRST_RETRY = 250;
 const LONGEST_RETRY = 10_000;
+const LONGEST_LOGIN_CHECK = 8000;
 /** Timers stand still during a suspend, so a wait compares the clocks this often. */
 export const CLOCK_CHECK = 1000;
 /** After a wake-up, a silence of this length counts as a failure. A server that waits sends a comment each second. */
@@ -58,6 +59,15 @@ export function backOff(failures, signal, events) {
   // The random part keeps the clients of a restarted server from returning at the same moment.
   const delay = Math.min(FIRST_RETRY * 2 ** failures, LONGEST_RETRY) * (0.5 + Math.random() / 2);
   return waitFor(signal, { online: network(), ...events }, delay);
+}
+
+/**
+ * Waits until a visitor should check for a login again.
+ * @param {number} checks
+ * @param {AbortSignal} signal
+ */
+export function waitForLogin(checks, signal) {
+  return waitFor(signal, { online: network() }, Math.min(FIRST_RETRY * 2 ** checks, LONGEST_LOGIN_CHECK));
 }
 
 /**
