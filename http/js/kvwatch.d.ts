@@ -189,6 +189,29 @@ export type Table<T> = {
      */
     getServerSnapshot: () => TableSnapshot<T>;
 };
+/**
+ * - "select": the first request after a call of `select`.
+ * - "load": a later one, while the map still shows the old selection.
+ * - "handover": a successor that replaces its connection, and the requests that carry on for it while `sync` waits.
+ * - "sync": any other request while `sync` waits.
+ * - "watch": none of these.
+ */
+export type Task = "watch" | "sync" | "handover" | "select" | "load";
+/**
+ * These call the token function:
+ * - "new" waits for it, and fails if it throws.
+ * - "renewed" takes the "usable" token if it throws.
+ * - "quick" does so too if it is overdue.
+ * - "optional" takes the "usable" token if it is overdue, and the "stream" token if it throws or returns nothing.
+ *
+ * These are kept, so that a call of `sync` or `select` waits for the function only once:
+ * - "last" is its last result. With an earlier one, a handover would not serve `sync`, and start over at once.
+ * - "usable" is that too, or the last accepted token if that result is refused or missing.
+ * - "same" is the token of the last request.
+ * - "stream" is the token of the last request that got a stream.
+ */
+export type TokenKind = "new" | "renewed" | "quick" | "optional" | "last" | "usable" | "same" | "stream";
+export type State = keyof typeof STATES;
 export type Credential = {
     token: Token;
     /**
@@ -206,7 +229,6 @@ export type TokenCall = {
      */
     calls: number;
 };
-export type State = keyof typeof STATES;
 /**
  * A map at one moment. It never changes.
  */
@@ -368,97 +390,143 @@ export function parseRow<T = Record<string, number | bigint | boolean | Bytes | 
 export function watch(url: string | URL, options?: Options): AsyncGenerator<Update, void, void>;
 declare namespace STATES {
     namespace pause {
-        let token: "new";
         let backoff: "never";
         let barrier: "yes";
+        let handover: "ends";
+        let grace: "handover";
+        let room: "forgets";
     }
     namespace failed {
-        let token_1: "new";
-        export { token_1 as token };
         let backoff_1: "always";
         export { backoff_1 as backoff };
         let barrier_1: "no";
         export { barrier_1 as barrier };
+        let handover_1: "ends";
+        export { handover_1 as handover };
+        let grace_1: "none";
+        export { grace_1 as grace };
+        let room_1: "forgets";
+        export { room_1 as room };
     }
     namespace crowded {
-        let token_2: "new";
-        export { token_2 as token };
         let backoff_2: "always";
         export { backoff_2 as backoff };
         let barrier_2: "unchanged";
         export { barrier_2 as barrier };
+        let handover_2: "continues";
+        export { handover_2 as handover };
+        let grace_2: "none";
+        export { grace_2 as grace };
+        let room_2: "remembers";
+        export { room_2 as room };
     }
     namespace permission {
-        let token_3: "renewed";
-        export { token_3 as token };
         let backoff_3: "idle";
         export { backoff_3 as backoff };
         let barrier_3: "no";
         export { barrier_3 as barrier };
+        let handover_3: "ends";
+        export { handover_3 as handover };
+        let grace_3: "handover";
+        export { grace_3 as grace };
+        let room_3: "forgets";
+        export { room_3 as room };
     }
     namespace outdated {
-        let token_4: "renewed";
-        export { token_4 as token };
         let backoff_4: "idle";
         export { backoff_4 as backoff };
         let barrier_4: "unchanged";
         export { barrier_4 as barrier };
+        let handover_4: "ends";
+        export { handover_4 as handover };
+        let grace_4: "handover";
+        export { grace_4 as grace };
+        let room_4: "remembers";
+        export { room_4 as room };
     }
     namespace wake {
-        let token_5: "quick";
-        export { token_5 as token };
         let backoff_5: "never";
         export { backoff_5 as backoff };
         let barrier_5: "no";
         export { barrier_5 as barrier };
+        let handover_5: "ends";
+        export { handover_5 as handover };
+        let grace_5: "handover";
+        export { grace_5 as grace };
+        let room_5: "forgets";
+        export { room_5 as room };
     }
     namespace clock {
-        let token_6: "quick";
-        export { token_6 as token };
         let backoff_6: "idle";
         export { backoff_6 as backoff };
         let barrier_6: "no";
         export { barrier_6 as barrier };
+        let handover_6: "ends";
+        export { handover_6 as handover };
+        let grace_6: "handover";
+        export { grace_6 as grace };
+        let room_6: "forgets";
+        export { room_6 as room };
     }
     namespace digests {
-        let token_7: "quick";
-        export { token_7 as token };
         let backoff_7: "repeated";
         export { backoff_7 as backoff };
         let barrier_7: "unchanged";
         export { barrier_7 as barrier };
+        let handover_7: "continues";
+        export { handover_7 as handover };
+        let grace_7: "handover";
+        export { grace_7 as grace };
+        let room_7: "remembers";
+        export { room_7 as room };
     }
     namespace sync {
-        let token_8: "quick";
-        export { token_8 as token };
         let backoff_8: "never";
         export { backoff_8 as backoff };
         let barrier_8: "yes";
         export { barrier_8 as barrier };
+        let handover_8: "ends";
+        export { handover_8 as handover };
+        let grace_8: "handover";
+        export { grace_8 as grace };
+        let room_8: "remembers";
+        export { room_8 as room };
     }
     namespace select {
-        let token_9: "optional";
-        export { token_9 as token };
         let backoff_9: "never";
         export { backoff_9 as backoff };
         let barrier_9: "no";
         export { barrier_9 as barrier };
+        let handover_9: "ends";
+        export { handover_9 as handover };
+        let grace_9: "all";
+        export { grace_9 as grace };
+        let room_9: "forgets";
+        export { room_9 as room };
     }
     namespace revert {
-        let token_10: "stream";
-        export { token_10 as token };
         let backoff_10: "never";
         export { backoff_10 as backoff };
         let barrier_10: "no";
         export { barrier_10 as barrier };
+        let handover_10: "ends";
+        export { handover_10 as handover };
+        let grace_10: "all";
+        export { grace_10 as grace };
+        let room_10: "forgets";
+        export { room_10 as room };
     }
     namespace login {
-        let token_11: "last";
-        export { token_11 as token };
         let backoff_11: "never";
         export { backoff_11 as backoff };
         let barrier_11: "no";
         export { barrier_11 as barrier };
+        let handover_11: "ends";
+        export { handover_11 as handover };
+        let grace_11: "all";
+        export { grace_11 as grace };
+        let room_11: "forgets";
+        export { room_11 as room };
     }
 }
 export {};

@@ -5,7 +5,8 @@ import { request } from "./request.js";
 import { messages } from "./sse.js";
 import { StreamClock } from "./status.js";
 import { startTimer, unlessAborted } from "./wait.js";
-/** @import { Session, State } from "./session.js" */
+/** @import { Session } from "./session.js" */
+/** @import { State } from "./states.js" */
 /** @import { Credential } from "./tokens.js" */
 /** @import { Message } from "./types.js" */
 

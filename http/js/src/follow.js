@@ -3,7 +3,8 @@
 import { assembler, endReason, epochOf, revisionOf } from "./updates.js";
 import { waitForLogin } from "./wait.js";
 /** @import { Connection } from "./connection.js" */
-/** @import { Session, State } from "./session.js" */
+/** @import { Session } from "./session.js" */
+/** @import { State } from "./states.js" */
 /** @import { StatusReporter } from "./status.js" */
 /** @import { Message, Options, Update } from "./types.js" */
 

@@ -1,59 +1,28 @@
-// The state that outlasts a connection.
-//
-// The end of each connection leads to the state of the same name, and `STATES` says how the next request is sent.
+// The state that outlasts a connection. It applies the tables of `states.js`.
 
 import { WATCH_OPTIONS, checkOptions, endpointOf } from "./options.js";
 import { RefusedError } from "./request.js";
+import { Room, findsNoRoom } from "./room.js";
 import { Selections } from "./selection.js";
+import { MAY_BE_OUTDATED, STATES, TOKENS } from "./states.js";
 import { StatusReporter } from "./status.js";
 import { Timing } from "./timing.js";
 import { Tokens } from "./tokens.js";
 /** @import { Connection } from "./connection.js" */
 /** @import { Resume } from "./resume.js" */
+/** @import { State, Task } from "./states.js" */
 /** @import { Credential } from "./tokens.js" */
 /** @import { Options } from "./types.js" */
 
-/** A server may still count a stream that the map has closed. For this many milliseconds, a refusal is no failure. */
-const RELEASE_DELAY = 5000;
-
-/**
- * - `token`: "new" waits for the token function. "renewed" takes the last token if the function fails, and "quick" also
- *   if it is overdue. "last" takes its last result, and "same" the token of the last connection.
- * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
- * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
- */
-const STATES = /** @type {const} */ ({
-  /** There was no connection yet, or the page was hidden. */
-  pause: { token: "new", backoff: "never", barrier: "yes" },
-  failed: { token: "new", backoff: "always", barrier: "no" },
-  /** A limit on streams has refused the request. */
-  crowded: { token: "new", backoff: "always", barrier: "unchanged" },
-  /** The token has expired, or the grant has changed. */
-  permission: { token: "renewed", backoff: "idle", barrier: "no" },
-  /** The token of a handover or of `select` has expired. */
-  outdated: { token: "renewed", backoff: "idle", barrier: "unchanged" },
-  /** The connection has stayed silent after a suspend. */
-  wake: { token: "quick", backoff: "never", barrier: "no" },
-  /** The clock of the proofs must be set again. */
-  clock: { token: "quick", backoff: "idle", barrier: "no" },
-  /** The server asks for the digests of the rows. */
-  digests: { token: "quick", backoff: "repeated", barrier: "unchanged" },
-  /** A successor needs the place of the connection. */
-  sync: { token: "quick", backoff: "never", barrier: "yes" },
-  select: { token: "optional", backoff: "never", barrier: "no" },
-  revert: { token: "stream", backoff: "never", barrier: "no" },
-  /** A visitor has got a token. */
-  login: { token: "last", backoff: "never", barrier: "no" },
-});
-
-/** @typedef {keyof typeof STATES} State */
-
 export class Session {
   timing = new Timing();
+  room = new Room();
   /** How often a visitor has checked for a login, on all connections. */
   loginChecks = 0;
   /** @type {State} */
   #state = "pause";
+  /** @type {Task} */
+  #task = "watch";
   /** @type {Credential | undefined} That of the last connection. */
   #credential;
   #mayWait = true;
@@ -63,13 +32,6 @@ export class Session {
   #earlierCalls = 0;
   /** @type {Connection | undefined} */
   #successor;
-  /** The successors in a row that found no spare connection or stream. */
-  #crowded = 0;
-  /** A call of `sync` may need several requests. In such a *handover*, they share the successor's token. */
-  #isHandover = false;
-  #isSelect = false;
-  /** The time by which the server should have freed the stream that the map has closed. */
-  #releaseDue = 0;
 
   /**
    * @param {string | URL} url
@@ -102,19 +64,9 @@ export class Session {
     return this.#successor;
   }
 
-  /**
-   * Returns whether the successor should try beside the running connection. While successors find no spare connection
-   * or stream, ever fewer do: the first, second, fourth and so on.
-   * @param {Connection} successor
-   */
+  /** @param {Connection} successor */
   addSuccessor(successor) {
     this.#successor = successor;
-    return Number.isInteger(Math.log2(this.#crowded + 1));
-  }
-
-  /** @param {boolean} hasFoundRoom Whether the successor has got its stream beside the running one. */
-  noteRoom(hasFoundRoom) {
-    this.#crowded = hasFoundRoom ? 0 : this.#crowded + 1;
   }
 
   dropSuccessor() {
@@ -124,20 +76,38 @@ export class Session {
 
   pause() {
     this.#state = "pause";
-    this.#isHandover = false;
+    this.#task = "watch";
   }
 
   /** Starts an attempt, and returns the successor if there is one. */
   begin() {
     const successor = this.#successor;
     this.#successor = undefined;
-    this.#isHandover = Boolean(successor || (this.#isHandover && this.resume?.syncs.isPending));
+    this.#task = successor ? "handover" : this.#nextTask();
     this.#earlierCalls = this.resume?.syncs.count ?? 0;
-    const hasFailed = STATES[this.#state].backoff === "always";
-    if (this.#state === "select" || this.#state === "revert" || this.#state === "login" || (this.#isHandover && !hasFailed)) {
-      this.#releaseDue = performance.now() + RELEASE_DELAY;
+    const { grace } = STATES[this.#state];
+    if (grace === "all" || grace === this.#task) {
+      this.room.startGrace();
     }
     return successor;
+  }
+
+  /** @returns {Task} */
+  #nextTask() {
+    if (this.selections.needsToken) {
+      return "select";
+    }
+    if (this.selections.canRevert) {
+      return "load";
+    }
+    if (!this.resume?.syncs.isPending) {
+      return "watch";
+    }
+    return this.#task === "handover" ? "handover" : "sync";
+  }
+
+  get #tokenKind() {
+    return TOKENS[this.#state][this.#task];
   }
 
   /**
@@ -146,45 +116,33 @@ export class Session {
    */
   credential(signal) {
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
-    this.#isSelect = this.selections.needsToken;
-    this.#isHandover &&= !this.#isSelect;
+    // The page may have made a call during the work on digests.
+    this.#task = this.#nextTask();
     this.selections.needsToken = false;
-    switch (this.#tokenKind()) {
-      case "optional":
-        return this.tokens.forSelect(signal);
-      case "stream":
-        return this.tokens.revert();
+    switch (this.#tokenKind) {
       case "new":
         return this.tokens.next(signal, report);
       case "renewed":
         return this.tokens.renew(signal, report);
       case "quick":
         return this.tokens.renew(signal);
+      case "optional":
+        return this.tokens.forSelect(signal);
+      case "last":
+        return this.tokens.last;
+      case "usable":
+        return this.tokens.usable;
       case "same":
         return this.#credential ?? this.tokens.last;
-      case "last":
-        // With an earlier token, a handover would succeed without serving `sync`, and start over at once.
-        return this.#isHandover ? this.tokens.last : this.tokens.usable;
+      case "stream":
+        return this.tokens.revert();
     }
-  }
-
-  /** The requests of one call of `sync` or `select` wait at most once for the token function. */
-  #tokenKind() {
-    if (this.#isSelect && !["pause", "failed", "permission", "outdated"].includes(this.#state)) {
-      return "optional";
-    }
-    const continues = this.#state === "digests" || this.#state === "crowded";
-    if (continues && this.selections.canRevert) {
-      return "same";
-    }
-    const servesSync = this.#isHandover || (this.#state === "digests" && this.resume?.syncs.isPending);
-    return servesSync ? "last" : STATES[this.#state].token;
   }
 
   /** @param {Connection} connection It has got its `hello`. */
   noteHello({ credential }) {
     this.#hasWorked = true;
-    this.#releaseDue = 0;
+    this.room.endGrace();
     this.tokens.accept(credential);
   }
 
@@ -204,19 +162,22 @@ export class Session {
    * @param {Connection} connection
    */
   enter(state, connection) {
-    const { token, backoff, barrier } = STATES[state];
+    const { backoff, barrier, handover, room } = STATES[state];
     this.#state = state;
     this.#credential = connection.credential;
-    // Such a request has not tried its barrier yet.
-    this.#isHandover &&= state === "digests" || state === "crowded";
+    if (handover === "ends") {
+      this.#task = "watch";
+    }
     if (barrier !== "unchanged") {
       this.#mayWait = barrier === "yes";
-      this.#crowded = state === "sync" ? this.#crowded : 0;
+    }
+    if (room === "forgets") {
+      this.room.forgetMisses();
     }
     if (state === "wake") {
       this.#failures = 0;
     }
-    if (token === "renewed") {
+    if (TOKENS[state].watch === "renewed") {
       this.status.report("connecting");
     }
     const syncs = this.resume?.syncs;
@@ -233,16 +194,16 @@ export class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && (this.#isHandover || ["same", "optional", "stream"].includes(this.#tokenKind())) && this.tokens.canChange) {
+    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange) {
       this.tokens.refuse();
       return "outdated";
     }
     const isCrowded = findsNoRoom(error, connection);
-    const isReleasing = isCrowded && performance.now() < this.#releaseDue;
+    const isReleasing = isCrowded && this.room.hasGrace;
     if (isReleasing) {
       this.#failures = Math.min(this.#failures, 1);
     }
-    if (isCrowded && this.#isHandover && this.resume?.syncs.hasUnsent) {
+    if (isCrowded && this.#task === "handover" && this.resume?.syncs.hasUnsent) {
       // The request that gets the free stream can then serve the later calls too.
       this.tokens.prefetch();
     }
@@ -262,7 +223,7 @@ export class Session {
       this.tokens.refuse();
     }
     // A login library may return the expired token once more. The renewal has not failed yet.
-    const isRenewing = STATES[this.#state].token === "renewed" && this.tokens.isRefused;
+    const isRenewing = TOKENS[this.#state].watch === "renewed" && this.tokens.isRefused;
     this.status.report("connecting", isReleasing || isRenewing ? undefined : error);
     return isCrowded ? "crowded" : "failed";
   }
@@ -285,15 +246,4 @@ export class Session {
     }
     return status === 401 ? this.tokens.canChange : status >= 500 || status === 408 || status === 429;
   }
-}
-
-/**
- * Whether a request may have met a limit on streams. A proxy enforces one with status 503, or by dropping connections.
- * @type {(error: unknown, connection: Connection) => boolean}
- */
-function findsNoRoom(error, { hasStream, signal }) {
-  if (error instanceof RefusedError) {
-    return error.status === 429 || error.code === "busy" || (error.status === 503 && !error.code);
-  }
-  return !hasStream && !signal.aborted;
 }

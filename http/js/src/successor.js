@@ -37,10 +37,11 @@ export async function prepareSuccessor(running, session, syncs) {
     }
     const successor = new Connection(session);
     const makeRoom = () => {
-      session.noteRoom(false);
+      session.room.noteMiss();
       running.close("sync");
     };
-    if (!session.addSuccessor(successor)) {
+    session.addSuccessor(successor);
+    if (!session.room.isWorthTrying) {
       makeRoom();
     }
     successor.open(credential);
@@ -52,7 +53,7 @@ export async function prepareSuccessor(running, session, syncs) {
       return;
     }
     if (outcome === "greeted") {
-      session.noteRoom(true);
+      session.room.forgetMisses();
       return running.close("sync");
     }
     // A proxy may also enforce its limit by dropping connections.

@@ -7,7 +7,7 @@ import { canTakeOver, prepareSuccessor } from "./successor.js";
 import { backOff, waitFor } from "./wait.js";
 /** @import { RefusedError } from "./request.js" */
 /** @import { Resume } from "./resume.js" */
-/** @import { State } from "./session.js" */
+/** @import { State } from "./states.js" */
 /** @import { Options, Update } from "./types.js" */
 
 /**
