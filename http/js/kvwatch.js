@@ -1885,6 +1885,8 @@ function lineSplitter() {
 /** The share by which the clocks of server and client may drift apart. */
 const DRIFT = 1 / 5000;
 const ROUND_TRIPS_PER_RENEWAL = 20;
+/** No working link delays a proof by this many milliseconds, so the reader itself is slow. */
+const BACKLOG = 30_000;
 
 /** Reports the status of a watch, and turns "live" into "stale" while its last proof has expired. */
 class StatusReporter {
@@ -1996,6 +1998,8 @@ class StreamClock {
   /** @type {number | undefined} */
   #roundTrip;
   #isRenewal;
+  /** Whether a backlog follows the last proof. The server may not send it again, so the reader must stay connected. */
+  isBehind = false;
 
   /** @param {boolean} [isRenewal] A link that is always slow must not cause one request after the other. */
   constructor(isRenewal) {
@@ -2011,6 +2015,7 @@ class StreamClock {
     const elapsed = () => Math.max(performance.now() - this.#sent, Date.now() - this.#sentWall);
     const noted = Math.min(time * (1 - DRIFT), elapsed()) - age;
     this.#roundTrip ??= elapsed() - time;
+    this.isBehind = performance.now() - this.#sent - time * (1 + DRIFT) > this.#roundTrip + BACKLOG;
     this.#tolerance = Math.max(staleAfter / 10, CLOCK_CHECK);
     return {
       staleAfter,
@@ -2230,8 +2235,9 @@ async function* follow(connection, session, overlap) {
     if (needed === undefined) {
       resume?.syncs.reach(update.bookmark);
     }
+    const isHarmless = message.name === "progress" && !connection.clock.isBehind && (wasExpired || status.canPause);
     // A successor sets the clock anyway.
-    if (message.name === "progress" && !session.successor && connection.clock.isImprecise && (wasExpired || status.canPause)) {
+    if (isHarmless && !session.successor && connection.clock.isImprecise) {
       return "clock";
     }
   }

@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 
-import { LiveMap, parseRow } from "./kvwatch.js";
-import { ASK, DENIED, EMPTY, FULL, LAST, ROWS } from "./scripted.js";
+import { LiveMap, parseRow, watch } from "./kvwatch.js";
+import { ASK, DENIED, EMPTY, FULL, LAST, ROWS, passTime } from "./scripted.js";
 import { changes, cut, event, fakePage, greet, held, hello, keepAll, open, put, refuse, serve, state, stay, synced, until } from "./scripted.js";
 import { sipHash } from "./src/siphash.js";
 
@@ -138,4 +138,18 @@ test("a read that ignores its abort freezes nothing", async (t) => {
   await map.ready;
   await map.sync();
   assert.deepEqual(texts, []);
+});
+
+test("a slow reader keeps its connection", async (t) => {
+  const fresh = { time: 0, age: 0, stale_after: 10_000 };
+  const backlog = greet(1, { fresh }, "e-1") + event("progress", { fresh }, "e-1") + changes(2);
+  const { url, requests } = await serve(t, stay(backlog), stay(backlog));
+  const updates = watch(url);
+  t.after(() => updates.return());
+  await updates.next();
+  const later = performance.now() + 7_200_000;
+  t.mock.method(performance, "now", () => later);
+  passTime(t, 7_200_000);
+  await updates.next();
+  assert.deepEqual([(await updates.next()).value.type, requests.length], ["changes", 1]);
 });

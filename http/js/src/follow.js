@@ -85,8 +85,9 @@ export async function* follow(connection, session, overlap) {
     if (needed === undefined) {
       resume?.syncs.reach(update.bookmark);
     }
+    const isHarmless = message.name === "progress" && !connection.clock.isBehind && (wasExpired || status.canPause);
     // A successor sets the clock anyway.
-    if (message.name === "progress" && !session.successor && connection.clock.isImprecise && (wasExpired || status.canPause)) {
+    if (isHarmless && !session.successor && connection.clock.isImprecise) {
       return "clock";
     }
   }

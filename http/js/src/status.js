@@ -7,6 +7,8 @@ import { CLOCK_CHECK } from "./wait.js";
 /** The share by which the clocks of server and client may drift apart. */
 const DRIFT = 1 / 5000;
 const ROUND_TRIPS_PER_RENEWAL = 20;
+/** No working link delays a proof by this many milliseconds, so the reader itself is slow. */
+const BACKLOG = 30_000;
 
 /** Reports the status of a watch, and turns "live" into "stale" while its last proof has expired. */
 export class StatusReporter {
@@ -118,6 +120,8 @@ export class StreamClock {
   /** @type {number | undefined} */
   #roundTrip;
   #isRenewal;
+  /** Whether a backlog follows the last proof. The server may not send it again, so the reader must stay connected. */
+  isBehind = false;
 
   /** @param {boolean} [isRenewal] A link that is always slow must not cause one request after the other. */
   constructor(isRenewal) {
@@ -133,6 +137,7 @@ export class StreamClock {
     const elapsed = () => Math.max(performance.now() - this.#sent, Date.now() - this.#sentWall);
     const noted = Math.min(time * (1 - DRIFT), elapsed()) - age;
     this.#roundTrip ??= elapsed() - time;
+    this.isBehind = performance.now() - this.#sent - time * (1 + DRIFT) > this.#roundTrip + BACKLOG;
     this.#tolerance = Math.max(staleAfter / 10, CLOCK_CHECK);
     return {
       staleAfter,

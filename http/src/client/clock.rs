@@ -16,6 +16,8 @@ const TOLERANCE: u32 = 10;
 const SMALL_ERROR: Duration = Duration::from_millis(100);
 /// A link that is always slow must not cause one request after the other.
 const ROUND_TRIPS_PER_RENEWAL: u32 = 20;
+/// No working link delays a proof this long, so the client itself is slow.
+const BACKLOG: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
 pub(super) struct Clock {
@@ -49,6 +51,12 @@ impl Clock {
     pub(super) fn freshness(&self, proof: Proof) -> Option<Freshness> {
         let now = Freshness::now().with_stale_after(proof.stale_after);
         Some(now.earlier(self.delay(proof)).earlier(proof.age?))
+    }
+
+    /// Whether a backlog follows this proof. The server may not send it again, so the client must stay connected.
+    pub(super) fn is_behind(&self, proof: Proof) -> bool {
+        let delay = self.delay(proof).saturating_sub(proof.time / DRIFT * 2);
+        delay > self.round_trip + BACKLOG && !self.sent.has_clock_jumped()
     }
 
     /// Whether the error has grown so large that a new request should set the clock again.
@@ -90,5 +98,18 @@ mod tests {
         let age = clock.freshness(proof).unwrap().age();
         assert!((HOUR * 7..HOUR * 8).contains(&age));
         assert!(clock.is_imprecise(HOUR));
+    }
+
+    #[test]
+    fn drift_is_no_backlog() {
+        let mut clock = Clock::start();
+        clock.sent = clock.sent.earlier(HOUR * (DRIFT + 1));
+        let proof = |hours| Proof {
+            time: HOUR * hours,
+            age: None,
+            stale_after: HOUR,
+        };
+        assert!(!clock.is_behind(proof(DRIFT)));
+        assert!(clock.is_behind(proof(DRIFT - 1)));
     }
 }

@@ -183,7 +183,7 @@ impl Follower {
                 Message::Progress(revision, proof) => {
                     let published = publishing.publish(revision, Vec::new()).await;
                     // The next request resumes from this revision. The server may have dropped earlier ones.
-                    if published.is_ok() && publishing.needs_new_clock() {
+                    if published.is_ok() && publishing.needs_new_clock(proof) {
                         return Ok(());
                     }
                     published.map(|()| publishing.credit(proof))

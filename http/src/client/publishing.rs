@@ -148,14 +148,15 @@ impl Publishing {
         self.sink.fresh(bounded);
     }
 
-    pub(super) fn needs_new_clock(&self) -> bool {
+    pub(super) fn needs_new_clock(&self, proof: Option<Proof>) -> bool {
         let Some(freshness) = self.sink.source().freshness() else {
             return false;
         };
         let bound = freshness.stale_after();
         // On a link with a long delay, a new request doubles the age for a moment. That must not end "live".
         let is_harmless = freshness.age() < bound / 2 || freshness.is_stale();
-        is_harmless && self.clock.is_imprecise(bound)
+        let is_behind = proof.is_some_and(|proof| self.clock.is_behind(proof));
+        is_harmless && !is_behind && self.clock.is_imprecise(bound)
     }
 
     fn revision(&mut self) -> Revision {
