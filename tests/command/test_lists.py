@@ -33,9 +33,9 @@ class ForumTest(CommandTest):
         for table in re.findall(r'CREATE TABLE [^;"]+', (ROOT / PAGE).read_text()):
             self.sql(table)
         self.sql("INSERT INTO boards VALUES(1, 'public'), (2, 'members')")
-        self.sql("INSERT INTO users VALUES(7, 'Ann')")
+        self.sql("INSERT INTO users VALUES(7, 'Ann', 'members')")
         for board, posts in [(1, PUBLIC), (2, PRIVATE)]:
-            self.sql("INSERT INTO posts SELECT value, ?, '' FROM json_each(?)", board, str(posts))
+            self.sql("INSERT INTO posts SELECT value, ?, '', value + 1000 FROM json_each(?)", board, str(posts))
         rules = self.directory / "forum.rules"
         rules.write_text(example(PAGE, "key boards="))
         secret = self.directory / "secret"
@@ -53,6 +53,13 @@ class ForumTest(CommandTest):
     def scroll_back(self):
         self.assertEqual(run(example(PAGE, "function show") + "\nObject.assign(window, { show, wanted }); return shown;"), PUBLIC[-100:])
 
+    def load_authors(self):
+        run(example(PAGE, "loadAuthors") + "\nObject.assign(window, { people, authors });")
+
+    def expect_authors(self, expected):
+        names = "return authors.rows.map((author) => author.id).sort((one, other) => one - other)"
+        eventually(lambda: run(names) == list(expected), lambda: (run(names), run("return `${people.error}`")))
+
     def expect(self, posts):
         eventually(lambda: run("return window.shown") == posts, lambda: (run("return window.shown"), browser().get_log("browser")))
 
@@ -61,7 +68,7 @@ class ForumTest(CommandTest):
 
     def test_a_window_neither_evicts_nor_refills(self):
         self.open()
-        self.sql("INSERT INTO posts VALUES(1000, 1, '')")
+        self.sql("INSERT INTO posts VALUES(1000, 1, '', 7)")
         self.expect([*PUBLIC[-50:], 1000])
         self.sql("DELETE FROM posts WHERE id >= 120")
         self.expect(PUBLIC[-50:-1])
@@ -79,10 +86,44 @@ class ForumTest(CommandTest):
         self.sql("DELETE FROM posts WHERE id > 10")
         self.expect(PUBLIC[:10])
         for last in range(1010, 3000, 1000):
-            self.sql("INSERT INTO posts SELECT value, 1, '' FROM json_each(?)", str(list(range(last - 999, last + 1))))
+            self.sql("INSERT INTO posts SELECT value, 1, '', 7 FROM json_each(?)", str(list(range(last - 999, last + 1))))
             run("await map.sync()")
         self.expect(list(range(1911, 2011)))
         self.assertEqual(run("await show(2, 50); await map.sync(); return shown"), [])
+
+    def test_authors_follow_the_shown_posts(self):
+        self.sql("INSERT INTO users SELECT value, '', 'public' FROM json_each(?)", str(list(range(1001, 2500))))
+        self.open()
+        self.load_authors()
+        self.expect_authors(range(1071, 1121))
+        self.scroll_back()
+        self.expect_authors(range(1021, 1121))
+        self.sql("INSERT INTO posts SELECT id, 1, '', id FROM users WHERE id > 1120")
+        run("await map.sync(); await show(1, 1000)")
+        eventually(lambda: run("return posts.rows.every((post) => authors.get(post.author_id))"))
+        run("await show(1, 1450)")
+        self.expect_authors(range(1001, 2500))
+
+    def test_a_hidden_author_causes_no_retry(self):
+        self.sql("UPDATE posts SET author_id = 7")
+        self.open()
+        self.load_authors()
+        run("await people.ready; window.calls = 0; people.select = async () => calls++")
+        self.sql("INSERT INTO posts VALUES(1000, 1, '', 7)")
+        self.expect([*PUBLIC[-50:], 1000])
+        self.assertEqual(run("await people.sync(); return [calls, people.size]"), [0, 0])
+        self.sql("UPDATE users SET visibility = 'public'")
+        self.expect_authors([7])
+
+    def test_authors_begin_with_an_empty_list(self):
+        self.open()
+        self.scroll_back()
+        run("await show(2, 50)")
+        self.load_authors()
+        self.assertEqual(run("await people.ready; return people.size"), 0)
+        self.sql("UPDATE posts SET author_id = 7")
+        run("auth.token = args[0]; await show(2, 50)", user_token())
+        self.expect_authors([7])
 
     def test_a_login_adds_the_private_rows(self):
         self.open()
@@ -90,11 +131,12 @@ class ForumTest(CommandTest):
         run("await show(2, 50)")
         self.assertEqual(self.keys(), ["boards/1"])
         run("auth.token = args[0]; await map.sync()", user_token())
-        self.assertEqual(self.keys(), ["boards/1", "boards/2", "posts/2,201", "posts/2,202", "users/7"])
+        self.assertEqual(self.keys(), ["boards/1", "boards/2", "posts/2,201", "posts/2,202"])
 
     def test_a_logout_leaves_the_public_boards(self):
         self.open(user_token())
         self.scroll_back()
+        self.load_authors()
         self.assertIn("boards/2", self.keys())
         after = run(example(PAGE, "logOut") + "\nawait visit.ready; return [map.status, visit.status, ...visit.keys()];")
         self.assertEqual(after, ["closed", "live", "boards/1"])
