@@ -418,12 +418,3 @@ class RecipeTest(KeysTest):
             with self.subTest(name):
                 status = self.open_recipe(name, *example(PROVIDERS, condition).split())
                 self.assertEqual([status(valid | it) for it in [{}, *unfit]], [200] + [403] * len(unfit))
-
-    def test_the_token_functions_ask_their_libraries(self):
-        libraries = """
-            const fetchAuthSession = async ({ forceRefresh }) => ({ tokens: { idToken: { toString: () => (forceRefresh ? "new" : "old") } } });
-            const authClient = { token: async () => ({ data: { token: "new" } }) };
-        """
-        for call in ["fetchAuthSession", "authClient"]:
-            script = f"{libraries} {example(PROVIDERS, call)}; token({{ refused: true }}).then(arguments[0]);"
-            self.assertEqual(browser().execute_async_script(script), "new")

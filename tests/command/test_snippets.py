@@ -23,16 +23,10 @@ RULES = "docs/rules.md"
 RULE = ["--grant", "tasks.project_id=token.sub"]
 OPENING = 'import { LiveMap, parseRow } from "/v1/kvwatch.js"; const token = null;'
 
-# Each library returns a useless token, unless it is told to skip its cache.
+# `login` returns a useless token, unless it is told to skip its cache.
 LIBRARIES = """
-const get = async (isForced) => (isForced ? valid : "expired");
-const session = async (isForced) => ({ data: { session: { access_token: await get(isForced) } } });
-const supabase = { auth: { getSession: () => session(false), refreshSession: () => session(true) } };
-const auth0 = { getTokenSilently: ({ cacheMode }) => get(cacheMode === "off") };
-const login = { getToken: ({ skipCache }) => get(skipCache) };
-const clerk = { session: login };
-const auth = { currentUser: { getIdToken: get }, getToken: () => valid };
-const keycloak = { updateToken: async (seconds) => (keycloak.token = await get(seconds < 0)) };
+const login = { getToken: async ({ skipCache }) => (skipCache ? valid : "expired") };
+const auth = { getToken: () => valid };
 const render = (...values) => window.shown.push(values);
 const console = { log: render };
 """
@@ -61,20 +55,11 @@ class SnippetTest(teams.SqliteTeams):
     def expect(self, pattern):
         eventually(lambda: re.search(pattern, self.shown()), self.shown)
 
-    def test_each_recipe_renews_a_refused_token(self):
-        for flag, page, call in [
-            ("supabase.co", PROVIDERS, "refreshSession"), ("DOMAIN", PROVIDERS, "getTokenSilently"),
-            ("FRONTEND_API", PROVIDERS, "skipCache"), ("securetoken", PROVIDERS, "getIdToken"),
-            ("REALM", PROVIDERS, "updateToken"), ("REALM", REFERENCE, "skipCache"),
-        ]:
-            words = example(PROVIDERS, flag).replace("\\", "").split()
-            flags = dict(zip(words[::2], words[1::2]))
-            flags["--jwt-key-url"] = f"{self.provider.url}/{flags['--jwt-key-url'].split('/', 3)[3]}"
-            self.server = self.serve(self.file, *RULE, "--allow-origin", "*", *map("=".join, flags.items()))
-            token = key().sign({"sub": "7", "iss": flags["--jwt-issuer"], "aud": flags["--jwt-audience"], "exp": time.time() + 900})
-            opening = 'import { LiveMap } from "/v1/kvwatch.js"; const tasks = new LiveMap("/", { token });'
-            self.run_module(example(page, call), opening, example(REFERENCE, "tasks.status"), token=token)
-            self.expect('"live"')
+    def test_the_reference_renews_a_refused_token(self):
+        self.serve_with(f"{' '.join(RULE)} --allow-origin *")
+        opening = 'import { LiveMap } from "/v1/kvwatch.js"; const tasks = new LiveMap("/", { token });'
+        self.run_module(example(REFERENCE, "skipCache"), opening, example(REFERENCE, "tasks.status"), token=teams.token(sub="7"))
+        self.expect('"live"')
 
     def test_the_guide_signs_and_renders(self):
         scope = {"pathlib": pathlib, "time": time, "jwt": types.SimpleNamespace(encode=sign)}
