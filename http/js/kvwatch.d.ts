@@ -190,27 +190,30 @@ export type Table<T> = {
     getServerSnapshot: () => TableSnapshot<T>;
 };
 /**
- * - "select": the first request after a call of `select`.
- * - "load": a later one, while the map still shows the old selection.
- * - "handover": a successor that replaces its connection, and the requests that carry on for it while `sync` waits.
+ * The first that applies:
+ * - "select": no token was asked for since a call of `select`.
+ * - "load": the map still shows the old selection.
+ * - "revert": it returns to that after a refusal.
+ * - "handover": the request carries on for a successor while `sync` waits.
  * - "sync": any other request while `sync` waits.
  * - "watch": none of these.
  */
-export type Task = "watch" | "sync" | "handover" | "select" | "load";
+export type Task = "watch" | "sync" | "handover" | "select" | "load" | "revert";
 /**
  * These call the token function:
  * - "new" waits for it, and fails if it throws.
  * - "renewed" takes the "usable" token if it throws.
  * - "quick" does so too if it is overdue.
  * - "optional" takes the "usable" token if it is overdue, and the "stream" token if it throws or returns nothing.
+ *   After one overdue call, each is overdue at once, until one is in time. A late result reloads the selection.
  *
  * These are kept, so that a call of `sync` or `select` waits for the function only once:
- * - "last" is its last result. With an earlier one, a handover would not serve `sync`, and start over at once.
+ * - "last" is its last result, or the fallback for that. With an earlier one, a handover would not serve `sync`, and start over at once.
  * - "usable" is that too, or the last accepted token if that result is refused or missing.
- * - "same" is the token of the last request.
+ * - "selected" is the "usable" token, when a call of `select` has asked for it.
  * - "stream" is the token of the last request that got a stream.
  */
-export type TokenKind = "new" | "renewed" | "quick" | "optional" | "last" | "usable" | "same" | "stream";
+export type TokenKind = "new" | "renewed" | "quick" | "optional" | "last" | "usable" | "selected" | "stream";
 export type State = keyof typeof STATES;
 export type Credential = {
     token: Token;
@@ -392,7 +395,7 @@ declare namespace STATES {
     namespace pause {
         let backoff: "never";
         let barrier: "yes";
-        let handover: "ends";
+        let task: "watch";
         let grace: "handover";
         let room: "forgets";
     }
@@ -401,8 +404,8 @@ declare namespace STATES {
         export { backoff_1 as backoff };
         let barrier_1: "no";
         export { barrier_1 as barrier };
-        let handover_1: "ends";
-        export { handover_1 as handover };
+        let task_1: "watch";
+        export { task_1 as task };
         let grace_1: "none";
         export { grace_1 as grace };
         let room_1: "forgets";
@@ -413,8 +416,8 @@ declare namespace STATES {
         export { backoff_2 as backoff };
         let barrier_2: "unchanged";
         export { barrier_2 as barrier };
-        let handover_2: "continues";
-        export { handover_2 as handover };
+        let task_2: "unchanged";
+        export { task_2 as task };
         let grace_2: "none";
         export { grace_2 as grace };
         let room_2: "remembers";
@@ -425,8 +428,8 @@ declare namespace STATES {
         export { backoff_3 as backoff };
         let barrier_3: "no";
         export { barrier_3 as barrier };
-        let handover_3: "ends";
-        export { handover_3 as handover };
+        let task_3: "watch";
+        export { task_3 as task };
         let grace_3: "handover";
         export { grace_3 as grace };
         let room_3: "forgets";
@@ -437,8 +440,8 @@ declare namespace STATES {
         export { backoff_4 as backoff };
         let barrier_4: "unchanged";
         export { barrier_4 as barrier };
-        let handover_4: "ends";
-        export { handover_4 as handover };
+        let task_4: "watch";
+        export { task_4 as task };
         let grace_4: "handover";
         export { grace_4 as grace };
         let room_4: "remembers";
@@ -449,8 +452,8 @@ declare namespace STATES {
         export { backoff_5 as backoff };
         let barrier_5: "no";
         export { barrier_5 as barrier };
-        let handover_5: "ends";
-        export { handover_5 as handover };
+        let task_5: "watch";
+        export { task_5 as task };
         let grace_5: "handover";
         export { grace_5 as grace };
         let room_5: "forgets";
@@ -461,8 +464,8 @@ declare namespace STATES {
         export { backoff_6 as backoff };
         let barrier_6: "no";
         export { barrier_6 as barrier };
-        let handover_6: "ends";
-        export { handover_6 as handover };
+        let task_6: "watch";
+        export { task_6 as task };
         let grace_6: "handover";
         export { grace_6 as grace };
         let room_6: "forgets";
@@ -473,8 +476,8 @@ declare namespace STATES {
         export { backoff_7 as backoff };
         let barrier_7: "unchanged";
         export { barrier_7 as barrier };
-        let handover_7: "continues";
-        export { handover_7 as handover };
+        let task_7: "unchanged";
+        export { task_7 as task };
         let grace_7: "handover";
         export { grace_7 as grace };
         let room_7: "remembers";
@@ -485,8 +488,8 @@ declare namespace STATES {
         export { backoff_8 as backoff };
         let barrier_8: "yes";
         export { barrier_8 as barrier };
-        let handover_8: "ends";
-        export { handover_8 as handover };
+        let task_8: "watch";
+        export { task_8 as task };
         let grace_8: "handover";
         export { grace_8 as grace };
         let room_8: "remembers";
@@ -497,8 +500,8 @@ declare namespace STATES {
         export { backoff_9 as backoff };
         let barrier_9: "no";
         export { barrier_9 as barrier };
-        let handover_9: "ends";
-        export { handover_9 as handover };
+        let task_9: "watch";
+        export { task_9 as task };
         let grace_9: "all";
         export { grace_9 as grace };
         let room_9: "forgets";
@@ -509,8 +512,8 @@ declare namespace STATES {
         export { backoff_10 as backoff };
         let barrier_10: "no";
         export { barrier_10 as barrier };
-        let handover_10: "ends";
-        export { handover_10 as handover };
+        let task_10: "revert";
+        export { task_10 as task };
         let grace_10: "all";
         export { grace_10 as grace };
         let room_10: "forgets";
@@ -521,8 +524,8 @@ declare namespace STATES {
         export { backoff_11 as backoff };
         let barrier_11: "no";
         export { barrier_11 as barrier };
-        let handover_11: "ends";
-        export { handover_11 as handover };
+        let task_11: "watch";
+        export { task_11 as task };
         let grace_11: "all";
         export { grace_11 as grace };
         let room_11: "forgets";

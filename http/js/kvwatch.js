@@ -808,10 +808,11 @@ function backOff(failures, signal, events) {
 /**
  * Waits until a visitor should check for a login again.
  * @param {number} checks
+ * @param {number} waited
  * @param {AbortSignal} signal
  */
-function waitForLogin(checks, signal) {
-  return waitFor(signal, { online: network() }, Math.min(FIRST_RETRY * 2 ** checks, LONGEST_LOGIN_CHECK));
+function waitForLogin(checks, waited, signal) {
+  return waitFor(signal, { online: network() }, Math.max(Math.min(FIRST_RETRY * 2 ** checks, LONGEST_LOGIN_CHECK) - waited, 0));
 }
 
 /**
@@ -1338,15 +1339,17 @@ class Selection {
 
 /** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
 class Selections extends EventTarget {
-  /** Whether `select` was called after the session last asked for a token. Its rows may need newer claims. */
-  needsToken = false;
+  /** The number of calls of `select` so far. */
+  count = 0;
+  /** How many of them the token of the wanted selection serves, because it was asked for after them. */
+  served = 0;
   #options;
   #beforeResolve;
   /** @type {Selection | undefined} */
   #shown;
   /** @type {Selection | undefined} */
   #wanted;
-  /** @type {{ resolve: () => void, reject: (error: unknown) => void }[]} */
+  /** @type {{ number: number, resolve: () => void, reject: (error: unknown) => void }[]} */
   #calls = [];
 
   /**
@@ -1379,20 +1382,31 @@ class Selections extends EventTarget {
       throw new TypeError('select needs a table, key, prefix or range in each item: for every key, write { prefix: "" }');
     }
     const selection = new Selection(selectors);
+    const number = ++this.count;
     // A handler of scrolling repeats its call until the rows arrive.
     if (this.#calls.length === 0 || !selection.equals(this.wanted())) {
       this.#wanted = selection;
-      this.needsToken = true;
       this.dispatchEvent(new Event("select"));
     }
-    return new Promise((resolve, reject) => this.#calls.push({ resolve, reject }));
+    return new Promise((resolve, reject) => this.#calls.push({ number, resolve, reject }));
+  }
+
+  get needsToken() {
+    return this.served < this.count;
+  }
+
+  /** Loads the wanted rows again, because the token function has returned another token for them. */
+  reload() {
+    const { keys, rows } = this.wanted();
+    this.#wanted = Object.assign(new Selection([]), { keys, rows });
+    this.dispatchEvent(new Event("select"));
   }
 
   /** @param {Selection} selection The map has applied one of its updates. */
   reach(selection) {
     this.#shown = selection;
-    if (selection === this.#wanted && this.#calls.length > 0) {
-      const calls = this.#calls.splice(0);
+    if (selection === this.#wanted && this.#calls[0]?.number <= this.served) {
+      const calls = this.#calls.splice(0, this.served - this.#calls[0].number + 1);
       this.#beforeResolve?.();
       calls.forEach(({ resolve }) => resolve());
     }
@@ -1405,6 +1419,7 @@ class Selections extends EventTarget {
   /** @param {unknown} error The refusal of the wanted selection. */
   revert(error) {
     this.#wanted = this.#shown;
+    this.served = this.count;
     this.reject(error);
   }
 
@@ -1885,8 +1900,6 @@ function lineSplitter() {
 /** The share by which the clocks of server and client may drift apart. */
 const DRIFT = 1 / 5000;
 const ROUND_TRIPS_PER_RENEWAL = 20;
-/** No working link delays a proof by this many milliseconds, so the reader itself is slow. */
-const BACKLOG = 30_000;
 
 /** Reports the status of a watch, and turns "live" into "stale" while its last proof has expired. */
 class StatusReporter {
@@ -1927,6 +1940,7 @@ class StatusReporter {
     }
     const { fresh, revision, stale } = JSON.parse(data);
     if (fresh?.age === undefined) {
+      clock.isBehind = Boolean(fresh);
       if (!fresh && (name === "hello" || (name === "status" ? !stale : id))) {
         this.#credit(undefined);
       }
@@ -1998,7 +2012,7 @@ class StreamClock {
   /** @type {number | undefined} */
   #roundTrip;
   #isRenewal;
-  /** Whether a backlog follows the last proof. The server may not send it again, so the reader must stay connected. */
+  /** Whether the last proof is stale by any clock. A backlog may then follow, which the server might not send again. */
   isBehind = false;
 
   /** @param {boolean} [isRenewal] A link that is always slow must not cause one request after the other. */
@@ -2015,7 +2029,7 @@ class StreamClock {
     const elapsed = () => Math.max(performance.now() - this.#sent, Date.now() - this.#sentWall);
     const noted = Math.min(time * (1 - DRIFT), elapsed()) - age;
     this.#roundTrip ??= elapsed() - time;
-    this.isBehind = performance.now() - this.#sent - time * (1 + DRIFT) > this.#roundTrip + BACKLOG;
+    this.isBehind = performance.now() - this.#sent - time * (1 + DRIFT) - this.#roundTrip + age > staleAfter;
     this.#tolerance = Math.max(staleAfter / 10, CLOCK_CHECK);
     return {
       staleAfter,
@@ -2075,7 +2089,7 @@ class Connection {
    */
   open(credential) {
     this.credential = credential;
-    // `select` does not interrupt the work on digests.
+    // `select` does not interrupt the wait for a token.
     this.selection = this.#session.selections.wanted();
     this.greeting = this.#request(credential).then(() => this.next());
   }
@@ -2171,6 +2185,8 @@ async function* follow(connection, session, overlap) {
   const assemble = assembler(selection, resume, options.state === true);
   /** @type {bigint | undefined} The revision that a resumed watch needs before it is live. */
   let needed;
+  /** @type {Promise<void> | undefined} */
+  let tokenCheck;
   for (let message = await connection.greeting; ; message = await connection.next()) {
     connection.signal.throwIfAborted();
     if (overlap && (message.name === "lagged" || message.name === "reset")) {
@@ -2232,6 +2248,8 @@ async function* follow(connection, session, overlap) {
       yield update;
     }
     selections.reach(selection);
+    // It rejects when the connection ends. The next request then asks for the token.
+    tokenCheck ??= checkToken(connection, session).catch(() => {});
     if (needed === undefined) {
       resume?.syncs.reach(update.bookmark);
     }
@@ -2269,6 +2287,25 @@ function* finishBacklog(update, { state }, status, signal) {
 }
 
 /**
+ * Serves the calls of `select` that are newer than the connection's token. Waiting for each would starve a map that scrolls.
+ * @param {Connection} connection
+ * @param {Session} session
+ */
+async function checkToken({ signal, credential, selection }, session) {
+  const { selections } = session;
+  while (selections.needsToken && !signal.aborted) {
+    const { count } = selections;
+    const { token } = await session.token("optional", signal);
+    selections.served = count;
+    if (token === credential?.token) {
+      selections.reach(selection);
+    } else {
+      selections.reload();
+    }
+  }
+}
+
+/**
  * Replaces a visitor's connection once the token function has a token. A login may still have been loading.
  * @param {Connection} connection
  * @param {Session} session
@@ -2283,8 +2320,10 @@ async function awaitLogin(connection, session) {
       connection.close("login");
     }
   }
+  let waited = performance.now() - tokens.calledAt;
   for (; ; session.loginChecks++) {
-    await waitForLogin(session.loginChecks, signal);
+    await waitForLogin(session.loginChecks, waited, signal);
+    waited = 0;
     if (signal.aborted) {
       return;
     }
@@ -2365,15 +2404,17 @@ function findsNoRoom(error, { hasStream, signal }) {
 //
 // The end of a connection leads to the *state* of the same name. What the page waits for is the next request's *task*.
 // The two choose its token in `TOKENS`, and `STATES` has the rest. The only other request is the successor of `sync`, which
-// always waits for a token from after the call.
+// is sent beside a connection. It takes the last token if that is from after the call, and else waits for a new one.
 
 /**
- * - "select": the first request after a call of `select`.
- * - "load": a later one, while the map still shows the old selection.
- * - "handover": a successor that replaces its connection, and the requests that carry on for it while `sync` waits.
+ * The first that applies:
+ * - "select": no token was asked for since a call of `select`.
+ * - "load": the map still shows the old selection.
+ * - "revert": it returns to that after a refusal.
+ * - "handover": the request carries on for a successor while `sync` waits.
  * - "sync": any other request while `sync` waits.
  * - "watch": none of these.
- * @typedef {"watch" | "sync" | "handover" | "select" | "load"} Task
+ * @typedef {"watch" | "sync" | "handover" | "select" | "load" | "revert"} Task
  */
 
 /**
@@ -2382,66 +2423,67 @@ function findsNoRoom(error, { hasStream, signal }) {
  * - "renewed" takes the "usable" token if it throws.
  * - "quick" does so too if it is overdue.
  * - "optional" takes the "usable" token if it is overdue, and the "stream" token if it throws or returns nothing.
+ *   After one overdue call, each is overdue at once, until one is in time. A late result reloads the selection.
  *
  * These are kept, so that a call of `sync` or `select` waits for the function only once:
- * - "last" is its last result. With an earlier one, a handover would not serve `sync`, and start over at once.
+ * - "last" is its last result, or the fallback for that. With an earlier one, a handover would not serve `sync`, and start over at once.
  * - "usable" is that too, or the last accepted token if that result is refused or missing.
- * - "same" is the token of the last request.
+ * - "selected" is the "usable" token, when a call of `select` has asked for it.
  * - "stream" is the token of the last request that got a stream.
- * @typedef {"new" | "renewed" | "quick" | "optional" | "last" | "usable" | "same" | "stream"} TokenKind
+ * @typedef {"new" | "renewed" | "quick" | "optional" | "last" | "usable" | "selected" | "stream"} TokenKind
  */
 
 /** @type {Record<State, Record<Task, TokenKind>>} */
 const TOKENS = {
-  pause:      { watch: "new",      sync: "new",      handover: "last", select: "new",      load: "new" },
-  failed:     { watch: "new",      sync: "new",      handover: "last", select: "new",      load: "new" },
-  crowded:    { watch: "new",      sync: "new",      handover: "last", select: "optional", load: "same" },
-  permission: { watch: "renewed",  sync: "renewed",  handover: "last", select: "renewed",  load: "renewed" },
-  outdated:   { watch: "renewed",  sync: "renewed",  handover: "last", select: "renewed",  load: "renewed" },
-  wake:       { watch: "quick",    sync: "quick",    handover: "last", select: "optional", load: "quick" },
-  clock:      { watch: "quick",    sync: "quick",    handover: "last", select: "optional", load: "quick" },
-  digests:    { watch: "quick",    sync: "usable",   handover: "last", select: "optional", load: "same" },
-  sync:       { watch: "quick",    sync: "quick",    handover: "last", select: "optional", load: "quick" },
-  select:     { watch: "optional", sync: "optional", handover: "last", select: "optional", load: "optional" },
-  revert:     { watch: "stream",   sync: "stream",   handover: "last", select: "optional", load: "stream" },
-  login:      { watch: "usable",   sync: "usable",   handover: "last", select: "optional", load: "usable" },
+  pause:      { select: "new",      load: "new",      revert: "new",      handover: "last", sync: "new",      watch: "new" },
+  failed:     { select: "new",      load: "new",      revert: "new",      handover: "last", sync: "new",      watch: "new" },
+  crowded:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "new",      watch: "new" },
+  permission: { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
+  outdated:   { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
+  wake:       { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
+  clock:      { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
+  digests:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "usable",   watch: "quick" },
+  sync:       { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
+  select:     { select: "optional", load: "selected", revert: "selected", handover: "last", sync: "selected", watch: "selected" },
+  revert:     { select: "optional", load: "stream",   revert: "stream",   handover: "last", sync: "stream",   watch: "stream" },
+  login:      { select: "optional", load: "usable",   revert: "usable",   handover: "last", sync: "usable",   watch: "usable" },
 };
 
 /** @type {TokenKind[]} These may have expired unnoticed, so status 401 leads to "outdated", and is no failure. */
-const MAY_BE_OUTDATED = ["optional", "last", "same", "stream"];
+const MAY_BE_OUTDATED = ["optional", "last", "selected", "stream"];
 
 /**
  * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
  * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
- * - `handover`: it "continues" if the last request has not tried its barrier yet.
+ * - `task`: a handover or a revert goes on if the last request has only failed to load the state.
  * - `grace`: for which tasks the map has just closed a stream. The server may still count it, so a limit is no failure at first.
  * - `room`: whether the map "remembers" that its successors have found no spare stream.
  */
 const STATES = /** @type {const} */ ({
   /** There was no connection yet, or the page was hidden. */
-  pause:      { backoff: "never",    barrier: "yes",       handover: "ends",      grace: "handover", room: "forgets" },
+  pause:      { backoff: "never",    barrier: "yes",       task: "watch",     grace: "handover", room: "forgets" },
   /** The network, the server or the token function has failed. */
-  failed:     { backoff: "always",   barrier: "no",        handover: "ends",      grace: "none",     room: "forgets" },
+  failed:     { backoff: "always",   barrier: "no",        task: "watch",     grace: "none",     room: "forgets" },
   /** A limit on streams has refused the request. */
-  crowded:    { backoff: "always",   barrier: "unchanged", handover: "continues", grace: "none",     room: "remembers" },
+  crowded:    { backoff: "always",   barrier: "unchanged", task: "unchanged", grace: "none",     room: "remembers" },
   /** The token has expired, or the grant has changed. */
-  permission: { backoff: "idle",     barrier: "no",        handover: "ends",      grace: "handover", room: "forgets" },
+  permission: { backoff: "idle",     barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
   /** The token of a handover or of `select` has expired. */
-  outdated:   { backoff: "idle",     barrier: "unchanged", handover: "ends",      grace: "handover", room: "remembers" },
+  outdated:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "handover", room: "remembers" },
   /** The connection has stayed silent after a suspend. */
-  wake:       { backoff: "never",    barrier: "no",        handover: "ends",      grace: "handover", room: "forgets" },
+  wake:       { backoff: "never",    barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
   /** The clock of the proofs must be set again. */
-  clock:      { backoff: "idle",     barrier: "no",        handover: "ends",      grace: "handover", room: "forgets" },
+  clock:      { backoff: "idle",     barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
   /** The server asks for the digests of the rows, or has refused them. */
-  digests:    { backoff: "repeated", barrier: "unchanged", handover: "continues", grace: "handover", room: "remembers" },
+  digests:    { backoff: "repeated", barrier: "unchanged", task: "unchanged", grace: "handover", room: "remembers" },
   /** A successor needs the place of the connection. */
-  sync:       { backoff: "never",    barrier: "yes",       handover: "ends",      grace: "handover", room: "remembers" },
-  /** The page has called `select`. */
-  select:     { backoff: "never",    barrier: "no",        handover: "ends",      grace: "all",      room: "forgets" },
+  sync:       { backoff: "never",    barrier: "yes",       task: "watch",     grace: "handover", room: "remembers" },
+  /** The page has called `select`, or its token has come late. */
+  select:     { backoff: "never",    barrier: "no",        task: "watch",     grace: "all",      room: "forgets" },
   /** The server has refused the new selectors, or their token. */
-  revert:     { backoff: "never",    barrier: "no",        handover: "ends",      grace: "all",      room: "forgets" },
+  revert:     { backoff: "never",    barrier: "no",        task: "revert",    grace: "all",      room: "forgets" },
   /** A visitor has got a token. */
-  login:      { backoff: "never",    barrier: "no",        handover: "ends",      grace: "all",      room: "forgets" },
+  login:      { backoff: "never",    barrier: "no",        task: "watch",     grace: "all",      room: "forgets" },
 });
 
 /** @typedef {keyof typeof STATES} State */
@@ -2507,6 +2549,8 @@ const REFRESH_PAUSE = 60_000;
 const TOKEN_OVERDUE = 5000;
 
 class Tokens {
+  /** The start of the latest call. */
+  calledAt = 0;
   #isRefused = false;
   #options;
   #syncs;
@@ -2602,9 +2646,10 @@ class Tokens {
   /**
    * Asks for a token for `select`, which goes on without it if the function fails.
    * @param {AbortSignal} signal
+   * @param {() => void} onLate Called if an overdue call then returns another token.
    */
-  async forSelect(signal) {
-    const call = (this.#isSlow && this.#timelyCall()) || this.#call();
+  async forSelect(signal, onLate) {
+    const call = this.#call();
     let timer;
     /** @type {Promise<"overdue" | "returned" | "thrown">} */
     const result = new Promise((resolve) => {
@@ -2615,7 +2660,9 @@ class Tokens {
       const outcome = await unlessAborted(result, signal);
       if (outcome === "overdue") {
         this.#isSlow = true;
-        return this.usable;
+        const { usable } = this;
+        call.end.then(() => this.usable.token !== usable.token && onLate(), () => {});
+        return usable;
       }
       return outcome === "returned" && this.#last.token ? this.#last : this.revert();
     } finally {
@@ -2680,7 +2727,8 @@ class Tokens {
     const number = ++this.#startedCalls;
     const calls = this.#syncs?.count ?? 0;
     const wasRefused = this.#isRefused;
-    const due = performance.now() + TOKEN_OVERDUE;
+    this.calledAt = performance.now();
+    const due = this.calledAt + TOKEN_OVERDUE;
     const call = async () => {
       try {
         const token = await this.#ask();
@@ -2728,8 +2776,6 @@ class Session {
   #state = "pause";
   /** @type {Task} */
   #task = "watch";
-  /** @type {Credential | undefined} That of the last connection. */
-  #credential;
   #mayWait = true;
   #failures = 0;
   #hasWorked = false;
@@ -2805,6 +2851,9 @@ class Session {
     if (this.selections.canRevert) {
       return "load";
     }
+    if (this.#task === "revert") {
+      return "revert";
+    }
     if (!this.resume?.syncs.isPending) {
       return "watch";
     }
@@ -2816,15 +2865,29 @@ class Session {
   }
 
   /**
+   * Returns the token of the next request.
+   * @param {AbortSignal} signal
+   */
+  async credential(signal) {
+    const { count, needsToken } = this.selections;
+    // The page may have made a call during the work on digests.
+    if (needsToken || this.#task !== "handover") {
+      this.#task = this.#nextTask();
+    }
+    const credential = await this.token(this.#tokenKind, signal);
+    this.selections.served = count;
+    return credential;
+  }
+
+  /**
+   * @param {TokenKind} kind
    * @param {AbortSignal} signal
    * @returns {Credential | Promise<Credential>}
    */
-  credential(signal) {
+  token(kind, signal) {
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
-    // The page may have made a call during the work on digests.
-    this.#task = this.#nextTask();
-    this.selections.needsToken = false;
-    switch (this.#tokenKind) {
+    const { count } = this.selections;
+    switch (kind) {
       case "new":
         return this.tokens.next(signal, report);
       case "renewed":
@@ -2832,13 +2895,12 @@ class Session {
       case "quick":
         return this.tokens.renew(signal);
       case "optional":
-        return this.tokens.forSelect(signal);
+        return this.tokens.forSelect(signal, () => count === this.selections.count && this.selections.reload());
       case "last":
         return this.tokens.last;
       case "usable":
+      case "selected":
         return this.tokens.usable;
-      case "same":
-        return this.#credential ?? this.tokens.last;
       case "stream":
         return this.tokens.revert();
     }
@@ -2867,11 +2929,10 @@ class Session {
    * @param {Connection} connection
    */
   enter(state, connection) {
-    const { backoff, barrier, handover, room } = STATES[state];
+    const { backoff, barrier, task, room } = STATES[state];
     this.#state = state;
-    this.#credential = connection.credential;
-    if (handover === "ends") {
-      this.#task = "watch";
+    if (task !== "unchanged") {
+      this.#task = task;
     }
     if (barrier !== "unchanged") {
       this.#mayWait = barrier === "yes";
@@ -3146,13 +3207,7 @@ async function* attempt(connection, session) {
       // A new selection always needs a state, so its digests need not wait for the server's request.
       const needsState = session.state === "digests" || (["select", "revert"].includes(session.state) && !connection.selection.after);
       await resume?.prepare(needsState, connection.signal);
-      const credential = await session.credential(connection.signal);
-      // `select` does not interrupt the wait, which may be a login dialog. But the token is then older than the call.
-      if (session.selections.needsToken) {
-        connection.close("select");
-        connection.signal.throwIfAborted();
-      }
-      connection.open(credential);
+      connection.open(await session.credential(connection.signal));
     } else if (!(await canTakeOver(connection, session))) {
       return false;
     }

@@ -140,16 +140,19 @@ test("a read that ignores its abort freezes nothing", async (t) => {
   assert.deepEqual(texts, []);
 });
 
-test("a slow reader keeps its connection", async (t) => {
-  const fresh = { time: 0, age: 0, stale_after: 10_000 };
-  const backlog = greet(1, { fresh }, "e-1") + event("progress", { fresh }, "e-1") + changes(2);
-  const { url, requests } = await serve(t, stay(backlog), stay(backlog));
-  const updates = watch(url);
-  t.after(() => updates.return());
-  await updates.next();
-  const later = performance.now() + 7_200_000;
-  t.mock.method(performance, "now", () => later);
-  passTime(t, 7_200_000);
-  await updates.next();
-  assert.deepEqual([(await updates.next()).value.type, requests.length], ["changes", 1]);
-});
+const HOURS = 7_200_000;
+for (const [name, late] of Object.entries({ buffers: {}, queue: { time: HOURS, age: 300_000 }, history: { time: HOURS, age: undefined } })) {
+  test(`a backlog in the ${name} keeps its connection`, async (t) => {
+    const fresh = { time: 0, age: 0, stale_after: 10_000 };
+    const backlog = greet(1, { fresh }, "e-1") + event("progress", { fresh: { ...fresh, ...late } }, "e-1") + changes(2);
+    const { url, requests } = await serve(t, stay(backlog), stay(backlog));
+    const updates = watch(url);
+    t.after(() => updates.return());
+    await updates.next();
+    const later = performance.now() + HOURS;
+    t.mock.method(performance, "now", () => later);
+    passTime(t, HOURS);
+    await updates.next();
+    assert.deepEqual([(await updates.next()).value.type, requests.length], ["changes", 1]);
+  });
+}

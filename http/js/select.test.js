@@ -123,9 +123,9 @@ test("the requests of one select share a new token", async (t) => {
   assert.deepEqual(tokensOf(requests), ["token", "tenant", "tenant", "tenant", "refreshed"]);
 });
 
-test("select takes no token from before its call", async (t) => {
+test("an older token settles no select", async (t) => {
   stopTimers(t);
-  const { map, token, requests } = await open(t, stay(EMPTY), LAST);
+  const { map, token, requests } = await open(t, stay(EMPTY), stay(EMPTY), LAST);
   let deliver;
   token.mockImplementation(() => "new tenant");
   token.mockImplementationOnce(() => new Promise((resolve) => (deliver = resolve)));
@@ -134,7 +134,8 @@ test("select takes no token from before its call", async (t) => {
   const second = map.select("b");
   deliver("old tenant");
   await Promise.all([first, second]);
-  assert.deepEqual(tokensOf(requests), ["token", "new tenant"]);
+  assert.deepEqual(tokensOf(requests), ["token", "old tenant", "new tenant"]);
+  assert.equal(map.bookmark, "e-9");
 });
 
 for (const [name, failure] of Object.entries({ throws: () => Promise.reject(new Error("down")), "returns nothing": () => null })) {
@@ -170,6 +171,38 @@ for (const statuses of [[403], [401, 401]]) {
     assert.deepEqual(tokensOf(requests), ["token", ...statuses.map(() => "bad"), "token"]);
   });
 }
+
+for (const [name, later, expected] of [["another", "tenant", ["token", "token", "tenant"]], ["the same", "token", ["token", "token"]]]) {
+  test(`a repeated select finds ${name} token`, async (t) => {
+    const loading = held(hello());
+    const { map, token, requests } = await open(t, stay(EMPTY), loading, LAST);
+    const first = map.select("a");
+    await loading.opened;
+    token.mockImplementation(() => later);
+    loading.write(state(2));
+    await Promise.all([first, map.select("a")]);
+    assert.deepEqual([tokensOf(requests), token.callCount()], [expected, 3]);
+  });
+}
+
+test("a late token loads the selection again", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), stay(EMPTY), LAST);
+  retime(t, (delay) => (delay === 5000 ? 0 : delay));
+  let deliver;
+  token.mockImplementation(() => new Promise((resolve) => (deliver = resolve)));
+  await map.select("a");
+  deliver("late");
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual([tokensOf(requests), sent(requests, "prefix")], [["token", "token", "late"], [undefined, "a/", "a/"]]);
+});
+
+test("a revert keeps its token for digests", async (t) => {
+  const { map, token, requests } = await open(t, stay(FULL), refuse(403, DENIED), refuse(403, DENIED), ASK, LAST);
+  token.mockImplementation(() => "bad");
+  await assert.rejects(map.select("a"), { status: 403 });
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(tokensOf(requests).slice(3), ["token", "token"]);
+});
 
 test("scrolling restarts no backoff of a visitor", async (t) => {
   const visit = stay(greet(1, { visitor: true }) + state(1));

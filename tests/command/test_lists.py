@@ -115,6 +115,13 @@ class ForumTest(CommandTest):
         self.sql("UPDATE users SET visibility = 'public'")
         self.expect_authors([7])
 
+    def test_a_refused_batch_comes_again(self):
+        self.open(user_token())
+        self.load_authors()
+        run("await people.ready; people.select = () => (delete people.select, Promise.reject(new Error('refused')))")
+        self.sql("UPDATE posts SET author_id = 7")
+        self.expect_authors([7])
+
     def test_authors_begin_with_an_empty_list(self):
         self.open()
         self.scroll_back()

@@ -47,7 +47,7 @@ export class Connection {
    */
   open(credential) {
     this.credential = credential;
-    // `select` does not interrupt the work on digests.
+    // `select` does not interrupt the wait for a token.
     this.selection = this.#session.selections.wanted();
     this.greeting = this.#request(credential).then(() => this.next());
   }

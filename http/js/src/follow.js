@@ -21,6 +21,8 @@ export async function* follow(connection, session, overlap) {
   const assemble = assembler(selection, resume, options.state === true);
   /** @type {bigint | undefined} The revision that a resumed watch needs before it is live. */
   let needed;
+  /** @type {Promise<void> | undefined} */
+  let tokenCheck;
   for (let message = await connection.greeting; ; message = await connection.next()) {
     connection.signal.throwIfAborted();
     if (overlap && (message.name === "lagged" || message.name === "reset")) {
@@ -82,6 +84,8 @@ export async function* follow(connection, session, overlap) {
       yield update;
     }
     selections.reach(selection);
+    // It rejects when the connection ends. The next request then asks for the token.
+    tokenCheck ??= checkToken(connection, session).catch(() => {});
     if (needed === undefined) {
       resume?.syncs.reach(update.bookmark);
     }
@@ -119,6 +123,25 @@ function* finishBacklog(update, { state }, status, signal) {
 }
 
 /**
+ * Serves the calls of `select` that are newer than the connection's token. Waiting for each would starve a map that scrolls.
+ * @param {Connection} connection
+ * @param {Session} session
+ */
+async function checkToken({ signal, credential, selection }, session) {
+  const { selections } = session;
+  while (selections.needsToken && !signal.aborted) {
+    const { count } = selections;
+    const { token } = await session.token("optional", signal);
+    selections.served = count;
+    if (token === credential?.token) {
+      selections.reach(selection);
+    } else {
+      selections.reload();
+    }
+  }
+}
+
+/**
  * Replaces a visitor's connection once the token function has a token. A login may still have been loading.
  * @param {Connection} connection
  * @param {Session} session
@@ -133,8 +156,10 @@ async function awaitLogin(connection, session) {
       connection.close("login");
     }
   }
+  let waited = performance.now() - tokens.calledAt;
   for (; ; session.loginChecks++) {
-    await waitForLogin(session.loginChecks, signal);
+    await waitForLogin(session.loginChecks, waited, signal);
+    waited = 0;
     if (signal.aborted) {
       return;
     }

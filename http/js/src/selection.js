@@ -55,15 +55,17 @@ export class Selection {
 
 /** The selection whose rows a map shows, and the one that it wants. It fires `select` when that changes. */
 export class Selections extends EventTarget {
-  /** Whether `select` was called after the session last asked for a token. Its rows may need newer claims. */
-  needsToken = false;
+  /** The number of calls of `select` so far. */
+  count = 0;
+  /** How many of them the token of the wanted selection serves, because it was asked for after them. */
+  served = 0;
   #options;
   #beforeResolve;
   /** @type {Selection | undefined} */
   #shown;
   /** @type {Selection | undefined} */
   #wanted;
-  /** @type {{ resolve: () => void, reject: (error: unknown) => void }[]} */
+  /** @type {{ number: number, resolve: () => void, reject: (error: unknown) => void }[]} */
   #calls = [];
 
   /**
@@ -96,20 +98,31 @@ export class Selections extends EventTarget {
       throw new TypeError('select needs a table, key, prefix or range in each item: for every key, write { prefix: "" }');
     }
     const selection = new Selection(selectors);
+    const number = ++this.count;
     // A handler of scrolling repeats its call until the rows arrive.
     if (this.#calls.length === 0 || !selection.equals(this.wanted())) {
       this.#wanted = selection;
-      this.needsToken = true;
       this.dispatchEvent(new Event("select"));
     }
-    return new Promise((resolve, reject) => this.#calls.push({ resolve, reject }));
+    return new Promise((resolve, reject) => this.#calls.push({ number, resolve, reject }));
+  }
+
+  get needsToken() {
+    return this.served < this.count;
+  }
+
+  /** Loads the wanted rows again, because the token function has returned another token for them. */
+  reload() {
+    const { keys, rows } = this.wanted();
+    this.#wanted = Object.assign(new Selection([]), { keys, rows });
+    this.dispatchEvent(new Event("select"));
   }
 
   /** @param {Selection} selection The map has applied one of its updates. */
   reach(selection) {
     this.#shown = selection;
-    if (selection === this.#wanted && this.#calls.length > 0) {
-      const calls = this.#calls.splice(0);
+    if (selection === this.#wanted && this.#calls[0]?.number <= this.served) {
+      const calls = this.#calls.splice(0, this.served - this.#calls[0].number + 1);
       this.#beforeResolve?.();
       calls.forEach(({ resolve }) => resolve());
     }
@@ -122,6 +135,7 @@ export class Selections extends EventTarget {
   /** @param {unknown} error The refusal of the wanted selection. */
   revert(error) {
     this.#wanted = this.#shown;
+    this.served = this.count;
     this.reject(error);
   }
 

@@ -10,7 +10,7 @@ import { Timing } from "./timing.js";
 import { Tokens } from "./tokens.js";
 /** @import { Connection } from "./connection.js" */
 /** @import { Resume } from "./resume.js" */
-/** @import { State, Task } from "./states.js" */
+/** @import { State, Task, TokenKind } from "./states.js" */
 /** @import { Credential } from "./tokens.js" */
 /** @import { Options } from "./types.js" */
 
@@ -23,8 +23,6 @@ export class Session {
   #state = "pause";
   /** @type {Task} */
   #task = "watch";
-  /** @type {Credential | undefined} That of the last connection. */
-  #credential;
   #mayWait = true;
   #failures = 0;
   #hasWorked = false;
@@ -100,6 +98,9 @@ export class Session {
     if (this.selections.canRevert) {
       return "load";
     }
+    if (this.#task === "revert") {
+      return "revert";
+    }
     if (!this.resume?.syncs.isPending) {
       return "watch";
     }
@@ -111,15 +112,29 @@ export class Session {
   }
 
   /**
+   * Returns the token of the next request.
+   * @param {AbortSignal} signal
+   */
+  async credential(signal) {
+    const { count, needsToken } = this.selections;
+    // The page may have made a call during the work on digests.
+    if (needsToken || this.#task !== "handover") {
+      this.#task = this.#nextTask();
+    }
+    const credential = await this.token(this.#tokenKind, signal);
+    this.selections.served = count;
+    return credential;
+  }
+
+  /**
+   * @param {TokenKind} kind
    * @param {AbortSignal} signal
    * @returns {Credential | Promise<Credential>}
    */
-  credential(signal) {
+  token(kind, signal) {
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
-    // The page may have made a call during the work on digests.
-    this.#task = this.#nextTask();
-    this.selections.needsToken = false;
-    switch (this.#tokenKind) {
+    const { count } = this.selections;
+    switch (kind) {
       case "new":
         return this.tokens.next(signal, report);
       case "renewed":
@@ -127,13 +142,12 @@ export class Session {
       case "quick":
         return this.tokens.renew(signal);
       case "optional":
-        return this.tokens.forSelect(signal);
+        return this.tokens.forSelect(signal, () => count === this.selections.count && this.selections.reload());
       case "last":
         return this.tokens.last;
       case "usable":
+      case "selected":
         return this.tokens.usable;
-      case "same":
-        return this.#credential ?? this.tokens.last;
       case "stream":
         return this.tokens.revert();
     }
@@ -162,11 +176,10 @@ export class Session {
    * @param {Connection} connection
    */
   enter(state, connection) {
-    const { backoff, barrier, handover, room } = STATES[state];
+    const { backoff, barrier, task, room } = STATES[state];
     this.#state = state;
-    this.#credential = connection.credential;
-    if (handover === "ends") {
-      this.#task = "watch";
+    if (task !== "unchanged") {
+      this.#task = task;
     }
     if (barrier !== "unchanged") {
       this.#mayWait = barrier === "yes";

@@ -7,8 +7,6 @@ import { CLOCK_CHECK } from "./wait.js";
 /** The share by which the clocks of server and client may drift apart. */
 const DRIFT = 1 / 5000;
 const ROUND_TRIPS_PER_RENEWAL = 20;
-/** No working link delays a proof by this many milliseconds, so the reader itself is slow. */
-const BACKLOG = 30_000;
 
 /** Reports the status of a watch, and turns "live" into "stale" while its last proof has expired. */
 export class StatusReporter {
@@ -49,6 +47,7 @@ export class StatusReporter {
     }
     const { fresh, revision, stale } = JSON.parse(data);
     if (fresh?.age === undefined) {
+      clock.isBehind = Boolean(fresh);
       if (!fresh && (name === "hello" || (name === "status" ? !stale : id))) {
         this.#credit(undefined);
       }
@@ -120,7 +119,7 @@ export class StreamClock {
   /** @type {number | undefined} */
   #roundTrip;
   #isRenewal;
-  /** Whether a backlog follows the last proof. The server may not send it again, so the reader must stay connected. */
+  /** Whether the last proof is stale by any clock. A backlog may then follow, which the server might not send again. */
   isBehind = false;
 
   /** @param {boolean} [isRenewal] A link that is always slow must not cause one request after the other. */
@@ -137,7 +136,7 @@ export class StreamClock {
     const elapsed = () => Math.max(performance.now() - this.#sent, Date.now() - this.#sentWall);
     const noted = Math.min(time * (1 - DRIFT), elapsed()) - age;
     this.#roundTrip ??= elapsed() - time;
-    this.isBehind = performance.now() - this.#sent - time * (1 + DRIFT) > this.#roundTrip + BACKLOG;
+    this.isBehind = performance.now() - this.#sent - time * (1 + DRIFT) - this.#roundTrip + age > staleAfter;
     this.#tolerance = Math.max(staleAfter / 10, CLOCK_CHECK);
     return {
       staleAfter,

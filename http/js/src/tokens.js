@@ -29,6 +29,8 @@ const REFRESH_PAUSE = 60_000;
 const TOKEN_OVERDUE = 5000;
 
 export class Tokens {
+  /** The start of the latest call. */
+  calledAt = 0;
   #isRefused = false;
   #options;
   #syncs;
@@ -124,9 +126,10 @@ export class Tokens {
   /**
    * Asks for a token for `select`, which goes on without it if the function fails.
    * @param {AbortSignal} signal
+   * @param {() => void} onLate Called if an overdue call then returns another token.
    */
-  async forSelect(signal) {
-    const call = (this.#isSlow && this.#timelyCall()) || this.#call();
+  async forSelect(signal, onLate) {
+    const call = this.#call();
     let timer;
     /** @type {Promise<"overdue" | "returned" | "thrown">} */
     const result = new Promise((resolve) => {
@@ -137,7 +140,9 @@ export class Tokens {
       const outcome = await unlessAborted(result, signal);
       if (outcome === "overdue") {
         this.#isSlow = true;
-        return this.usable;
+        const { usable } = this;
+        call.end.then(() => this.usable.token !== usable.token && onLate(), () => {});
+        return usable;
       }
       return outcome === "returned" && this.#last.token ? this.#last : this.revert();
     } finally {
@@ -202,7 +207,8 @@ export class Tokens {
     const number = ++this.#startedCalls;
     const calls = this.#syncs?.count ?? 0;
     const wasRefused = this.#isRefused;
-    const due = performance.now() + TOKEN_OVERDUE;
+    this.calledAt = performance.now();
+    const due = this.calledAt + TOKEN_OVERDUE;
     const call = async () => {
       try {
         const token = await this.#ask();

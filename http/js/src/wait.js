@@ -64,10 +64,11 @@ export function backOff(failures, signal, events) {
 /**
  * Waits until a visitor should check for a login again.
  * @param {number} checks
+ * @param {number} waited
  * @param {AbortSignal} signal
  */
-export function waitForLogin(checks, signal) {
-  return waitFor(signal, { online: network() }, Math.min(FIRST_RETRY * 2 ** checks, LONGEST_LOGIN_CHECK));
+export function waitForLogin(checks, waited, signal) {
+  return waitFor(signal, { online: network() }, Math.max(Math.min(FIRST_RETRY * 2 ** checks, LONGEST_LOGIN_CHECK) - waited, 0));
 }
 
 /**

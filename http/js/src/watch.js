@@ -92,13 +92,7 @@ async function* attempt(connection, session) {
       // A new selection always needs a state, so its digests need not wait for the server's request.
       const needsState = session.state === "digests" || (["select", "revert"].includes(session.state) && !connection.selection.after);
       await resume?.prepare(needsState, connection.signal);
-      const credential = await session.credential(connection.signal);
-      // `select` does not interrupt the wait, which may be a login dialog. But the token is then older than the call.
-      if (session.selections.needsToken) {
-        connection.close("select");
-        connection.signal.throwIfAborted();
-      }
-      connection.open(credential);
+      connection.open(await session.credential(connection.signal));
     } else if (!(await canTakeOver(connection, session))) {
       return false;
     }

@@ -16,8 +16,6 @@ const TOLERANCE: u32 = 10;
 const SMALL_ERROR: Duration = Duration::from_millis(100);
 /// A link that is always slow must not cause one request after the other.
 const ROUND_TRIPS_PER_RENEWAL: u32 = 20;
-/// No working link delays a proof this long, so the client itself is slow.
-const BACKLOG: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
 pub(super) struct Clock {
@@ -53,10 +51,17 @@ impl Clock {
         Some(now.earlier(self.delay(proof)).earlier(proof.age?))
     }
 
-    /// Whether a backlog follows this proof. The server may not send it again, so the client must stay connected.
+    /// Whether this proof is stale by any clock. A backlog may then follow, which the server might not send again.
     pub(super) fn is_behind(&self, proof: Proof) -> bool {
-        let delay = self.delay(proof).saturating_sub(proof.time / DRIFT * 2);
-        delay > self.round_trip + BACKLOG && !self.sent.has_clock_jumped()
+        let error = self.round_trip + proof.time / DRIFT * 2;
+        let transit = if self.sent.has_clock_jumped() {
+            Duration::ZERO
+        } else {
+            self.delay(proof).saturating_sub(error)
+        };
+        proof
+            .age
+            .is_none_or(|age| age.saturating_add(transit) > proof.stale_after)
     }
 
     /// Whether the error has grown so large that a new request should set the clock again.
@@ -104,12 +109,14 @@ mod tests {
     fn drift_is_no_backlog() {
         let mut clock = Clock::start();
         clock.sent = clock.sent.earlier(HOUR * (DRIFT + 1));
-        let proof = |hours| Proof {
+        let proof = |hours, age| Proof {
             time: HOUR * hours,
-            age: None,
+            age,
             stale_after: HOUR,
         };
-        assert!(!clock.is_behind(proof(DRIFT)));
-        assert!(clock.is_behind(proof(DRIFT - 1)));
+        assert!(!clock.is_behind(proof(DRIFT, Some(HOUR / 2))));
+        assert!(clock.is_behind(proof(DRIFT - 1, Some(HOUR / 2))));
+        assert!(clock.is_behind(proof(DRIFT, Some(HOUR * 2))));
+        assert!(clock.is_behind(proof(DRIFT, None)));
     }
 }
