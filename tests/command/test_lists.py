@@ -103,6 +103,8 @@ class ForumTest(CommandTest):
         eventually(lambda: run("return posts.rows.every((post) => authors.get(post.author_id))"))
         run("await show(1, 1450)")
         self.expect_authors(range(1001, 2500))
+        run("await show(1, 50)")
+        self.expect_authors(range(2450, 2500))
 
     def test_a_hidden_author_causes_no_retry(self):
         self.sql("UPDATE posts SET author_id = 7")
