@@ -117,20 +117,31 @@ def slot(database: Database) -> None:
         wait(lambda: not database.sql("SELECT 1 FROM pg_replication_slots WHERE active"))
 
 
+def machine_cpu_seconds() -> float:
+    """Includes the server, and the short processes of `run`."""
+    with open("/proc/stat") as file:
+        user, nice, system, _idle, _iowait, irq, softirq = map(int, file.readline().split()[1:8])
+    return (user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK")
+
+
 def load(database: Database) -> None:
     """Measures the load of 3 * ROWS existing rows."""
     table = database.table(3 * ROWS)
     # Other parts have other tables in the slot, and no state.
     forget_slot = "DROP PUBLICATION IF EXISTS slot_peer_kvwatch"
     database.sql(forget_slot)
-    for command, words in {"tail": [], "run": ["--", "tail", "-n", "1"]}.items():
+    commands = {"tail": [], "run": ["--", "cat"]}
+    for _, (name, path), (command, words) in product(range(ROUNDS), PROGRAMS.items(), commands.items()):
         install_slot(database, table, "--state")
         start = time.perf_counter()
-        with started(KVWATCH, command, database.url, "--slot=peer", *words) as process:
+        cpu_before = machine_cpu_seconds() - time.process_time()
+        with started(path, command, database.url, "--slot=peer", *words) as process:
             read_until(process, b'"type":"ready"', may_reset=True)
             rate = 3 * ROWS / (time.perf_counter() - start)
+            cpu = machine_cpu_seconds() - time.process_time() - cpu_before
             [retained] = database.sql("SELECT pg_size_pretty(pg_current_wal_lsn() - restart_lsn) FROM pg_replication_slots")
-            print(f"  {command}: {rate:,.0f} rows/s, {mebibytes(process.pid, 'VmHWM'):.0f} MiB, {retained} of log retained")
+            memory = mebibytes(process.pid, "VmHWM")
+            print(f"  {name} {command}: {rate:,.0f} rows/s, {cpu:.1f} CPU s in all, {memory:.0f} MiB, {retained} of log retained")
         database.drop_slots()
     database.sql(forget_slot)
 

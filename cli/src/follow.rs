@@ -6,12 +6,14 @@
 //!   position   stores how far the lines have taken effect
 //!   lines      their text
 //!   slot       the connections to a slot of PostgreSQL, which needs no machine and no position
+//!   progress   reports its loads
 //! ```
 
 mod lines;
 mod machine;
 mod plan;
 mod position;
+mod progress;
 mod slot;
 
 use std::cell::RefCell;
@@ -28,6 +30,7 @@ use self::machine::{End, Hub, Machine, Mark, Step};
 pub(crate) use self::plan::Plan;
 use self::position::{Checkpoint, Progress};
 pub(crate) use self::position::{Effect, Keeper, Repeat};
+pub(crate) use self::progress::LoadReporter;
 pub(crate) use self::slot::SlotSource;
 use crate::args;
 use crate::error::Error;

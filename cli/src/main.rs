@@ -74,7 +74,10 @@ fn main() -> ExitCode {
         // Each source on top of the store's repeats these. Its follower or the driver gives the cause.
         .with_target("kvwatch::source::layer", LevelFilter::OFF);
     let log = tracing_subscriber::fmt::layer()
-        .with_writer(io::stderr)
+        .with_writer(|| {
+            terminal::erase_bar();
+            io::stderr()
+        })
         .with_target(false)
         .log_internal_errors(false);
     tracing_subscriber::registry()

@@ -2,11 +2,13 @@
 
 use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write as _};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use crate::error::Error;
 
 static IS_QUIET: AtomicBool = AtomicBool::new(false);
+/// At least the columns that a bar takes on the last line.
+static BAR_LENGTH: AtomicUsize = AtomicUsize::new(0);
 
 /// Displays bytes as one line, with escapes for control characters and for bytes that are not UTF-8.
 pub(crate) struct Escaped<'a>(pub(crate) &'a [u8]);
@@ -36,6 +38,7 @@ fn changes_layout(character: char) -> bool {
 
 /// Writes a message to the standard error, which may be closed.
 pub(crate) fn say(message: impl Display) {
+    erase_bar();
     let line = format!("kvwatch: {}\n", Escaped(message.to_string().as_bytes()));
     let _closed = io::stderr().write_all(line.as_bytes());
 }
@@ -44,6 +47,21 @@ pub(crate) fn say(message: impl Display) {
 pub(crate) fn notify(message: impl Display) {
     if !IS_QUIET.load(Relaxed) {
         say(message);
+    }
+}
+
+/// Replaces the last line of a terminal. `--quiet` leaves it out.
+pub(crate) fn draw_bar(text: &str) {
+    if !IS_QUIET.load(Relaxed) {
+        let earlier = BAR_LENGTH.swap(text.len(), Relaxed);
+        let _closed = io::stderr().write_all(format!("\r{text:earlier$} ").as_bytes());
+    }
+}
+
+pub(crate) fn erase_bar() {
+    let length = BAR_LENGTH.swap(0, Relaxed);
+    if length > 0 {
+        let _closed = io::stderr().write_all(format!("\r{:length$}\r", "").as_bytes());
     }
 }
 

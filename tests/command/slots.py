@@ -51,6 +51,9 @@ class SlotTest(CommandTest):
     def order_load(self, *tables: str, status: int = 0) -> str:
         return self.kvwatch("install", self.url, "--slot=mail", "--state", *(f"--table={table}" for table in tables), status=status)
 
+    def load(self, *tables: str, status: int = 0) -> str:
+        return self.kvwatch("install", self.url, "--slot=mail", *(f"--load={table}" for table in tables), status=status)
+
     def record(self) -> Any:
         return json.loads(self.execute("SELECT obj_description(oid, 'pg_publication') FROM pg_publication"))
 

@@ -1,6 +1,7 @@
 """Random histories of the indexer in docs/postgres.md, which must end equal to SQL.
 
-Writes, truncations, kills, crashes and a spare meet a load. HISTORIES=n runs more histories, and SEED=n chooses the first.
+Writes, truncations, migrations, kills, crashes and a spare meet whole and partial loads.
+HISTORIES=n runs more histories, and SEED=n chooses the first.
 """
 
 import collections
@@ -8,6 +9,8 @@ import contextlib
 import json
 import os
 import random
+import re
+import shlex
 import sqlite3
 import sys
 import time
@@ -21,12 +24,12 @@ HISTORIES = int(os.environ.get("HISTORIES", "3"))
 SEED = int(os.environ.get("SEED", "0"))
 STEPS = 10
 
-COLUMNS = "id integer, kind text, n integer, body text"
+COLUMNS = "id integer, kind text, n integer, body text, extra integer DEFAULT 1"
 KEYS = {"docs": ["id"], "pairs": ["kind", "id"], "parts": ["id", "kind"]}
 SCHEMA = f"""DROP TABLE IF EXISTS docs, pairs, parts;
     CREATE TABLE docs({COLUMNS}, PRIMARY KEY(id)); CREATE TABLE pairs({COLUMNS}, PRIMARY KEY(kind, id));
     CREATE TABLE parts({COLUMNS}, PRIMARY KEY(id, kind)) PARTITION BY LIST(kind);
-    CREATE TABLE part_a PARTITION OF parts FOR VALUES IN('a'); CREATE TABLE part_b PARTITION OF parts DEFAULT"""
+    CREATE TABLE part_a PARTITION OF parts FOR VALUES IN('a'); CREATE TABLE part_b PARTITION OF parts FOR VALUES IN('b')"""
 
 # The lock orders runs however slowly Python starts, and no run begins after its consumer's kill.
 COMMAND = f"""cd "$0"; exec 9> lock; flock 9; [ $PPID = $(cut -d ' ' -f 4 /proc/$$/stat) ] && tee -a log | '{sys.executable}' -IS index"""
@@ -40,15 +43,21 @@ class History:
         self.log = test.directory / "log"
         self.log.write_text("")
         self.consumers = []
+        self.extras = dict.fromkeys(KEYS, "extra")
+        # The tables that may get a `truncate`.
+        self.emptied = set()
 
     def play(self):
         self.test.execute(SCHEMA)
-        self.test.execute(";".join(self.insert(self.dice.choice(self.tables)) for _ in range(70)))
+        self.test.execute(";".join(self.insert(self.dice.choice(list(KEYS))) for _ in range(90)))
         self.test.order_load(*self.tables)
         self.start()
         eventually(self.log.read_text)
-        steps = [self.write, self.interleave, self.truncate, self.start, self.kill, self.crash, self.test.order_load]
-        for step in self.dice.choices(steps, [3, 2, 0.4, 2, 2, 0.5, 0.2], k=STEPS):
+        self.may_reset = self.dice.random() < 0.5
+        if not self.may_reset:
+            self.finish_first_load()
+        steps = [self.write, self.interleave, self.truncate, self.start, self.kill, self.crash, self.load_all, self.load_some, self.migrate]
+        for step in self.dice.choices(steps, [3, 2, 0.4, 2, 2, 0.5, 0.2, 2, 2], k=STEPS):
             self.test.counts[step.__name__ + " in a load" * self.is_loading()] += 1
             step()
             self.write()
@@ -61,12 +70,51 @@ class History:
         eventually(lambda: not self.test.slot("active"))
         self.test.assertEqual(self.test.consume(COMMAND, "--once").wait(), 0)
         self.test.assertTrue(self.index() == expected, self.explain(expected))
+        log = self.log.read_text()
+        # Only these lines remove entries that SQL still has.
+        self.test.assertLessEqual(set(re.findall(r'"table":"(\w+)"', log)), self.emptied)
+        self.test.assertTrue(self.may_reset or '"reset"' not in log)
         eventually(lambda: not self.test.slot("active"))
         self.test.kvwatch("remove", self.test.url, "--slot=mail")
 
+    def finish_first_load(self):
+        end = self.test.execute("SELECT pg_current_wal_lsn()::text")
+        eventually(lambda: '"ready"' in self.log.read_text() and self.test.slot(f"confirmed_flush_lsn >= '{end}'"))
+        self.log.write_text("")
+
+    def load_all(self):
+        self.may_reset = True
+        self.test.order_load()
+
+    def load_some(self):
+        tables = self.dice.sample(list(KEYS), self.dice.randint(1, 2))
+        self.test.load(*tables)
+        self.tables = sorted({*self.tables, *tables})
+        self.emptied.update(tables)
+
+    def migrate(self):
+        """Changes rows without any event, and follows the probe's advice."""
+        table = self.dice.choice(self.tables)
+        old = self.extras[table]
+        new = f"{old}x"
+        kind = self.test.execute(f"SELECT pg_typeof((NULL::{table}).{old})::text")
+        other = "text" if kind == "integer" else "integer"
+        changes = [f"ADD {new} integer DEFAULT 7", f"RENAME {old} TO {new}", f"DROP {old}, ADD {new} text"]
+        changes.append(f"ALTER {old} DROP DEFAULT, ALTER {old} TYPE {other} USING {old}::{other}")
+        if table == "parts":
+            changes += ["DETACH PARTITION part_a; DROP TABLE part_a; CREATE TABLE part_a PARTITION OF parts FOR VALUES IN('a')"] * 2
+        change = self.dice.choice(changes)
+        self.extras[table] = new if new in change else old
+        self.test.execute(f"ALTER TABLE {table} {change}")
+        self.write()
+        self.emptied.add(table)
+        for advice in re.findall("`kvwatch (.*)`", self.test.kvwatch("status", self.test.url, "--slot=mail")):
+            self.test.kvwatch(*shlex.split(advice.replace("URL", self.test.url)))
+
     def is_loading(self):
         log = self.log.read_text()
-        return log.rfind('"reset"') > log.rfind('"ready"')
+        # Unlike a real `truncate`, that of a load precedes a state.
+        return bool(re.search(r'"reset"|"truncate".*\n{"type":"state"', log.rpartition('"ready"')[2]))
 
     def query(self):
         rows = [(table, row) for table in self.tables for row in self.test.execute(f"SELECT json_agg(t) FROM {table} t") or []]
@@ -107,6 +155,7 @@ class History:
 
     def truncate(self):
         table = self.dice.choice(self.tables)
+        self.emptied.add(table)
         self.test.execute(f"TRUNCATE {table}; {self.insert(table)}")
 
     def start(self):
@@ -121,6 +170,8 @@ class History:
             self.start()
 
     def crash(self):
+        # The slot may return to a position before the first load.
+        self.may_reset = True
         self.test.cluster.control("restart", "--mode=immediate")
 
 

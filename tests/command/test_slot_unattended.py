@@ -90,8 +90,6 @@ class MigrationTest(SlotTest):
         tail.line()
         self.execute("ALTER TABLE events RENAME body TO text; INSERT INTO events VALUES(1, 'a', 'secret')")
         self.assertEqual(tail.json("row"), ({"id": 1, "body": "a"},))
-        self.execute("ALTER TABLE events DROP text; INSERT INTO events VALUES(2, 'secret')")
-        self.assertEqual(tail.json("row"), ({"id": 2},))
 
     def test_backlog_from_before_a_rename_has_values(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'secret'); ALTER TABLE events RENAME body TO text")
@@ -109,21 +107,13 @@ class MigrationTest(SlotTest):
     def test_doubtful_rename_stops_before_its_change(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'b')")
         self.execute("ALTER TABLE events ADD later text; ALTER TABLE events RENAME secret TO text")
-        self.assertIn("without a choice of columns", self.refusal("--columns=events=text"))
+        self.assertIn("text:=OLD_NAME", self.refusal("--columns=events=text"))
         self.assertEqual(self.drain()[0]["row"], {"id": 1, "body": "a", "secret": "b"})
 
     def test_name_that_moves_on_is_not_silent(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'b')")
         self.execute("ALTER TABLE events RENAME secret TO text; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD later text")
-        self.assertIn('without column "text"', self.kvwatch("tail", self.url, "--slot=mail", "--once", "--columns=text"))
-
-    def test_backlog_may_precede_a_chosen_column(self):
-        for key, migration in enumerate(["ADD c0 text", "DROP c0, DROP secret, ADD c1 text"]):
-            with psycopg.connect(self.url) as earlier:
-                earlier.execute("SELECT pg_current_xact_id()")
-                self.execute(f"INSERT INTO events VALUES({key}, 'a', 'secret')")
-                earlier.execute(f"ALTER TABLE events {migration}")
-            self.assertEqual(self.drain(f"--columns=events=c{key}")[0]["row"], {"id": key})
+        self.assertIn('lacks the chosen column "text"', self.refusal("--columns=text"))
 
     def test_install_accepts_an_edited_comment(self):
         for key, comment in enumerate(["ask Ada", json.dumps({**self.record(), "publication": 1})]):
@@ -133,10 +123,10 @@ class MigrationTest(SlotTest):
             self.assertEqual(summary(self.drain()), [f"put events/{key}"])
 
     def test_later_record_is_refused(self):
-        self.execute("""COMMENT ON PUBLICATION slot_mail_kvwatch IS '{"version": 3}'""")
+        self.execute("""COMMENT ON PUBLICATION slot_mail_kvwatch IS '{"version": 4}'""")
         for said in [self.refusal(), self.install(status=1)]:
             self.assertIn("later release", said)
-        self.assertEqual(self.record(), {"version": 3})
+        self.assertEqual(self.record(), {"version": 4})
 
     def test_another_identity_index_is_reported(self):
         self.execute("""ALTER TABLE events ALTER body SET NOT NULL; CREATE UNIQUE INDEX by_body ON events(body);

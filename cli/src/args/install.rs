@@ -35,6 +35,11 @@ pub(crate) struct Install {
     /// Each time that you give this flag, the consumer gets a `reset`, all rows as `state`, and `ready`.
     #[arg(long, requires = "slot", conflicts_with = "sql")]
     pub(crate) state: bool,
+    /// Load only this table of a slot with a state, and add it if it is new. May be repeated
+    ///
+    /// The consumer gets a `truncate` and the rows of each, and then `ready`. There is no `reset`.
+    #[arg(long = "load", value_name = "TABLE", requires = "slot", conflicts_with_all = ["sql", "state"])]
+    pub(crate) loads: Vec<String>,
     /// Create the slot although the server has no max_slot_wal_keep_size
     ///
     /// A slot that nobody consumes then fills the server's disk.

@@ -169,6 +169,9 @@ impl<'a> SlotSource<'a> {
 
     /// Replaces an empty name by that of the slot's only table. The inner error may pass.
     fn table_or_only(&self, table: &str) -> Result<Result<String, PostgresError>, Error> {
+        if table.ends_with(':') {
+            return Err("--columns: a former name needs its table, as in users=email:=mail".into());
+        }
         if !table.is_empty() {
             return Ok(Ok(table.to_owned()));
         }
@@ -195,6 +198,7 @@ impl<'a> SlotSource<'a> {
     /// Applies `--columns`, whose names may have any case. The inner error may pass.
     fn choose(&self) -> Result<Result<Slot, PostgresError>, Error> {
         let mut watched = choose(self.connection, &[])?;
+        let mut former_names = Vec::new();
         for flag in &self.keys.columns {
             let table = match self.table_or_only(&flag.table)? {
                 Ok(table) => table,
@@ -205,12 +209,22 @@ impl<'a> SlotSource<'a> {
                 Ok(known) => known,
                 Err(error) => return Ok(Err(error)),
             };
-            let columns = Vec::from_iter(flag.columns.iter().map(|name| {
+            let spell = |name: &String| {
                 find_column(&known, name, String::as_str)
-                    .map_or(name.trim_matches('"'), String::as_str)
-            }));
+                    .unwrap_or(name)
+                    .clone()
+            };
+            let columns = Vec::from_iter(flag.columns.iter().map(spell));
+            let columns = Vec::from_iter(columns.iter().map(String::as_str));
             watched = watched.table_columns(&table, &columns).map_err(explain)?;
+            for (column, former) in &flag.former_names {
+                former_names.push((table.clone(), spell(column), former.as_deref()));
+            }
         }
-        Ok(watched.slot(self.name))
+        let mut slot = watched.slot(self.name).map_err(explain)?;
+        for (table, column, former) in former_names {
+            slot = slot.former_name(&table, &column, former).map_err(explain)?;
+        }
+        Ok(Ok(slot))
     }
 }

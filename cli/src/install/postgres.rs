@@ -21,7 +21,10 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
     }
     let watched = choose(connection, &args.tables)?;
     if let Some(name) = &args.slot {
-        let slot = watched.slot(name).map_err(explain)?;
+        let mut slot = watched.slot(name).map_err(explain)?;
+        for table in &args.loads {
+            slot = slot.load_table(table.trim()).map_err(explain)?;
+        }
         if args.sql {
             let sql = slot.install_sql().map_err(explain)?;
             say(format_args!(
@@ -35,6 +38,11 @@ pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
             .map_err(explain)?;
         if args.state {
             print("a load is ordered: the consumer gets a reset and all rows")?;
+        } else if !args.loads.is_empty() {
+            print(&format!(
+                "a load is ordered: the consumer gets a truncate and all rows of {}",
+                args.loads.join(", ")
+            ))?;
         }
         describe_slots(connection, "")?;
         return print(

@@ -107,11 +107,7 @@ impl Part {
             starts_in_state: matches!(head.kind, Kind::Reset | Kind::State),
             ..Self::default()
         };
-        let first_limit = if part.starts_in_state {
-            limit
-        } else {
-            first_limit
-        };
+        let mut has_only_truncates = true;
         let mut whole = None;
         loop {
             part.bytes += line.len() as u64;
@@ -124,6 +120,15 @@ impl Part {
                 part.groups += 1;
                 whole = Some(part);
             }
+            // The load of a single table begins with its `truncate`.
+            has_only_truncates &= head.kind == Kind::Truncate && part.groups == 0;
+            part.starts_in_state |=
+                has_only_truncates && next.is_some_and(|next| next.kind == Kind::State);
+            let first_limit = if part.starts_in_state {
+                limit
+            } else {
+                first_limit
+            };
             // A `commit` whose row was set aside comes alone, so that the next row can fail alone too.
             let is_full = part.rows == 0 || part.rows >= whole.map_or(first_limit, |_| limit);
             match next {

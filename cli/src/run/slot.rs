@@ -5,7 +5,7 @@
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvwatch_postgres::{Consumer, Error as PostgresError, SlotEvent};
 use tokio::time::{sleep, timeout_at};
@@ -19,12 +19,16 @@ use super::spool::{MEMORY_BYTES, Spool};
 use super::supervisor::{Failure, Outcome};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{Lines, SlotSource};
+use crate::follow::{Lines, LoadReporter, SlotSource};
 use crate::os::stop::Stop;
 use crate::terminal::{notify, say};
 
 /// A batch takes no further transaction once it has this size.
 const USUAL_BYTES: u64 = 16 << 20;
+
+/// A page grows while the command handles it within this time, because each page costs the server several queries.
+const PAGE_TIME: Duration = Duration::from_millis(500);
+const MOST_RUNS_PER_PAGE: usize = 10;
 
 /// The pause after the spool has met a full disk.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
@@ -78,6 +82,9 @@ struct Feeder<'a> {
     /// A change that has not fit into the last run.
     held: Option<SlotEvent>,
     has_caught_up: bool,
+    /// The `state` lines in a row at the end of the spool.
+    states: usize,
+    progress: LoadReporter,
     schedule: Schedule,
 }
 
@@ -93,6 +100,8 @@ impl<'a> Feeder<'a> {
             committed: Offset::default(),
             held: None,
             has_caught_up: false,
+            states: 0,
+            progress: LoadReporter::new(false),
             schedule: Schedule::new(args),
         }
     }
@@ -138,6 +147,9 @@ impl<'a> Feeder<'a> {
                     self.write(&event)?;
                     self.committed = self.end();
                     self.schedule.note_change();
+                    if *ends_page {
+                        self.progress.note_page(&self.consumer);
+                    }
                     if *ends_page
                         || self.rows >= max_rows.unwrap_or(USUAL_ROWS)
                         || self.committed.bytes >= USUAL_BYTES
@@ -150,8 +162,16 @@ impl<'a> Feeder<'a> {
                     self.has_caught_up = true;
                     return Ok(self.committed);
                 }
+                SlotEvent::Stopping => return Ok(self.committed),
                 _ => continue,
             };
+            let is_state = matches!(event, SlotEvent::State { .. });
+            if is_state && self.states == USUAL_ROWS && self.may_grow_pages() {
+                // A larger page makes no larger runs, which a service might refuse.
+                self.held = Some(event);
+                self.states = 0;
+                return Ok(self.end());
+            }
             if Some(self.rows) != max_rows {
                 self.write(&event)?;
                 self.rows += 1;
@@ -191,7 +211,23 @@ impl<'a> Feeder<'a> {
         received.transpose().map_err(Break::Lost)
     }
 
+    /// With `--commits`, a command may expect that each run ends with a `commit`.
+    fn may_grow_pages(&self) -> bool {
+        self.args.max_rows.is_none() && !self.args.follow.commits
+    }
+
+    /// Sizes the next page by the time that the command has taken for these rows. A kill repeats up to two pages.
+    fn size_pages(&mut self, rows: usize, time: Duration) {
+        if self.may_grow_pages() {
+            let affordable = rows as f64 * PAGE_TIME.div_duration_f64(time);
+            let runs = (affordable as usize / USUAL_ROWS).clamp(1, MOST_RUNS_PER_PAGE);
+            self.consumer.set_page_rows(runs * USUAL_ROWS);
+        }
+    }
+
     fn write(&mut self, event: &SlotEvent) -> Result<(), Break> {
+        let is_state = matches!(event, SlotEvent::State { .. });
+        self.states = if is_state { self.states + 1 } else { 0 };
         match event {
             SlotEvent::Reset { .. } => notify("loading the existing rows"),
             SlotEvent::Ready { .. } => notify("the load has read its last page"),
@@ -234,12 +270,14 @@ impl<'a> Feeder<'a> {
             return Ok(());
         }
         let mut rest = 0..end.bytes;
+        let start = Instant::now();
         while !rest.is_empty() {
             self.require_connection().await?;
             let pause = match self.attempt(rest.clone(), launcher).await {
                 Attempt::Handled(part) => {
                     rest.start += part.bytes;
                     if rest.is_empty() {
+                        self.size_pages(end.rows, start.elapsed());
                         self.consumer.confirm();
                     } else if let Some(commit) = part.next_revision {
                         self.consumer.confirm_before(commit);

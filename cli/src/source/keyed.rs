@@ -20,7 +20,7 @@ use crate::terminal::say;
 
 const KEYED: Kind = Kind {
     is_remote: false,
-    why_removed: "an outage or a migration made the source read its tables again, or the output was too slow",
+    why_removed: "an outage, a migration or a TRUNCATE made the source read its tables again, or the output was too slow",
     why_diverged: "--where, --key and --columns begin a new history at each start and after each restore",
     why_no_resume: Some("--where, --key and --columns begin a new history at each start"),
     explain: |_| None,

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::stdout;
 use crate::error::Error;
-use crate::follow::{Lines, SlotSource};
+use crate::follow::{Lines, LoadReporter, SlotSource};
 use crate::os::stop::Stop;
 
 /// The transactions of this time share one sync of the output.
@@ -42,6 +42,7 @@ async fn print_until_end(
     is_once: bool,
 ) -> Result<Option<PostgresError>, Error> {
     let mut confirm_at = None;
+    let mut progress = LoadReporter::new(true);
     loop {
         if consumer.is_empty() {
             lines.out.flush().map_err(Error::output)?;
@@ -59,12 +60,14 @@ async fn print_until_end(
             Err(_due) => {}
             Ok(Err(error)) => return Ok(Some(error)),
             Ok(Ok(SlotEvent::CaughtUp)) if is_once => return Ok(None),
+            Ok(Ok(SlotEvent::Stopping)) => confirm(consumer, lines)?,
             Ok(Ok(event)) => {
                 lines.slot_event(&event)?;
                 if let SlotEvent::Commit {
                     ends_page: true, ..
                 } = event
                 {
+                    progress.note_page(consumer);
                     confirm(consumer, lines)?;
                 } else if let SlotEvent::Commit { .. } = event {
                     confirm_at.get_or_insert_with(|| Instant::now() + CONFIRM_AFTER);

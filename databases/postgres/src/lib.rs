@@ -80,6 +80,6 @@ pub use kvwatch_rows::{Row, RowKey, decode, table};
 #[doc(hidden)]
 pub use plan::Safeguards;
 pub use report::{Mode, Report, TableReport};
-pub use slot::{Consumer, Slot, SlotEvent, SlotReport};
+pub use slot::{Consumer, LoadProgress, Slot, SlotEvent, SlotMonitor, SlotReport};
 pub use table_watcher::{RowEvent, RowsError, TableWatcher};
 pub use watched::Watched;

@@ -71,7 +71,7 @@ impl Plan {
         })
     }
 
-    fn qualify(&self, name: &Name) -> Name {
+    pub(crate) fn qualify(&self, name: &Name) -> Name {
         if name.has_schema() {
             return name.clone();
         }

@@ -4,28 +4,36 @@
 //!
 //! ```text
 //!   consumer   the caller's end: events and confirmations
+//!   monitor    its metrics
 //!   session    its thread: the two connections, and the checks of each second
 //!   outbox     the events that wait, also for their large values
 //!   decoder    the messages of pgoutput, as events
 //!   load       the place of a load, as messages in the log
+//!   cursor     the work that is left of it
 //!   reader     current rows, by the queries of a layout
 //!   shape      the key and the columns of events
 //!   rights     keeps the access to each table current
+//!   chosen     the chosen columns, across migrations
 //!   access     the columns that the role may read
 //!   install    the publication, the slot, and the order of a load
 //!   upkeep     listing and removing
 //!   state      the slot and its publication in the catalog
 //!   retention  the log that the server keeps
 //!   record     the publication's comment
+//!   loaded     the tables as they were at their loads
 //! ```
 
 mod access;
+mod chosen;
 mod consumer;
+mod cursor;
 mod decoder;
 mod event;
 mod install;
 mod layout;
 mod load;
+mod loaded;
+mod monitor;
 mod outbox;
 mod reader;
 mod record;
@@ -36,13 +44,16 @@ mod shape;
 mod state;
 pub(crate) mod upkeep;
 
+use self::chosen::FormerName;
 pub use self::consumer::Consumer;
 pub use self::event::SlotEvent;
 use self::install::Wishes;
+pub use self::monitor::{LoadProgress, SlotMonitor};
 use self::record::Record;
 use self::session::Options;
 use self::state::SlotName;
 pub use self::upkeep::SlotReport;
+use crate::catalog::choice::{Choice, Columns};
 use crate::error::Error;
 use crate::plan::Plan;
 use crate::{script, thread};
@@ -85,6 +96,7 @@ impl Slot {
             options: Options {
                 wants_prev: false,
                 page_rows: 10_000,
+                former_names: Vec::new(),
             },
         })
     }
@@ -103,6 +115,44 @@ impl Slot {
     pub fn with_state(mut self, wants_state: bool) -> Self {
         self.wishes.wants_state = wants_state;
         self
+    }
+
+    /// Lets [`install`](Self::install) order a load of this table alone, and add it if it is new. Call it for each table.
+    ///
+    /// The consumer gets [`Truncate`](SlotEvent::Truncate) and the rows of each, and then [`Ready`](SlotEvent::Ready), without a
+    /// `Reset`. The slot must have a state, and no gap. [`with_state`](Self::with_state) makes it a whole load.
+    ///
+    /// # Errors
+    /// [`Invalid`](Error::Invalid) if this is not the name of a table.
+    pub fn load_table(mut self, table: &str) -> Result<Self, Error> {
+        let name = self.plan.parse(table)?;
+        self.wishes.loads.push(name.clone());
+        self.plan.requests.push(Choice {
+            name,
+            columns: Columns::All,
+        });
+        Ok(self)
+    }
+
+    /// Says what a [chosen column](crate::Watched::table_columns) was called in earlier changes, or with `None` that it is new.
+    ///
+    /// Without this, a consumer stops before a change that lacks the column, unless the catalog proves either. A former name
+    /// needs the right to read all columns. Call it for each name that the column has had.
+    ///
+    /// # Errors
+    /// [`Invalid`](Error::Invalid) if `table` is not the name of a table.
+    pub fn former_name(
+        mut self,
+        table: &str,
+        column: &str,
+        name: Option<&str>,
+    ) -> Result<Self, Error> {
+        self.options.former_names.push(FormerName {
+            table: self.plan.parse(table)?,
+            column: column.to_owned(),
+            name: name.map(str::to_owned),
+        });
+        Ok(self)
     }
 
     /// Limits the rows in a page of a load, to at least 1. Default: 10,000. A page also ends after about 2 MiB.
@@ -148,7 +198,7 @@ impl Slot {
         thread::run(install::install(
             self.plan.detached(),
             self.name.clone(),
-            self.wishes,
+            self.wishes.clone(),
         ))
     }
 
@@ -184,6 +234,11 @@ impl Slot {
     /// # Errors
     /// As [`consume`](Self::consume).
     pub async fn consume_async(&self) -> Result<Consumer, Error> {
-        Consumer::start(self.plan.detached(), self.name.clone(), self.options).await
+        Consumer::start(
+            self.plan.detached(),
+            self.name.clone(),
+            self.options.clone(),
+        )
+        .await
     }
 }

@@ -435,7 +435,7 @@ impl Table {
             .find(|name| !all.iter().any(|it| it[0] == **name))
         {
             return Err(self.unfit(format!(
-                "it has no column {missing:?}: check the spelling and the case"
+                "it has no column {missing:?}: check the spelling and the case, and whether a migration has renamed or dropped it"
             )));
         }
         for row in all {

@@ -1,10 +1,9 @@
 //! The columns of a table that a consumer may get. The stream itself ignores all rights.
 //!
 //! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
-//! a name must therefore be readable now.
+//! a column must therefore be readable now: by its position if that is certain, and else by its name.
 
-use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
@@ -21,6 +20,8 @@ use crate::error::Error;
 
 #[derive(Default, Deserialize)]
 pub(super) struct Access {
+    /// That of the table, or of its successor.
+    oid: Option<u32>,
     /// Whether the role may read every column that the table has ever had.
     reads_all: bool,
     has_row_security: bool,
@@ -32,33 +33,20 @@ pub(super) struct Access {
     role: String,
     /// Empty if the table is gone.
     columns: Vec<CurrentColumn>,
-    /// The dropped columns that the slot's changes may still have: each number, with the transaction that has dropped it.
-    dropped: Vec<(u16, u32)>,
-}
-
-/// What has become of a chosen column whose name a change lacks.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fate {
-    /// It was added later, was dropped, or is hidden.
-    Absent,
-    /// It is at this position, under another name.
-    Renamed(usize),
-    /// It has another name, and other migrations hide which.
-    Lost,
-    /// It seems to be new, but another migration at about the same time may hide a rename.
-    Unsure,
+    /// The numbers of the dropped columns that the slot's changes may still have.
+    dropped: Vec<u16>,
 }
 
 #[derive(Deserialize)]
-struct CurrentColumn {
-    name: String,
-    number: u16,
+pub(super) struct CurrentColumn {
+    pub(super) name: String,
+    pub(super) number: u16,
     is_readable: bool,
     is_generated: bool,
+    /// Whether the slot's publication has it in its list of columns, or has no list.
+    is_published: bool,
     /// Whether its definition is older than all changes of the slot, which therefore know it by this name.
     is_settled: bool,
-    /// The transaction that has added it, or last altered it.
-    altered_by: u32,
     /// Whether a column before it was ever dropped, or the table was replaced.
     may_have_moved: bool,
     /// Its place in the key.
@@ -135,7 +123,7 @@ impl Access {
         })
     }
 
-    fn column(&self, name: &str) -> Option<&CurrentColumn> {
+    pub(super) fn column(&self, name: &str) -> Option<&CurrentColumn> {
         self.columns.iter().find(|column| column.name == name)
     }
 
@@ -147,95 +135,62 @@ impl Access {
         self.columns.iter().filter(|column| !column.is_generated)
     }
 
+    /// Finds a column by its number, unless these are the rights to another table.
+    pub(super) fn column_at(&self, table: u32, number: u16) -> Option<&CurrentColumn> {
+        self.stored()
+            .find(|column| column.number == number && self.oid == Some(table))
+    }
+
+    pub(super) fn hides_nothing(&self) -> bool {
+        self.reads_all && self.stored().all(|column| column.is_readable)
+    }
+
     /// Whether the role may read a column of the stream. `None` if it is gone, and may have been hidden.
-    pub(super) fn may_read(&self, name: &str) -> Option<bool> {
-        match self.column(name) {
+    pub(super) fn may_read(&self, name: &str, certain: Option<&CurrentColumn>) -> Option<bool> {
+        match certain.or_else(|| self.column(name)) {
             Some(column) => Some(column.is_readable && !column.is_generated),
-            None => {
-                (self.reads_all && self.stored().all(|column| column.is_readable)).then_some(true)
-            }
+            None => self.hides_nothing().then_some(true),
         }
     }
 
-    /// Looks for a chosen column among the `names` of transaction `xid`. It had this `number` at the consumer's start.
-    ///
-    /// The stream has no numbers, but lists the columns in their order, and a new column always comes last.
-    pub(super) fn trace(&self, chosen: &str, number: u16, names: &[&str], xid: u32) -> Fate {
-        let column = self
-            .column(chosen)
-            .or_else(|| self.stored().find(|column| column.number == number));
-        let Some(column) = column.filter(|column| column.is_readable && !column.is_generated)
-        else {
-            return Fate::Absent;
-        };
-        if let Some(position) = self.certain_position(column, names) {
-            return Fate::Renamed(position);
-        }
-        // The rest shows no value. It only judges whether the column existed then.
-        let number_at = |position: usize| Some(self.column(names.get(position)?)?.number);
-        // It can only be among the names after the last one that is known to precede it.
-        let anchor = (0..names.len())
-            .rfind(|position| number_at(*position).is_some_and(|number| number < column.number));
-        let start = anchor.map_or(0, |anchor| anchor + 1);
-        if start == names.len() {
-            // An altered column may have taken over the last name.
-            let last = names.last().and_then(|name| self.column(name));
-            return if last.is_none_or(|last| last.is_settled) {
-                Fate::Absent
-            } else {
-                Fate::Unsure
-            };
-        }
-        let between = anchor.and_then(number_at).unwrap_or(0) + 1..column.number;
-        let renames = self
-            .stored()
-            .filter(|other| between.contains(&other.number));
-        // A change that lacks the column's name precedes that migration. For others, the order of the ids is only likely.
-        let is_later = |by: u32| by == column.altered_by || by.wrapping_sub(xid).cast_signed() >= 0;
-        let later_drops = self
-            .dropped
-            .iter()
-            .filter(|(number, by)| between.contains(number) && is_later(*by));
-        if names.contains(&&*column.name)
-            || names.len() - start > renames.count() + later_drops.count()
-        {
-            Fate::Lost
-        } else {
-            Fate::Unsure
-        }
+    /// Whether a change has exactly the first of today's columns, and this one follows them.
+    pub(super) fn was_added_after(&self, column: &CurrentColumn, names: &[&str]) -> bool {
+        let mut today = self.stored().filter(|other| other.is_published);
+        let is_generated = |name: &str| self.column(name).is_some_and(|other| other.is_generated);
+        let mut then = names.iter().filter(|name| !is_generated(name));
+        let is_prefix = then.all(|name| today.next().is_some_and(|other| other.name == *name));
+        !self.is_replaced && is_prefix && today.any(|later| later.number == column.number)
     }
 
-    /// Finds a column by elimination, because a wrong guess would show a hidden one.
+    /// Returns today's column for each name of a change, where that is certain. A wrong guess would show a hidden one.
     ///
-    /// Each name between two settled ones is that of a column between them which was altered or dropped. If those are as
-    /// many as the names, their order pairs them.
-    fn certain_position(&self, column: &CurrentColumn, names: &[&str]) -> Option<usize> {
+    /// The stream has no numbers, but lists the columns in their order. Each name between two settled ones is that of a
+    /// column between them which was altered or dropped. If those are as many as the names, their order pairs them.
+    pub(super) fn pair(&self, names: &[&str]) -> Vec<Option<&CurrentColumn>> {
         if self.is_replaced {
-            return None;
+            return vec![None; names.len()];
         }
-        let mut positions = 0..names.len();
-        let mut numbers = 0..u16::MAX;
-        for (position, name) in names.iter().enumerate() {
-            let Some(settled) = self.column(name).filter(|other| other.is_settled) else {
-                continue;
-            };
-            match settled.number.cmp(&column.number) {
-                Ordering::Less => (positions.start, numbers.start) = (position + 1, settled.number),
-                Ordering::Equal => return Some(position),
-                Ordering::Greater => {
-                    (positions.end, numbers.end) = (position, settled.number);
-                    break;
-                }
+        let altered = self.columns.iter().filter(|column| !column.is_settled);
+        let mut candidates =
+            BTreeMap::from_iter(altered.map(|column| (column.number, Some(column))));
+        candidates.extend(self.dropped.iter().map(|number| (*number, None)));
+        let settled = |name: &&str| self.column(name).filter(|column| column.is_settled);
+        let mut paired = Vec::from_iter(names.iter().map(settled));
+        let ends = Vec::from_iter(
+            paired
+                .iter()
+                .flatten()
+                .map(|column| column.number)
+                .chain([u16::MAX]),
+        );
+        for (open, end) in paired.split_mut(Option::is_some).zip(ends) {
+            let later = candidates.split_off(&end);
+            if candidates.len() == open.len() {
+                open.copy_from_slice(&Vec::from_iter(candidates.into_values()));
             }
+            candidates = later;
         }
-        let altered = self.columns.iter().filter(|other| !other.is_settled);
-        let dropped = self.dropped.iter().map(|(number, _)| *number);
-        let mut candidates = BTreeSet::from_iter(altered.map(|other| other.number).chain(dropped));
-        candidates.retain(|number| numbers.contains(number));
-        let nth = candidates
-            .iter()
-            .position(|number| *number == column.number)?;
-        (candidates.len() == positions.len()).then_some(positions.start + nth)
+        paired
     }
 
     /// Puts the flagged columns of a key into the order of today's key, if that has as many.
@@ -283,14 +238,15 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
         format!("(SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = '{slot}')");
     format!(
         "SELECT json_build_object('role', quote_ident(current_user), 'is_replaced', c.oid IS DISTINCT FROM wanted.id,
-            'dropped', ARRAY(SELECT json_build_array(attnum, a.xmin::text::int8) FROM pg_attribute a WHERE attrelid = c.oid
+            'dropped', ARRAY(SELECT attnum FROM pg_attribute a WHERE attrelid = c.oid
                 AND attisdropped AND age(a.xmin) <= {horizon}),
-            'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
+            'oid', c.oid::int8, 'index', indexrelid::int8, 'has_primary_key', indisprimary IS TRUE, 'has_row_security', row_security_active(c.oid) IS TRUE,
             'reads_all', coalesce(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'),
                 pg_has_role('pg_read_all_data', 'USAGE')
                     OR (SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = '{publication}'), false),
             'columns', ARRAY(SELECT json_build_object('name', attname, 'number', attnum, 'is_generated', attgenerated <> '',
-                    'is_settled', (age(pg_attribute.xmin) > {horizon}) IS TRUE, 'altered_by', pg_attribute.xmin::text::int8,
+                    'is_settled', (age(pg_attribute.xmin) > {horizon}) IS TRUE,
+                    'is_published', prattrs IS NULL OR attnum = ANY(prattrs::int2[]),
                     'may_have_moved', attnum <> row_number() OVER (ORDER BY attnum) OR c.oid <> wanted.id,
                     'in_key', array_position(key, attnum), 'is_readable', {unlisted_by} IS NULL
                         AND has_column_privilege(attrelid, attnum, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
@@ -298,6 +254,7 @@ fn query(tables: &[Subject<'_>], slot: &SlotName) -> String {
         FROM (VALUES {values}) wanted(nth, id, schema, name)
         LEFT JOIN pg_class c ON c.oid = coalesce((SELECT oid FROM pg_class WHERE oid = wanted.id), (SELECT t.oid FROM pg_class t
             JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = wanted.schema AND relname = wanted.name))
+        LEFT JOIN pg_publication_rel ON prrelid = c.oid AND prpubid = (SELECT oid FROM pg_publication WHERE pubname = '{publication}')
         LEFT JOIN LATERAL {key_index} key_index ON true ORDER BY nth;"
     )
 }

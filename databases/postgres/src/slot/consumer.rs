@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::event::SlotEvent;
+use super::monitor::SlotMonitor;
 use super::outbox::Batch;
 use super::session::{Options, Session};
 use super::state::SlotName;
@@ -31,7 +33,10 @@ pub struct Consumer {
     /// The position that confirms the commits which were returned.
     returned: u64,
     confirmed: watch::Sender<u64>,
-    /// Set before the channel of batches closes.
+    page_rows: Arc<AtomicUsize>,
+    monitor: SlotMonitor,
+    is_stopping: bool,
+    /// Set before the channel of batches closes, and before `Stopping`.
     error: Arc<Mutex<Option<Error>>>,
     thread: Option<JoinHandle<Result<(), Error>>>,
 }
@@ -52,21 +57,26 @@ impl Consumer {
                 Ok(session) => session,
                 Err(error) => return drop(report.send(Err(error))),
             };
-            _ = report.send(Ok(()));
+            _ = report.send(Ok((Arc::clone(&session.page_rows), session.monitor())));
             tokio::select! {
                 biased;
                 () = sender.closed() => {}
-                Err(error) = session.run(&sender) => *failure.lock() = Some(error),
+                Err(error) = session.run(&sender, &failure) => {
+                    failure.lock().get_or_insert(error);
+                }
             }
             drop(sender);
             session.close().await;
         })?;
-        opened.await.unwrap_or(Err(Error::Stopped))?;
+        let (page_rows, monitor) = opened.await.unwrap_or(Err(Error::Stopped))?;
         Ok(Self {
             batches,
             events: VecDeque::new(),
             returned: 0,
             confirmed,
+            page_rows,
+            monitor,
+            is_stopping: false,
             error,
             thread: Some(thread),
         })
@@ -89,7 +99,11 @@ impl Consumer {
         loop {
             if let Some((event, position)) = self.events.pop_front() {
                 self.returned = self.returned.max(position);
+                self.is_stopping = matches!(event, SlotEvent::Stopping);
                 return Ok(event);
+            }
+            if self.is_stopping {
+                self.batches.close();
             }
             // Nobody could confirm the batches that a closed connection has left.
             match self.batches.recv().await.filter(|_| self.is_connected()) {
@@ -109,6 +123,17 @@ impl Consumer {
     #[must_use]
     pub fn is_connected(&self) -> bool {
         !self.batches.is_closed()
+    }
+
+    /// Replaces [`Slot::page_rows`](crate::Slot::page_rows) for the pages that are not read yet.
+    pub fn set_page_rows(&mut self, rows: usize) {
+        self.page_rows.store(rows.max(1), Relaxed);
+    }
+
+    /// Returns a handle for the metrics of this connection.
+    #[must_use]
+    pub fn monitor(&self) -> SlotMonitor {
+        self.monitor.clone()
     }
 
     /// Lets the slot forget each transaction whose [`Commit`](SlotEvent::Commit) was received. It does not wait.

@@ -83,6 +83,7 @@ impl Decoder {
             },
             identity: message.identity,
             columns: columns.collect(),
+            is_current: false,
         };
         let earlier = self.tables.remove(&message.oid);
         let partial_partitions = earlier.and_then(|table| table.partial_partitions);
@@ -106,7 +107,7 @@ impl Decoder {
 
     pub(super) fn grant(&mut self, oid: u32, grant: &Grant<'_>) -> Result<(), Error> {
         let table = self.tables.get_mut(&oid).ok_or_else(Error::malformed)?;
-        table.shape = Some(table.relation.shape(grant, self.transaction.xid)?);
+        table.shape = Some(table.relation.shape(grant)?);
         Ok(())
     }
 
@@ -119,12 +120,16 @@ impl Decoder {
     pub(super) fn truncate(&mut self, oid: u32) -> Result<SlotEvent, Error> {
         self.described = None;
         let table = self.tables.get(&oid).ok_or_else(Error::malformed)?;
-        Ok(SlotEvent::Truncate {
+        Ok(self.truncate_named(table.relation.name.in_keys()))
+    }
+
+    pub(super) fn truncate_named(&mut self, table: String) -> SlotEvent {
+        SlotEvent::Truncate {
             commit: self.transaction.commit,
             ordinal: next(&mut self.count),
-            table: table.relation.name.in_keys(),
+            table,
             time: self.transaction.time,
-        })
+        }
     }
 
     /// Emits the events of a change. Returns the key of its new row if that lacks unchanged columns.

@@ -45,7 +45,7 @@ pub enum SlotEvent {
         /// The time of the commit, by the server's clock.
         time: SystemTime,
     },
-    /// All rows of a table were deleted.
+    /// All rows of a table were deleted, or [its load](crate::Slot::load_table) begins.
     #[non_exhaustive]
     Truncate {
         /// The position of the commit.
@@ -91,4 +91,7 @@ pub enum SlotEvent {
         /// The position of the page's commit.
         commit: u64,
     },
+    /// The next change cannot be passed, as after the drop of a chosen column. This is the last chance to confirm the earlier
+    /// transactions, because the next receive returns the error.
+    Stopping,
 }

@@ -11,10 +11,12 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::load::Request;
-use super::record::{Order, Record};
+use super::loaded::Difference;
+use super::record::{BEGIN, Order, Record};
 use super::state::{NO_RECORD, Publication, ServerSlot, SlotName, State};
 use super::upkeep::{drop_slot, warn_of_gap};
 use crate::catalog::choice::{Choice, Columns};
+use crate::catalog::name::Name;
 use crate::catalog::table::{Table, describe_for_slot};
 use crate::catalog::{PREAMBLE, obstacles};
 use crate::connection::open::connect;
@@ -29,10 +31,12 @@ use crate::warning::warn_once;
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Wishes {
     pub(super) allows_unlimited_wal: bool,
     pub(super) wants_state: bool,
+    /// The tables of a partial load.
+    pub(super) loads: Vec<Name>,
 }
 
 struct Installer {
@@ -56,6 +60,13 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
     if new_tables.is_empty() && earlier.publication.is_none() {
         return Err(Error::NothingWatched);
     }
+    let is_named = |table: &&Table| {
+        wishes
+            .loads
+            .iter()
+            .any(|name| plan.qualify(name) == table.name)
+    };
+    let partial = Vec::from_iter(new_tables.iter().filter(is_named).map(|table| table.oid));
     new_tables.retain(|table| {
         earlier
             .members()
@@ -70,11 +81,14 @@ pub(super) async fn install(plan: Plan, name: SlotName, wishes: Wishes) -> Resul
         earlier,
         orders_load: wishes.wants_state || is_load_due,
     };
+    if !partial.is_empty() && !wishes.wants_state {
+        return installer.load_partly(&partial).await;
+    }
     if installer.orders_load {
         installer.require_loadable().await?;
     }
     if installer.earlier.slot.is_none() {
-        installer.create(&plan, wishes).await?;
+        installer.create(&plan, &wishes).await?;
     } else {
         installer.publish().await?;
         if !plan.tables.is_empty() {
@@ -118,7 +132,7 @@ fn is_load_due(state: &State, new_tables: &[Table]) -> bool {
     match publication.order() {
         Order::Never => false,
         Order::Owed => true,
-        Order::At(_) => has_gap || publication.unloaded().is_some() || !new_tables.is_empty(),
+        Order::At(_) => has_gap || publication.needs_load() || !new_tables.is_empty(),
     }
 }
 
@@ -136,8 +150,52 @@ impl Installer {
         }
     }
 
+    /// Orders a load of these tables, and adds the new ones among them.
+    async fn load_partly(&mut self, tables: &[u32]) -> Result<(), Error> {
+        let whole = |cause: &str| {
+            Error::invalid(format!(
+                "cannot load single tables of slot {}, because {cause}: give --table and --state instead",
+                self.name
+            ))
+        };
+        let has_state = self.earlier.slot.is_some() && matches!(self.earlier.order(), Order::At(_));
+        let publication = self.earlier.publication.as_ref().filter(|_| has_state);
+        let publication = publication.ok_or_else(|| whole("it is missing, or has no state"))?;
+        if let Some(gap) = publication.gap() {
+            return Err(whole(&gap));
+        }
+        if tables
+            .iter()
+            .any(|table| publication.differences.get(table) == Some(&Difference::Name))
+        {
+            return Err(whole(
+                "a copy has the rows of a renamed table under its old name",
+            ));
+        }
+        if let Some(table) = self
+            .new_tables
+            .iter()
+            .find(|table| !tables.contains(&table.oid))
+        {
+            return Err(Error::invalid(format!(
+                "table {} is new, and needs a load too: name it with --load",
+                table.name
+            )));
+        }
+        if !publication.is_own {
+            return Err(self.ask_owner("only the owner of the slot's publication can order a load"));
+        }
+        self.require_loadable().await?;
+        self.add_tables().await?;
+        // The first page must see each commit that the slot lacks.
+        explain_wait(wait_for_writers(&mut self.db)).await?;
+        let position = self.begin_order().await?;
+        Record::add_order(&mut self.db, &self.name.publication(), tables, position).await?;
+        self.commit_order().await
+    }
+
     /// Creates the slot, after its publication.
-    async fn create(&mut self, plan: &Plan, wishes: Wishes) -> Result<(), Error> {
+    async fn create(&mut self, plan: &Plan, wishes: &Wishes) -> Result<(), Error> {
         require_fit_server(
             &mut self.db,
             self.earlier.allowed_bytes.is_some() || wishes.allows_unlimited_wal,
@@ -241,16 +299,7 @@ impl Installer {
                 Err(self.ask_owner("the publication lacks a table, or has changed"))
             };
         }
-        for table in &self.new_tables {
-            let sql = format!(
-                "ALTER PUBLICATION {} ADD TABLE {}",
-                self.name.publication(),
-                table.name.sql()
-            );
-            publish(&mut self.db, table, &sql)
-                .await
-                .map_err(|error| self.explain_refusal(error))?;
-        }
+        self.add_tables().await?;
         if self.earlier.slot.is_none() {
             return self.record(self.orders_load.then_some(Order::Owed)).await;
         }
@@ -270,9 +319,23 @@ impl Installer {
         }
     }
 
+    async fn add_tables(&mut self) -> Result<(), Error> {
+        for table in &self.new_tables {
+            let sql = format!(
+                "ALTER PUBLICATION {} ADD TABLE {}",
+                self.name.publication(),
+                table.name.sql()
+            );
+            publish(&mut self.db, table, &sql)
+                .await
+                .map_err(|error| self.explain_refusal(error))?;
+        }
+        Ok(())
+    }
+
     async fn record(&mut self, order: Option<Order>) -> Result<(), Error> {
         self.db
-            .execute(&format!("BEGIN; {PREAMBLE} {LOCK_TIMEOUT}"))
+            .execute(&format!("{BEGIN} {PREAMBLE} {LOCK_TIMEOUT}"))
             .await?;
         let written = Record::write(&mut self.db, &self.name.publication(), order).await;
         // This rolls a failed transaction back.
@@ -309,14 +372,23 @@ impl Installer {
                 sleep(pause(start)).await;
             }
         }
-        self.db.execute(&format!("BEGIN; {LOCK_TIMEOUT}")).await?;
-        let position = Request::First.write(&mut self.db, &self.name).await?;
+        let position = self.begin_order().await?;
         Record::write(
             &mut self.db,
             &self.name.publication(),
             Some(Order::At(position)),
         )
         .await?;
+        self.commit_order().await
+    }
+
+    /// Writes the first request, and returns its position. Each release reads the record again at such a request.
+    async fn begin_order(&mut self) -> Result<u64, Error> {
+        self.db.execute(&format!("{BEGIN} {LOCK_TIMEOUT}")).await?;
+        Request::First.write(&mut self.db, &self.name).await
+    }
+
+    async fn commit_order(&mut self) -> Result<(), Error> {
         // Unlike later requests, this one must outlast a failover.
         self.db
             .execute("SET LOCAL synchronous_commit = on; COMMIT")

@@ -61,6 +61,7 @@ impl Layout {
         Relation {
             name,
             identity: self.identity as u8,
+            is_current: true,
             columns: self
                 .columns
                 .iter()

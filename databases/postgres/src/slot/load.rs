@@ -5,31 +5,24 @@
 //! 1. At a request, the consumer reads one page. Its rows are the events of that transaction.
 //! 2. Once the page is confirmed, the consumer writes the next request, and lets the slot advance to the start of the page's commit.
 //!    The slot gets no other position until the last page is confirmed, so each restart begins right at a request.
-//! 3. A consumer follows only the empty request that the record names, the request at which the slot rests, and the one that it has
+//! 3. A consumer follows only the empty requests that the record names, the request at which the slot rests, and the one that it has
 //!    written itself. Others are left over or forged.
+//! 4. An order of single tables that meets an open load joins its cursor, and has no page. The slot passes that order only on
+//!    its way to a request that has those tables.
 //!
 //! A page is read after all earlier commits are visible, and each later commit follows it in the stream. Each row therefore ends at its
 //! newest value.
 
-use postgres_protocol::escape::escape_literal;
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
-use super::shape::KeyValues;
+use postgres_protocol::escape::escape_literal;
+
+use super::cursor::Cursor;
 use super::state::SlotName;
 use crate::catalog::PREAMBLE;
 use crate::catalog::table::number;
 use crate::connection::wire::Connection;
 use crate::error::Error;
-
-/// The start of a page. Tables come in the order of their oids, so the default precedes all rows.
-#[derive(Clone, Default, Deserialize, Serialize)]
-pub(super) struct Cursor {
-    pub(super) table: u32,
-    /// The index whose order the pages follow.
-    pub(super) index: Option<u32>,
-    /// The last key that was read. Empty at the start of the table.
-    pub(super) after: KeyValues,
-}
 
 pub(super) enum Request {
     First,
@@ -73,7 +66,7 @@ enum Phase {
     /// The next request has yet to be written.
     Confirmed(Cursor),
     /// The request at this position has yet to arrive.
-    Requested(u64),
+    Requested(u64, Cursor),
 }
 
 pub(super) struct Load {
@@ -103,7 +96,26 @@ impl Load {
 
     /// Whether to follow the cursor of the message at `position`, in the transaction with this `commit`.
     pub(super) fn continues_at(&self, position: u64, commit: u64) -> bool {
-        commit == self.start || matches!(self.phase, Phase::Requested(own) if own == position)
+        commit == self.start || matches!(self.phase, Phase::Requested(own, _) if own == position)
+    }
+
+    /// Adds tables to the open load, or else returns the start of a new one.
+    pub(super) fn add(&mut self, tables: BTreeSet<u32>) -> Option<Cursor> {
+        match &mut self.phase {
+            Phase::Idle | Phase::Delivered { next: None, .. } => {
+                return Some(Cursor::partial(tables));
+            }
+            Phase::Delivered {
+                next: Some(cursor), ..
+            }
+            | Phase::Confirmed(cursor) => cursor.queued.extend(tables),
+            Phase::Requested(_, cursor) => {
+                // The written request lacks these tables, so another one replaces it.
+                cursor.queued.extend(tables);
+                self.phase = Phase::Confirmed(cursor.clone());
+            }
+        }
+        None
     }
 
     pub(super) fn note_page(&mut self, commit: u64, end: u64, next: Option<Cursor>) {
@@ -129,7 +141,8 @@ impl Load {
         slot: &SlotName,
     ) -> Result<(), Error> {
         if let Phase::Confirmed(cursor) = &self.phase {
-            self.phase = Phase::Requested(Request::Next(cursor.clone()).write(db, slot).await?);
+            let position = Request::Next(cursor.clone()).write(db, slot).await?;
+            self.phase = Phase::Requested(position, cursor.clone());
         }
         Ok(())
     }

@@ -63,6 +63,18 @@ impl Outbox {
         });
     }
 
+    /// Drops the events of the unfinished transaction with this `commit`.
+    pub(super) fn drop_unfinished(&mut self, commit: u64) {
+        self.gaps.retain(|gap| gap.commit != commit);
+        let last = self
+            .gaps
+            .back_mut()
+            .map_or(&mut self.ready, |gap| &mut gap.events);
+        let is_end =
+            |event: &SlotEvent| matches!(event, SlotEvent::Commit { .. } | SlotEvent::CaughtUp);
+        while last.pop_if(|(event, _)| !is_end(event)).is_some() {}
+    }
+
     /// The table of the first gap, and the keys of all its open gaps.
     pub(super) fn wanted(&self) -> Option<(u32, Vec<KeyValues>)> {
         let table = self.gaps.front()?.table;

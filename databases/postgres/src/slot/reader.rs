@@ -7,11 +7,12 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use kvwatch::mirror::pack;
 
+use super::cursor::Cursor;
 use super::layout::Layout;
-use super::load::Cursor;
 use super::rights::Rights;
 use super::shape::{KeyKind, KeyValues, Shape, key_values};
 use super::state::Member;
+use crate::catalog::PREAMBLE;
 use crate::catalog::table::number;
 use crate::connection::fields::Fields;
 use crate::connection::wire::Connection;
@@ -70,9 +71,11 @@ impl Reader {
         if found.as_ref().is_err_and(is_invalid_value) {
             db.execute("ROLLBACK").await?;
             found = match job {
-                Job::Page(_, rows) => {
+                Job::Page(cursor, rows) => {
+                    let mut start = Cursor::clone(cursor);
+                    start.start_at(member.oid);
                     known
-                        .read(db, rights, member, &Job::Page(&Cursor::default(), *rows))
+                        .read(db, rights, member, &Job::Page(&start, *rows))
                         .await
                 }
                 Job::Lookup([_]) => return Ok(Some(skip_stale_key(member))),
@@ -101,6 +104,24 @@ impl Reader {
         }
         Ok(found)
     }
+}
+
+/// Returns the planner's estimate of a table's rows. Nothing analyzes a partitioned table by itself, so its partitions count.
+pub(super) async fn estimate_rows(
+    db: &mut Connection,
+    member: &Member,
+) -> Result<Option<u64>, Error> {
+    let oids = member
+        .partitions
+        .iter()
+        .chain([&member.oid])
+        .map(u32::to_string);
+    let sql = format!(
+        "{PREAMBLE} SELECT sum(reltuples::int8) FROM pg_class WHERE oid = ANY('{{{}}}') AND relkind <> 'p' AND reltuples > 0",
+        Vec::from_iter(oids).join(",")
+    );
+    let [rows] = db.query_one(&sql).await?;
+    Ok(rows.parse().ok())
 }
 
 /// Whether a key does not fit its type. A row that cannot be converted to UTF-8 has another code.
@@ -149,7 +170,7 @@ impl Known {
         }
         let grant = rights.get(db, member.oid, &name).await?;
         let relation = layout.relation(name);
-        let shape = relation.shape(&grant, 0)?;
+        let shape = relation.shape(&grant)?;
         let names = Vec::from_iter(relation.columns.iter().map(|column| &*column.name));
         let order = grant
             .access
@@ -170,17 +191,11 @@ impl Known {
         };
         let found = match *job {
             Job::Page(cursor, rows) => {
-                let mut start = Cursor {
-                    table: member.oid,
-                    index: grant.access.index,
-                    after: Vec::new(),
-                };
+                let mut start = cursor.clone();
                 // Another index may have another order, so the table then starts again.
-                if cursor.table == start.table
-                    && cursor.index == start.index
-                    && cursor.after.len() == order.len()
-                {
-                    start.after.clone_from(&cursor.after);
+                if start.index != grant.access.index || start.after.len() != order.len() {
+                    start.index = grant.access.index;
+                    start.start_at(member.oid);
                 }
                 table.page(start, &order, rows).await?
             }
@@ -235,6 +250,7 @@ impl Reading<'_> {
                 }
                 depth -= 1;
             } else if found.rows.len() == max_rows || found.bytes > READ_BYTES / 2 {
+                cursor.rows = cursor.rows.saturating_add(found.rows.len() as u64);
                 found.next = Some(cursor);
                 return Ok(found);
             } else {

@@ -4,19 +4,24 @@
 //! | --- | --- |
 //! | 1 | has only changes |
 //! | 2 | also has a state. Releases that know only version 1 would confirm past its load, and refuse it |
+//! | 3 | also has orders of single tables, since its last whole load. Releases that know only version 2 refuse it too |
 
 use std::collections::BTreeMap;
 
 use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::PREAMBLE;
+use super::loaded::{Current, Difference, Keys, Structures};
 use crate::catalog::key::{Preference, key_index};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 
 const WITHOUT_STATE: u64 = 1;
 const WITH_STATE: u64 = 2;
+const WITH_PARTIAL_LOADS: u64 = 3;
+
+/// Begins a transaction that writes the record. With a stricter default, it would miss an order from before its lock.
+pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;";
 
 /// Whether a load was ordered.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,12 +30,9 @@ pub(super) enum Order {
     Never,
     /// An `install` has yet to write the first request, and consumers wait for that.
     Owed,
-    /// The newest load begins with the message at this position. Any role may write messages, but none at that place.
+    /// The newest whole load begins with the message at this position. Any role may write messages, but none at that place.
     At(u64),
 }
-
-/// The name of each table, with the columns and types of its key, by its membership.
-type Keys = BTreeMap<u32, String>;
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Record {
@@ -44,15 +46,19 @@ pub(super) struct Record {
     pub(super) keyless: Vec<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     load: Option<u64>,
-    /// The keys when that load was ordered.
+    /// The position of each table's newest order since that load, by its oid. A finished load stays listed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) partial: BTreeMap<u32, u64>,
     #[serde(default, skip_serializing_if = "Keys::is_empty")]
     loaded: Keys,
+    #[serde(default, skip_serializing_if = "Structures::is_empty")]
+    structures: Structures,
 }
 
 impl Record {
     pub(super) fn parse(comment: &str) -> Option<Self> {
         let record: Self = serde_json::from_str(comment).ok()?;
-        [WITHOUT_STATE, WITH_STATE]
+        (WITHOUT_STATE..=WITH_PARTIAL_LOADS)
             .contains(&record.version)
             .then_some(record)
     }
@@ -61,7 +67,7 @@ impl Record {
         let record: serde_json::Value = serde_json::from_str(comment).ok()?;
         record["version"]
             .as_u64()
-            .filter(|version| *version > WITH_STATE)
+            .filter(|version| *version > WITH_PARTIAL_LOADS)
     }
 
     pub(super) fn order(&self) -> Order {
@@ -71,29 +77,23 @@ impl Record {
         self.load.map_or(Order::Owed, Order::At)
     }
 
-    /// Returns the membership of a table whose rows the newest load lacks, or has under other keys.
-    pub(super) async fn find_unloaded(&self, db: &mut Connection) -> Result<Option<u32>, Error> {
+    /// Returns the tables that differ from their newest loads, by their oids.
+    pub(super) async fn find_differences(
+        &self,
+        db: &mut Connection,
+    ) -> Result<BTreeMap<u32, Difference>, Error> {
         if self.load.is_none() {
-            return Ok(None);
+            return Ok(BTreeMap::new());
         }
-        let mut keys = self.read_keys(db).await?.into_iter();
-        let unloaded = keys.find(|(membership, key)| self.loaded.get(membership) != Some(key));
-        Ok(unloaded.map(|(membership, _)| membership))
+        let tables = Current::read_all(db, self.publication).await?;
+        let compare =
+            |table: &Current| Some((table.oid, table.difference(&self.loaded, &self.structures)?));
+        Ok(tables.iter().filter_map(compare).collect())
     }
 
-    async fn read_keys(&self, db: &mut Connection) -> Result<Keys, Error> {
-        let key_index = key_index("prrelid", &Preference::default());
-        // A wider integer or text keeps its keys.
-        let sql = format!(
-            "{PREAMBLE} SELECT coalesce(json_object_agg(r.oid, concat(prrelid::regclass, ARRAY(
-                SELECT concat(attnum, CASE WHEN atttypid = ANY('{{int2,int4,int8}}'::regtype[]) THEN 'integer'
-                    WHEN atttypid = 'varchar'::regtype THEN 'text' ELSE format_type(atttypid, atttypmod) END) FROM pg_attribute
-                WHERE attrelid = prrelid AND attnum = ANY(key) ORDER BY array_position(key, attnum)))), json_build_object())
-            FROM pg_publication_rel r LEFT JOIN LATERAL {key_index} key_index ON true WHERE prpubid = {}",
-            self.publication
-        );
-        let [json] = db.query_one(&sql).await?;
-        serde_json::from_str(&json).map_err(|_| Error::malformed())
+    /// The position of the newest order that includes a table.
+    pub(super) fn ordered_at(&self, table: u32) -> Option<u64> {
+        self.partial.get(&table).copied().or(self.load)
     }
 
     /// Returns a query for the record of a publication as it is now, without a state.
@@ -119,21 +119,63 @@ impl Record {
     ) -> Result<(), Error> {
         let mut record = Self::renewed(db, publication).await?;
         if order.unwrap_or(record.order()) != Order::Never {
-            // An older order must not overwrite that of another `install`.
-            db.execute(&format!(
-                "SELECT pg_advisory_xact_lock(hashtextextended('{publication}', 0))"
-            ))
-            .await?;
+            lock(db, publication).await?;
             record = Self::renewed(db, publication).await?;
         }
         if let Some(order) = order {
-            (record.version, record.load, record.loaded) = match order {
-                Order::Never => (WITHOUT_STATE, None, Keys::new()),
-                Order::Owed => (WITH_STATE, None, Keys::new()),
-                Order::At(position) => (WITH_STATE, Some(position), record.read_keys(db).await?),
+            (record.version, record.load) = match order {
+                Order::Never => (WITHOUT_STATE, None),
+                Order::Owed => (WITH_STATE, None),
+                Order::At(position) => (WITH_STATE, Some(position)),
             };
+            record.partial.clear();
+            record.loaded.clear();
+            record.structures = Structures::default();
+            if record.load.is_some() {
+                for table in Current::read_all(db, record.publication).await? {
+                    table.note_load(&mut record.loaded, &mut record.structures);
+                }
+            }
         }
-        let text = serde_json::to_string(&record).expect("a record is plain data");
+        record.store(db, publication).await
+    }
+
+    /// Records the order at `position` for these tables. It renews nothing else, so it accepts no gap.
+    pub(super) async fn add_order(
+        db: &mut Connection,
+        publication: &str,
+        tables: &[u32],
+        position: u64,
+    ) -> Result<(), Error> {
+        let changed = || {
+            Error::invalid("the slot or its tables have changed meanwhile: run the command again")
+        };
+        lock(db, publication).await?;
+        let (mut current, stored) = Self::read(db, publication).await?;
+        let mut record = stored
+            .filter(|record| record.load.is_some())
+            .ok_or_else(changed)?;
+        let mut members = Current::read_all(db, record.publication).await?;
+        members.retain(|member| tables.contains(&member.oid));
+        let is_renamed = |member: &Current| {
+            member.difference(&record.loaded, &record.structures) == Some(Difference::Name)
+        };
+        if members.len() < tables.len() || members.iter().any(is_renamed) {
+            return Err(changed());
+        }
+        record.version = WITH_PARTIAL_LOADS;
+        for member in members {
+            record.partial.insert(member.oid, position);
+            record
+                .tables
+                .extend(current.tables.remove_entry(&member.membership));
+            member.note_load(&mut record.loaded, &mut record.structures);
+        }
+        record.store(db, publication).await
+    }
+
+    async fn store(&self, db: &mut Connection, publication: &str) -> Result<(), Error> {
+        let text = serde_json::to_string(self).expect("a record is plain data");
         db.execute(&format!(
             "COMMENT ON PUBLICATION {publication} IS {}",
             escape_literal(&text)
@@ -143,6 +185,27 @@ impl Record {
 
     /// Returns the record of the publication as it is now, with the recorded order.
     async fn renewed(db: &mut Connection, publication: &str) -> Result<Self, Error> {
+        Ok(match Self::read(db, publication).await? {
+            (current, None) => current,
+            (
+                Self {
+                    xmin,
+                    tables,
+                    keyless,
+                    ..
+                },
+                Some(stored),
+            ) => Self {
+                xmin,
+                tables,
+                keyless,
+                ..stored
+            },
+        })
+    }
+
+    /// Returns the record of the publication as it is now, and the stored one.
+    async fn read(db: &mut Connection, publication: &str) -> Result<(Self, Option<Self>), Error> {
         let sql = format!(
             "SELECT ({}), obj_description(oid, 'pg_publication') FROM pg_publication WHERE pubname = '{publication}'",
             Self::query(publication)
@@ -153,20 +216,16 @@ impl Record {
             .pop()
             .ok_or_else(Error::schema_changed)?;
         let current = Self::parse(&current).ok_or_else(Error::malformed)?;
-        Ok(match Self::parse(&comment) {
-            Some(Self {
-                publication,
-                version,
-                load,
-                loaded,
-                ..
-            }) if publication == current.publication => Self {
-                version,
-                load,
-                loaded,
-                ..current
-            },
-            _ => current,
-        })
+        let stored =
+            Self::parse(&comment).filter(|stored| stored.publication == current.publication);
+        Ok((current, stored))
     }
+}
+
+/// Keeps two runs of `install` from overwriting each other's orders, until the transaction ends.
+async fn lock(db: &mut Connection, publication: &str) -> Result<(), Error> {
+    db.execute(&format!(
+        "SELECT pg_advisory_xact_lock(hashtextextended('{publication}', 0))"
+    ))
+    .await
 }

@@ -7,15 +7,20 @@
 mod rows;
 
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use postgres_protocol::message::frontend;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
+use super::chosen::FormerName;
 use super::decoder::Decoder;
 use super::event::SlotEvent;
 use super::load::{Load, Request};
+use super::monitor::{Metrics, SlotMonitor};
 use super::outbox::{Batch, Outbox};
 use super::reader::Reader;
 use super::record::Order;
@@ -41,10 +46,11 @@ const CHECK: Duration = Duration::from_secs(1);
 const FAREWELL: Duration = Duration::from_secs(2);
 
 /// The choices of a consumer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Options {
     pub(super) wants_prev: bool,
     pub(super) page_rows: usize,
+    pub(super) former_names: Vec<FormerName>,
 }
 
 pub(super) struct Session {
@@ -64,7 +70,10 @@ pub(super) struct Session {
     has_state: bool,
     load: Load,
     reader: Reader,
-    page_rows: usize,
+    pub(super) page_rows: Arc<AtomicUsize>,
+    metrics: watch::Sender<Metrics>,
+    /// Why the last change cannot be passed.
+    obstacle: Option<Error>,
     /// The request in the current transaction.
     request: Option<Request>,
     outbox: Outbox,
@@ -92,12 +101,13 @@ impl Session {
         let state = after_freeing(&mut db, &name).await?;
         let (slot, publication) = state.require_complete(&name)?;
         warn_near_limit(&state, &name);
-        state.warn_of_unloaded_table(&name);
+        state.warn_of_differences(&name);
         state.require_permission()?;
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
         }
-        let rights = Rights::check(&mut db, &plan, publication, &name).await?;
+        let rights =
+            Rights::check(&mut db, &plan, &options.former_names, publication, &name).await?;
         let [present] = db
             .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
             .await?;
@@ -119,7 +129,9 @@ impl Session {
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
-            page_rows: options.page_rows,
+            page_rows: Arc::new(options.page_rows.into()),
+            metrics: watch::Sender::default(),
+            obstacle: None,
             request: None,
             outbox: Outbox::default(),
             is_in_transaction: false,
@@ -131,10 +143,26 @@ impl Session {
         })
     }
 
-    pub(super) async fn run(&mut self, batches: &mpsc::Sender<Batch>) -> Result<Infallible, Error> {
+    pub(super) fn monitor(&self) -> SlotMonitor {
+        SlotMonitor(self.metrics.subscribe())
+    }
+
+    /// At a change that cannot be passed, this sets `failure`, and stays connected for the earlier transactions.
+    pub(super) async fn run(
+        &mut self,
+        batches: &mpsc::Sender<Batch>,
+        failure: &Mutex<Option<Error>>,
+    ) -> Result<Infallible, Error> {
+        let mut is_stopping = false;
         loop {
-            while !self.outbox.is_full() && self.stream.has_message()? {
+            while !is_stopping && !self.outbox.is_full() && self.stream.has_message()? {
                 self.take_message().await?;
+                if let Some(error) = self.obstacle.take() {
+                    *failure.lock() = Some(error);
+                    self.outbox.drop_unfinished(self.decoder.transaction.commit);
+                    self.outbox.push(SlotEvent::Stopping, 0);
+                    is_stopping = true;
+                }
             }
             self.load.request_next(&mut self.db, &self.name).await?;
             tokio::select! {
@@ -145,7 +173,7 @@ impl Session {
                     self.fill_gaps().await?;
                     permit.map_err(|_| Error::Stopped)?.send(self.outbox.take());
                 }
-                filled = self.stream.fill(), if !self.outbox.is_full() => filled?,
+                filled = self.stream.fill(), if !is_stopping && !self.outbox.is_full() => filled?,
             }
         }
     }
@@ -175,7 +203,7 @@ impl Session {
         let state = State::read(&mut self.db, &self.name).await?;
         let (slot, publication) = state.require_complete(&self.name)?;
         warn_near_limit(&state, &self.name);
-        state.warn_of_unloaded_table(&self.name);
+        state.warn_of_differences(&self.name);
         require_same_kind(&state, self.has_state)?;
         state.require_permission()?;
         if slot.process != Some(self.process) {
@@ -253,7 +281,10 @@ impl Session {
                 let oid = change.oid;
                 if let Some(name) = self.decoder.ungranted(oid) {
                     let grant = self.rights.get(&mut self.db, oid, name).await?;
-                    self.decoder.grant(oid, &grant)?;
+                    if let Err(error) = self.decoder.grant(oid, &grant) {
+                        self.obstacle = Some(error);
+                        return Ok(());
+                    }
                 }
                 let incomplete = self
                     .decoder

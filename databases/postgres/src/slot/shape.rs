@@ -3,7 +3,8 @@
 use kvwatch_rows::encoding::{CellRef, print_column, table_prefix, write_cell};
 use serde::Deserialize;
 
-use super::access::Fate;
+use super::access::{Access, CurrentColumn};
+use super::chosen::Place;
 use super::rights::Grant;
 use crate::catalog::name::Name;
 use crate::encode::convert;
@@ -17,6 +18,8 @@ pub(super) struct Relation {
     /// Its `relreplident`. `FULL` flags all columns, and `DEFAULT` the primary key.
     pub(super) identity: u8,
     pub(super) columns: Vec<Column>,
+    /// Whether it is from the catalog, so that its columns have today's names.
+    pub(super) is_current: bool,
 }
 
 #[derive(Clone, Deserialize)]
@@ -53,12 +56,16 @@ struct Shown {
 }
 
 impl Relation {
-    /// Returns the shape for transaction `xid`. The slot could never get past an error about the schema, so each error has a
-    /// remedy in the rights or the chosen columns.
-    pub(super) fn shape(&self, grant: &Grant<'_>, xid: u32) -> Result<Shape, Error> {
+    /// The slot could never get past an error about the schema, so each error has a remedy in the rights or the chosen columns.
+    pub(super) fn shape(&self, grant: &Grant<'_>) -> Result<Shape, Error> {
         let access = grant.access;
         access.check(&self.name)?;
-        let mut names = Vec::from_iter(self.columns.iter().map(|column| &*column.name));
+        let names = Vec::from_iter(self.columns.iter().map(|column| &*column.name));
+        let certain = if self.is_current {
+            names.iter().map(|name| access.column(name)).collect()
+        } else {
+            access.pair(&names)
+        };
         let flagged =
             Vec::from_iter((0..names.len()).filter(|position| self.columns[*position].is_flagged));
         let todays_key = access.find_key(&names);
@@ -78,18 +85,20 @@ impl Relation {
                 self.name
             ));
         }
-        let mut shown = self.shown_by_name(grant, &names, todays_key.as_deref());
-        for (position, name) in self.renamed(grant, &names, xid)? {
-            if let Err(place) = shown.binary_search(&position) {
-                shown.insert(place, position);
-                names[position] = name;
-            }
-        }
-        let (key, key_kind) = self.require_shown_key(key, grant, &shown)?;
-        let shown = shown.into_iter().map(|position| Shown {
+        let mut shown = self.place_chosen(grant, &names, &certain)?;
+        let mut positions = Vec::from_iter(shown.iter().map(|(position, _)| *position));
+        let mut others = self.shown_by_name(grant, &names, &certain, todays_key.as_deref());
+        others.retain(|position| !positions.contains(position));
+        shown.extend(others.iter().map(|position| (*position, names[*position])));
+        shown.sort_unstable();
+        positions.extend(others);
+        positions.sort_unstable();
+        positions.dedup();
+        let (key, key_kind) = self.require_shown_key(key, grant, &positions)?;
+        let shown = shown.into_iter().map(|(position, name)| Shown {
             position,
-            name: names[position].to_owned(),
-            json_name: serde_json::Value::from(names[position]).to_string(),
+            name: name.to_owned(),
+            json_name: serde_json::Value::from(name).to_string(),
         });
         Ok(Shape {
             prefix: table_prefix(&self.name.in_keys()),
@@ -104,6 +113,7 @@ impl Relation {
         &self,
         grant: &Grant<'_>,
         names: &[&str],
+        certain: &[Option<&CurrentColumn>],
         todays_key: Option<&[usize]>,
     ) -> Vec<usize> {
         let Grant { access, chosen, .. } = grant;
@@ -116,7 +126,7 @@ impl Relation {
                 || (is_primary && (was_primary || access.has_column(names[*position])))
         };
         let is_readable = |position: &usize| {
-            access.may_read(names[*position]).unwrap_or_else(|| {
+            access.may_read(names[*position], certain[*position]).unwrap_or_else(|| {
                 warn_once(&format!(
                     "earlier changes of table {} come without column {:?}: it is gone, and the role may not read all columns",
                     self.name, names[*position]
@@ -130,35 +140,55 @@ impl Relation {
             .collect()
     }
 
-    /// Finds the chosen columns that have another name here. Their values keep the name that the user has chosen.
-    fn renamed<'g>(
+    /// Finds the chosen columns. Their values keep the names that the user has chosen.
+    fn place_chosen<'g>(
         &self,
         grant: &Grant<'g>,
         names: &[&str],
-        xid: u32,
+        certain: &[Option<&CurrentColumn>],
     ) -> Result<Vec<(usize, &'g str)>, Error> {
-        let mut renamed = Vec::new();
-        for (name, number) in grant
-            .numbers
-            .iter()
-            .filter(|(name, _)| !names.contains(&&**name))
-        {
-            match grant.access.trace(name, *number, names, xid) {
-                Fate::Absent => {}
-                Fate::Renamed(position) => renamed.push((position, &**name)),
-                Fate::Unsure => warn_once(&format!(
-                    "earlier changes of table {} come without column {name:?}, which they do not name",
-                    self.name
-                )),
-                Fate::Lost => {
-                    return Err(self.unfit(format!(
-                        "its next changes may have the chosen column {name:?} under another name: choose it by its current name. If \
-                         it has that, consume them without a choice of columns as a role that may read all, or leave that column out"
-                    )));
-                }
+        let mut places = Vec::new();
+        for column in grant.named {
+            let name = &*column.name;
+            match column.find(grant.access, names, certain) {
+                Place::At(position) => places.push((position, name)),
+                Place::New => {}
+                Place::Hidden => return Err(self.unfit(format!(
+                    "the role may not read the chosen column {name:?} in its next change. If that column had another name or was \
+                     dropped, consume the change as a role that may read all columns"
+                ))),
+                Place::Dropped => return Err(self.unfit(format!(
+                    "the chosen column {name:?} was dropped: leave it out, or choose its successor, as in `{}`",
+                    self.flag("SUCCESSOR", name)
+                ))),
+                Place::Unknown => return Err(self.explain_doubt(grant.access, name, names)),
             }
         }
-        Ok(renamed)
+        Ok(places)
+    }
+
+    fn explain_doubt(&self, access: &Access, chosen: &str, names: &[&str]) -> Error {
+        if !access.has_column(chosen) {
+            return self.unfit(format!(
+                "the chosen column {chosen:?} was renamed beside another migration: choose it as in `{}`",
+                self.flag("NEW_NAME", chosen)
+            ));
+        }
+        let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));
+        let others = if gone.is_empty() {
+            format!("{names:?}")
+        } else {
+            format!("{gone:?}, which the table no longer has")
+        };
+        self.unfit(format!(
+            "its next change lacks the chosen column {chosen:?}, and has {others}. Name the old column as in `{}`, or \
+             write `{chosen}:=` if the column is new",
+            self.flag(chosen, "OLD_NAME")
+        ))
+    }
+
+    fn flag(&self, column: &str, former_name: &str) -> String {
+        format!("--columns {}={column}:={former_name}", self.name)
     }
 
     fn require_shown_key(

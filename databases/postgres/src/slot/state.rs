@@ -3,11 +3,13 @@
 //! The stream says nothing when a table leaves the publication. Its return gives the membership a new oid, so the
 //! publication's comment records those oids, and any other one means that changes may be missing.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
+use super::loaded::Difference;
 use super::record::{Order, Record};
 use crate::catalog::name::{Name, PUBLIC};
 use crate::catalog::obstacles::IS_SYNCHRONOUS;
@@ -15,7 +17,7 @@ use crate::catalog::rights::{MAY_LOG_IN, login_refusal};
 use crate::catalog::{PREAMBLE, PREFIX};
 use crate::connection::wire::Connection;
 use crate::error::{Error, Obstacle};
-use crate::warning::warn_once;
+use crate::warning::warn_once_per;
 
 /// These surround the name of a slot in that of its publication. Earlier releases drop what starts with `kvwatch_`.
 const BEFORE: &str = "slot_";
@@ -110,9 +112,11 @@ pub(super) struct Publication {
     /// A table that has the recorded name of a member, and is none itself.
     #[serde(skip)]
     usurper: Option<Name>,
-    /// The membership of a table that needs a load.
+    /// The tables that differ from their loads, by their oids.
     #[serde(skip)]
-    unloaded: Option<u32>,
+    pub(super) differences: BTreeMap<u32, Difference>,
+    #[serde(skip)]
+    record: Option<Record>,
 }
 
 #[derive(Deserialize)]
@@ -137,26 +141,26 @@ impl Member {
 }
 
 impl Publication {
-    pub(super) fn record(&self) -> Option<Record> {
-        Record::parse(self.comment.as_ref()?).filter(|record| record.publication == self.oid)
+    pub(super) fn record(&self) -> Option<&Record> {
+        self.record.as_ref()
     }
 
     pub(super) fn order(&self) -> Order {
-        self.record().map_or(Order::Never, |record| record.order())
+        self.record().map_or(Order::Never, Record::order)
     }
 
     /// The tables that were installed without a key.
     pub(super) fn keyless(&self) -> Vec<u32> {
         self.record()
-            .map(|record| record.keyless)
+            .map(|record| record.keyless.clone())
             .unwrap_or_default()
     }
 
-    /// A table that was added, was renamed or has got another key since the newest load was ordered.
-    pub(super) fn unloaded(&self) -> Option<&Member> {
-        self.members
-            .iter()
-            .find(|member| Some(member.membership) == self.unloaded)
+    /// Whether a table was added, was renamed or has got another key since its load was ordered.
+    pub(super) fn needs_load(&self) -> bool {
+        self.differences
+            .values()
+            .any(|difference| matches!(difference, Difference::Name | Difference::Key))
     }
 
     /// Whether its slot was ever complete.
@@ -166,11 +170,11 @@ impl Publication {
 
     /// A migration may rename a table away, and give its name to a new one.
     async fn find_usurper(&self, db: &mut Connection) -> Result<Option<Name>, Error> {
-        let recorded = self
-            .record()
-            .map(|record| record.tables)
-            .unwrap_or_default();
-        for name in recorded
+        let Some(record) = &self.record else {
+            return Ok(None);
+        };
+        for name in record
+            .tables
             .values()
             .filter_map(|text| Name::parse(text, PUBLIC).ok())
         {
@@ -254,9 +258,11 @@ impl State {
         let [json] = db.query_one(&sql).await?;
         let mut state: Self = serde_json::from_str(&json).map_err(|_| Error::malformed())?;
         if let Some(publication) = &mut state.publication {
+            let record = publication.comment.as_deref().and_then(Record::parse);
+            publication.record = record.filter(|record| record.publication == publication.oid);
             publication.usurper = publication.find_usurper(db).await?;
             if let Some(record) = publication.record() {
-                publication.unloaded = record.find_unloaded(db).await?;
+                publication.differences = record.find_differences(db).await?;
             }
         }
         Ok(state)
@@ -272,6 +278,17 @@ impl State {
         self.publication
             .as_ref()
             .map_or(Order::Never, Publication::order)
+    }
+
+    pub(super) fn member(&self, oid: u32) -> Option<&Member> {
+        self.members().iter().find(|member| member.oid == oid)
+    }
+
+    pub(super) fn partial_orders(&self) -> BTreeMap<u32, u64> {
+        let record = self.publication.as_ref().and_then(Publication::record);
+        record
+            .map(|record| record.partial.clone())
+            .unwrap_or_default()
     }
 
     /// A standby has no slot of ours, or one that it cannot use.
@@ -349,13 +366,18 @@ impl State {
         )))
     }
 
-    pub(super) fn warn_of_unloaded_table(&self, name: &SlotName) {
-        if let Some(member) = self.publication.as_ref().and_then(Publication::unloaded) {
-            warn_once(&format!(
-                "table {} is new, or has another name or key, so a copy of its rows is wrong until you run \
-                 `kvwatch install URL --slot {name} --state`",
-                member.name()
-            ));
+    /// Warns once per table and load.
+    pub(super) fn warn_of_differences(&self, name: &SlotName) {
+        let Some(publication) = &self.publication else {
+            return;
+        };
+        for member in &publication.members {
+            if let Some(difference) = publication.differences.get(&member.oid) {
+                let order = publication
+                    .record()
+                    .and_then(|record| record.ordered_at(member.oid));
+                warn_once_per(order.unwrap_or(0), &difference.advice(&member.name(), name));
+            }
         }
     }
 

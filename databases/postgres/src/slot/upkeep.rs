@@ -2,7 +2,7 @@
 //!
 //! A publication is older than its slot, and outlasts it. In between, it is only altered.
 
-use super::record::{Order, Record};
+use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
 use super::state::{Publication, SlotName, State, in_use};
 use crate::catalog::PREAMBLE;
@@ -38,7 +38,7 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
     let mut reports = Vec::new();
     for name in SlotName::all(&mut db).await? {
         let state = State::read(&mut db, &name).await?;
-        state.warn_of_unloaded_table(&name);
+        state.warn_of_differences(&name);
         let members = state.members().iter();
         reports.push(SlotReport {
             name: name.to_string(),
@@ -108,7 +108,7 @@ pub(super) async fn remove(plan: Plan, name: SlotName) -> Result<bool, Error> {
         return Ok(false);
     }
     db.execute(&format!(
-        "BEGIN; {PREAMBLE} {LOCK_TIMEOUT} ALTER PUBLICATION {} DROP TABLE {leaving}",
+        "{BEGIN} {PREAMBLE} {LOCK_TIMEOUT} ALTER PUBLICATION {} DROP TABLE {leaving}",
         name.publication()
     ))
     .await?;

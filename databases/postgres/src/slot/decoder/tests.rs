@@ -1,27 +1,28 @@
 use serde_json::json;
 
-use super::super::access::{Access, Fate};
+use super::super::access::Access;
+use super::super::chosen::{ChosenColumn, Place};
 use super::*;
 use crate::catalog::choice::Columns;
 use crate::connection::fields::Fields;
 use crate::pgoutput::Message;
 
-/// The rights to a table with these columns. `-` is one that transaction 10 has dropped, and `secret` is hidden.
+/// The rights to a table with these columns. `-` is one that was dropped, and `secret` is hidden.
 fn access(names: &str) -> Access {
     let (dropped, columns): (Vec<_>, Vec<_>) = (1..)
         .zip(names.split(' '))
         .partition(|(_, name)| *name == "-");
     let columns = Vec::from_iter(columns.iter().map(|(number, name)| {
         json!({
-            "name": name, "number": number, "is_readable": *name != "secret", "is_generated": false,
-            "is_settled": matches!(*name, "id" | "body" | "unlisted"), "altered_by": 12,
+            "name": name, "number": number, "is_readable": *name != "secret", "is_generated": *name == "generated",
+            "is_settled": matches!(*name, "id" | "body" | "unlisted"), "is_published": *name != "unlisted",
             "may_have_moved": false, "in_key": (*name == "id").then_some(1),
         })
     }));
-    let dropped = Vec::from_iter(dropped.iter().map(|(number, _)| [*number, 10]));
+    let dropped = Vec::from_iter(dropped.iter().map(|(number, _)| *number));
     let access = json!({
         "reads_all": false, "has_row_security": false, "has_primary_key": true, "index": 1, "role": "app",
-        "is_replaced": false, "columns": columns, "dropped": dropped,
+        "oid": 1, "is_replaced": false, "columns": columns, "dropped": dropped,
     });
     serde_json::from_value(access).unwrap()
 }
@@ -56,7 +57,7 @@ fn decode(messages: &[Vec<u8>]) -> Result<Vec<String>, Error> {
     let grant = Grant {
         access: &access,
         chosen: &Columns::All,
-        numbers: &[],
+        named: &[],
         is_keyless: false,
     };
     let mut decoder = Decoder::new(true);
@@ -122,38 +123,41 @@ fn partitions_decide_about_old_rows() {
 
 #[test]
 fn renamed_column_is_found_or_reported() {
-    for (today, streamed, xid, fate) in [
-        ("id chosen", "id old", 9, Fate::Renamed(1)),
-        ("id new", "id new", 9, Fate::Renamed(1)),
-        ("id secret", "id secret", 9, Fate::Absent),
-        ("id chosen", "id", 9, Fate::Absent),
-        ("id -", "id", 11, Fate::Absent),
-        ("id - body chosen", "id gone body", 9, Fate::Absent),
-        ("id - chosen", "id gone", 9, Fate::Unsure),
-        ("id - chosen", "id old", 11, Fate::Lost),
-        ("id - chosen", "id gone old", 9, Fate::Renamed(2)),
-        ("id chosen old", "id old", 9, Fate::Lost),
-        ("id chosen body added", "id old body", 9, Fate::Renamed(1)),
-        ("id chosen -", "id hidden", 9, Fate::Lost),
-        (
-            "id unlisted chosen secret",
-            "id old hidden",
-            9,
-            Fate::Renamed(1),
-        ),
-        ("id chosen body -", "id old body gone", 9, Fate::Renamed(1)),
-        ("id reused -", "id old reused", 9, Fate::Renamed(1)),
+    let chosen = ChosenColumn {
+        name: "chosen".to_owned(),
+        table: 1,
+        number: 2,
+        former_names: Vec::new(),
+    };
+    for (today, streamed, place) in [
+        ("id chosen", "id old", Place::At(1)),
+        ("id new", "id new", Place::At(1)),
+        ("id secret", "id secret", Place::Hidden),
+        ("id chosen", "id", Place::New),
+        ("id added chosen", "id", Place::New),
+        ("id unlisted generated body chosen", "id body", Place::New),
+        ("id generated body chosen", "id generated body", Place::New),
+        ("id -", "id", Place::Dropped),
+        ("id - body chosen", "id gone body", Place::Unknown),
+        ("id - chosen", "id gone", Place::Unknown),
+        ("id - chosen", "id gone old", Place::At(2)),
+        ("id chosen old", "id old", Place::Unknown),
+        ("id chosen body added", "id old body", Place::At(1)),
+        ("id chosen -", "id hidden", Place::Unknown),
+        ("id unlisted chosen secret", "id old hidden", Place::At(1)),
+        ("id chosen body -", "id old body gone", Place::At(1)),
+        ("id reused -", "id old reused", Place::At(1)),
         (
             "id unlisted chosen reused new",
             "id old hidden reused",
-            9,
-            Fate::Renamed(1),
+            Place::At(1),
         ),
     ] {
         let names = Vec::from_iter(streamed.split(' '));
+        let access = access(today);
         assert_eq!(
-            access(today).trace("chosen", 2, &names, xid),
-            fate,
+            chosen.find(&access, &names, &access.pair(&names)),
+            place,
             "{today} / {streamed}"
         );
     }

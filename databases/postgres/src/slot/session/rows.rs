@@ -1,6 +1,8 @@
 //! The current rows in the stream of a slot with a state.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use tokio::time::sleep;
@@ -9,11 +11,12 @@ use super::{CHECK, Session};
 use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::follow::waiting::pause;
+use crate::slot::cursor::{Cursor, Step};
 use crate::slot::event::SlotEvent;
-use crate::slot::load::{Cursor, Request};
-use crate::slot::reader::{Found, Job};
+use crate::slot::load::Request;
+use crate::slot::monitor::LoadProgress;
+use crate::slot::reader::{Found, Job, estimate_rows};
 use crate::slot::record::Order;
-use crate::slot::state::Member;
 use crate::warning::warn_once;
 
 impl Session {
@@ -23,20 +26,28 @@ impl Session {
         request: Request,
         position: u64,
     ) -> Result<(), Error> {
-        let is_valid = match request {
-            Request::Next(_) => self
+        if let Request::Next(_) = request {
+            if self
                 .load
-                .continues_at(position, self.decoder.transaction.commit),
-            Request::First => {
-                // The transaction is visible by now, and so is its record.
-                if !self.is_state_current {
-                    self.read_state().await?;
-                }
-                self.state.order() == Order::At(position)
+                .continues_at(position, self.decoder.transaction.commit)
+            {
+                self.request = Some(request);
             }
-        };
-        if is_valid {
+            return Ok(());
+        }
+        // The transaction is visible by now, and so is its record.
+        if !self.is_state_current {
+            self.read_state().await?;
+        }
+        let mut orders = self.state.partial_orders();
+        orders.retain(|_, ordered_at| *ordered_at == position);
+        if self.state.order() == Order::At(position) {
             self.request = Some(request);
+        } else if !orders.is_empty() {
+            self.request = self
+                .load
+                .add(orders.into_keys().collect())
+                .map(Request::Next);
         }
         Ok(())
     }
@@ -46,40 +57,86 @@ impl Session {
         // Otherwise each new connection would repeat this page.
         self.state.require_messages()?;
         let commit = self.decoder.transaction.commit;
-        let mut next = Some(match request {
+        let mut cursor = match request {
             Request::First => {
                 self.outbox.push(SlotEvent::Reset { commit }, 0);
                 Cursor::default()
             }
             Request::Next(cursor) => cursor,
-        });
-        let mut rows = Vec::new();
-        while let Some(cursor) = next.take_if(|_| rows.is_empty()) {
-            let Some(table) = self.tables().filter(|table| *table >= cursor.table).min() else {
-                break;
-            };
-            let found = self
-                .read(table, &Job::Page(&cursor, self.page_rows))
-                .await?
-                .unwrap_or_default();
-            let later = self.tables().filter(|later| *later > table).min();
-            next = found.next.or(later.map(|table| Cursor {
-                table,
-                ..Cursor::default()
-            }));
-            rows = found.rows;
+        };
+        if !cursor.queued.is_empty() {
+            // A forged cursor truncates no table that the owner has not ordered.
+            let orders = self.state.partial_orders();
+            cursor.queued.retain(|table| orders.contains_key(table));
         }
-        for (key, row) in rows.into_iter().flatten() {
-            let bytes = row.len();
-            self.outbox
-                .push(SlotEvent::State { commit, key, row }, bytes);
-        }
+        self.push_rows(&mut cursor).await?;
+        let next = cursor.clone().advance(&self.tables()).map(|_| cursor);
         if next.is_none() {
+            self.metrics.send_modify(|metrics| metrics.load = None);
             // This warns of a migration during the load, before `--once` ends.
             self.read_state().await?;
             self.outbox.push(SlotEvent::Ready { commit }, 0);
         }
         self.load.note_page(commit, end, next);
+        Ok(())
+    }
+
+    /// Adds the next rows, which are all of one table. Empty tables need no page of their own.
+    async fn push_rows(&mut self, cursor: &mut Cursor) -> Result<(), Error> {
+        let commit = self.decoder.transaction.commit;
+        while let Some(step) = cursor.advance(&self.tables()) {
+            let table = cursor.table;
+            let job = Job::Page(cursor, self.page_rows.load(Relaxed));
+            let found = self.read(table, &job).await?.unwrap_or_default();
+            if let Some(member) = self
+                .state
+                .member(table)
+                .filter(|_| step == Step::TruncateAndRead)
+            {
+                self.outbox
+                    .push(self.decoder.truncate_named(member.name().in_keys()), 0);
+            }
+            let rows = cursor.rows.saturating_add(found.rows.len() as u64);
+            match found.next {
+                Some(next) => *cursor = next,
+                None => cursor.finish_table(),
+            }
+            if !found.rows.is_empty() {
+                for (key, row) in found.rows.into_iter().flatten() {
+                    let bytes = row.len();
+                    self.outbox
+                        .push(SlotEvent::State { commit, key, row }, bytes);
+                }
+                return self
+                    .note_progress(table, rows, cursor.after.is_empty())
+                    .await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn note_progress(
+        &mut self,
+        table: u32,
+        rows: u64,
+        is_complete: bool,
+    ) -> Result<(), Error> {
+        let Some(member) = self.state.member(table) else {
+            return Ok(());
+        };
+        let table = member.name().in_keys();
+        let estimated_rows = match self.monitor().load() {
+            _ if is_complete => Some(rows),
+            Some(earlier) if earlier.table == table => earlier.estimated_rows,
+            _ => estimate_rows(&mut self.db, member).await?,
+        };
+        let progress = LoadProgress {
+            table,
+            rows,
+            estimated_rows,
+        };
+        self.metrics
+            .send_modify(|metrics| metrics.load = Some(progress));
         Ok(())
     }
 
@@ -95,19 +152,22 @@ impl Session {
         Ok(())
     }
 
-    fn tables(&self) -> impl Iterator<Item = u32> {
-        self.state.members().iter().map(|member| member.oid)
+    fn tables(&self) -> BTreeSet<u32> {
+        self.state
+            .members()
+            .iter()
+            .map(|member| member.oid)
+            .collect()
     }
 
     /// Waits out migrations. Returns `None` if the slot does not have the table.
     async fn read(&mut self, table: u32, job: &Job<'_>) -> Result<Option<Found>, Error> {
         let start = Instant::now();
-        let is_wanted = |member: &&Member| member.oid == table;
         loop {
             if self.checked.elapsed() >= CHECK {
                 self.check().await?;
             }
-            let Some(member) = self.state.members().iter().find(is_wanted) else {
+            let Some(member) = self.state.member(table) else {
                 return Ok(None);
             };
             let found = tokio::select! {

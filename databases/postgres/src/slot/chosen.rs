@@ -1,0 +1,166 @@
+//! The columns that the user has chosen, and their places in a change from before or after a migration.
+//!
+//! A change that lacks the name of a chosen column passes only if the caller or the catalog tells why. A drop and an add
+//! may be a rename, and a guess would confirm the change without its value.
+
+use super::access::{Access, CurrentColumn};
+use super::state::{Member, Publication, SlotName};
+use crate::catalog::choice::Columns;
+use crate::catalog::name::Name;
+use crate::catalog::table::describe_for_slot;
+use crate::connection::wire::Connection;
+use crate::error::Error;
+use crate::plan::Plan;
+
+/// The caller's word on the past of a chosen column.
+#[derive(Clone, Debug)]
+pub(super) struct FormerName {
+    pub(super) table: Name,
+    pub(super) column: String,
+    /// `None` if the column is new.
+    pub(super) name: Option<String>,
+}
+
+pub(super) struct ChosenTable {
+    /// The table and its partitions, which the slot may have had by themselves. These outlast a new name, and the name
+    /// outlasts a new table.
+    pub(super) oids: Vec<u32>,
+    pub(super) name: Name,
+    pub(super) columns: Columns,
+    pub(super) named: Vec<ChosenColumn>,
+}
+
+pub(super) struct ChosenColumn {
+    pub(super) name: String,
+    /// The table's oid and the column's number at the consumer's start, which outlast a new name.
+    pub(super) table: u32,
+    pub(super) number: u16,
+    pub(super) former_names: Vec<Option<String>>,
+}
+
+/// Where a change has a chosen column.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    At(usize),
+    /// The column was added later.
+    New,
+    /// The change has it, and the role may not read it.
+    Hidden,
+    /// The table no longer has it.
+    Dropped,
+    Unknown,
+}
+
+impl ChosenColumn {
+    /// Looks for the column among the `names` of a change. `certain` is their [pairing](Access::pair).
+    pub(super) fn find(
+        &self,
+        access: &Access,
+        names: &[&str],
+        certain: &[Option<&CurrentColumn>],
+    ) -> Place {
+        let position_of = |wanted: &str| names.iter().position(|name| *name == wanted);
+        let if_readable =
+            |position: usize| match access.may_read(names[position], certain[position]) {
+                Some(true) => Place::At(position),
+                _ => Place::Hidden,
+            };
+        if let Some(position) = position_of(&self.name) {
+            return if_readable(position);
+        }
+        let by_number = access.column_at(self.table, self.number);
+        let Some(column) = access.column(&self.name).or(by_number) else {
+            return Place::Dropped;
+        };
+        // The caller knew nothing of a migration after the consumer's start.
+        let is_as_chosen =
+            column.name == self.name && by_number.is_none_or(|same| same.name == self.name);
+        let former_names = if is_as_chosen {
+            &self.former_names[..]
+        } else {
+            &[]
+        };
+        let paired = certain
+            .iter()
+            .position(|other| other.is_some_and(|other| other.number == column.number));
+        let in_any_case = |wanted: &str| {
+            names
+                .iter()
+                .position(|name| name.eq_ignore_ascii_case(wanted) && !access.has_column(name))
+        };
+        let named = former_names
+            .iter()
+            .flatten()
+            .find_map(|name| position_of(name).or_else(|| in_any_case(name)));
+        match (named, paired) {
+            (Some(position), _) if access.hides_nothing() => Place::At(position),
+            (Some(_), _) if named != paired => Place::Hidden,
+            (_, Some(position)) => if_readable(position),
+            _ if former_names.contains(&None) || access.was_added_after(column, names) => {
+                Place::New
+            }
+            _ => Place::Unknown,
+        }
+    }
+}
+
+pub(super) async fn find_chosen(
+    db: &mut Connection,
+    plan: &Plan,
+    former_names: &[FormerName],
+    publication: &Publication,
+    slot: &SlotName,
+) -> Result<Vec<ChosenTable>, Error> {
+    let plan = plan.resolve(db).await?;
+    let mut chosen = Vec::new();
+    for (table, choice) in describe_for_slot(db, &plan.tables)
+        .await?
+        .into_iter()
+        .zip(&plan.tables)
+    {
+        let is_its_parent = |member: &&Member| member.partitions.contains(&table.oid);
+        if let Some(parent) = publication.members.iter().find(is_its_parent) {
+            return Err(table.unfit(format!(
+                "its changes come as those of {}: choose the columns of that table",
+                parent.name()
+            )));
+        }
+        if publication
+            .members
+            .iter()
+            .all(|member| member.oid != table.oid)
+        {
+            return Err(table.unfit(format!(
+                "slot {slot} does not have it: check its schema, or install it there"
+            )));
+        }
+        let named = table.columns.iter().filter(|column| {
+            choice.columns != Columns::All && choice.columns.contains(&column.name)
+        });
+        let named = named.map(|column| ChosenColumn {
+            name: column.name.clone(),
+            table: table.oid,
+            number: column.number,
+            former_names: Vec::new(),
+        });
+        chosen.push(ChosenTable {
+            named: named.collect(),
+            oids: [&[table.oid], &table.descendants[..]].concat(),
+            name: table.name,
+            columns: choice.columns.clone(),
+        });
+    }
+    for former in former_names {
+        let name = plan.qualify(&former.table);
+        let tables = chosen.iter_mut().filter(|table| table.name == name);
+        let mut columns = tables.flat_map(|table| &mut table.named);
+        let Some(column) = columns.find(|column| column.name == former.column) else {
+            return Err(Error::invalid(format!(
+                "column {:?} of table {name} has a former name, but is not chosen: choose it",
+                former.column
+            )));
+        };
+        column.former_names.push(former.name.clone());
+    }
+    Ok(chosen)
+}

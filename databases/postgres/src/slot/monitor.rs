@@ -1,0 +1,32 @@
+//! The metrics of a consumer.
+
+use tokio::sync::watch;
+
+/// Reads the metrics of a [`Consumer`](crate::Consumer) on any thread, also while that receives nothing.
+#[derive(Clone, Debug)]
+pub struct SlotMonitor(pub(super) watch::Receiver<Metrics>);
+
+#[derive(Debug, Default)]
+pub(super) struct Metrics {
+    pub(super) load: Option<LoadProgress>,
+}
+
+/// How far a load has read one table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LoadProgress {
+    /// The name in keys.
+    pub table: String,
+    /// The rows so far, including those that earlier consumers have got.
+    pub rows: u64,
+    /// The planner's estimate of all rows. `None` before the table's first `ANALYZE`.
+    pub estimated_rows: Option<u64>,
+}
+
+impl SlotMonitor {
+    /// Returns the progress as of the last page that was read, unless that page has ended its load.
+    #[must_use]
+    pub fn load(&self) -> Option<LoadProgress> {
+        self.0.borrow().load.clone()
+    }
+}

@@ -1,0 +1,93 @@
+"""`--slot --columns` across migrations: a change has each chosen value, or the consumer stops before it."""
+
+import json
+
+from processes import eventually
+from slots import SlotTest, summary
+
+DROP_AND_ADD = "ALTER TABLE events DROP body, ADD email text"
+
+
+class ColumnsTest(SlotTest):
+    def setUp(self):
+        super().setUp()
+        self.execute("""ALTER TABLE events ADD secret text; CREATE TABLE other(id serial PRIMARY KEY);
+            CREATE ROLE reader LOGIN REPLICATION PASSWORD 'x'; GRANT SELECT(id, body) ON events TO reader; GRANT SELECT ON other TO reader""")
+        self.reader = self.cluster.url("reader:x")
+        self.install("events", "other")
+
+    def after_insert(self, migration):
+        self.execute("INSERT INTO events VALUES(1, 'ada', 'hidden')")
+        self.execute(migration)
+
+    def rows(self, columns, **options):
+        rows = [line["row"] for line in self.drain(f"--columns=events={columns}", **options)]
+        self.assertEqual(self.messages, "")
+        return rows
+
+    def test_drop_and_add_needs_the_old_name(self):
+        self.after_insert(f"{DROP_AND_ADD}; INSERT INTO events VALUES(2, 'hidden', 'bob')")
+        for columns in ["email", "email:=typo"]:
+            self.assertRegex(self.refusal(f"--columns=events={columns}"), r'\["body"\], which the table no longer has.*events=email:=OLD_NAME')
+        self.assertEqual(self.rows('email:=first, Email := "Body"'), [{"id": 1, "email": "ada"}, {"id": 2, "email": "bob"}])
+
+    def test_caller_can_declare_a_new_column(self):
+        self.after_insert(DROP_AND_ADD)
+        self.assertEqual(self.rows("email:="), [{"id": 1}])
+
+    def test_old_name_needs_all_rights(self):
+        self.after_insert("ALTER TABLE events DROP secret, ADD email text; GRANT SELECT(email) ON events TO reader")
+        said = self.refusal("--columns=events=email:=secret", url=self.reader)
+        self.assertEqual(("may read all columns" in said, "hidden" in said), (True, False))
+
+    def test_new_columns_pass_beside_a_new_type(self):
+        self.after_insert("ALTER TABLE events ALTER secret TYPE varchar(9), ADD twice int GENERATED ALWAYS AS (id) STORED, ADD a text, ADD b text")
+        self.assertEqual(self.rows("b,a,body"), [{"id": 1, "body": "ada"}])
+
+    def test_unpublished_column_does_not_count(self):
+        self.execute("ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body)")
+        self.after_insert("ALTER TABLE events ADD email text; ALTER PUBLICATION slot_mail_kvwatch SET TABLE events(id, body, email)")
+        self.install()
+        self.assertEqual(self.rows("email"), [{"id": 1}])
+
+    def test_replaced_table_proves_nothing(self):
+        self.after_insert("DROP TABLE events; CREATE TABLE events(id integer PRIMARY KEY, body text, secret text, email text)")
+        self.install()
+        self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
+        self.assertEqual(self.rows("email:=body"), [{"id": 1, "email": "ada"}])
+
+    def test_granted_column_outlasts_a_rename(self):
+        self.after_insert("ALTER TABLE events RENAME body TO email")
+        self.assertEqual((self.drain(url=self.reader)[0]["row"], self.messages), ({"id": 1, "body": "ada"}, ""))
+
+    def test_granted_name_shows_no_former_secret(self):
+        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
+        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
+
+    def test_earlier_changes_are_confirmed_first(self):
+        for nth, command in enumerate([["tail"], ["run", "--", "cat"]]):
+            first = self.execute("INSERT INTO other DEFAULT VALUES RETURNING id")
+            self.execute(f"INSERT INTO other DEFAULT VALUES; INSERT INTO events VALUES({nth})")
+            self.execute(f"ALTER TABLE events DROP {['body', 'secret'][nth]}, ADD new{nth} text")
+            said = self.kvwatch(command[0], self.url, "--slot=mail", "--once", f"--columns=events=new{nth}", *command[1:], status=1)
+            self.assertIn(f"other/{first}", said)
+            self.assertEqual(summary(self.drain()), [f"put other/{first + 1}", f"put events/{nth}"])
+
+    def test_dropped_column_stops_a_running_consumer(self):
+        # The caller's word is about the past, and excuses no later migration.
+        run = self.consume("cat", "--columns=events=body:=")
+        run.says("watching")
+        self.after_insert(f"{DROP_AND_ADD}; INSERT INTO events VALUES(2, 'hidden', 'bob')")
+        run.says("was dropped: .*SUCCESSOR:=body")
+        self.assertEqual(json.loads(run.line())["row"], {"id": 1, "body": "ada"})
+        run.terminate()
+        eventually(lambda: not self.slot("active"))
+        self.assertEqual(self.rows("email:=body"), [{"id": 2, "email": "bob"}])
+
+    def test_colon_stays_a_part_of_a_name(self):
+        self.execute("""ALTER TABLE events ADD "body:en" text; INSERT INTO events VALUES(1, 'a', 'b', 'c')""")
+        for typo in ["body:de", "bdy:=body"]:
+            self.assertIn("check the spelling", self.refusal(f"--columns=events={typo}"))
+        self.assertIn("needs its table", self.refusal("--columns=body:=old"))
+        self.assertIn("only --slot", self.kvwatch("tail", self.url, "--columns=events=body:=", status=2))
+        self.assertEqual(self.rows("body:en"), [{"id": 1, "body:en": "c"}])
