@@ -221,6 +221,10 @@ export type Credential = {
      * How many calls of `sync` came before the token was asked for. A later one may need newer claims.
      */
     calls: number;
+    /**
+     * The same for `select`.
+     */
+    selects: number;
 };
 export type TokenCall = {
     /**

@@ -1307,6 +1307,10 @@ class Selection {
     this.after = after;
   }
 
+  withoutPosition() {
+    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows });
+  }
+
   /** @param {Selection} other */
   equals(other) {
     return `${[this.keys, this.rows]}` === `${[other.keys, other.rows]}`;
@@ -1347,6 +1351,8 @@ class Selections extends EventTarget {
   #beforeResolve;
   /** @type {Selection | undefined} */
   #shown;
+  /** @type {Selection | undefined} The last one that was shown with its own token. */
+  #settled;
   /** @type {Selection | undefined} */
   #wanted;
   /** @type {{ number: number, resolve: () => void, reject: (error: unknown) => void }[]} */
@@ -1382,9 +1388,12 @@ class Selections extends EventTarget {
       throw new TypeError('select needs a table, key, prefix or range in each item: for every key, write { prefix: "" }');
     }
     const selection = new Selection(selectors);
-    const number = ++this.count;
     // A handler of scrolling repeats its call until the rows arrive.
-    if (this.#calls.length === 0 || !selection.equals(this.wanted())) {
+    const isRepeat = this.#calls.length > 0 && selection.equals(this.wanted());
+    // So may a listener of those very rows. Another token would then bring them again, for ever.
+    const isEcho = isRepeat && this.wanted().after !== undefined && this.#shown !== this.#wanted;
+    const number = isEcho ? this.count : ++this.count;
+    if (!isRepeat) {
       this.#wanted = selection;
       this.dispatchEvent(new Event("select"));
     }
@@ -1397,16 +1406,16 @@ class Selections extends EventTarget {
 
   /** Loads the wanted rows again, because the token function has returned another token for them. */
   reload() {
-    const { keys, rows } = this.wanted();
-    this.#wanted = Object.assign(new Selection([]), { keys, rows });
+    this.#wanted = this.wanted().withoutPosition();
     this.dispatchEvent(new Event("select"));
   }
 
   /** @param {Selection} selection The map has applied one of its updates. */
   reach(selection) {
     this.#shown = selection;
+    this.#settled = this.needsToken && selection === this.#wanted ? this.#settled : selection;
     if (selection === this.#wanted && this.#calls[0]?.number <= this.served) {
-      const calls = this.#calls.splice(0, this.served - this.#calls[0].number + 1);
+      const calls = this.#calls.splice(0, this.#calls.filter(({ number }) => number <= this.served).length);
       this.#beforeResolve?.();
       calls.forEach(({ resolve }) => resolve());
     }
@@ -1418,7 +1427,9 @@ class Selections extends EventTarget {
 
   /** @param {unknown} error The refusal of the wanted selection. */
   revert(error) {
-    this.#wanted = this.#shown;
+    this.#wanted = !this.#settled || this.#settled === this.#shown ? this.#shown : this.#settled.withoutPosition();
+    // If that is refused too, the shown rows are all that is left.
+    this.#settled = this.#shown;
     this.served = this.count;
     this.reject(error);
   }
@@ -2534,6 +2545,7 @@ class Timing {
  * @typedef {object} Credential
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
+ * @property {number} selects The same for `select`.
  */
 
 /**
@@ -2554,8 +2566,9 @@ class Tokens {
   #isRefused = false;
   #options;
   #syncs;
+  #selections;
   /** @type {Credential} */
-  #last = { token: undefined, calls: 0 };
+  #last = { token: undefined, calls: 0, selects: 0 };
   /** @type {Credential | undefined} The last one with a token that has opened a stream. */
   #accepted;
   /** @type {Credential | undefined} That of the last stream, which may be a visitor's. */
@@ -2578,8 +2591,10 @@ class Tokens {
   /**
    * @param {Options} options
    * @param {Syncs} [syncs] Its event `call` repeats a call that is overdue.
+   * @param {Selections} [selections]
    */
-  constructor(options, syncs) {
+  constructor(options, syncs, selections) {
+    this.#selections = selections;
     this.#options = options;
     this.#syncs = syncs;
   }
@@ -2646,9 +2661,8 @@ class Tokens {
   /**
    * Asks for a token for `select`, which goes on without it if the function fails.
    * @param {AbortSignal} signal
-   * @param {() => void} onLate Called if an overdue call then returns another token.
    */
-  async forSelect(signal, onLate) {
+  async forSelect(signal) {
     const call = this.#call();
     let timer;
     /** @type {Promise<"overdue" | "returned" | "thrown">} */
@@ -2660,9 +2674,8 @@ class Tokens {
       const outcome = await unlessAborted(result, signal);
       if (outcome === "overdue") {
         this.#isSlow = true;
-        const { usable } = this;
-        call.end.then(() => this.usable.token !== usable.token && onLate(), () => {});
-        return usable;
+        call.end.then(() => this.isUntried(this.usable.token) && this.#selections?.reload(), () => {});
+        return this.usable;
       }
       return outcome === "returned" && this.#last.token ? this.#last : this.revert();
     } finally {
@@ -2726,6 +2739,7 @@ class Tokens {
   #call() {
     const number = ++this.#startedCalls;
     const calls = this.#syncs?.count ?? 0;
+    const selects = this.#selections?.count ?? 0;
     const wasRefused = this.#isRefused;
     this.calledAt = performance.now();
     const due = this.calledAt + TOKEN_OVERDUE;
@@ -2736,7 +2750,7 @@ class Tokens {
           this.#returnedCall = number;
           // A call from before the refusal may return the refused token again.
           this.#isRefused &&= !wasRefused && token === this.#last.token;
-          this.#last = { token, calls };
+          this.#last = { token, calls, selects };
           this.#onToken?.(this.#last);
         }
       } finally {
@@ -2798,7 +2812,7 @@ class Session {
     // An invalid selector fails at once, also on a hidden page.
     this.selections.wanted();
     this.status = new StatusReporter(options);
-    this.tokens = new Tokens(options, resume?.syncs);
+    this.tokens = new Tokens(options, resume?.syncs, this.selections);
   }
 
   get state() {
@@ -2875,7 +2889,8 @@ class Session {
       this.#task = this.#nextTask();
     }
     const credential = await this.token(this.#tokenKind, signal);
-    this.selections.served = count;
+    // An earlier call of the function may have returned first. A fallback serves only the calls that have waited for it.
+    this.selections.served = this.#tokenKind === "optional" ? count : Math.max(this.selections.served, credential.selects);
     return credential;
   }
 
@@ -2886,7 +2901,6 @@ class Session {
    */
   token(kind, signal) {
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
-    const { count } = this.selections;
     switch (kind) {
       case "new":
         return this.tokens.next(signal, report);
@@ -2895,7 +2909,7 @@ class Session {
       case "quick":
         return this.tokens.renew(signal);
       case "optional":
-        return this.tokens.forSelect(signal, () => count === this.selections.count && this.selections.reload());
+        return this.tokens.forSelect(signal);
       case "last":
         return this.tokens.last;
       case "usable":
@@ -2978,8 +2992,12 @@ class Session {
       return "digests";
     }
     if (error instanceof RefusedError && !isReleasing && this.#refusesSelect(error, connection)) {
-      this.selections.revert(error);
       this.resume?.forgetFailures();
+      if (error.status === 403 && this.selections.needsToken) {
+        // The refused token is older than the call.
+        return "select";
+      }
+      this.selections.revert(error);
       return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {

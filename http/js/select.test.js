@@ -204,6 +204,31 @@ test("a revert keeps its token for digests", async (t) => {
   assert.deepEqual(tokensOf(requests).slice(3), ["token", "token"]);
 });
 
+test("a listener's repeated select loads nothing again", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), LAST, LAST);
+  token.mockImplementation(() => `token ${token.callCount()}`);
+  const repeated = new Promise((resolve) => map.addEventListener("change", () => resolve(map.select("a")), { once: true }));
+  await Promise.all([map.select("a"), repeated]);
+  assert.equal(requests.length, 2);
+});
+
+for (const [first, second, prefix] of [["bad", "good", "b/"], ["good", "bad", undefined]]) {
+  test(`a ${second} token decides after a ${first} one`, async (t) => {
+    const answer = (response, request) => (tokensOf([request])[0] === "bad" ? refuse(403, DENIED) : stay(hello() + state(requests.length)))(response);
+    const { map, token, requests } = await open(t, stay(EMPTY), answer, answer, answer);
+    let deliver;
+    token.mockImplementation(() => second);
+    token.mockImplementationOnce(() => new Promise((resolve) => (deliver = resolve)));
+    map.select("a").catch(() => {});
+    await eventually(() => deliver);
+    const call = map.select("b");
+    deliver(first);
+    await (prefix ? call : assert.rejects(call, { status: 403 }));
+    await until(map, () => map.bookmark === (prefix ? "e-3" : "e-4"));
+    assert.equal(sent(requests, "prefix").at(-1), prefix);
+  });
+}
+
 test("scrolling restarts no backoff of a visitor", async (t) => {
   const visit = stay(greet(1, { visitor: true }) + state(1));
   const { map, token, backoff } = await start(t, ...Array(6).fill(visit));

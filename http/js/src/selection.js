@@ -23,6 +23,10 @@ export class Selection {
     this.after = after;
   }
 
+  withoutPosition() {
+    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows });
+  }
+
   /** @param {Selection} other */
   equals(other) {
     return `${[this.keys, this.rows]}` === `${[other.keys, other.rows]}`;
@@ -63,6 +67,8 @@ export class Selections extends EventTarget {
   #beforeResolve;
   /** @type {Selection | undefined} */
   #shown;
+  /** @type {Selection | undefined} The last one that was shown with its own token. */
+  #settled;
   /** @type {Selection | undefined} */
   #wanted;
   /** @type {{ number: number, resolve: () => void, reject: (error: unknown) => void }[]} */
@@ -98,9 +104,12 @@ export class Selections extends EventTarget {
       throw new TypeError('select needs a table, key, prefix or range in each item: for every key, write { prefix: "" }');
     }
     const selection = new Selection(selectors);
-    const number = ++this.count;
     // A handler of scrolling repeats its call until the rows arrive.
-    if (this.#calls.length === 0 || !selection.equals(this.wanted())) {
+    const isRepeat = this.#calls.length > 0 && selection.equals(this.wanted());
+    // So may a listener of those very rows. Another token would then bring them again, for ever.
+    const isEcho = isRepeat && this.wanted().after !== undefined && this.#shown !== this.#wanted;
+    const number = isEcho ? this.count : ++this.count;
+    if (!isRepeat) {
       this.#wanted = selection;
       this.dispatchEvent(new Event("select"));
     }
@@ -113,16 +122,16 @@ export class Selections extends EventTarget {
 
   /** Loads the wanted rows again, because the token function has returned another token for them. */
   reload() {
-    const { keys, rows } = this.wanted();
-    this.#wanted = Object.assign(new Selection([]), { keys, rows });
+    this.#wanted = this.wanted().withoutPosition();
     this.dispatchEvent(new Event("select"));
   }
 
   /** @param {Selection} selection The map has applied one of its updates. */
   reach(selection) {
     this.#shown = selection;
+    this.#settled = this.needsToken && selection === this.#wanted ? this.#settled : selection;
     if (selection === this.#wanted && this.#calls[0]?.number <= this.served) {
-      const calls = this.#calls.splice(0, this.served - this.#calls[0].number + 1);
+      const calls = this.#calls.splice(0, this.#calls.filter(({ number }) => number <= this.served).length);
       this.#beforeResolve?.();
       calls.forEach(({ resolve }) => resolve());
     }
@@ -134,7 +143,9 @@ export class Selections extends EventTarget {
 
   /** @param {unknown} error The refusal of the wanted selection. */
   revert(error) {
-    this.#wanted = this.#shown;
+    this.#wanted = !this.#settled || this.#settled === this.#shown ? this.#shown : this.#settled.withoutPosition();
+    // If that is refused too, the shown rows are all that is left.
+    this.#settled = this.#shown;
     this.served = this.count;
     this.reject(error);
   }

@@ -45,7 +45,7 @@ export class Session {
     // An invalid selector fails at once, also on a hidden page.
     this.selections.wanted();
     this.status = new StatusReporter(options);
-    this.tokens = new Tokens(options, resume?.syncs);
+    this.tokens = new Tokens(options, resume?.syncs, this.selections);
   }
 
   get state() {
@@ -122,7 +122,8 @@ export class Session {
       this.#task = this.#nextTask();
     }
     const credential = await this.token(this.#tokenKind, signal);
-    this.selections.served = count;
+    // An earlier call of the function may have returned first. A fallback serves only the calls that have waited for it.
+    this.selections.served = this.#tokenKind === "optional" ? count : Math.max(this.selections.served, credential.selects);
     return credential;
   }
 
@@ -133,7 +134,6 @@ export class Session {
    */
   token(kind, signal) {
     const report = (/** @type {Error} */ error) => this.status.report("connecting", error);
-    const { count } = this.selections;
     switch (kind) {
       case "new":
         return this.tokens.next(signal, report);
@@ -142,7 +142,7 @@ export class Session {
       case "quick":
         return this.tokens.renew(signal);
       case "optional":
-        return this.tokens.forSelect(signal, () => count === this.selections.count && this.selections.reload());
+        return this.tokens.forSelect(signal);
       case "last":
         return this.tokens.last;
       case "usable":
@@ -225,8 +225,12 @@ export class Session {
       return "digests";
     }
     if (error instanceof RefusedError && !isReleasing && this.#refusesSelect(error, connection)) {
-      this.selections.revert(error);
       this.resume?.forgetFailures();
+      if (error.status === 403 && this.selections.needsToken) {
+        // The refused token is older than the call.
+        return "select";
+      }
+      this.selections.revert(error);
       return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {

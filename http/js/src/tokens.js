@@ -7,6 +7,7 @@
 // only overdue calls, which keeps the module from filling the queue of a provider that works.
 
 import { startTimer, unlessAborted } from "./wait.js";
+/** @import { Selections } from "./selection.js" */
 /** @import { Syncs } from "./syncs.js" */
 /** @import { Options, Token } from "./types.js" */
 
@@ -14,6 +15,7 @@ import { startTimer, unlessAborted } from "./wait.js";
  * @typedef {object} Credential
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
+ * @property {number} selects The same for `select`.
  */
 
 /**
@@ -34,8 +36,9 @@ export class Tokens {
   #isRefused = false;
   #options;
   #syncs;
+  #selections;
   /** @type {Credential} */
-  #last = { token: undefined, calls: 0 };
+  #last = { token: undefined, calls: 0, selects: 0 };
   /** @type {Credential | undefined} The last one with a token that has opened a stream. */
   #accepted;
   /** @type {Credential | undefined} That of the last stream, which may be a visitor's. */
@@ -58,8 +61,10 @@ export class Tokens {
   /**
    * @param {Options} options
    * @param {Syncs} [syncs] Its event `call` repeats a call that is overdue.
+   * @param {Selections} [selections]
    */
-  constructor(options, syncs) {
+  constructor(options, syncs, selections) {
+    this.#selections = selections;
     this.#options = options;
     this.#syncs = syncs;
   }
@@ -126,9 +131,8 @@ export class Tokens {
   /**
    * Asks for a token for `select`, which goes on without it if the function fails.
    * @param {AbortSignal} signal
-   * @param {() => void} onLate Called if an overdue call then returns another token.
    */
-  async forSelect(signal, onLate) {
+  async forSelect(signal) {
     const call = this.#call();
     let timer;
     /** @type {Promise<"overdue" | "returned" | "thrown">} */
@@ -140,9 +144,8 @@ export class Tokens {
       const outcome = await unlessAborted(result, signal);
       if (outcome === "overdue") {
         this.#isSlow = true;
-        const { usable } = this;
-        call.end.then(() => this.usable.token !== usable.token && onLate(), () => {});
-        return usable;
+        call.end.then(() => this.isUntried(this.usable.token) && this.#selections?.reload(), () => {});
+        return this.usable;
       }
       return outcome === "returned" && this.#last.token ? this.#last : this.revert();
     } finally {
@@ -206,6 +209,7 @@ export class Tokens {
   #call() {
     const number = ++this.#startedCalls;
     const calls = this.#syncs?.count ?? 0;
+    const selects = this.#selections?.count ?? 0;
     const wasRefused = this.#isRefused;
     this.calledAt = performance.now();
     const due = this.calledAt + TOKEN_OVERDUE;
@@ -216,7 +220,7 @@ export class Tokens {
           this.#returnedCall = number;
           // A call from before the refusal may return the refused token again.
           this.#isRefused &&= !wasRefused && token === this.#last.token;
-          this.#last = { token, calls };
+          this.#last = { token, calls, selects };
           this.#onToken?.(this.#last);
         }
       } finally {
