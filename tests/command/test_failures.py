@@ -195,6 +195,7 @@ class PlainTest(Modes, FileTest):
         class Hook(http.server.BaseHTTPRequestHandler):
             def do_POST(self):
                 self.send_response(json.loads(self.rfile.read(int(self.headers["Content-Length"])))["status"])
+                self.send_header("Retry-After", "1")
                 self.end_headers()
 
         server = self.enterContext(http.server.HTTPServer(("127.0.0.1", 0), Hook))
@@ -205,11 +206,12 @@ class PlainTest(Modes, FileTest):
 
         def post(status, scheme="http"):
             command = f"""echo '{{"status":{status}}}' | sh webhook {scheme}://127.0.0.1:{server.server_port}"""
-            return self.start("sh", "-c", command, env={"no_proxy": "*"}).wait()
+            return self.start("sh", "-c", command, env={"no_proxy": "*"})
 
         expected = {200: 0, 204: 0, 413: 65, 422: 65, **dict.fromkeys([301, 400, 401, 403, 404, 405, 429, 500, 503], 75)}
-        self.assertEqual({status: post(status) for status in expected}, expected)
-        self.assertEqual(post(200, "htp"), 75)
+        posts = {status: post(status) for status in expected}
+        self.assertEqual({status: process.wait() for status, process in posts.items()}, expected)
+        self.assertEqual(post(200, "htp").wait(), 75)
 
 
 class IncrementalTest(Modes, FileTest):

@@ -246,11 +246,11 @@ class KillTest(RunTest):
                 os.killpg(group, signal.SIGKILL)
 
     def test_the_worker_of_the_guide_counts_each_order_once(self):
-        (self.directory / "worker.py").write_text(re.search(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1])
+        (self.directory / "worker.py").write_text(re.search(r"file worker.py -->\n```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1])
         self.sql("CREATE TABLE orders(id INTEGER PRIMARY KEY, item, count)")
         self.sql("INSERT INTO orders(item, count) VALUES('early', 7)")
         self.kvwatch("install", self.file, "--table", "orders")
-        flags = [*self.resumable, "--table", "orders", "--state"]
+        flags = [*self.resumable, "--table", "orders", "--state", "--prev"]
         # The first state is confirmed, so no later one can hide a lost change.
         first = self.run_script(*flags, script=f"exec '{sys.executable}' worker.py")
         eventually(lambda: "torn" not in self.position.read_text(), lambda: first.messages)
@@ -258,10 +258,12 @@ class KillTest(RunTest):
 
         def write():
             self.sql("INSERT INTO orders(item, count) VALUES('tea', 1), ('jam', 2), (random(), 3)")
+            self.sql("UPDATE orders SET count = count + 1 WHERE item = 'tea'")
+            self.sql("DELETE FROM orders WHERE item = 'jam' AND id % 2 = 0")
 
         def is_complete():
             with self.connect("sales.db") as sales:
-                counted = dict(sales.execute("SELECT item, count FROM sold"))
+                counted = dict(sales.execute("SELECT item, count FROM sold WHERE count != 0"))
             return counted == dict(self.sql("SELECT item, sum(count) FROM orders GROUP BY item"))
 
         # The pause lets a kill come between the worker's commit and its status.
