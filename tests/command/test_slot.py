@@ -293,7 +293,7 @@ class UpkeepTest(SlotTest):
         self.install()
         self.execute("INSERT INTO events VALUES(1)")
         self.install("events", "notes")
-        self.assertIn("only --slot removes slot mail", self.kvwatch("remove", self.url))
+        self.assertIn("kept, because you gave no --slot: slot mail", self.kvwatch("remove", self.url))
         self.assertFalse(self.execute("SELECT pubname FROM pg_publication").startswith("kvwatch_"))
         self.kvwatch("remove", self.url, "--slot=mail", "--table=events")
         self.execute("INSERT INTO events VALUES(2); INSERT INTO notes VALUES(3)")

@@ -28,7 +28,7 @@ class ColumnsTest(SlotTest):
     def test_drop_and_add_needs_the_old_name(self):
         self.after_insert(f"{DROP_AND_ADD}; INSERT INTO events VALUES(2, 'hidden', 'bob')")
         for columns in ["email", "email:=typo"]:
-            self.assertRegex(self.refusal(f"--columns=events={columns}"), r'\["body"\], which the table no longer has.*events=email:=OLD_NAME')
+            self.assertRegex(self.refusal(f"--columns=events={columns}"), r'\["body"\], which the table no longer has.*`email:=OLD_NAME')
         self.assertEqual(self.rows('email:=first, Email := "Body"'), [{"id": 1, "email": "ada"}, {"id": 2, "email": "bob"}])
 
     def test_caller_can_declare_a_new_column(self):
@@ -64,6 +64,36 @@ class ColumnsTest(SlotTest):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
         self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
 
+    def test_generated_alias_hides_no_rename(self):
+        self.after_insert("ALTER TABLE events RENAME secret TO email; ALTER TABLE events ADD secret text GENERATED ALWAYS AS (email) STORED")
+        self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
+
+    def test_name_of_a_dropped_secret_shows_nothing(self):
+        self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
+        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
+
+    def test_new_column_shows_no_former_secret(self):
+        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events ADD secret text; GRANT SELECT(secret) ON events TO reader")
+        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
+
+    def test_chosen_name_shows_no_former_secret(self):
+        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
+        self.assertEqual(self.rows("secret"), [{"id": 1, "secret": "ada"}])
+
+    def test_column_may_return_under_its_name(self):
+        self.after_insert("ALTER TABLE events DROP body, ADD body varchar")
+        self.assertEqual(self.rows("body"), [{"id": 1, "body": "ada"}])
+
+    def test_stop_within_a_load_repeats_nothing(self):
+        self.order_load()
+        self.after_insert(DROP_AND_ADD)
+        self.configure("log_statement", "all")
+        run = self.consume("cat", "--columns=events=email")
+        run.says("lacks the chosen column")
+        reads = self.cluster.log().count("'reads_all'")
+        eventually(lambda: self.cluster.log().count("'reads_all'") > reads + 8)
+        self.assertEqual(summary(map(json.loads, run.lines.queue)).count("reset"), 1)
+
     def test_earlier_changes_are_confirmed_first(self):
         for nth, command in enumerate([["tail"], ["run", "--", "cat"]]):
             first = self.execute("INSERT INTO other DEFAULT VALUES RETURNING id")
@@ -88,6 +118,7 @@ class ColumnsTest(SlotTest):
         self.execute("""ALTER TABLE events ADD "body:en" text; INSERT INTO events VALUES(1, 'a', 'b', 'c')""")
         for typo in ["body:de", "bdy:=body"]:
             self.assertIn("check the spelling", self.refusal(f"--columns=events={typo}"))
+        self.assertIn("one list", self.refusal("--columns=events=secret", "--columns=events=body:=old"))
         self.assertIn("needs its table", self.refusal("--columns=body:=old"))
         self.assertIn("only --slot", self.kvwatch("tail", self.url, "--columns=events=body:=", status=2))
         self.assertEqual(self.rows("body:en"), [{"id": 1, "body:en": "c"}])

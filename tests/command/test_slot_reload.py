@@ -72,6 +72,15 @@ class OrderTest(ReloadTest):
         self.assertEqual((status, list(dict.fromkeys(lines))), (0, [*EVENTS, *NOTES, "ready"]))
         self.assertGreaterEqual(attempt, 6)
 
+    def test_later_whole_load_hastens_no_ready(self):
+        self.execute("INSERT INTO notes SELECT generate_series(3, 9)")
+        self.order_load("notes")
+        self.load("events")
+        self.run_once("! grep -q notes/9", "--max-rows=2", status=1)
+        self.order_load()
+        lines = summary(self.drain())
+        self.assertIn("state events/10", lines[: lines.index("ready")])
+
     def test_first_page_shrinks_after_a_timeout(self):
         self.drain()
         self.load("events")
@@ -128,6 +137,9 @@ class DifferenceTest(ReloadTest):
         self.load("notes")
         self.kvwatch("remove", self.url, "--slot=mail", "--table=notes")
         self.assertIn("--load public.events", self.probe())
+
+    def test_partition_is_loaded_by_its_parent(self):
+        self.assertIn("load that table", self.load("p1", status=1))
 
     def test_upkeep_and_new_partitions_are_silent(self):
         self.execute("VACUUM FULL ANALYZE")

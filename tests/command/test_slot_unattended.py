@@ -90,6 +90,7 @@ class MigrationTest(SlotTest):
         tail.line()
         self.execute("ALTER TABLE events RENAME body TO text; INSERT INTO events VALUES(1, 'a', 'secret')")
         self.assertEqual(tail.json("row"), ({"id": 1, "body": "a"},))
+        tail.says('is now called "text"')
 
     def test_backlog_from_before_a_rename_has_values(self):
         self.execute("INSERT INTO events VALUES(1, 'a', 'secret'); ALTER TABLE events RENAME body TO text")

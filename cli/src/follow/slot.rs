@@ -8,7 +8,7 @@ use kvwatch_postgres::{Consumer, Error as PostgresError, Slot};
 use tokio::time::sleep;
 
 use crate::args::typos::hide_secrets;
-use crate::args::{Follow, Keys, connection};
+use crate::args::{Follow, KeyColumns, Keys, connection};
 use crate::database::find_column;
 use crate::database::postgres::{SLOT_IS_FOR_POSTGRES, choose, explain, sql_name};
 use crate::error::Error;
@@ -36,6 +36,8 @@ pub(crate) struct SlotSource<'a> {
     /// Replaces the default size of a load's pages.
     pub(crate) page_rows: Option<usize>,
     is_once: bool,
+    /// Kept after a change that cannot be passed, because it then streams again only once that can.
+    slot: Option<Slot>,
     has_connected: bool,
     /// The failures since the last connection that has lasted.
     failures: u32,
@@ -79,6 +81,7 @@ impl<'a> SlotSource<'a> {
         if let Some((_, flag, reason)) = misfits.into_iter().find(|(is_set, ..)| *is_set) {
             return Err(format!("leave out {flag} with --slot: {reason}").into());
         }
+        check_repeated_lists(&keys.columns)?;
         Ok(Self {
             name,
             connection: connection(&keys.source).ok_or(SLOT_IS_FOR_POSTGRES)?,
@@ -86,6 +89,7 @@ impl<'a> SlotSource<'a> {
             wants_prev: flags.prev,
             page_rows: None,
             is_once,
+            slot: None,
             has_connected: false,
             failures: 0,
             connected_at: Instant::now(),
@@ -100,15 +104,12 @@ impl<'a> SlotSource<'a> {
             if self.failures > 0 {
                 sleep(BACKOFF.delay(self.failures)).await;
             }
-            let consumed = match self.choose()? {
-                Ok(slot) => {
-                    self.page_rows
-                        .into_iter()
-                        .fold(slot, Slot::page_rows)
-                        .prev_values(self.wants_prev)
-                        .consume_async()
-                        .await
-                }
+            let slot = self
+                .slot
+                .take()
+                .map_or_else(|| self.choose(), |slot| Ok(Ok(slot)))?;
+            let consumed = match slot {
+                Ok(slot) => self.slot.insert(slot).consume_async().await,
                 Err(error) => Err(error),
             };
             let error = match consumed {
@@ -159,6 +160,9 @@ impl<'a> SlotSource<'a> {
             )
         {
             return Err(explain(error));
+        }
+        if !matches!(error, PostgresError::Table { .. }) && !error.is_refusal() {
+            self.slot = None;
         }
         self.failures = self.failures.saturating_add(1);
         if mem::replace(&mut self.said, error.to_string()) != self.said {
@@ -225,6 +229,25 @@ impl<'a> SlotSource<'a> {
         for (table, column, former) in former_names {
             slot = slot.former_name(&table, &column, former).map_err(explain)?;
         }
-        Ok(Ok(slot))
+        let slot = self.page_rows.into_iter().fold(slot, Slot::page_rows);
+        Ok(Ok(slot.prev_values(self.wants_prev)))
     }
+}
+
+/// The last list of a table replaces the others, whose values a slot would never pass again.
+fn check_repeated_lists(lists: &[KeyColumns]) -> Result<(), Error> {
+    const REPEATED: &str =
+        "only the last --columns of a table counts: write all its columns into one list";
+    for (nth, list) in lists.iter().enumerate() {
+        if lists[..nth]
+            .iter()
+            .any(|earlier| earlier.table == list.table || earlier.table.is_empty())
+        {
+            if !list.former_names.is_empty() {
+                return Err(REPEATED.into());
+            }
+            say(format_args!("warning: {REPEATED}"));
+        }
+    }
+    Ok(())
 }

@@ -9,6 +9,8 @@ use crate::database::postgres::{choose, explain};
 use crate::error::Error;
 use crate::terminal::{print, say};
 
+const KEPT: &str = "kept, because you gave no --slot: ";
+
 pub(super) fn install(connection: &str, args: &Install) -> Result<(), Error> {
     if args.tables.is_empty() && args.slot.is_none() {
         return Err("name the tables with --table".into());
@@ -147,7 +149,7 @@ pub(super) fn remove(connection: &str, args: &Remove) -> Result<(), Error> {
     for table in removed {
         print(&format!("{table}: no longer published"))?;
     }
-    describe_slots(connection, "only --slot removes ")
+    describe_slots(connection, KEPT)
 }
 
 fn explain_removal(error: PostgresError) -> Error {

@@ -143,7 +143,7 @@ pub enum Error {
         reason: String,
     },
     /// A [`Slot`](crate::Slot) has a consumer already.
-    #[error("slot {slot} has a consumer, which process {process} of the server serves")]
+    #[error("slot {slot} has a consumer, in PostgreSQL process {process}")]
     #[non_exhaustive]
     SlotInUse {
         /// The name of the slot.

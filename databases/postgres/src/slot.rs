@@ -44,6 +44,8 @@ mod shape;
 mod state;
 pub(crate) mod upkeep;
 
+use std::sync::Arc;
+
 use self::chosen::FormerName;
 pub use self::consumer::Consumer;
 pub use self::event::SlotEvent;
@@ -97,6 +99,7 @@ impl Slot {
                 wants_prev: false,
                 page_rows: 10_000,
                 former_names: Vec::new(),
+                stopped_at: Arc::default(),
             },
         })
     }

@@ -53,6 +53,16 @@ pub(super) struct CurrentColumn {
     in_key: Option<usize>,
 }
 
+/// Which of today's columns a column of a change is.
+#[derive(Clone, Copy)]
+pub(super) enum Identity<'a> {
+    Certain(&'a CurrentColumn),
+    /// It was dropped, or another column has taken its name.
+    Gone,
+    /// Only its name tells.
+    Unknown,
+}
+
 /// A table whose rights are wanted.
 pub(super) struct Subject<'a> {
     pub(super) oid: u32,
@@ -146,8 +156,13 @@ impl Access {
     }
 
     /// Whether the role may read a column of the stream. `None` if it is gone, and may have been hidden.
-    pub(super) fn may_read(&self, name: &str, certain: Option<&CurrentColumn>) -> Option<bool> {
-        match certain.or_else(|| self.column(name)) {
+    pub(super) fn may_read(&self, name: &str, identity: Identity<'_>) -> Option<bool> {
+        let column = match identity {
+            Identity::Certain(column) => Some(column),
+            Identity::Gone => None,
+            Identity::Unknown => self.column(name),
+        };
+        match column {
             Some(column) => Some(column.is_readable && !column.is_generated),
             None => self.hides_nothing().then_some(true),
         }
@@ -156,7 +171,11 @@ impl Access {
     /// Whether a change has exactly the first of today's columns, and this one follows them.
     pub(super) fn was_added_after(&self, column: &CurrentColumn, names: &[&str]) -> bool {
         let mut today = self.stored().filter(|other| other.is_published);
-        let is_generated = |name: &str| self.column(name).is_some_and(|other| other.is_generated);
+        // A later generated column may have taken the old name of this one.
+        let is_generated = |name: &str| {
+            self.column(name)
+                .is_some_and(|other| other.is_generated && other.number < column.number)
+        };
         let mut then = names.iter().filter(|name| !is_generated(name));
         let is_prefix = then.all(|name| today.next().is_some_and(|other| other.name == *name));
         !self.is_replaced && is_prefix && today.any(|later| later.number == column.number)
@@ -166,31 +185,50 @@ impl Access {
     ///
     /// The stream has no numbers, but lists the columns in their order. Each name between two settled ones is that of a
     /// column between them which was altered or dropped. If those are as many as the names, their order pairs them.
-    pub(super) fn pair(&self, names: &[&str]) -> Vec<Option<&CurrentColumn>> {
+    pub(super) fn pair(&self, names: &[&str]) -> Vec<Identity<'_>> {
         if self.is_replaced {
-            return vec![None; names.len()];
+            return vec![Identity::Unknown; names.len()];
         }
         let altered = self.columns.iter().filter(|column| !column.is_settled);
         let mut candidates =
-            BTreeMap::from_iter(altered.map(|column| (column.number, Some(column))));
-        candidates.extend(self.dropped.iter().map(|number| (*number, None)));
+            BTreeMap::from_iter(altered.map(|column| (column.number, Identity::Certain(column))));
+        candidates.extend(self.dropped.iter().map(|number| (*number, Identity::Gone)));
         let settled = |name: &&str| self.column(name).filter(|column| column.is_settled);
-        let mut paired = Vec::from_iter(names.iter().map(settled));
-        let ends = Vec::from_iter(
-            paired
-                .iter()
-                .flatten()
-                .map(|column| column.number)
-                .chain([u16::MAX]),
-        );
-        for (open, end) in paired.split_mut(Option::is_some).zip(ends) {
-            let later = candidates.split_off(&end);
+        let anchors = names.iter().filter_map(settled).map(Some).chain([None]);
+        let mut paired = Vec::new();
+        for (open, anchor) in names.split(|name| settled(name).is_some()).zip(anchors) {
+            let later = candidates.split_off(&anchor.map_or(u16::MAX, |column| column.number));
             if candidates.len() == open.len() {
-                open.copy_from_slice(&Vec::from_iter(candidates.into_values()));
+                paired.extend(candidates.into_values());
+            } else {
+                paired.extend(
+                    open.iter()
+                        .enumerate()
+                        .map(|(nth, name)| self.check_name(name, nth, &candidates)),
+                );
             }
+            paired.extend(anchor.map(Identity::Certain));
             candidates = later;
         }
         paired
+    }
+
+    /// Rules out today's column of a name, if the columns that must precede it do not fit before the `nth` place.
+    fn check_name(
+        &self,
+        name: &str,
+        nth: usize,
+        candidates: &BTreeMap<u16, Identity<'_>>,
+    ) -> Identity<'_> {
+        let Some(column) = self.column(name) else {
+            return Identity::Unknown;
+        };
+        let earlier = candidates.range(..column.number).filter(|(_, other)| matches!(other, Identity::Certain(other) if other.is_published && !other.is_generated));
+        if candidates.contains_key(&column.number) && earlier.count() <= nth {
+            Identity::Unknown
+        } else {
+            Identity::Gone
+        }
     }
 
     /// Puts the flagged columns of a key into the order of today's key, if that has as many.

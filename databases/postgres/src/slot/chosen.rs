@@ -3,7 +3,7 @@
 //! A change that lacks the name of a chosen column passes only if the caller or the catalog tells why. A drop and an add
 //! may be a rename, and a guess would confirm the change without its value.
 
-use super::access::{Access, CurrentColumn};
+use super::access::{Access, Identity};
 use super::state::{Member, Publication, SlotName};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
@@ -52,46 +52,53 @@ pub(super) enum Place {
 }
 
 impl ChosenColumn {
-    /// Looks for the column among the `names` of a change. `certain` is their [pairing](Access::pair).
+    /// Looks for the column among the `names` of a change.
     pub(super) fn find(
         &self,
         access: &Access,
         names: &[&str],
-        certain: &[Option<&CurrentColumn>],
+        identities: &[Identity<'_>],
     ) -> Place {
-        let position_of = |wanted: &str| names.iter().position(|name| *name == wanted);
         let if_readable =
-            |position: usize| match access.may_read(names[position], certain[position]) {
+            |position: usize| match access.may_read(names[position], identities[position]) {
                 Some(true) => Place::At(position),
                 _ => Place::Hidden,
             };
-        if let Some(position) = position_of(&self.name) {
-            return if_readable(position);
-        }
         let by_number = access.column_at(self.table, self.number);
-        let Some(column) = access.column(&self.name).or(by_number) else {
-            return Place::Dropped;
-        };
+        let column = access.column(&self.name).or(by_number);
         // The caller knew nothing of a migration after the consumer's start.
-        let is_as_chosen =
-            column.name == self.name && by_number.is_none_or(|same| same.name == self.name);
+        let is_as_chosen = by_number
+            .or(column)
+            .is_some_and(|same| same.name == self.name);
         let former_names = if is_as_chosen {
             &self.former_names[..]
         } else {
             &[]
         };
-        let paired = certain
-            .iter()
-            .position(|other| other.is_some_and(|other| other.number == column.number));
-        let in_any_case = |wanted: &str| {
-            names
-                .iter()
-                .position(|name| name.eq_ignore_ascii_case(wanted) && !access.has_column(name))
-        };
         let named = former_names
             .iter()
             .flatten()
-            .find_map(|name| position_of(name).or_else(|| in_any_case(name)));
+            .find_map(|name| find_former(access, names, name));
+        if let Some(position) = names.iter().position(|name| *name == self.name) {
+            let is_meant = match identities[position] {
+                Identity::Certain(other) => {
+                    other.name == self.name
+                        || by_number.is_some_and(|same| same.number == other.number)
+                }
+                // Tools change a type by a drop and an add under one name.
+                Identity::Gone => named.is_none(),
+                Identity::Unknown => true,
+            };
+            if is_meant {
+                return if_readable(position);
+            }
+        }
+        let Some(column) = column else {
+            return Place::Dropped;
+        };
+        let paired = identities.iter().position(
+            |other| matches!(other, Identity::Certain(other) if other.number == column.number),
+        );
         match (named, paired) {
             (Some(position), _) if access.hides_nothing() => Place::At(position),
             (Some(_), _) if named != paired => Place::Hidden,
@@ -102,6 +109,15 @@ impl ChosenColumn {
             _ => Place::Unknown,
         }
     }
+}
+
+/// The catalog cannot spell a name that is gone, so its case does not count.
+fn find_former(access: &Access, names: &[&str], wanted: &str) -> Option<usize> {
+    let is_similar = |name: &&str| name.eq_ignore_ascii_case(wanted) && !access.has_column(name);
+    names
+        .iter()
+        .position(|name| *name == wanted)
+        .or_else(|| names.iter().position(is_similar))
 }
 
 pub(super) async fn find_chosen(

@@ -26,6 +26,14 @@ struct Table {
     has_warned_of_identity: bool,
 }
 
+/// A table, as one transaction has it.
+#[derive(Clone, Debug)]
+pub(super) struct Described {
+    pub(super) commit: u64,
+    pub(super) oid: u32,
+    pub(super) relation: Relation,
+}
+
 pub(super) struct Decoder {
     wants_prev: bool,
     tables: HashMap<u32, Table>,
@@ -109,6 +117,15 @@ impl Decoder {
         let table = self.tables.get_mut(&oid).ok_or_else(Error::malformed)?;
         table.shape = Some(table.relation.shape(grant)?);
         Ok(())
+    }
+
+    pub(super) fn describe(&self, oid: u32) -> Option<Described> {
+        let relation = self.tables.get(&oid)?.relation.clone();
+        Some(Described {
+            commit: self.transaction.commit,
+            oid,
+            relation,
+        })
     }
 
     pub(super) fn forget_grants(&mut self) {

@@ -123,6 +123,24 @@ fn check_table(table: &Table) -> Result<(), Error> {
         .map_or(Ok(()), |obstacle| Err(Error::NoSlot(obstacle)))
 }
 
+/// The changes of a partition come under the keys of its parent, so the other rows in a copy would stay for ever.
+fn require_unrelated(table: &Table, publication: &Publication) -> Result<(), Error> {
+    for member in &publication.members {
+        let name = member.name();
+        if member.partitions.contains(&table.oid) {
+            return Err(table.unfit(format!(
+                "its changes come as those of {name}: load that table"
+            )));
+        }
+        if table.descendants.contains(&member.oid) {
+            return Err(table.unfit(format!(
+                "the slot has its partition {name}: remove that, and give --table and --state"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Whether the slot has a state that its consumer cannot have in full.
 fn is_load_due(state: &State, new_tables: &[Table]) -> bool {
     let Some(publication) = &state.publication else {
@@ -154,7 +172,7 @@ impl Installer {
     async fn load_partly(&mut self, tables: &[u32]) -> Result<(), Error> {
         let whole = |cause: &str| {
             Error::invalid(format!(
-                "cannot load single tables of slot {}, because {cause}: give --table and --state instead",
+                "cannot load single tables of slot {}, because {cause}: give --state instead, with --table for new ones",
                 self.name
             ))
         };
@@ -181,6 +199,9 @@ impl Installer {
                 "table {} is new, and needs a load too: name it with --load",
                 table.name
             )));
+        }
+        for table in &self.new_tables {
+            require_unrelated(table, publication)?;
         }
         if !publication.is_own {
             return Err(self.ask_owner("only the owner of the slot's publication can order a load"));

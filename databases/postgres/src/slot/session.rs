@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::chosen::FormerName;
-use super::decoder::Decoder;
+use super::decoder::{Decoder, Described};
 use super::event::SlotEvent;
 use super::load::{Load, Request};
 use super::monitor::{Metrics, SlotMonitor};
@@ -51,6 +51,8 @@ pub(super) struct Options {
     pub(super) wants_prev: bool,
     pub(super) page_rows: usize,
     pub(super) former_names: Vec<FormerName>,
+    /// The table of the change that has stopped an earlier consumer.
+    pub(super) stopped_at: Arc<Mutex<Option<Described>>>,
 }
 
 pub(super) struct Session {
@@ -74,6 +76,7 @@ pub(super) struct Session {
     metrics: watch::Sender<Metrics>,
     /// Why the last change cannot be passed.
     obstacle: Option<Error>,
+    stopped_at: Arc<Mutex<Option<Described>>>,
     /// The request in the current transaction.
     request: Option<Request>,
     outbox: Outbox,
@@ -106,8 +109,14 @@ impl Session {
         if let Some(process) = slot.process {
             return Err(in_use(&name, process));
         }
-        let rights =
+        let mut rights =
             Rights::check(&mut db, &plan, &options.former_names, publication, &name).await?;
+        let stopped_at = options.stopped_at.lock().clone();
+        if let Some(table) = stopped_at.filter(|table| table.commit >= slot.confirmed) {
+            // Each attempt would repeat the lines before that change which a load or its transaction keeps unconfirmed.
+            let grant = rights.get(&mut db, table.oid, &table.relation.name).await?;
+            table.relation.shape(&grant)?;
+        }
         let [present] = db
             .query_one(&format!("{PREAMBLE} SELECT {END_OF_LOG}"))
             .await?;
@@ -132,6 +141,7 @@ impl Session {
             page_rows: Arc::new(options.page_rows.into()),
             metrics: watch::Sender::default(),
             obstacle: None,
+            stopped_at: options.stopped_at,
             request: None,
             outbox: Outbox::default(),
             is_in_transaction: false,
@@ -283,6 +293,7 @@ impl Session {
                     let grant = self.rights.get(&mut self.db, oid, name).await?;
                     if let Err(error) = self.decoder.grant(oid, &grant) {
                         self.obstacle = Some(error);
+                        *self.stopped_at.lock() = self.decoder.describe(oid);
                         return Ok(());
                     }
                 }

@@ -3,7 +3,7 @@
 use kvwatch_rows::encoding::{CellRef, print_column, table_prefix, write_cell};
 use serde::Deserialize;
 
-use super::access::{Access, CurrentColumn};
+use super::access::{Access, Identity};
 use super::chosen::Place;
 use super::rights::Grant;
 use crate::catalog::name::Name;
@@ -13,6 +13,7 @@ use crate::pgoutput::Datum;
 use crate::warning::warn_once;
 
 /// A table, as the stream describes it.
+#[derive(Clone, Debug)]
 pub(super) struct Relation {
     pub(super) name: Name,
     /// Its `relreplident`. `FULL` flags all columns, and `DEFAULT` the primary key.
@@ -22,7 +23,7 @@ pub(super) struct Relation {
     pub(super) is_current: bool,
 }
 
-#[derive(Clone, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub(super) struct Column {
     pub(super) name: String,
     /// The oid of its type, or of a domain's base type.
@@ -61,8 +62,15 @@ impl Relation {
         let access = grant.access;
         access.check(&self.name)?;
         let names = Vec::from_iter(self.columns.iter().map(|column| &*column.name));
-        let certain = if self.is_current {
-            names.iter().map(|name| access.column(name)).collect()
+        let identities = if self.is_current {
+            names
+                .iter()
+                .map(|name| {
+                    access
+                        .column(name)
+                        .map_or(Identity::Unknown, Identity::Certain)
+                })
+                .collect()
         } else {
             access.pair(&names)
         };
@@ -85,9 +93,9 @@ impl Relation {
                 self.name
             ));
         }
-        let mut shown = self.place_chosen(grant, &names, &certain)?;
+        let mut shown = self.place_chosen(grant, &names, &identities)?;
         let mut positions = Vec::from_iter(shown.iter().map(|(position, _)| *position));
-        let mut others = self.shown_by_name(grant, &names, &certain, todays_key.as_deref());
+        let mut others = self.shown_by_name(grant, &names, &identities, todays_key.as_deref());
         others.retain(|position| !positions.contains(position));
         shown.extend(others.iter().map(|position| (*position, names[*position])));
         shown.sort_unstable();
@@ -113,7 +121,7 @@ impl Relation {
         &self,
         grant: &Grant<'_>,
         names: &[&str],
-        certain: &[Option<&CurrentColumn>],
+        identities: &[Identity<'_>],
         todays_key: Option<&[usize]>,
     ) -> Vec<usize> {
         let Grant { access, chosen, .. } = grant;
@@ -122,11 +130,15 @@ impl Relation {
             let was_primary = self.identity == b'd' && self.columns[*position].is_flagged;
             let is_primary =
                 access.has_primary_key && todays_key.is_some_and(|key| key.contains(position));
-            chosen.contains(names[*position])
+            let is_placed = grant
+                .named
+                .iter()
+                .any(|column| column.name == names[*position]);
+            (chosen.contains(names[*position]) && !is_placed)
                 || (is_primary && (was_primary || access.has_column(names[*position])))
         };
         let is_readable = |position: &usize| {
-            access.may_read(names[*position], certain[*position]).unwrap_or_else(|| {
+            access.may_read(names[*position], identities[*position]).unwrap_or_else(|| {
                 warn_once(&format!(
                     "earlier changes of table {} come without column {:?}: it is gone, and the role may not read all columns",
                     self.name, names[*position]
@@ -145,12 +157,22 @@ impl Relation {
         &self,
         grant: &Grant<'g>,
         names: &[&str],
-        certain: &[Option<&CurrentColumn>],
+        identities: &[Identity<'_>],
     ) -> Result<Vec<(usize, &'g str)>, Error> {
         let mut places = Vec::new();
         for column in grant.named {
             let name = &*column.name;
-            match column.find(grant.access, names, certain) {
+            if let Some(today) = grant
+                .access
+                .column_at(column.table, column.number)
+                .filter(|today| today.name != name)
+            {
+                warn_once(&format!(
+                    "column {name:?} of table {} is now called {:?}: change --columns, because the next connection needs that name",
+                    self.name, today.name
+                ));
+            }
+            match column.find(grant.access, names, identities) {
                 Place::At(position) => places.push((position, name)),
                 Place::New => {}
                 Place::Hidden => return Err(self.unfit(format!(
@@ -158,8 +180,7 @@ impl Relation {
                      dropped, consume the change as a role that may read all columns"
                 ))),
                 Place::Dropped => return Err(self.unfit(format!(
-                    "the chosen column {name:?} was dropped: leave it out, or choose its successor, as in `{}`",
-                    self.flag("SUCCESSOR", name)
+                    "the chosen column {name:?} was dropped: in the list of --columns, leave it out, or replace it by `SUCCESSOR:={name}`"
                 ))),
                 Place::Unknown => return Err(self.explain_doubt(grant.access, name, names)),
             }
@@ -170,8 +191,7 @@ impl Relation {
     fn explain_doubt(&self, access: &Access, chosen: &str, names: &[&str]) -> Error {
         if !access.has_column(chosen) {
             return self.unfit(format!(
-                "the chosen column {chosen:?} was renamed beside another migration: choose it as in `{}`",
-                self.flag("NEW_NAME", chosen)
+                "the chosen column {chosen:?} was renamed beside another migration: in the list of --columns, replace it by `NEW_NAME:={chosen}`"
             ));
         }
         let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));
@@ -181,14 +201,9 @@ impl Relation {
             format!("{gone:?}, which the table no longer has")
         };
         self.unfit(format!(
-            "its next change lacks the chosen column {chosen:?}, and has {others}. Name the old column as in `{}`, or \
-             write `{chosen}:=` if the column is new",
-            self.flag(chosen, "OLD_NAME")
+            "its next change lacks the chosen column {chosen:?}, and has {others}. In the list of --columns, replace it by \
+             `{chosen}:=OLD_NAME`, or by `{chosen}:=` if the column is new"
         ))
-    }
-
-    fn flag(&self, column: &str, former_name: &str) -> String {
-        format!("--columns {}={column}:={former_name}", self.name)
     }
 
     fn require_shown_key(

@@ -147,7 +147,8 @@ async fn remove_whole(
 pub(super) fn warn_of_gap(name: &SlotName, cause: Option<String>) {
     if let Some(cause) = cause {
         tracing::warn!(
-            "slot {name} may have missed changes, because {cause}. Its consumers no longer stop for that"
+            "slot {name} may have missed changes, because {cause}. Its consumers no longer stop for that. A replaced \
+             table returns only if `install --table` names it"
         );
     }
 }

@@ -64,7 +64,8 @@ impl Session {
             }
             Request::Next(cursor) => cursor,
         };
-        if !cursor.queued.is_empty() {
+        // A later whole load has erased the orders of single tables.
+        if matches!(self.state.order(), Order::At(whole) if whole < commit) {
             // A forged cursor truncates no table that the owner has not ordered.
             let orders = self.state.partial_orders();
             cursor.queued.retain(|table| orders.contains_key(table));
