@@ -4,11 +4,12 @@
 //! that work to the command, and removes it when the command has succeeded.
 //!
 //! ```text
-//!   work          the pending input: a backlog of lines, the whole_state, or an incremental difference
-//!     cutter        the part of a backlog that one run gets
-//!     policy        what follows a failure: a repeat, a smaller run, or the dead_letters
-//!     schedule      when the next run is due
-//!   slot          takes the place of both loops for --slot, and collects its lines in a spool
+//!   runner        the loop that applies the planner's decisions, with their notice and the dead_letters
+//!   planner       which rows the next run gets, and what follows it
+//!   work          the pending input, and the schedule on which it is due
+//!     followed      a backlog of lines, the whole_state, or an incremental difference
+//!     slot          needs no follower, and collects its lines in a spool
+//!     part          cuts a run from the lines of a backlog or a spool
 //!   launcher      starts the command
 //!   supervisor    one run: signals, the time limit, and the wait for its process group
 //!   input         the command's standard input
@@ -18,16 +19,18 @@
 //! ```
 
 mod backlog;
-mod cutter;
 mod dead_letters;
+mod followed;
 mod incremental;
 mod input;
 mod launcher;
 mod marker;
+mod notice;
 mod part;
-mod policy;
+mod planner;
 mod program;
 mod record;
+mod runner;
 mod schedule;
 mod slot;
 mod spool;
@@ -37,24 +40,23 @@ mod whole_state;
 mod work;
 
 use std::cell::RefCell;
-use std::future::ready;
 use std::path::Path;
 use std::pin::pin;
 use std::process;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::sleep;
 
 use self::backlog::Backlog;
+use self::followed::{Followed, FollowedWork};
 use self::incremental::{Existing, Incremental};
-use self::input::{Content, Input};
 use self::launcher::{End, Launcher};
-use self::schedule::Retry;
-use self::supervisor::{Failure, Outcome};
-use self::system::Job;
+use self::runner::Runner;
+use self::slot::SlotFeed;
+use self::supervisor::Failure;
 use self::whole_state::WholeState;
-use self::work::{Rest, Verdict, Work, WorkError};
+use self::work::WorkError;
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Effect, Keeper, Plan, follow};
@@ -62,13 +64,6 @@ use crate::os::stop::Stop;
 use crate::terminal::say;
 
 const REBUILD_PAUSE: Duration = Duration::from_secs(1);
-
-struct Runner<'a> {
-    args: &'a Run,
-    work: &'a RefCell<dyn Work>,
-    keeper: &'a RefCell<Keeper>,
-    launcher: Launcher<'a>,
-}
 
 pub(crate) async fn run(args: Run, stop: Stop) -> Result<(), Error> {
     program::check(&args.command)?;
@@ -89,9 +84,6 @@ pub(crate) async fn run(args: Run, stop: Stop) -> Result<(), Error> {
 
 /// Starts a second time, with a new ledger, if the ledger turns out to be damaged.
 async fn start_or_rebuild(args: &Run, stop: Stop) -> Result<End, Error> {
-    if let Some(name) = &args.follow.slot {
-        return slot::run(args, name, stop).await;
-    }
     let mut result = start(args, Existing::Keep, stop.clone()).await;
     if let Err(WorkError::DamagedLedger(reason)) = &result {
         say(reason);
@@ -126,6 +118,15 @@ async fn rebuild(args: &Run, stop: Stop) -> Result<End, WorkError> {
 }
 
 async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkError> {
+    if let Some(name) = &args.follow.slot {
+        let feed = SlotFeed::new(args, name)?;
+        // The slot itself is the position.
+        let keeper = RefCell::new(Keeper::open(None, Effect::Handled)?);
+        let launcher = Launcher::new(args, None, stop)?;
+        return Runner::new(args, feed, &keeper, launcher, usize::MAX)?
+            .run()
+            .await;
+    }
     let effect = if args.incremental {
         Effect::InLedger
     } else if args.whole_state {
@@ -136,24 +137,23 @@ async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkErro
     let mut keeper = Keeper::open(args.follow.position.clone(), effect)?;
     let position = keeper.path().map(Path::to_owned);
     let launcher = Launcher::new(args, position.clone(), stop.clone())?;
-    let work: &RefCell<dyn Work> = match (effect, &position) {
+    let mut limit = usize::MAX;
+    let work: &RefCell<dyn FollowedWork> = match (effect, &position) {
         (Effect::InLedger, Some(path)) => {
-            &RefCell::new(Incremental::open(args, path, &mut keeper, ledger)?)
+            let incremental = Incremental::open(args, path, &mut keeper, ledger)?;
+            limit = incremental.stored_limit;
+            &RefCell::new(incremental)
         }
         (Effect::Never, _) => &RefCell::new(WholeState::new(args)),
-        _ => &RefCell::new(Backlog::new(args)?),
+        _ => &RefCell::new(Backlog::new(args)),
     };
     let keeper = &RefCell::new(keeper);
     let has_follower_failed = launcher.has_follower_failed.clone();
     let follower_ended = Notify::new();
-    let mut runner = Runner {
-        args,
-        work,
-        keeper,
-        launcher,
-    };
+    let feed = Followed::new(work, args.once, &follower_ended);
+    let runner = Runner::new(args, feed, keeper, launcher, limit)?;
     let plan = Plan::for_run(args);
-    let mut running = pin!(runner.run(&follower_ended));
+    let mut running = pin!(runner.run());
     tokio::select! {
         biased;
         result = &mut running => result,
@@ -163,131 +163,6 @@ async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkErro
             let end = running.await?;
             followed?;
             Ok(end)
-        }
-    }
-}
-
-impl Runner<'_> {
-    async fn run(&mut self, follower_ended: &Notify) -> Result<End, WorkError> {
-        if let Outcome::Stopped = self.launcher.finish_earlier_run().await? {
-            return Ok(End::Stopped);
-        }
-        if self.args.once {
-            self.catch_up(follower_ended).await
-        } else {
-            self.repeat().await
-        }
-    }
-
-    /// Runs the command whenever it is due, until a signal arrives or the follower fails.
-    async fn repeat(&mut self) -> Result<End, WorkError> {
-        while self.launcher.idle(due(self.work)).await.is_some() {
-            if let Some(end) = self.step().await? {
-                return Ok(end);
-            }
-        }
-        Ok(End::Stopped)
-    }
-
-    /// Waits for all work up to the present, and runs the command until that is done or a run fails.
-    async fn catch_up(&mut self, follower_ended: &Notify) -> Result<End, WorkError> {
-        if self
-            .launcher
-            .idle(follower_ended.notified())
-            .await
-            .is_none()
-        {
-            return Ok(End::Stopped);
-        }
-        while self.work.borrow().due().is_some() {
-            if self.launcher.idle(ready(())).await.is_none() {
-                return Ok(End::Stopped);
-            }
-            if let Some(end) = self.step().await? {
-                return Ok(end);
-            }
-        }
-        Ok(End::CaughtUp)
-    }
-
-    /// Runs the command once, with the work that is next. A full disk before or after it is a failure.
-    async fn step(&mut self) -> Result<Option<End>, WorkError> {
-        let stop = self.launcher.stop.clone();
-        let _held = stop.hold().await;
-        match self.attempt().await {
-            Err(WorkError::Other(Error::Unavailable(reason))) => {
-                Ok(self.fail(Failure::new(reason), &Retry::default()))
-            }
-            end => end,
-        }
-    }
-
-    fn fail(&self, failure: Failure, retry: &Retry) -> Option<End> {
-        if retry.is_final(self.args) {
-            return Some(End::failed(failure, retry));
-        }
-        self.work
-            .borrow_mut()
-            .schedule()
-            .note_failure(&failure.reason, retry);
-        None
-    }
-
-    async fn attempt(&mut self) -> Result<Option<End>, WorkError> {
-        let received = self.keeper.borrow().received();
-        let outcome = match self.start_command() {
-            Ok(Some((job, input))) => self.launcher.supervise(job, input).await,
-            Ok(None) => Outcome::Succeeded,
-            Err(error) => {
-                self.work.borrow_mut().finish(Verdict::Abandoned)?;
-                return Err(error);
-            }
-        };
-        let rest = self.work.borrow_mut().finish(match &outcome {
-            Outcome::Succeeded => Verdict::Handled,
-            Outcome::Failed(failure) => Verdict::Failed(failure.cause),
-            Outcome::Stopped => Verdict::Abandoned,
-        })?;
-        let mut keeper = self.keeper.borrow_mut();
-        match (rest, outcome) {
-            (Rest::Retry(retry), Outcome::Failed(failure)) => return Ok(self.fail(failure, &retry)),
-            (Rest::Retry(_), _) => return Ok(Some(End::Stopped)),
-            (Rest::Nothing, _) => received.map_or(Ok(()), |received| keeper.confirm(received))?,
-            (Rest::Remainder(passed), _) => {
-                self.work.borrow_mut().schedule().note_remainder();
-                passed.map_or(Ok(()), |revision| keeper.confirm_up_to(revision))?;
-            }
-        }
-        self.work.borrow_mut().schedule().note_success();
-        Ok(None)
-    }
-
-    /// Starts the command, unless the next work has no lines.
-    fn start_command(&self) -> Result<Option<(Job, Input)>, WorkError> {
-        let mut work = self.work.borrow_mut();
-        let mut keeper = self.keeper.borrow_mut();
-        work.schedule().note_start();
-        let portion = work.begin(keeper.stamp())?;
-        if portion.lines.is_empty() {
-            return Ok(None);
-        }
-        keeper.begin_run(portion.repeat)?;
-        let started = self.launcher.start(&Content::from_memory(&portion.lines));
-        Ok(Some(started.map_err(Error::Unavailable)?))
-    }
-}
-
-/// Waits until the next run is due.
-async fn due(work: &RefCell<dyn Work>) {
-    let changed = work.borrow_mut().schedule().changed();
-    loop {
-        let due = work.borrow().due();
-        match due {
-            None => changed.notified().await,
-            Some(due) if due.elapsed().is_zero() => {
-                _ = timeout_at(due.into(), changed.notified()).await;
-            }
-            Some(_) => return,
         }
     }
 }

@@ -1,16 +1,17 @@
 //! The lines that the command has not yet handled.
 
-use std::borrow::Cow;
+use std::mem;
 use std::time::Instant;
 
 use kvwatch::Batch;
 use kvwatch::mirror::View;
 
-use super::cutter::Cutter;
+use super::followed::FollowedWork;
 use super::input::Content;
 use super::part::Part;
-use super::schedule::{Retry, Schedule};
-use super::work::{Portion, Rest, Verdict, Work, WorkError};
+use super::planner::{self, Effect};
+use super::schedule::Schedule;
+use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{AT_START, Intake, Lines, Output, Repeat};
@@ -29,35 +30,31 @@ pub(super) struct Backlog {
     lines: Lines<Vec<u8>>,
     /// The size of the handled lines at the start of the buffer. All other offsets count from there.
     handled: usize,
-    cutter: Cutter,
+    ending: Lines<Vec<u8>>,
+    is_replaced: bool,
     max_bytes: usize,
     /// The offset at which the last reset or state ends, or 0.
     reset_end: usize,
     /// The size of the last state among the lines. It does not count, because a reset would bring it again.
     state_bytes: usize,
-    running: Option<Running>,
+    /// The lines that the command has.
+    running: Option<Part>,
     schedule: Schedule,
 }
 
-struct Running {
-    /// The first lines, which the command has. `None` if they were dropped meanwhile.
-    part: Option<Part>,
-    /// Whether those were all lines.
-    is_last: bool,
-}
-
 impl Backlog {
-    pub(super) fn new(args: &Run) -> Result<Self, Error> {
-        Ok(Self {
+    pub(super) fn new(args: &Run) -> Self {
+        Self {
             handled: 0,
-            cutter: Cutter::new(args)?,
+            ending: Lines::new(Vec::new(), false, &args.follow),
+            is_replaced: false,
             lines: Lines::new(Vec::new(), false, &args.follow),
             max_bytes: args.max_backlog,
             reset_end: 0,
             state_bytes: 0,
             running: None,
             schedule: Schedule::new(args),
-        })
+        }
     }
 
     fn lines(&self) -> &[u8] {
@@ -80,10 +77,7 @@ impl Backlog {
         let is_above = self.lines().len().saturating_sub(uncounted) > self.max_bytes;
         if is_above {
             self.remove(self.lines().len());
-            self.cutter.forget_lines();
-            if let Some(running) = &mut self.running {
-                running.part = None;
-            }
+            self.is_replaced = true;
         }
         is_above
     }
@@ -100,49 +94,46 @@ impl Work for Backlog {
         &mut self.schedule
     }
 
-    fn due(&self) -> Option<Instant> {
-        // Dropped lines leave nothing until their reset arrives.
-        self.schedule.due().filter(|_| !self.lines().is_empty())
+    fn take_replaced(&mut self) -> bool {
+        mem::take(&mut self.is_replaced)
     }
 
-    fn begin(&mut self, _: Option<&str>) -> Result<Portion<'_>, WorkError> {
-        let waiting = &self.lines.out[self.handled..];
-        let (part, ending) = self.cutter.begin(&Content::from_memory(waiting))?;
-        let mut lines = Cow::from(&waiting[..part.bytes as usize]);
-        self.running = Some(Running {
-            part: Some(part),
-            is_last: lines.len() == waiting.len(),
-        });
-        if !ending.is_empty() {
-            lines.to_mut().extend_from_slice(ending);
+    fn begin(&mut self, run: planner::Run, _: Option<&str>) -> Result<Portion, WorkError> {
+        let waiting = Content::from_memory(&self.lines.out[self.handled..]);
+        let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
+        self.running = Some(part);
+        let repeat = if self.reset_end == 0 {
+            Repeat::Changes
+        } else {
+            Repeat::Reset
+        };
+        Ok(Portion { repeat, ..portion })
+    }
+
+    fn content<'a>(&'a self, composed: &'a [u8]) -> Content<'a> {
+        let bytes = self.running.unwrap_or_default().bytes as usize;
+        Content {
+            spooled: None,
+            memory: [&self.lines()[..bytes], composed],
         }
-        Ok(Portion {
-            lines,
-            repeat: if self.reset_end == 0 {
-                Repeat::Changes
-            } else {
-                Repeat::Reset
-            },
-        })
     }
 
-    fn finish(&mut self, verdict: Verdict) -> Result<Rest, WorkError> {
-        let Some(Running { part, is_last }) = self.running.take() else {
-            return Ok(Rest::Retry(Retry::default()));
+    fn finish(&mut self, portion: &Portion, effect: Effect, _: usize) -> Result<Rest, WorkError> {
+        let Some(handled) = self
+            .running
+            .take()
+            .and_then(|part| part.leaving(portion, effect))
+        else {
+            return Ok(Rest::Remainder(None));
         };
-        let handled = match (part, verdict) {
-            (Some(part), Verdict::Handled) => {
-                self.cutter.note_success(part);
-                part
-            }
-            (Some(part), Verdict::Failed(cause)) => match self.cutter.note_failure(part, cause)? {
-                Ok(set_aside) => set_aside,
-                Err(retry) => return Ok(Rest::Retry(retry)),
-            },
-            (None, Verdict::Handled) if is_last => return Ok(Rest::Nothing),
-            (None, Verdict::Handled) => return Ok(Rest::Remainder(None)),
-            _ => return Ok(Rest::Retry(Retry::default())),
-        };
+        let is_last = portion.extent.has_all_rows;
+        if portion.extent.is_outdated {
+            return Ok(if is_last {
+                Rest::Nothing
+            } else {
+                Rest::Remainder(None)
+            });
+        }
         self.remove(handled.bytes as usize);
         let is_whole = handled.groups > 0;
         if is_last && is_whole {
@@ -152,6 +143,13 @@ impl Work for Backlog {
         Ok(Rest::Remainder(
             handled.revision.filter(|_| is_whole && self.reset_end == 0),
         ))
+    }
+}
+
+impl FollowedWork for Backlog {
+    fn due(&self) -> Option<Instant> {
+        // Dropped lines leave nothing until their reset arrives.
+        self.schedule.due().filter(|_| !self.lines().is_empty())
     }
 }
 

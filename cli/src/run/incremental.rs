@@ -13,15 +13,13 @@
 //! The ledger always describes the command's rows, so a state can replace all work that waits. A ledger whose stamp the
 //! position file lacks may have missed a run: one of the files was restored, or the flag was left out. It is replaced,
 //! and a new ledger begins with a `reset`.
-//!
-//! The [`Policy`] shrinks runs that fail, down to one row. From there, a [`Detour`] looks for a way past that row.
 
 mod compose;
-mod conclude;
-mod detour;
 mod ledger;
 mod order;
 mod queue;
+#[cfg(test)]
+mod tests;
 
 use std::mem;
 use std::path::{Path, PathBuf};
@@ -31,22 +29,20 @@ use bytes::Bytes;
 use kvwatch::mirror::View;
 use kvwatch::{Batch, EventRef, Revision};
 
-use self::detour::{Detour, Step};
-use self::ledger::{Edit, Ledger, LedgerError, Phase, Update};
+use self::ledger::{Ledger, LedgerError, Phase, Update};
 use self::order::Tables;
 use self::queue::{Change, Queue};
 use super::backlog::TOO_LARGE;
-use super::policy::{Policy, USUAL_ROWS};
-use super::schedule::{Retry, Schedule};
-use super::work::{Portion, Rest, Verdict, Work, WorkError};
+use super::followed::FollowedWork;
+use super::part::nth_line;
+use super::planner::{self, Edit, Effect, Extent, USUAL_ROWS, Waiting};
+use super::schedule::Schedule;
+use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{AT_START, Intake, Keeper, Lines, Output, Repeat};
 use crate::source::Origin;
 use crate::terminal::say;
-
-/// The largest limit on the rows of a run, without `--max-rows`.
-const MAX_ROWS: usize = 100_000;
 
 /// What a start does with the ledger that it finds.
 #[derive(Clone, Copy)]
@@ -65,16 +61,12 @@ pub(super) struct Incremental {
     /// The state whose difference waits.
     state: Option<State>,
     queue: Queue,
-    tables: Tables,
-    policy: Policy,
+    is_replaced: bool,
+    /// The limit on rows that the last start has left.
+    pub(super) stored_limit: usize,
     max_backlog: usize,
-    max_rows: Option<usize>,
-    split: Option<Split>,
-    /// Whether `reset` and `ready` get runs of their own, because one of them was refused together with a row.
-    isolates_rows: bool,
     /// A transaction whose last row was set aside. The command may wait for its `commit` line.
     owed_commit: Option<Revision>,
-    detour: Detour,
     attempt: Option<Attempt>,
     /// Whether the follower has been past its start.
     has_started: bool,
@@ -90,37 +82,17 @@ struct State {
     is_compared: bool,
 }
 
-/// A transaction that has failed by itself, and comes in parts.
-#[derive(Clone, Copy)]
-struct Split {
-    revision: Revision,
-    has_timed_out: bool,
-}
-
 struct Attempt {
-    step: Step,
-    /// Whether a state has replaced the queue meanwhile.
-    is_outdated: bool,
-    /// The number of rows in the queue at its start.
-    waiting: usize,
+    run: planner::Run,
     updates: Vec<Update>,
+    /// The number of those that end in it.
+    transactions: usize,
     earlier_phase: Phase,
     /// The phase after a success.
     phase: Phase,
-    /// The limit on rows that applied to it.
-    limit: usize,
-    /// That of its first row, or else its first line. Empty if the command need not run.
-    first_line: Vec<u8>,
 }
 
 impl Attempt {
-    /// The limit after a failure that the next attempt knows nothing else about.
-    fn lower_limit(&self) -> usize {
-        self.limit
-            .min(self.updates.len().max(USUAL_ROWS))
-            .div_ceil(4)
-    }
-
     /// The type of a line with a row.
     fn kind(&self) -> &'static str {
         if self.phase == Phase::Ready {
@@ -154,14 +126,10 @@ impl Incremental {
             reset_reason,
             state: None,
             queue: Queue::default(),
-            tables: Tables::default(),
-            policy: Policy::new(args, header.max_rows, MAX_ROWS)?,
+            is_replaced: false,
+            stored_limit: header.max_rows,
             max_backlog: args.max_backlog,
-            max_rows: args.max_rows.map(usize::from),
-            split: None,
-            isolates_rows: false,
             owed_commit: None,
-            detour: Detour::default(),
             attempt: None,
             has_started: false,
             schedule: Schedule::new(args),
@@ -173,7 +141,7 @@ impl Incremental {
     }
 
     fn push(&mut self, event: EventRef<'_>) -> Result<(), Error> {
-        let has_rows = self.tables.has_rows;
+        let has_rows = self.queue.tables.has_rows;
         self.lines.change(&event, has_rows)?;
         // A copy does not keep the event's value in memory.
         let key = Bytes::copy_from_slice(event.key());
@@ -193,19 +161,63 @@ impl Incremental {
     /// Drops the waiting work. A state must follow.
     fn clear(&mut self) {
         self.state = None;
-        self.queue = Queue::default();
-        self.split = None;
-        self.detour = Detour::default();
-        if let Some(attempt) = &mut self.attempt {
-            attempt.is_outdated = true;
+        self.queue.clear();
+        self.is_replaced = true;
+    }
+
+    /// Compares the newest rows instead, because the difference may have many more values that were corrected since.
+    fn renew_difference(&mut self) {
+        if let Some(state) = self
+            .state
+            .take_if(|_| !self.queue.may_cascade(self.queue.len()))
+        {
+            self.clear();
+            self.state = Some(State {
+                view: state.newest.clone(),
+                is_compared: false,
+                ..state
+            });
+        }
+    }
+
+    fn remove_first(&mut self, attempt: &Attempt) {
+        self.queue.remove_first(attempt.updates.len());
+        if attempt.phase == Phase::Ready && self.queue.difference_len() == 0 {
+            self.state = None;
+        }
+    }
+
+    /// Records what the command has. Any other row of the run stays unknown, so the next comparison brings it again.
+    fn confirm(
+        &mut self,
+        attempt: &Attempt,
+        effect: Effect,
+        limit: usize,
+    ) -> Result<(), LedgerError> {
+        match effect {
+            Effect::Done
+            | Effect::Tried {
+                may_be_undone: false,
+            } => self.ledger.confirm(&attempt.updates, attempt.phase, limit),
+            Effect::Tried {
+                may_be_undone: true,
+            } => self.ledger.confirm(&[], attempt.phase, limit),
+            // This takes back the lower limit that was stored in advance.
+            Effect::Wait => self.ledger.confirm(&[], attempt.earlier_phase, limit),
+            Effect::SetAside | Effect::Skip { .. } | Effect::Postpone { .. } | Effect::Repeat => {
+                Ok(())
+            }
         }
     }
 
     fn compare(&mut self) -> Result<(), LedgerError> {
         if let Some(state) = self.state.as_mut().filter(|state| !state.is_compared) {
             let mut keys = self.ledger.differing_keys(&state.view, state.has_rows)?;
-            self.tables
-                .deletes_first(&mut keys, |(key, _)| key, |(_, edit)| *edit == Edit::Delete);
+            self.queue.tables.deletes_first(
+                &mut keys,
+                |(key, _)| key,
+                |(_, edit)| *edit == Edit::Delete,
+            );
             self.queue.set_difference(keys);
             state.is_compared = true;
         }
@@ -218,55 +230,109 @@ impl Work for Incremental {
         &mut self.schedule
     }
 
-    fn due(&self) -> Option<Instant> {
-        self.schedule.due().filter(|_| self.has_work())
+    fn take_replaced(&mut self) -> bool {
+        mem::take(&mut self.is_replaced)
     }
 
-    fn begin(&mut self, stamp: Option<&str>) -> Result<Portion<'_>, WorkError> {
-        let header = self.compare().and_then(|()| self.ledger.header());
-        let header = header.map_err(|error| explain(&self.path, &error))?;
+    fn prepare(&mut self) -> Result<(), WorkError> {
+        self.compare().map_err(|error| explain(&self.path, &error))
+    }
+
+    fn refresh_schema(&self) {
+        self.queue.tables.refresh();
+    }
+
+    fn waiting(&self) -> Option<&dyn Waiting> {
+        Some(&self.queue)
+    }
+
+    fn begin(&mut self, run: planner::Run, stamp: Option<&str>) -> Result<Portion, WorkError> {
+        let phase = self
+            .ledger
+            .header()
+            .map_err(|error| explain(&self.path, &error))?
+            .phase;
         let mut attempt = Attempt {
-            step: self.detour.next_step(&self.queue, &self.tables),
-            is_outdated: false,
-            waiting: self.queue.len(),
+            run,
             updates: Vec::new(),
-            earlier_phase: header.phase,
-            phase: header.phase,
-            limit: self.policy.limit(),
-            first_line: Vec::new(),
+            transactions: 0,
+            earlier_phase: phase,
+            phase,
         };
         self.compose(&mut attempt)?;
-        let lines = mem::take(&mut self.lines.out);
+        let composed = mem::take(&mut self.lines.out);
+        let rows = attempt.updates.len();
         let mut repeat = Repeat::Nothing;
-        let has_reset_and_row = header.phase == Phase::Reset && !attempt.updates.is_empty();
-        if let Some(line) = lines
-            .split_inclusive(|byte| *byte == b'\n')
-            .nth(has_reset_and_row.into())
-        {
-            attempt.first_line = line.to_vec();
+        if !composed.is_empty() {
             // The lower limit is stored in advance, so that it also holds after a kill, and for the next `--once`.
             let marked = self
                 .ledger
-                .mark(&attempt.updates, stamp, attempt.lower_limit());
+                .mark(&attempt.updates, stamp, run.limit_after_kill(rows));
             repeat = Repeat::Difference(marked.map_err(|error| explain(&self.path, &error))?);
         }
-        self.policy.note_start();
+        let has_marks = attempt.phase != phase;
+        let extent = Extent {
+            rows,
+            groups: attempt.transactions,
+            starts_in_state: self.state.is_some(),
+            is_one_row: rows == 1 && !has_marks,
+            has_marks,
+            has_all_rows: rows == self.queue.len(),
+            is_outdated: false,
+        };
         self.attempt = Some(attempt);
+        let has_reset_and_row = phase == Phase::Reset && rows > 0;
         Ok(Portion {
-            lines: lines.into(),
+            extent,
+            first_line: nth_line(&composed, has_reset_and_row.into()),
+            composed,
             repeat,
         })
     }
 
-    fn finish(&mut self, verdict: Verdict) -> Result<Rest, WorkError> {
-        match (self.attempt.take(), verdict) {
-            (Some(attempt), Verdict::Handled) => return self.note_success(&attempt),
-            (Some(attempt), Verdict::Failed(cause)) => return self.note_failure(&attempt, cause),
-            // A smaller input may fit on the disk.
-            (Some(attempt), Verdict::Abandoned) => self.policy.lower_limit(attempt.lower_limit()),
-            (None, _) => {}
+    fn finish(
+        &mut self,
+        portion: &Portion,
+        effect: Effect,
+        limit: usize,
+    ) -> Result<Rest, WorkError> {
+        let attempt = self.attempt.take().expect("a run begins before it ends");
+        if !portion.first_line.is_empty() {
+            self.confirm(&attempt, effect, limit)
+                .map_err(|error| explain(&self.path, &error))?;
         }
-        Ok(Rest::Retry(Retry::default()))
+        if effect.is_success() {
+            self.owed_commit = None;
+        }
+        match effect {
+            Effect::Done if !portion.extent.is_outdated => self.remove_first(&attempt),
+            Effect::SetAside => {
+                if self.queue.first_group() == 1 {
+                    self.owed_commit = self.queue.change(0).map(|change| change.revision);
+                }
+                self.remove_first(&attempt);
+            }
+            Effect::Skip { before } => {
+                self.queue.remove_first_key(before);
+                self.renew_difference();
+            }
+            Effect::Postpone { trial, end } => self.queue.postpone(trial, end),
+            Effect::Done | Effect::Tried { .. } | Effect::Repeat | Effect::Wait => {}
+        }
+        let had_all = portion.extent.has_all_rows && attempt.phase == Phase::Ready;
+        Ok(
+            if effect.is_success() && had_all && self.owed_commit.is_none() {
+                Rest::Nothing
+            } else {
+                Rest::Remainder(None)
+            },
+        )
+    }
+}
+
+impl FollowedWork for Incremental {
+    fn due(&self) -> Option<Instant> {
+        self.schedule.due().filter(|_| self.has_work())
     }
 }
 
@@ -276,7 +342,7 @@ impl Output for Incremental {
     }
 
     fn note_watch(&mut self, origin: &Origin) {
-        self.tables = Tables::from_origin(origin);
+        self.queue.tables = Tables::from_origin(origin);
         self.has_started = true;
     }
 
@@ -290,7 +356,7 @@ impl Output for Incremental {
             say(format_args!("comparing all rows with the ledger: {reason}"));
         }
         self.clear();
-        self.tables = Tables::from_origin(origin);
+        self.queue.tables = Tables::from_origin(origin);
         self.state = Some(State {
             view: view.clone(),
             newest: view.clone(),
@@ -306,7 +372,7 @@ impl Output for Incremental {
         for transaction in batch.transactions() {
             let mut events = Vec::from_iter(transaction.iter());
             if is_polled {
-                self.tables.deletes_first(
+                self.queue.tables.deletes_first(
                     &mut events,
                     |event| event.key(),
                     |event| event.value().is_none(),

@@ -44,7 +44,7 @@ impl<'a> Content<'a> {
         }
     }
 
-    fn size(&self) -> u64 {
+    pub(super) fn size(&self) -> u64 {
         let spooled = self
             .spooled
             .as_ref()

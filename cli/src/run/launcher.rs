@@ -6,7 +6,6 @@ use tokio::sync::watch;
 
 use super::input::{Content, Input};
 use super::program;
-use super::schedule::Retry;
 use super::supervisor::{Failure, Outcome, Supervisor};
 use super::system::{Job, Signals};
 use crate::args::Run;
@@ -21,13 +20,6 @@ pub(super) enum End {
     CaughtUp,
     /// `--once` repeats no run.
     Failed(Failure),
-}
-
-impl End {
-    pub(super) fn failed(mut failure: Failure, retry: &Retry) -> Self {
-        failure.reason += &retry.detail;
-        Self::Failed(failure)
-    }
 }
 
 pub(super) struct Launcher<'a> {

@@ -3,9 +3,16 @@
 //! A *group* is a transaction with its `commit` line, a state from `reset` to `ready`, or a `reset` alone.
 
 use std::io::{self, BufRead};
+use std::mem;
 
 use kvwatch::Revision;
 use serde::Deserialize;
+
+use super::input::Content;
+use super::planner::{Cut, Effect, Extent, Run};
+use super::work::Portion;
+use crate::error::Error;
+use crate::follow::{Lines, Repeat};
 
 /// The start of each line.
 pub(super) const LINE_START: &[u8] = br#"{"type":""#;
@@ -58,6 +65,15 @@ pub(super) fn revision(line: &[u8]) -> Option<Revision> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 
+/// Returns an empty line if there are too few.
+pub(super) fn nth_line(lines: &[u8], nth: usize) -> Vec<u8> {
+    lines
+        .split_inclusive(|byte| *byte == b'\n')
+        .nth(nth)
+        .unwrap_or_default()
+        .to_vec()
+}
+
 /// Names a line in a message, without its value.
 pub(super) fn subject(line: &[u8]) -> String {
     #[derive(Default, Deserialize)]
@@ -84,14 +100,68 @@ pub(super) struct Part {
     /// That of the line after it.
     pub(super) next_revision: Option<Revision>,
     /// Whether its first line is a row of a table, or a key.
-    pub(super) starts_with_row: bool,
+    starts_with_row: bool,
     /// Whether its first line belongs to a state, which may be cut anywhere.
-    pub(super) starts_in_state: bool,
+    starts_in_state: bool,
 }
 
 impl Part {
+    /// Cuts a run from these lines. `ending` writes the `commit` that ends a part of a group.
+    pub(super) fn cut(
+        lines: &Content<'_>,
+        run: Run,
+        ending: &mut Lines<Vec<u8>>,
+    ) -> Result<(Self, Portion), Error> {
+        let Cut::Front { of_transaction, .. } = run.cut else {
+            unreachable!("lines that pass in order get no trial");
+        };
+        let measured = lines.reader().and_then(|lines| {
+            Self::measure(lines, run.limit, of_transaction.unwrap_or(usize::MAX))
+        });
+        let (part, first_line) = measured.map_err(|error| {
+            Error::Unavailable(format!(
+                "cannot read the waiting lines ({error}): check the disk of TMPDIR"
+            ))
+        })?;
+        if let Some(revision) = part.revision.filter(|_| part.groups == 0) {
+            ending.partial_commit(revision)?;
+        }
+        let extent = Extent {
+            rows: part.rows,
+            groups: part.groups,
+            starts_in_state: part.starts_in_state,
+            is_one_row: part.rows == 1 && part.starts_with_row,
+            has_all_rows: part.bytes == lines.size(),
+            ..Extent::default()
+        };
+        Ok((
+            part,
+            Portion {
+                extent,
+                first_line,
+                composed: mem::take(&mut ending.out),
+                repeat: Repeat::Nothing,
+            },
+        ))
+    }
+
+    /// Returns the lines that leave after its run, if any.
+    pub(super) fn leaving(self, portion: &Portion, effect: Effect) -> Option<Self> {
+        let row_bytes = portion.first_line.len() as u64;
+        if effect == Effect::SetAside && row_bytes < self.bytes {
+            // The command still gets the `commit`, because it may wait for that with the earlier rows.
+            return Some(Self {
+                bytes: row_bytes,
+                groups: 0,
+                next_revision: self.revision,
+                ..self
+            });
+        }
+        effect.is_success().then_some(self)
+    }
+
     /// Takes whole groups up to `limit` rows, or else up to `first_limit` rows of the first transaction. Also returns the first line.
-    pub(super) fn measure(
+    fn measure(
         mut lines: impl BufRead,
         limit: usize,
         first_limit: usize,

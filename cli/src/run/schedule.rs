@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use kvwatch::Backoff;
 use tokio::sync::Notify;
 
+use super::planner::Pause;
 use crate::args::Run;
 use crate::terminal::say;
 
@@ -13,31 +14,6 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_
 
 /// A change shortens a pause only to this. The failing command itself may cause the changes.
 const PAUSE_DESPITE_CHANGES: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Pause {
-    /// The next run differs, and searches for a refused row.
-    None,
-    /// The pauses start over.
-    Shortest,
-    #[default]
-    Longer,
-}
-
-/// How a failed run is followed.
-#[derive(Default)]
-pub(super) struct Retry {
-    pub(super) pause: Pause,
-    /// Follows the reason in the message.
-    pub(super) detail: String,
-}
-
-impl Retry {
-    /// Whether `--once` ends here. It goes on only towards a dead letter.
-    pub(super) fn is_final(&self, args: &Run) -> bool {
-        args.once && (args.dead_letters.is_none() || self.pause != Pause::None)
-    }
-}
 
 pub(super) struct Schedule {
     settle: Duration,
@@ -120,22 +96,18 @@ impl Schedule {
         self.failures = 0;
     }
 
-    /// Reports the failure, and returns the pause that follows unless something changes.
-    pub(super) fn note_failure(&mut self, reason: &str, retry: &Retry) -> Duration {
+    /// Reports the failure, with the pause that follows unless something changes.
+    pub(super) fn note_failure(&mut self, reason: &str, pause: Pause) {
         self.last_failure = Instant::now();
-        self.failures = match retry.pause {
+        self.failures = match pause {
             Pause::None => {
                 self.is_searching = true;
-                return Duration::ZERO;
+                return;
             }
             Pause::Shortest => 1,
             Pause::Longer => self.failures.saturating_add(1),
         };
         let pause = PAUSES.delay(self.failures);
-        say(format_args!(
-            "{reason}{}: trying again in {pause:.1?}",
-            retry.detail
-        ));
-        pause
+        say(format_args!("{reason}: trying again in {pause:.1?}"));
     }
 }

@@ -3,24 +3,23 @@
 //! Each success confirms the transactions that the command has handled. Nothing is received meanwhile. The slot
 //! keeps the rest, and a lost connection only drops what was collected.
 
+use std::mem;
 use std::num::NonZeroUsize;
-use std::ops::Range;
+use std::ops::{DerefMut, Range};
 use std::time::{Duration, Instant};
 
 use kvwatch_postgres::{Consumer, Error as PostgresError, SlotEvent};
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, sleep_until, timeout_at};
 
-use super::cutter::Cutter;
-use super::launcher::{End, Launcher};
+use super::input::Content;
 use super::part::Part;
-use super::policy::USUAL_ROWS;
-use super::schedule::{Retry, Schedule};
+use super::planner::{self, Effect, USUAL_ROWS};
+use super::schedule::Schedule;
 use super::spool::{MEMORY_BYTES, Spool};
-use super::supervisor::{Failure, Outcome};
+use super::work::{Feed, Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Lines, LoadReporter, SlotSource};
-use crate::os::stop::Stop;
 use crate::terminal::{notify, say};
 
 /// A batch takes no further transaction once it has this size.
@@ -35,32 +34,83 @@ const DISK_PAUSE: Duration = Duration::from_secs(5);
 
 /// Why a connection was left.
 enum Break {
-    End(End),
     Lost(PostgresError),
     Failed(Error),
 }
 
-pub(super) async fn run(args: &Run, name: &str, stop: Stop) -> Result<End, Error> {
-    let state_flag = args
-        .incremental
-        .then_some("--incremental")
-        .or(args.whole_state.then_some("--whole-state"));
-    let mut source = SlotSource::new(&args.follow, name, args.once, state_flag)?;
-    source.page_rows = Some(args.max_rows.map_or(USUAL_ROWS, NonZeroUsize::get));
-    let mut launcher = Launcher::new(args, None, stop)?;
-    let mut cutter = Cutter::new(args)?;
-    while let Some(consumer) = launcher.idle(source.connect()).await {
-        // The consumer ends here, so that a spare can take the slot during a pause.
-        let left = Feeder::new(args, consumer?, &mut cutter)
-            .run(&mut launcher)
-            .await;
-        match left {
-            Break::End(end) => return Ok(end),
-            Break::Lost(error) => source.note_end(error)?,
-            Break::Failed(error) => return Err(error),
+/// One connection after the other.
+pub(super) struct SlotFeed<'a> {
+    args: &'a Run,
+    source: SlotSource<'a>,
+    feeder: Option<Feeder<'a>>,
+}
+
+impl<'a> SlotFeed<'a> {
+    pub(super) fn new(args: &'a Run, name: &'a str) -> Result<Self, Error> {
+        let state_flag = args
+            .incremental
+            .then_some("--incremental")
+            .or(args.whole_state.then_some("--whole-state"));
+        let mut source = SlotSource::new(&args.follow, name, args.once, state_flag)?;
+        source.page_rows = Some(args.max_rows.map_or(USUAL_ROWS, NonZeroUsize::get));
+        Ok(Self {
+            args,
+            source,
+            feeder: None,
+        })
+    }
+}
+
+impl<'a> Feed for SlotFeed<'a> {
+    type Work = Feeder<'a>;
+
+    async fn wait(&mut self) -> Result<bool, Error> {
+        loop {
+            let feeder = match &mut self.feeder {
+                Some(feeder) => feeder,
+                None => self
+                    .feeder
+                    .insert(Feeder::new(self.args, self.source.connect().await?)),
+            };
+            match feeder.wait().await {
+                Ok(has_work) => return Ok(has_work),
+                Err(Break::Failed(error)) => return Err(error),
+                Err(Break::Lost(error)) => {
+                    // The consumer ends here, so that a spare can take the slot during a pause.
+                    self.feeder = None;
+                    self.source.note_end(error)?;
+                }
+            }
         }
     }
-    Ok(End::Stopped)
+
+    fn work(&mut self) -> impl DerefMut<Target = Self::Work> {
+        self.feeder
+            .as_mut()
+            .expect("a run is due only with a connection")
+    }
+}
+
+/// The collected lines that the command gets before any more are received.
+struct Batch {
+    rows: usize,
+    /// The bytes of the spool that are not handled yet.
+    rest: Range<u64>,
+    /// The first of those, which the command has.
+    running: Part,
+    started: Instant,
+}
+
+impl Batch {
+    fn up_to(end: Offset) -> Self {
+        let bytes = if end.rows == 0 { 0 } else { end.bytes };
+        Self {
+            rows: end.rows,
+            rest: 0..bytes,
+            running: Part::default(),
+            started: Instant::now(),
+        }
+    }
 }
 
 /// A place in the spool.
@@ -71,10 +121,13 @@ struct Offset {
 }
 
 /// Passes the changes of one connection to the command.
-struct Feeder<'a> {
+pub(super) struct Feeder<'a> {
     args: &'a Run,
     consumer: Consumer,
-    cutter: &'a mut Cutter,
+    /// Whether the planner has yet to learn of this connection.
+    is_new: bool,
+    batch: Batch,
+    ending: Lines<Vec<u8>>,
     lines: Lines<Spool>,
     rows: usize,
     /// The end of the last whole transaction.
@@ -89,12 +142,13 @@ struct Feeder<'a> {
 }
 
 impl<'a> Feeder<'a> {
-    fn new(args: &'a Run, consumer: Consumer, cutter: &'a mut Cutter) -> Self {
-        cutter.forget_lines();
+    fn new(args: &'a Run, consumer: Consumer) -> Self {
         Self {
             args,
             consumer,
-            cutter,
+            is_new: true,
+            batch: Batch::up_to(Offset::default()),
+            ending: Lines::new(Vec::new(), false, &args.follow),
             lines: Lines::new(Spool::default(), false, &args.follow),
             rows: 0,
             committed: Offset::default(),
@@ -106,20 +160,20 @@ impl<'a> Feeder<'a> {
         }
     }
 
-    async fn run(&mut self, launcher: &mut Launcher<'_>) -> Break {
-        while !self.has_caught_up {
-            let Some(collected) = launcher.idle(self.collect()).await else {
-                return Break::End(End::Stopped);
-            };
-            let passed = match collected {
-                Ok(end) => self.pass_on(end, launcher).await,
-                Err(left) => Err(left),
-            };
-            if let Err(left) = passed {
-                return left;
-            }
+    async fn wait(&mut self) -> Result<bool, Break> {
+        if !self.batch.rest.is_empty()
+            && let Some(due) = self.schedule.due().filter(|due| *due > Instant::now())
+        {
+            sleep_until(due.into()).await;
         }
-        Break::End(End::CaughtUp)
+        while self.batch.rest.is_empty() {
+            if self.has_caught_up {
+                return Ok(false);
+            }
+            self.batch = Batch::up_to(self.collect().await?);
+        }
+        self.require_connection().await?;
+        Ok(true)
     }
 
     /// Receives until a run is due, and returns the end of its lines.
@@ -263,86 +317,49 @@ impl<'a> Feeder<'a> {
             rows: self.rows,
         }
     }
-
-    /// Runs the command until it has handled the lines up to `end`.
-    async fn pass_on(&mut self, end: Offset, launcher: &mut Launcher<'_>) -> Result<(), Break> {
-        if end.rows == 0 {
-            return Ok(());
-        }
-        let mut rest = 0..end.bytes;
-        let start = Instant::now();
-        while !rest.is_empty() {
-            self.require_connection().await?;
-            let pause = match self.attempt(rest.clone(), launcher).await {
-                Attempt::Handled(part) => {
-                    rest.start += part.bytes;
-                    if rest.is_empty() {
-                        self.size_pages(end.rows, start.elapsed());
-                        self.consumer.confirm();
-                    } else if let Some(commit) = part.next_revision {
-                        self.consumer.confirm_before(commit);
-                    }
-                    self.schedule.note_success();
-                    continue;
-                }
-                Attempt::Stopped => return Err(Break::End(End::Stopped)),
-                Attempt::Failed(failure, retry) if retry.is_final(self.args) => {
-                    return Err(Break::End(End::failed(failure, &retry)));
-                }
-                Attempt::Failed(failure, retry) => {
-                    self.schedule.note_failure(&failure.reason, &retry)
-                }
-            };
-            launcher
-                .idle(sleep(pause))
-                .await
-                .ok_or(Break::End(End::Stopped))?;
-        }
-        self.rows -= end.rows;
-        self.committed = Offset::default();
-        self.lines.out.remove_first(end.bytes);
-        Ok(())
-    }
-
-    /// Runs the command once, with the first of these lines. A full disk before or after it is a failure.
-    async fn attempt(&mut self, rest: Range<u64>, launcher: &mut Launcher<'_>) -> Attempt {
-        if launcher.idle(async {}).await.is_none() {
-            return Attempt::Stopped;
-        }
-        let stop = launcher.stop.clone();
-        let _held = stop.hold().await;
-        self.schedule.note_start();
-        let attempted = self.run_command(rest, launcher).await;
-        attempted.unwrap_or_else(|error| {
-            Attempt::Failed(Failure::new(error.to_string()), Retry::default())
-        })
-    }
-
-    async fn run_command(
-        &mut self,
-        rest: Range<u64>,
-        launcher: &mut Launcher<'_>,
-    ) -> Result<Attempt, Error> {
-        let spool = &self.lines.out;
-        let (part, ending) = self.cutter.begin(&spool.content(rest.clone(), b""))?;
-        let (job, input) =
-            launcher.start(&spool.content(rest.start..rest.start + part.bytes, ending))?;
-        Ok(match launcher.supervise(job, input).await {
-            Outcome::Succeeded => {
-                self.cutter.note_success(part);
-                Attempt::Handled(part)
-            }
-            Outcome::Failed(failure) => match self.cutter.note_failure(part, failure.cause)? {
-                Ok(set_aside) => Attempt::Handled(set_aside),
-                Err(retry) => Attempt::Failed(failure, retry),
-            },
-            Outcome::Stopped => Attempt::Stopped,
-        })
-    }
 }
 
-enum Attempt {
-    Handled(Part),
-    Failed(Failure, Retry),
-    Stopped,
+impl Work for Feeder<'_> {
+    fn schedule(&mut self) -> &mut Schedule {
+        &mut self.schedule
+    }
+
+    fn take_replaced(&mut self) -> bool {
+        mem::take(&mut self.is_new)
+    }
+
+    fn begin(&mut self, run: planner::Run, _: Option<&str>) -> Result<Portion, WorkError> {
+        let waiting = self.lines.out.content(self.batch.rest.clone(), b"");
+        let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
+        self.batch.running = part;
+        Ok(portion)
+    }
+
+    fn content<'a>(&'a self, composed: &'a [u8]) -> Content<'a> {
+        let start = self.batch.rest.start;
+        self.lines
+            .out
+            .content(start..start + self.batch.running.bytes, composed)
+    }
+
+    fn finish(&mut self, portion: &Portion, effect: Effect, _: usize) -> Result<Rest, WorkError> {
+        let handled = self
+            .batch
+            .running
+            .leaving(portion, effect)
+            .unwrap_or_default();
+        self.batch.rest.start += handled.bytes;
+        self.rows -= handled.rows;
+        if !self.batch.rest.is_empty() {
+            if let Some(commit) = handled.next_revision {
+                self.consumer.confirm_before(commit);
+            }
+            return Ok(Rest::Remainder(None));
+        }
+        self.size_pages(self.batch.rows, self.batch.started.elapsed());
+        self.consumer.confirm();
+        self.committed = Offset::default();
+        self.lines.out.remove_first(self.batch.rest.end);
+        Ok(Rest::Nothing)
+    }
 }

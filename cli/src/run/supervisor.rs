@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::input::Input;
+use super::planner::Cause;
 use super::system::{Job, Leader, Signal, Signals};
 use crate::terminal::say;
 
@@ -49,15 +50,6 @@ pub(super) enum Outcome {
     Failed(Failure),
     /// `run` must exit.
     Stopped,
-}
-
-/// What the end of a failed run tells.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
-    TryLater,
-    Refused,
-    TimedOut,
-    Unknown,
 }
 
 /// A failed run.

@@ -5,8 +5,11 @@ use std::time::Instant;
 use kvwatch::Batch;
 use kvwatch::mirror::View;
 
-use super::schedule::{Retry, Schedule};
-use super::work::{Portion, Rest, Verdict, Work, WorkError};
+use super::followed::FollowedWork;
+use super::part::nth_line;
+use super::planner::{self, Effect, Extent};
+use super::schedule::Schedule;
+use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Intake, Lines, Output, Repeat};
@@ -45,28 +48,38 @@ impl Work for WholeState {
         &mut self.schedule
     }
 
-    fn due(&self) -> Option<Instant> {
-        self.schedule.due()
+    /// Each run gets a new state, so no failure says anything about the next input.
+    fn take_replaced(&mut self) -> bool {
+        true
     }
 
-    fn begin(&mut self, _: Option<&str>) -> Result<Portion<'_>, WorkError> {
+    fn begin(&mut self, _: planner::Run, _: Option<&str>) -> Result<Portion, WorkError> {
         let before = self.handled.replace(self.current.clone());
         if !before.is_some_and(|before| self.is_current(&before)) {
             self.lines
                 .state("--whole-state", &self.current, self.has_rows)?;
         }
+        let composed = std::mem::take(&mut self.lines.out);
         Ok(Portion {
-            lines: std::mem::take(&mut self.lines.out).into(),
+            extent: Extent::default(),
+            first_line: nth_line(&composed, 0),
+            composed,
             repeat: Repeat::Nothing,
         })
     }
 
-    fn finish(&mut self, verdict: Verdict) -> Result<Rest, WorkError> {
-        if verdict == Verdict::Handled {
+    fn finish(&mut self, _: &Portion, effect: Effect, _: usize) -> Result<Rest, WorkError> {
+        if effect.is_success() {
             return Ok(Rest::Nothing);
         }
         self.handled = None;
-        Ok(Rest::Retry(Retry::default()))
+        Ok(Rest::Remainder(None))
+    }
+}
+
+impl FollowedWork for WholeState {
+    fn due(&self) -> Option<Instant> {
+        self.schedule.due()
     }
 }
 

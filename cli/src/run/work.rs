@@ -1,14 +1,14 @@
 //! The work that waits for the command.
 
-use std::borrow::Cow;
-use std::time::Instant;
+use std::ops::DerefMut;
 
 use kvwatch::Revision;
 
-use super::schedule::{Retry, Schedule};
-use super::supervisor::Cause;
+use super::input::Content;
+use super::planner::{Effect, Extent, Run, Waiting};
+use super::schedule::Schedule;
 use crate::error::Error;
-use crate::follow::{Output, Repeat};
+use crate::follow::Repeat;
 
 /// Why a run cannot begin or finish.
 pub(super) enum WorkError {
@@ -24,40 +24,67 @@ impl From<Error> for WorkError {
 }
 
 /// The work of one run.
-pub(super) struct Portion<'a> {
-    /// Without any, the run succeeds without the command.
-    pub(super) lines: Cow<'a, [u8]>,
+pub(super) struct Portion {
+    pub(super) extent: Extent,
+    /// That of its first row, or else its first line. Empty if the command need not run.
+    pub(super) first_line: Vec<u8>,
+    /// The lines that were written for this run. They follow any stored ones.
+    pub(super) composed: Vec<u8>,
     pub(super) repeat: Repeat,
 }
 
-/// The end of a run, as far as its work is concerned.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Handled,
-    Failed(Cause),
-    /// The command could not start, or `run` must exit.
-    Abandoned,
-}
-
-/// What is left after a run. A row that was set aside counts as handled.
+/// What is left after a run.
 pub(super) enum Rest {
     /// Nothing of the work that waited at its start.
     Nothing,
     /// Some of it. If set, the position can pass this revision.
     Remainder(Option<Revision>),
-    Retry(Retry),
 }
 
-/// The runner's side of an [`Output`].
-pub(super) trait Work: Output {
+/// The waiting lines. They decide nothing, and only do what the planner says.
+pub(super) trait Work {
     fn schedule(&mut self) -> &mut Schedule;
 
-    /// The time at which the command should start. `None` while nothing waits.
-    fn due(&self) -> Option<Instant>;
+    /// Whether other lines have replaced the waiting ones since the last call.
+    fn take_replaced(&mut self) -> bool;
 
-    /// Returns the work of the next run. The position file has this stamp.
-    fn begin(&mut self, stamp: Option<&str>) -> Result<Portion<'_>, WorkError>;
+    /// Makes the [waiting](Self::waiting) rows complete.
+    fn prepare(&mut self) -> Result<(), WorkError> {
+        Ok(())
+    }
 
-    /// Notes that the run has ended. Handled work is gone for good.
-    fn finish(&mut self, verdict: Verdict) -> Result<Rest, WorkError>;
+    /// Reads the foreign keys, which only a detour needs.
+    fn refresh_schema(&self) {}
+
+    /// The rows, unless they must pass strictly in order.
+    fn waiting(&self) -> Option<&dyn Waiting> {
+        None
+    }
+
+    /// Returns the work of this run. The position file has this stamp.
+    fn begin(&mut self, run: Run, stamp: Option<&str>) -> Result<Portion, WorkError>;
+
+    /// The whole input of the run that has begun.
+    fn content<'a>(&'a self, composed: &'a [u8]) -> Content<'a> {
+        Content::from_memory(composed)
+    }
+
+    /// Ends that run. Handled work is gone for good. A later start may begin with the planner's `limit`.
+    fn finish(
+        &mut self,
+        portion: &Portion,
+        effect: Effect,
+        limit: usize,
+    ) -> Result<Rest, WorkError>;
+}
+
+/// Where the work comes from.
+pub(super) trait Feed {
+    type Work: Work + ?Sized;
+
+    /// Waits until a run is due. Returns `false` once `--once` has no work left.
+    async fn wait(&mut self) -> Result<bool, Error>;
+
+    /// The work that is due.
+    fn work(&mut self) -> impl DerefMut<Target = Self::Work>;
 }

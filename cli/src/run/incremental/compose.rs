@@ -2,13 +2,12 @@
 
 use kvwatch::Revision;
 
-use super::detour::Step;
 use super::ledger::Phase;
 use super::queue::Change;
 use super::{Attempt, Incremental, State};
 use crate::error::Error;
 use crate::run::backlog::report_reset;
-use crate::run::policy::USUAL_ROWS;
+use crate::run::planner::Cut;
 
 /// A run takes no further row or transaction once its input has this size.
 const MAX_BYTES: usize = 16 << 20;
@@ -49,32 +48,37 @@ impl Incremental {
             report_reset(self.reset_reason);
             self.lines.reset(self.reset_reason)?;
             attempt.phase = Phase::Loading;
-            if self.isolates_rows {
+            if attempt.run.isolates_marks {
                 return Ok(());
             }
         }
         let compared = self.state.as_ref().map(|state| state.view.revision());
-        if let Step::Trial(index) = attempt.step {
-            self.write_rows([index], MAX_BYTES, attempt)?;
-            let revision = self.queue.change(index).map(|change| change.revision);
-            self.lines
-                .partial_commit(revision.or(compared).unwrap_or_default())
-        } else if let Some(revision) = compared {
-            self.write_difference(revision, attempt)
-        } else {
-            self.write_transactions(attempt)
+        match (attempt.run.cut, compared) {
+            (Cut::Trial(index), _) => {
+                self.write_rows([index], MAX_BYTES, attempt)?;
+                let revision = self.queue.change(index).map(|change| change.revision);
+                self.lines
+                    .partial_commit(revision.or(compared).unwrap_or_default())
+            }
+            (Cut::Front { of_state, .. }, Some(revision)) => {
+                self.write_difference(revision, of_state, attempt)
+            }
+            (Cut::Front { of_transaction, .. }, None) => {
+                self.write_transactions(of_transaction, attempt)
+            }
         }
     }
 
-    fn write_difference(&mut self, revision: Revision, attempt: &mut Attempt) -> Result<(), Error> {
+    fn write_difference(
+        &mut self,
+        revision: Revision,
+        limit: usize,
+        attempt: &mut Attempt,
+    ) -> Result<(), Error> {
         let keys = self.queue.difference_len();
-        let limit = if attempt.step == Step::Rejoined {
-            USUAL_ROWS.min(self.policy.largest_limit())
-        } else {
-            attempt.limit
-        };
         self.write_rows(0..keys.min(limit), MAX_BYTES, attempt)?;
-        let is_complete = attempt.updates.len() == keys && !(self.isolates_rows && keys > 0);
+        let is_complete =
+            attempt.updates.len() == keys && !(attempt.run.isolates_marks && keys > 0);
         if is_complete && attempt.phase != Phase::Ready {
             attempt.phase = Phase::Ready;
             self.lines.ready(revision)
@@ -86,35 +90,30 @@ impl Incremental {
     }
 
     /// Writes whole transactions, or a part of the first one.
-    fn write_transactions(&mut self, attempt: &mut Attempt) -> Result<(), Error> {
-        let is_rejoined = attempt.step == Step::Rejoined;
+    fn write_transactions(
+        &mut self,
+        first_limit: Option<usize>,
+        attempt: &mut Attempt,
+    ) -> Result<(), Error> {
         while let Some(&Change { revision, .. }) = self.queue.change(attempt.updates.len()) {
             let rows = self.queue.rest_of_group(attempt.updates.len());
-            if rows.start > 0 && (rows.end > attempt.limit || self.lines.out.len() >= MAX_BYTES) {
+            if rows.start > 0 && (rows.end > attempt.run.limit || self.lines.out.len() >= MAX_BYTES)
+            {
                 break;
             }
-            let split = self
-                .split
-                .filter(|split| split.revision == revision && !is_rejoined);
-            if split.is_some() || self.max_rows.is_some_and(|most| rows.len() > most) {
-                let limit = if is_rejoined {
-                    self.policy.largest_limit()
-                } else {
-                    attempt.limit
-                };
+            if let Some(limit) = first_limit.filter(|_| rows.start == 0) {
                 self.write_rows(rows.clone().take(limit), MAX_BYTES, attempt)?;
             } else {
                 self.write_rows(rows.clone(), usize::MAX, attempt)?;
             }
             if attempt.updates.len() < rows.end {
-                // Any failure can split a transaction, so a command that stores rows at each `commit` must get one.
-                // Commands that set `--timeout` have always got it only with the last part.
-                if !split.is_some_and(|split| split.has_timed_out) {
+                if attempt.run.has_partial_commit {
                     self.lines.partial_commit(revision)?;
                 }
                 break;
             }
             self.lines.commit(revision)?;
+            attempt.transactions += 1;
         }
         Ok(())
     }

@@ -27,6 +27,7 @@ use siphasher::sip::SipHasher13;
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 
 use crate::run::input::create_private;
+use crate::run::planner::Edit;
 
 /// The `application_id` and the `user_version` of the file.
 const APPLICATION: i32 = i32::from_be_bytes(*b"kvwl");
@@ -124,15 +125,6 @@ impl RowHasher {
         let hash = value.map(|value| self.hash(value, has_rows));
         Update { key, hash }
     }
-}
-
-/// What a line does to the command's rows.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Edit {
-    /// The command is known to lack the row.
-    Insert,
-    Replace,
-    Delete,
 }
 
 /// The effect of one line.

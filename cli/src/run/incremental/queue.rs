@@ -1,12 +1,14 @@
 //! The rows that wait for the command: those of a difference, and then the changes in the order of their commits.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
 use kvwatch::Revision;
 
-use super::ledger::{Edit, Update};
+use super::ledger::Update;
+use super::order::Tables;
+use crate::run::planner::{Edit, Waiting};
 
 pub(super) struct Change {
     pub(super) update: Update,
@@ -17,6 +19,7 @@ pub(super) struct Change {
 /// An index counts from the first key of the difference.
 #[derive(Default)]
 pub(super) struct Queue {
+    pub(super) tables: Tables,
     difference: VecDeque<(Bytes, Edit)>,
     changes: VecDeque<Change>,
     /// The size of the lines of all changes.
@@ -43,14 +46,6 @@ impl Queue {
         }
     }
 
-    pub(super) fn edit(&self, index: usize) -> Edit {
-        match self.change(index) {
-            Some(change) if change.update.is_delete() => Edit::Delete,
-            Some(_) => Edit::Replace,
-            None => self.difference[index].1,
-        }
-    }
-
     /// Returns `None` within the difference, and after the end.
     pub(super) fn change(&self, index: usize) -> Option<&Change> {
         self.changes.get(index.checked_sub(self.difference.len())?)
@@ -63,6 +58,13 @@ impl Queue {
                 .partition_point(|change| change.revision <= first.revision)
         });
         index..self.difference.len() + changes
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self {
+            tables: std::mem::take(&mut self.tables),
+            ..Self::default()
+        };
     }
 
     pub(super) fn set_difference(&mut self, keys: Vec<(Bytes, Edit)>) {
@@ -82,7 +84,7 @@ impl Queue {
         }
     }
 
-    pub(super) fn remove(&mut self, index: usize) {
+    fn remove(&mut self, index: usize) {
         if index < self.difference.len() {
             self.difference.remove(index);
         } else if let Some(change) = self.changes.remove(index - self.difference.len()) {
@@ -105,13 +107,53 @@ impl Queue {
         });
     }
 
-    /// Moves the first `count` rows behind the others before `end`. All must be of one group.
-    pub(super) fn postpone(&mut self, count: usize, end: usize) {
+    /// Removes the row `trial`, and moves those before it behind the others before `end`. All must be of one group.
+    pub(super) fn postpone(&mut self, trial: usize, end: usize) {
+        self.remove(trial);
+        let count = trial.min(end);
         debug_assert!(end <= self.rest_of_group(0).end);
         if self.difference.is_empty() {
             self.changes.make_contiguous()[..end].rotate_left(count);
         } else {
             self.difference.make_contiguous()[..end].rotate_left(count);
         }
+    }
+}
+
+impl Waiting for Queue {
+    fn rows(&self) -> usize {
+        self.len()
+    }
+
+    fn first_group(&self) -> usize {
+        self.rest_of_group(0).len()
+    }
+
+    fn is_difference(&self) -> bool {
+        !self.difference.is_empty()
+    }
+
+    fn key(&self, row: usize) -> &[u8] {
+        self.key(row)
+    }
+
+    fn table(&self, row: usize) -> &[u8] {
+        self.tables.prefix(self.key(row))
+    }
+
+    fn edit(&self, row: usize) -> Edit {
+        match self.change(row) {
+            Some(change) if change.update.is_delete() => Edit::Delete,
+            Some(_) => Edit::Replace,
+            None => self.difference[row].1,
+        }
+    }
+
+    fn may_cascade(&self, end: usize) -> bool {
+        let deletes = (0..end).filter(|row| self.edit(*row) == Edit::Delete);
+        let tables = BTreeSet::from_iter(deletes.map(|row| self.table(row)));
+        tables
+            .into_iter()
+            .any(|table| self.tables.is_referenced(table))
     }
 }

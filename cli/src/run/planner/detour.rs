@@ -11,14 +11,9 @@
 //! **A delete that can cascade passes no update,** because that may move a row away from the deleted parent. A later line of the
 //! key may not pass such a delete either. Another row may, but that changes nothing in the queue: it comes again in its place.
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::BTreeSet;
 
-use super::ledger::Edit;
-use super::order::Tables;
-use super::queue::Queue;
+use super::terms::{Edit, Effect, Notice, Waiting};
 
 /// The rows of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +26,7 @@ pub(super) enum Step {
 }
 
 /// While the first row fails, these take turns.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Turn {
     #[default]
     First,
@@ -40,14 +35,7 @@ enum Turn {
     Rejoined,
 }
 
-/// How a refused row has left the front of the queue.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Exit {
-    Replaced,
-    Postponed,
-}
-
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Detour {
     turn: Turn,
     /// The trial that has just succeeded.
@@ -59,17 +47,18 @@ pub(super) struct Detour {
 }
 
 impl Detour {
-    pub(super) fn next_step(&mut self, queue: &Queue, tables: &Tables) -> Step {
+    pub(super) fn next_step(&mut self, waiting: &dyn Waiting) -> Step {
         loop {
             let step = match self.turn {
                 Turn::First => Some(Step::First),
-                Turn::SameKey => later_line(queue)
-                    .filter(|line| !may_cascade(queue, tables, line + 1))
+                Turn::SameKey => later_line(waiting)
+                    .filter(|line| !waiting.may_cascade(line + 1))
                     .map(Step::Trial),
                 Turn::SameTable => {
-                    let rows = Unordered::find(queue, tables);
-                    let may_be_early =
-                        |index: &usize| *index < rows.movable || queue.edit(*index) != Edit::Delete;
+                    let rows = Unordered::find(waiting, None);
+                    let may_be_early = |index: &usize| {
+                        *index < rows.movable || waiting.edit(*index) != Edit::Delete
+                    };
                     (1..rows.all)
                         .filter(may_be_early)
                         .filter(|index| !self.early.contains(index))
@@ -77,7 +66,7 @@ impl Detour {
                         .nth(self.passed)
                         .map(Step::Trial)
                 }
-                Turn::Rejoined => (queue.rest_of_group(0).len() > 1).then_some(Step::Rejoined),
+                Turn::Rejoined => (waiting.first_group() > 1).then_some(Step::Rejoined),
             };
             match step {
                 Some(step) => return step,
@@ -91,28 +80,30 @@ impl Detour {
         self.accepted = Some(trial);
     }
 
-    /// Notes that the last step has failed. The first row counts only if it was alone.
-    pub(super) fn note_failure(&mut self, queue: &mut Queue, tables: &Tables) -> Option<Exit> {
+    /// Notes that the last step has failed, without a successful trial before it.
+    pub(super) fn note_failure(&mut self) {
+        self.passed += usize::from(self.turn == Turn::SameTable);
+        self.advance();
+    }
+
+    /// Notes that the first row has failed alone.
+    pub(super) fn note_failure_of_first(&mut self, waiting: &dyn Waiting) -> Effect {
         let Some(trial) = self.accepted.take() else {
-            self.passed += usize::from(self.turn == Turn::SameTable);
             self.advance();
-            return None;
+            return Effect::Repeat;
         };
-        if may_cascade(queue, tables, trial) {
+        if waiting.may_cascade(trial) {
             self.early.insert(trial);
             self.advance();
-            return None;
+            return Effect::Repeat;
         }
         *self = Self::default();
-        if queue.key(trial) == queue.key(0) {
-            queue.remove_first_key(trial);
-            return Some(Exit::Replaced);
+        if waiting.key(trial) == waiting.key(0) {
+            return Effect::Skip { before: trial };
         }
         // Each postponement shortens the queue, so that the rows cannot rotate for ever.
-        queue.remove(trial);
-        let end = Unordered::find(queue, tables).movable;
-        queue.postpone(trial.min(end), end);
-        Some(Exit::Postponed)
+        let end = Unordered::find(waiting, Some(trial)).movable;
+        Effect::Postpone { trial, end }
     }
 
     fn advance(&mut self) {
@@ -125,34 +116,28 @@ impl Detour {
     }
 }
 
-/// Whether the first row has a later line that no trial may pass on.
-pub(super) fn needs_restart(queue: &Queue, tables: &Tables) -> bool {
-    later_line(queue).is_some_and(|line| may_cascade(queue, tables, line + 1))
-}
-
-/// Whether the first row's difference has a delete that no trial may pass on.
-pub(super) fn withholds_delete(queue: &Queue, tables: &Tables) -> bool {
-    let rows = Unordered::find(queue, tables);
-    rows.movable < rows.all
-}
-
-/// Whether a delete before `end` may cascade in a copy.
-pub(super) fn may_cascade(queue: &Queue, tables: &Tables, end: usize) -> bool {
-    let deletes = (0..end).filter(|index| queue.edit(*index) == Edit::Delete);
-    let prefixes = BTreeSet::from_iter(deletes.map(|index| tables.prefix(queue.key(index))));
-    prefixes
-        .into_iter()
-        .any(|prefix| tables.is_referenced(prefix))
+/// Names a line that might help, and that no trial may pass on.
+pub(super) fn obstacle(waiting: &dyn Waiting) -> Option<Notice> {
+    if later_line(waiting).is_some_and(|line| waiting.may_cascade(line + 1)) {
+        return Some(Notice::NeedsRestart);
+    }
+    let rows = Unordered::find(waiting, None);
+    (rows.movable < rows.all).then_some(Notice::WithholdsDelete)
 }
 
 /// The next delete of the first row's key, or else its newest value.
-fn later_line(queue: &Queue) -> Option<usize> {
-    let key = queue.key(0);
+fn later_line(waiting: &dyn Waiting) -> Option<usize> {
+    let key = waiting.key(0);
     let mut newest = None;
-    for index in queue.difference_len().max(1)..queue.len() {
-        if queue.key(index) == key {
+    let start = if waiting.is_difference() {
+        waiting.first_group()
+    } else {
+        1
+    };
+    for index in start..waiting.rows() {
+        if waiting.key(index) == key {
             newest = Some(index);
-            if queue.edit(index) == Edit::Delete {
+            if waiting.edit(index) == Edit::Delete {
                 break;
             }
         }
@@ -169,25 +154,25 @@ struct Unordered {
 }
 
 impl Unordered {
-    fn find(queue: &Queue, tables: &Tables) -> Self {
+    /// Counts as if the row `without` had left.
+    fn find(waiting: &dyn Waiting, without: Option<usize>) -> Self {
+        let group = (0..waiting.first_group()).filter(|row| Some(*row) != without);
         let mut keys = BTreeSet::new();
-        if queue.difference_len() == 0
-            && !queue
-                .rest_of_group(0)
-                .all(|index| keys.insert(queue.key(index)))
-        {
+        if !waiting.is_difference() && !group.clone().all(|row| keys.insert(waiting.key(row))) {
             return Self::default();
         }
-        let table = tables.prefix(queue.key(0));
-        let is_of_table = |index: &usize| tables.prefix(queue.key(*index)) == table;
-        let all = queue.rest_of_group(0).take_while(is_of_table).count();
+        let table = waiting.table(0);
+        let rows = group.take_while(|row| waiting.table(*row) == table);
+        let all = rows.clone().count();
         // No cascade can take a row that the copy lacks, so a delete may pass an insert.
-        let late_delete = (0..all)
-            .skip_while(|index| queue.edit(*index) != Edit::Replace)
-            .find(|index| queue.edit(*index) == Edit::Delete);
-        let movable = late_delete
-            .filter(|_| tables.is_referenced(table))
-            .unwrap_or(all);
-        Self { all, movable }
+        let late_delete = rows
+            .enumerate()
+            .skip_while(|(_, row)| waiting.edit(*row) != Edit::Replace)
+            .find(|(_, row)| waiting.edit(*row) == Edit::Delete)
+            .filter(|(_, row)| waiting.may_cascade(row + 1));
+        Self {
+            all,
+            movable: late_delete.map_or(all, |(place, _)| place),
+        }
     }
 }

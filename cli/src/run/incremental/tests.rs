@@ -1,12 +1,13 @@
+//! Detours on a real queue, judged by a copy with constraints.
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use fastrand::Rng;
 use kvwatch_rows::schema::{Column, ForeignKey, Schema};
 
-use super::super::ledger::Update;
-use super::super::queue::Change;
 use super::*;
+use crate::run::planner::{Cause, Cut, Decision, Mode, Notice, Planner, Verdict};
 
 /// A key, and its value unless it is deleted. A value is `[is_bad, unique, parent]`, and parent 0 is none.
 type Row = (u8, Option<[u8; 3]>);
@@ -84,38 +85,69 @@ fn tables(is_tree: bool) -> Tables {
     }
 }
 
-/// Runs one row at a time, with random outages. Returns the copy, unless it stays blocked.
-fn deliver(rows: &[Row], tables: &Tables, mut is_down: impl FnMut() -> bool) -> Option<Table> {
-    let mut queue = queue(rows);
-    let mut detour = Detour::default();
+/// A planner that passes one row at a time, to a command that refuses or takes it.
+struct Job {
+    planner: Planner,
+    queue: Queue,
+}
+
+impl Job {
+    fn new(mut queue: Queue, tables: Tables) -> Self {
+        queue.tables = tables;
+        let planner = Planner::new(Mode::INCREMENTAL.with_flags(Some(1), false), 1);
+        Self { planner, queue }
+    }
+
+    /// The index of the next run's row.
+    fn next(&mut self) -> usize {
+        match self.planner.plan(Some(&self.queue)).cut {
+            Cut::Trial(index) => index,
+            Cut::Front { .. } => 0,
+        }
+    }
+
+    fn run(&mut self, succeeds: bool) -> Decision {
+        self.next();
+        let extent = Extent {
+            rows: 1,
+            is_one_row: true,
+            ..Extent::default()
+        };
+        let verdict = if succeeds {
+            Verdict::Succeeded { is_slow: false }
+        } else {
+            Verdict::Failed(Cause::Refused)
+        };
+        let decision = self.planner.decide(extent, verdict, Some(&self.queue));
+        match decision.effect {
+            Effect::Done => self.queue.remove_first(1),
+            Effect::Skip { before } => self.queue.remove_first_key(before),
+            Effect::Postpone { trial, end } => self.queue.postpone(trial, end),
+            _ => {}
+        }
+        decision
+    }
+}
+
+/// Runs with random outages. Returns the copy, unless it stays blocked.
+fn deliver(rows: &[Row], tables: Tables, mut is_down: impl FnMut() -> bool) -> Option<Table> {
+    let mut job = Job::new(queue(rows), tables);
     let mut copy = Table::default();
     for _ in 0..1000 {
-        if queue.len() == 0 {
-            assert_eq!(queue.bytes(), 0);
+        if job.queue.len() == 0 {
+            assert_eq!(job.queue.bytes(), 0);
             return Some(copy);
         }
-        let index = match detour.next_step(&queue, tables) {
-            Step::Trial(index) => index,
-            Step::First | Step::Rejoined => 0,
-        };
-        let change = queue.change(index).unwrap();
+        let index = job.next();
+        let change = job.queue.change(index).unwrap();
         let row: Row = (change.update.key[2], change.line[..].try_into().ok());
         let is_good = row.1.is_none_or(|value| value[0] == GOOD);
-        let Some(next) = copy
+        let next = copy
             .clone()
             .with_cascade(row)
-            .filter(|_| is_good && !is_down())
-        else {
-            detour.note_failure(&mut queue, tables);
-            continue;
-        };
-        copy = next;
-        if index == 0 {
-            queue.remove_first(1);
-            detour = Detour::default();
-        } else {
-            detour.note_accepted(index);
-        }
+            .filter(|_| is_good && !is_down());
+        job.run(next.is_some());
+        copy = next.unwrap_or(copy);
     }
     None
 }
@@ -174,7 +206,7 @@ fn outages_lose_no_row_of_a_tree() {
             *value = value.map(|[quality, _, parent]| [quality, *key, parent]);
         }
         assert_eq!(
-            deliver(&rows, &tables(true), || rng.bool()),
+            deliver(&rows, tables(true), || rng.bool()),
             Some(source(&rows)),
             "{rows:?}"
         );
@@ -195,14 +227,12 @@ fn no_trial_is_or_passes_a_cascading_delete() {
             (tables(false), true),
             (Tables::default(), true),
         ] {
-            let mut queue = queue(&rows);
-            let mut detour = Detour::default();
-            detour.note_failure(&mut queue, &tables);
+            let mut job = Job::new(queue(&rows), tables);
             assert_eq!(
-                detour.next_step(&queue, &tables),
-                if may_try { Step::Trial(2) } else { Step::First }
+                job.run(false).notices.contains(&Notice::NeedsRestart),
+                !may_try
             );
-            assert_eq!(needs_restart(&queue, &tables), !may_try);
+            assert_eq!(job.next(), if may_try { 2 } else { 0 });
         }
     }
 }
@@ -213,7 +243,7 @@ fn corrected_rows_end_equal_to_the_source() {
     for _ in 0..5000 {
         let rows = history(&mut rng, true);
         assert_eq!(
-            deliver(&rows, &tables(false), || false),
+            deliver(&rows, tables(false), || false),
             Some(source(&rows)),
             "{rows:?}"
         );
@@ -222,10 +252,10 @@ fn corrected_rows_end_equal_to_the_source() {
 
 #[test]
 fn nothing_overtakes_an_uncorrected_row() {
-    let mut queue = queue(&[(1, Some([BAD, 1, 0])), (2, Some([GOOD, 2, 0])), (2, None)]);
-    let mut detour = Detour::default();
-    detour.note_failure(&mut queue, &tables(false));
-    assert_eq!(detour.next_step(&queue, &tables(false)), Step::First);
+    let queue = queue(&[(1, Some([BAD, 1, 0])), (2, Some([GOOD, 2, 0])), (2, None)]);
+    let mut job = Job::new(queue, tables(false));
+    job.run(false);
+    assert_eq!(job.next(), 0);
 }
 
 #[test]
@@ -243,20 +273,14 @@ fn refused_row_moves_to_its_tables_end() {
             (key_of(3), Edit::Delete),
             ("u/1".into(), Edit::Insert),
         ]);
-        let mut detour = Detour::default();
-        for _outage in 0..12 {
-            detour.note_failure(&mut queue, &tables);
-            detour.next_step(&queue, &tables);
-            assert_eq!(*queue.key(0), key_of(1));
+        let mut job = Job::new(queue, tables);
+        for _outage in 0..13 {
+            assert_eq!(job.run(false).effect, Effect::Repeat);
         }
-        detour.note_failure(&mut queue, &tables);
-        assert_eq!(detour.next_step(&queue, &tables), Step::Trial(1));
-        detour.note_accepted(1);
-        assert_eq!(
-            detour.note_failure(&mut queue, &tables),
-            Some(Exit::Postponed)
-        );
-        assert_eq!(*queue.key(place), key_of(1));
+        assert_eq!(job.next(), 1);
+        job.run(true);
+        assert!(matches!(job.run(false).effect, Effect::Postpone { .. }));
+        assert_eq!(*job.queue.key(place), key_of(1));
     }
 }
 
@@ -269,16 +293,21 @@ fn row_that_passes_a_delete_comes_again() {
         (key_of(2), Edit::Replace),
         (key_of(3), Edit::Insert),
     ]);
-    let mut detour = Detour::default();
-    detour.note_failure(&mut queue, &tables);
+    let mut job = Job::new(queue, tables);
+    job.run(false);
     for trial in [1, 2] {
-        assert_eq!(detour.next_step(&queue, &tables), Step::Trial(trial));
-        detour.note_accepted(trial);
-        assert_eq!(detour.note_failure(&mut queue, &tables), None);
+        assert_eq!(job.next(), trial);
+        assert_eq!(
+            job.run(true).effect,
+            Effect::Tried {
+                may_be_undone: true
+            }
+        );
+        assert_eq!(job.run(false).effect, Effect::Repeat);
     }
-    assert_eq!(detour.next_step(&queue, &tables), Step::Rejoined);
+    assert_eq!(job.next(), 0);
     assert_eq!(
-        [0, 1, 2].map(|index| queue.key(index).clone()),
+        [0, 1, 2].map(|index| job.queue.key(index).clone()),
         [1, 2, 3].map(key_of)
     );
 }

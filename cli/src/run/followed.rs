@@ -1,0 +1,67 @@
+//! The work that a follower adds to, whatever the command does. That is each mode but `--slot`.
+
+use std::cell::RefCell;
+use std::ops::DerefMut;
+use std::time::Instant;
+
+use tokio::sync::Notify;
+use tokio::time::timeout_at;
+
+use super::work::{Feed, Work};
+use crate::error::Error;
+use crate::follow::Output;
+
+pub(super) trait FollowedWork: Work + Output {
+    /// The time at which the command should start. `None` while nothing waits.
+    fn due(&self) -> Option<Instant>;
+}
+
+pub(super) struct Followed<'a> {
+    work: &'a RefCell<dyn FollowedWork>,
+    is_once: bool,
+    /// `None` once `--once` has waited for it.
+    follower_ended: Option<&'a Notify>,
+}
+
+impl<'a> Followed<'a> {
+    pub(super) fn new(
+        work: &'a RefCell<dyn FollowedWork>,
+        is_once: bool,
+        follower_ended: &'a Notify,
+    ) -> Self {
+        Self {
+            work,
+            is_once,
+            follower_ended: Some(follower_ended),
+        }
+    }
+}
+
+impl Feed for Followed<'_> {
+    type Work = dyn FollowedWork;
+
+    async fn wait(&mut self) -> Result<bool, Error> {
+        if self.is_once {
+            // All work up to the present comes first, and then nothing needs to settle.
+            if let Some(ended) = self.follower_ended.take() {
+                ended.notified().await;
+            }
+            return Ok(self.work.borrow().due().is_some());
+        }
+        let changed = self.work.borrow_mut().schedule().changed();
+        loop {
+            let due = self.work.borrow().due();
+            match due {
+                None => changed.notified().await,
+                Some(due) if due > Instant::now() => {
+                    _ = timeout_at(due.into(), changed.notified()).await
+                }
+                Some(_) => return Ok(true),
+            }
+        }
+    }
+
+    fn work(&mut self) -> impl DerefMut<Target = Self::Work> {
+        self.work.borrow_mut()
+    }
+}
