@@ -1,5 +1,7 @@
 //! The file of `--dead-letters`. Each line opens it anew, so that the user can move it away at any time.
 
+mod latest;
+
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{self, Path, PathBuf};
@@ -8,6 +10,7 @@ use std::time::Duration;
 
 use serde::de::IgnoredAny;
 
+use self::latest::Latest;
 use super::part::{LINE_START, revision, subject};
 use crate::args::Run;
 use crate::error::Error;
@@ -17,6 +20,8 @@ use crate::terminal::say;
 pub(super) struct DeadLetters {
     path: PathBuf,
     lines: Lines<Vec<u8>>,
+    /// Only with `--incremental`. Elsewhere, an equal line is another change.
+    latest: Option<Latest>,
 }
 
 impl DeadLetters {
@@ -32,10 +37,11 @@ impl DeadLetters {
                 "--dead-letters and --position name the same file: give each its own".into(),
             );
         }
-        append(path, b"").map_err(|error| explain(path, &error))?;
+        open_locked(path).map_err(|error| explain(path, &error))?;
         Ok(Some(Self {
             path: path.clone(),
             lines: Lines::new(Vec::new(), false, &args.follow),
+            latest: Latest::new(args.follow.commits).filter(|_| args.incremental),
         }))
     }
 
@@ -44,7 +50,8 @@ impl DeadLetters {
         self.lines.out = line.to_vec();
         self.lines.commit(revision(line).unwrap_or_default())?;
         let text = std::mem::take(&mut self.lines.out);
-        append(&self.path, &text).map_err(|error| explain(&self.path, &error))?;
+        self.store(line, &text)
+            .map_err(|error| explain(&self.path, &error))?;
         say(format_args!(
             "warning: the command refuses {}, which is set aside in {}",
             subject(line),
@@ -52,9 +59,24 @@ impl DeadLetters {
         ));
         Ok(())
     }
+
+    fn store(&mut self, line: &[u8], text: &[u8]) -> io::Result<()> {
+        let file = open_locked(&self.path)?;
+        let Some(latest) = &mut self.latest else {
+            return write_durably(&file, &self.path, text);
+        };
+        // A repeat still syncs, because the writer of that line may have been killed first.
+        let text = if latest.repeats(line, &file)? {
+            b""
+        } else {
+            text
+        };
+        write_durably(&file, &self.path, text)?;
+        latest.note_appended(text, &file)
+    }
 }
 
-fn append(path: &Path, text: &[u8]) -> io::Result<()> {
+fn open_locked(path: &Path) -> io::Result<File> {
     if path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is no regular file"));
     }
@@ -71,10 +93,12 @@ fn append(path: &Path, text: &[u8]) -> io::Result<()> {
     require_lines(&file)?;
     #[cfg(unix)]
     make_private(&file)?;
-    let end = repair_last_line(&mut file)?;
-    if text.is_empty() {
-        return Ok(());
-    }
+    repair_last_line(&mut file)?;
+    Ok(file)
+}
+
+fn write_durably(mut file: &File, path: &Path, text: &[u8]) -> io::Result<()> {
+    let end = file.seek(SeekFrom::End(0))?;
     if let Err(error) = file.write_all(text).and_then(|()| file.sync_all()) {
         let _repaired_later = file.set_len(end);
         return Err(error);
@@ -131,8 +155,7 @@ fn make_private(file: &File) -> io::Result<()> {
 }
 
 /// Removes a line that a kill has torn, because its row comes again. Ends any other line, as an editor may have left it.
-/// Moves to the end of the file, and returns that offset.
-fn repair_last_line(file: &mut File) -> io::Result<u64> {
+fn repair_last_line(file: &mut File) -> io::Result<()> {
     let length = file.metadata()?.len();
     let mut tail = Vec::new();
     while !tail.contains(&b'\n') && (tail.len() as u64) < length {
@@ -154,7 +177,7 @@ fn repair_last_line(file: &mut File) -> io::Result<u64> {
             file.write_all(b"\n")?;
         }
     }
-    file.seek(SeekFrom::End(0))
+    Ok(())
 }
 
 fn explain(path: &Path, error: &io::Error) -> Error {
