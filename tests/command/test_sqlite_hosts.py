@@ -257,3 +257,11 @@ class HostTest(CommandTest):
         self.assertNotIn("settings", self.kvwatch("status", self.file, "--table", "Users"))
         self.assertIn("no table `none`", self.kvwatch("status", self.file, "--table", "none", status=1))
         self.assertIn("--max-size has no effect", self.kvwatch("tail", self.file, "--once", "--max-size", "1MiB"))
+
+
+class RollbackJournalTest(CommandTest):
+    def test_install_names_only_a_rollback_journal(self):
+        for mode, count in [("delete", 1), ("wal", 0)]:
+            self.sql(f"PRAGMA journal_mode = {mode}")
+            self.assertEqual(self.kvwatch("install", self.file, "--table=settings").count("`PRAGMA journal_mode = WAL`"), count)
+            self.assertEqual(self.sql("PRAGMA journal_mode"), [(mode,)])

@@ -1,5 +1,7 @@
 //! `install`, `status` and `remove` for SQLite.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::Path;
 
 use kvwatch_sqlite::Watched;
@@ -51,8 +53,23 @@ pub(super) fn install(args: &Install) -> Result<(), Error> {
          migrate {} -- COMMAND`.",
         quote(args.file.display())
     ))?;
+    if has_rollback_journal(&args.file) {
+        print(
+            "The file has a rollback journal, so a follower can make the writes of a program without a busy timeout fail. \
+             To avoid that, run `PRAGMA journal_mode = WAL` on it.",
+        )?;
+    }
     let warnings = tools::warnings(&installed);
     warnings.iter().try_for_each(|line| print(line))
+}
+
+/// Reads the write version in the header. No connection may be open, because closing the file would release its locks.
+fn has_rollback_journal(file: &Path) -> bool {
+    let mut header = [0; 19];
+    File::open(file)
+        .and_then(|mut file| file.read_exact(&mut header))
+        .is_ok()
+        && header[18] == 1
 }
 
 pub(super) fn status(file: &Path, tables: &[String]) -> Result<(), Error> {
