@@ -134,7 +134,7 @@ models: ## the engine's schedules under loom and shuttle
 .PHONY: test-command
 test-command: export CARGO_INCREMENTAL ?= 0
 test-command: ## the command and the page; installs Chromium (T=pattern)
-	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver curl etcd-client etcd-server jq nginx-light openssl postgresql python3-venv sqlite3'
+	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver curl etcd-client etcd-server jq nginx-light openssl postgresql prometheus python3-venv sqlite3'
 	@$(MAKE) -s pytest tests/command/frameworks/node_modules/.package-lock.json
 	$(BUILD_AS_TESTED) --bin kvwatch --bin kvwatch-server
 	cd tests/command && PROGRAMS=../../target/debug ../../target/pytest/bin/python -m pytest $(T:%=-k %)

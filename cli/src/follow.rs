@@ -20,6 +20,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use kvwatch::mirror::View;
+use kvwatch::source::Source;
 use kvwatch::{Batch, Bookmark, RecvError, Revision, WatchOptions, Watcher};
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -56,7 +57,7 @@ pub(crate) trait Output {
     fn has_waiting(&self) -> bool;
 
     /// Notes that the follower is past its start, and watches for changes.
-    fn note_watch(&mut self, _: &Origin) {}
+    fn note_watch(&mut self, _: &Source, _: &Origin) {}
 
     fn reset(&mut self, reason: &str) -> Result<(), Error>;
 
@@ -74,7 +75,7 @@ pub(crate) enum Intake {
 
 struct Follower<'a> {
     plan: &'a Plan,
-    output: &'a RefCell<dyn Output>,
+    output: &'a RefCell<dyn Output + 'a>,
     keeper: &'a RefCell<Keeper>,
     machine: Machine,
     handle: Handle,
@@ -85,7 +86,7 @@ struct Follower<'a> {
 /// Follows the source until the user stops it. Neither the output nor the keeper is borrowed while this waits.
 pub(crate) async fn follow(
     plan: &Plan,
-    output: &RefCell<dyn Output>,
+    output: &RefCell<dyn Output + '_>,
     keeper: &RefCell<Keeper>,
     stop: Stop,
 ) -> Result<(), Error> {
@@ -290,7 +291,9 @@ impl Follower<'_> {
                 watcher.start_revision()
             ));
         }
-        self.output.borrow_mut().note_watch(origin);
+        self.output
+            .borrow_mut()
+            .note_watch(&self.handle.source, origin);
         systemd::notify_ready();
         self.advanced = Instant::now();
         Ok(Step::Receive)

@@ -1,6 +1,7 @@
 //! The services of the operating system that several commands need.
 
 pub(crate) mod allocator;
+pub(crate) mod listen;
 pub(crate) mod lookup;
 pub(crate) mod procfs;
 pub(crate) mod sharing;

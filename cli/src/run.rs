@@ -10,6 +10,7 @@
 //!     followed      a backlog of lines, the whole_state, or an incremental difference
 //!     slot          needs no follower, and collects its lines in a spool
 //!     part          cuts a run from the lines of a backlog or a spool
+//!   probe         whether all this makes progress, for --listen
 //!   launcher      starts the command
 //!   supervisor    one run: signals, the time limit, and the wait for its process group
 //!   input         the command's standard input
@@ -28,6 +29,7 @@ mod marker;
 mod notice;
 mod part;
 mod planner;
+mod probe;
 mod program;
 mod record;
 mod runner;
@@ -49,9 +51,10 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use self::backlog::Backlog;
-use self::followed::{Followed, FollowedWork};
+use self::followed::{Followed, FollowedWork, Inlet};
 use self::incremental::{Existing, Incremental};
 use self::launcher::{End, Launcher};
+use self::probe::{Link, Probe};
 use self::runner::Runner;
 use self::slot::SlotFeed;
 use self::supervisor::Failure;
@@ -84,10 +87,15 @@ pub(crate) async fn run(args: Run, stop: Stop) -> Result<(), Error> {
 
 /// Starts a second time, with a new ledger, if the ledger turns out to be damaged.
 async fn start_or_rebuild(args: &Run, stop: Stop) -> Result<End, Error> {
-    let mut result = start(args, Existing::Keep, stop.clone()).await;
+    let probe = Probe::default();
+    if let Some(address) = &args.listen {
+        probe::http::serve(address, probe.clone()).await?;
+    }
+    let mut result = start(args, &probe, Existing::Keep, stop.clone()).await;
     if let Err(WorkError::DamagedLedger(reason)) = &result {
         say(reason);
-        result = rebuild(args, stop).await;
+        probe.note_link(Link::Disconnected);
+        result = rebuild(args, &probe, stop).await;
     }
     result.map_err(|error| match error {
         WorkError::DamagedLedger(reason) => format!("{reason}: check its disk").into(),
@@ -96,10 +104,10 @@ async fn start_or_rebuild(args: &Run, stop: Stop) -> Result<End, Error> {
 }
 
 /// Unlike a first start, this waits out a full disk or an outage, as the `run` that it continues would.
-async fn rebuild(args: &Run, stop: Stop) -> Result<End, WorkError> {
+async fn rebuild(args: &Run, probe: &Probe, stop: Stop) -> Result<End, WorkError> {
     let mut said = String::new();
     loop {
-        let reason = match start(args, Existing::Damaged, stop.clone()).await {
+        let reason = match start(args, probe, Existing::Damaged, stop.clone()).await {
             Err(WorkError::Other(Error::Unavailable(reason) | Error::Refused(reason)))
                 if !args.once =>
             {
@@ -117,13 +125,13 @@ async fn rebuild(args: &Run, stop: Stop) -> Result<End, WorkError> {
     }
 }
 
-async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkError> {
+async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Result<End, WorkError> {
     if let Some(name) = &args.follow.slot {
-        let feed = SlotFeed::new(args, name)?;
+        let feed = SlotFeed::new(args, name, probe)?;
         // The slot itself is the position.
         let keeper = RefCell::new(Keeper::open(None, Effect::Handled)?);
         let launcher = Launcher::new(args, None, stop)?;
-        return Runner::new(args, feed, &keeper, launcher, usize::MAX)?
+        return Runner::new(args, feed, &keeper, launcher, probe, usize::MAX)?
             .run()
             .await;
     }
@@ -151,13 +159,15 @@ async fn start(args: &Run, ledger: Existing, stop: Stop) -> Result<End, WorkErro
     let has_follower_failed = launcher.has_follower_failed.clone();
     let follower_ended = Notify::new();
     let feed = Followed::new(work, args.once, &follower_ended);
-    let runner = Runner::new(args, feed, keeper, launcher, limit)?;
+    let runner = Runner::new(args, feed, keeper, launcher, probe, limit)?;
+    let inlet = RefCell::new(Inlet { work, probe });
     let plan = Plan::for_run(args);
     let mut running = pin!(runner.run());
     tokio::select! {
         biased;
         result = &mut running => result,
-        followed = follow(&plan, work, keeper, stop) => {
+        followed = follow(&plan, &inlet, keeper, stop) => {
+            probe.note_link(if followed.is_ok() && args.once { Link::Finished } else { Link::Disconnected });
             has_follower_failed.send_replace(followed.is_err());
             follower_ended.notify_one();
             let end = running.await?;

@@ -28,7 +28,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
 use kvwatch_http::page::Labels;
 use kvwatch_http::{Feed, Listener, raise_open_file_limit};
-use tokio::net::{TcpListener, lookup_host};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use self::access::Access;
@@ -36,6 +36,7 @@ use self::page::Served;
 use self::token::HOW_TO_MAKE;
 use crate::args::Serve;
 use crate::error::Error;
+use crate::os::listen;
 use crate::os::stop::Stop;
 use crate::source::{self, Handle, Start};
 use crate::terminal::say;
@@ -148,27 +149,13 @@ async fn check_files(
 
 /// Binds the address, unless strangers could then read without a token.
 async fn bind(address: &str, has_token: bool) -> Result<(TcpListener, SocketAddr), Error> {
-    let failed = |reason: String| Error::from(format!("--listen {address}: {reason}"));
-    let full = address
-        .trim()
-        .trim_start_matches("http://")
-        .trim_end_matches('/');
-    let full = match full.strip_prefix(':') {
-        Some(port) => format!("0.0.0.0:{port}"),
-        None if full.parse::<u16>().is_ok() => format!("127.0.0.1:{full}"),
-        None => full.to_owned(),
-    };
-    let found = lookup_host(full.replace('*', "0.0.0.0")).await;
-    let found = found
-        .map_err(|error| failed(format!("{error}: write HOST:PORT, such as 127.0.0.1:8080")))?;
-    let found: Vec<_> = found.collect();
-    if !has_token && !found.iter().all(|it| it.ip().is_loopback()) {
+    let found = listen::resolve(address).await?;
+    if !has_token && !found.iter().all(|address| address.ip().is_loopback()) {
         let reason = "every machine that reaches this address could read the keys";
-        return Err(failed(format!(
-            "{reason}: use 127.0.0.1, or add --token-file and {HOW_TO_MAKE}"
-        )));
+        return Err(format!(
+            "--listen {address}: {reason}: use 127.0.0.1, or add --token-file and {HOW_TO_MAKE}"
+        )
+        .into());
     }
-    let listener = TcpListener::bind(&found[..]).await;
-    let bound = listener.and_then(|it| it.local_addr().map(|address| (it, address)));
-    bound.map_err(|error| failed(format!("{error}: choose another address or port")))
+    listen::bind(address, &found).await
 }

@@ -100,6 +100,11 @@ pub(crate) struct Run {
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size::parse, conflicts_with = "slot")]
     #[arg(help_heading = help::RUNS)]
     pub(crate) max_backlog: usize,
+    /// Serve /livez, /readyz and /metrics at this address
+    ///
+    /// They show no key and no value, and need no token.
+    #[arg(long, value_name = "HOST:PORT", help_heading = help::RUNS)]
+    pub(crate) listen: Option<String>,
     /// The program and its arguments. No shell reads them
     #[arg(last = true, required = true, value_hint = ValueHint::CommandName)]
     pub(crate) command: Vec<OsString>,

@@ -36,7 +36,7 @@ const OTHER_FLAGS: [(&str, &str, &str); 17] = [
     ("--json --format --output -o", "tail", "leave it out: a pipe or a file gets JSON lines, as with `| cat`"),
     ("--exec --command --cmd -c -x", "run migrate", "the command comes last, after --"),
     ("--debounce --delay --interval", "run", "--settle TIME waits until the changes have stopped"),
-    ("--port -p --host --bind --address --addr", "serve", "write --listen HOST:PORT, or --listen PORT"),
+    ("--port -p --host --bind --address --addr", "serve run", "write --listen HOST:PORT, or --listen PORT"),
     ("--cors --origin", "serve", "write --allow-origin URL"),
     ("--token --auth", "serve", "other users can read a command line: write --token-file FILE"),
     ("--secret --jwt-secret --jwt-key", "serve", "other users can read a command line: write --jwt-key-file FILE"),

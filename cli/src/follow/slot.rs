@@ -98,7 +98,10 @@ impl<'a> SlotSource<'a> {
     }
 
     /// Connects. It waits as a spare, and after the first connection or with `--wait-for-source` also for an outage.
-    pub(crate) async fn connect(&mut self) -> Result<Consumer, Error> {
+    pub(crate) async fn connect(
+        &mut self,
+        on_failure: impl Fn(&PostgresError),
+    ) -> Result<Consumer, Error> {
         let began = Instant::now();
         loop {
             if self.failures > 0 {
@@ -119,6 +122,7 @@ impl<'a> SlotSource<'a> {
                 }
                 Err(error) => error,
             };
+            on_failure(&error);
             let waits = match error {
                 PostgresError::SlotInUse { .. } if self.is_once => began.elapsed() < HANDOVER,
                 PostgresError::SlotInUse { .. } => {

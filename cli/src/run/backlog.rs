@@ -30,6 +30,8 @@ pub(super) struct Backlog {
     lines: Lines<Vec<u8>>,
     /// The size of the handled lines at the start of the buffer. All other offsets count from there.
     handled: usize,
+    /// The other lines, except for those of type `commit`.
+    rows: usize,
     ending: Lines<Vec<u8>>,
     is_replaced: bool,
     max_bytes: usize,
@@ -46,6 +48,7 @@ impl Backlog {
     pub(super) fn new(args: &Run) -> Self {
         Self {
             handled: 0,
+            rows: 0,
             ending: Lines::new(Vec::new(), false, &args.follow),
             is_replaced: false,
             lines: Lines::new(Vec::new(), false, &args.follow),
@@ -78,12 +81,14 @@ impl Backlog {
         if is_above {
             self.remove(self.lines().len());
             self.is_replaced = true;
+            self.rows = 0;
         }
         is_above
     }
 
     fn note_reset(&mut self, reason: &str) {
         report_reset(reason);
+        self.rows += 1;
         self.reset_end = self.lines().len();
         self.schedule.note_reset();
     }
@@ -92,6 +97,10 @@ impl Backlog {
 impl Work for Backlog {
     fn schedule(&mut self) -> &mut Schedule {
         &mut self.schedule
+    }
+
+    fn rows(&self) -> usize {
+        self.rows.max((!self.lines().is_empty()).into())
     }
 
     fn take_replaced(&mut self) -> bool {
@@ -135,6 +144,7 @@ impl Work for Backlog {
             });
         }
         self.remove(handled.bytes as usize);
+        self.rows -= handled.rows;
         let is_whole = handled.groups > 0;
         if is_last && is_whole {
             return Ok(Rest::Nothing);
@@ -170,12 +180,14 @@ impl Output for Backlog {
         let start = self.lines().len();
         self.lines.state(reason, view, origin.has_rows)?;
         self.state_bytes = self.lines().len() - start;
+        self.rows += view.len() + 1;
         self.note_reset(reason);
         Ok(())
     }
 
     fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
         self.lines.changes(batch, origin.has_rows)?;
+        self.rows += batch.len();
         self.schedule.note_change();
         if self.drop_if_above_limit(self.state_bytes) {
             return Ok(Intake::Dropped(TOO_LARGE));

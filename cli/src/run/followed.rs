@@ -4,18 +4,24 @@ use std::cell::RefCell;
 use std::ops::DerefMut;
 use std::time::Instant;
 
+use kvwatch::Batch;
+use kvwatch::mirror::View;
+use kvwatch::source::Source;
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
+use super::probe::{Link, Probe};
 use super::work::{Feed, Work};
 use crate::error::Error;
-use crate::follow::Output;
+use crate::follow::{Intake, Output};
+use crate::source::Origin;
 
 pub(super) trait FollowedWork: Work + Output {
     /// The time at which the command should start. `None` while nothing waits.
     fn due(&self) -> Option<Instant>;
 }
 
+/// The runner's side of the work.
 pub(super) struct Followed<'a> {
     work: &'a RefCell<dyn FollowedWork>,
     is_once: bool,
@@ -63,5 +69,43 @@ impl Feed for Followed<'_> {
 
     fn work(&mut self) -> impl DerefMut<Target = Self::Work> {
         self.work.borrow_mut()
+    }
+}
+
+/// The follower's side of the work, which also tells the probe.
+pub(super) struct Inlet<'a> {
+    pub(super) work: &'a RefCell<dyn FollowedWork>,
+    pub(super) probe: &'a Probe,
+}
+
+impl Inlet<'_> {
+    fn add<T>(&self, add: impl FnOnce(&mut dyn FollowedWork) -> T) -> T {
+        let mut work = self.work.borrow_mut();
+        let added = add(&mut *work);
+        self.probe.note_waiting(work.rows());
+        added
+    }
+}
+
+impl Output for Inlet<'_> {
+    fn has_waiting(&self) -> bool {
+        self.work.borrow().has_waiting()
+    }
+
+    fn note_watch(&mut self, source: &Source, origin: &Origin) {
+        self.probe.note_link(Link::Source(source.clone()));
+        self.work.borrow_mut().note_watch(source, origin);
+    }
+
+    fn reset(&mut self, reason: &str) -> Result<(), Error> {
+        self.add(|work| work.reset(reason))
+    }
+
+    fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {
+        self.add(|work| work.state(reason, view, origin))
+    }
+
+    fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
+        self.add(|work| work.changes(batch, origin))
     }
 }

@@ -27,6 +27,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kvwatch::mirror::View;
+use kvwatch::source::Source;
 use kvwatch::{Batch, EventRef, Revision};
 
 use self::ledger::{Ledger, LedgerError, Phase, Update};
@@ -230,6 +231,12 @@ impl Work for Incremental {
         &mut self.schedule
     }
 
+    fn rows(&self) -> usize {
+        let uncompared = self.state.as_ref().filter(|state| !state.is_compared);
+        let rows = self.queue.len() + uncompared.map_or(0, |state| state.view.len());
+        rows.max(self.has_work().into())
+    }
+
     fn take_replaced(&mut self) -> bool {
         mem::take(&mut self.is_replaced)
     }
@@ -341,7 +348,7 @@ impl Output for Incremental {
         self.has_work() || self.attempt.is_some()
     }
 
-    fn note_watch(&mut self, origin: &Origin) {
+    fn note_watch(&mut self, _: &Source, origin: &Origin) {
         self.queue.tables = Tables::from_origin(origin);
         self.has_started = true;
     }

@@ -10,6 +10,7 @@ use super::input::Input;
 use super::launcher::{End, Launcher};
 use super::notice;
 use super::planner::{Decision, Effect, Mode, Pause, Planner, Verdict};
+use super::probe::Probe;
 use super::supervisor::{Failure, Outcome};
 use super::system::Job;
 use super::work::{Feed, Portion, Rest, Work, WorkError};
@@ -23,6 +24,7 @@ pub(super) struct Runner<'a, F> {
     keeper: &'a RefCell<Keeper>,
     launcher: Launcher<'a>,
     planner: Planner,
+    probe: &'a Probe,
     dead_letters: Option<DeadLetters>,
 }
 
@@ -33,6 +35,7 @@ impl<'a, F: Feed> Runner<'a, F> {
         feed: F,
         keeper: &'a RefCell<Keeper>,
         launcher: Launcher<'a>,
+        probe: &'a Probe,
         limit: usize,
     ) -> Result<Self, Error> {
         let mode = match args.follow.slot {
@@ -48,6 +51,7 @@ impl<'a, F: Feed> Runner<'a, F> {
             keeper,
             launcher,
             planner: Planner::new(mode, limit),
+            probe,
             dead_letters,
         })
     }
@@ -137,6 +141,7 @@ impl<'a, F: Feed> Runner<'a, F> {
             self.planner.forget_lines();
         }
         work.prepare()?;
+        self.probe.note_waiting(work.rows());
         let run = self.planner.plan(work.waiting());
         work.begin(run, self.keeper.borrow().stamp())
     }
@@ -176,10 +181,13 @@ impl<'a, F: Feed> Runner<'a, F> {
         }
         let rest = work.finish(portion, decision.effect, planner.limit())?;
         self.planner = planner;
+        self.probe
+            .note_run(portion.extent.rows, decision.effect, work.rows());
         Ok((decision, rest))
     }
 
     fn fail(&mut self, failure: Failure, pause: Pause) -> Option<End> {
+        self.probe.note_failure();
         // `--once` goes on only towards a dead letter.
         if self.args.once && (self.args.dead_letters.is_none() || pause != Pause::None) {
             return Some(End::Failed(failure));

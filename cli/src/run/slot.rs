@@ -14,6 +14,7 @@ use tokio::time::{sleep, sleep_until, timeout_at};
 use super::input::Content;
 use super::part::Part;
 use super::planner::{self, Effect, USUAL_ROWS};
+use super::probe::{Link, Probe};
 use super::schedule::Schedule;
 use super::spool::{MEMORY_BYTES, Spool};
 use super::work::{Feed, Portion, Rest, Work, WorkError};
@@ -42,11 +43,12 @@ enum Break {
 pub(super) struct SlotFeed<'a> {
     args: &'a Run,
     source: SlotSource<'a>,
+    probe: &'a Probe,
     feeder: Option<Feeder<'a>>,
 }
 
 impl<'a> SlotFeed<'a> {
-    pub(super) fn new(args: &'a Run, name: &'a str) -> Result<Self, Error> {
+    pub(super) fn new(args: &'a Run, name: &'a str, probe: &'a Probe) -> Result<Self, Error> {
         let state_flag = args
             .incremental
             .then_some("--incremental")
@@ -56,6 +58,7 @@ impl<'a> SlotFeed<'a> {
         Ok(Self {
             args,
             source,
+            probe,
             feeder: None,
         })
     }
@@ -68,9 +71,15 @@ impl<'a> Feed for SlotFeed<'a> {
         loop {
             let feeder = match &mut self.feeder {
                 Some(feeder) => feeder,
-                None => self
-                    .feeder
-                    .insert(Feeder::new(self.args, self.source.connect().await?)),
+                None => {
+                    let consumer = self
+                        .source
+                        .connect(|error| note_wait(self.probe, error))
+                        .await?;
+                    self.probe.note_link(Link::Slot(consumer.monitor()));
+                    self.feeder
+                        .insert(Feeder::new(self.args, consumer, self.probe))
+                }
             };
             match feeder.wait().await {
                 Ok(has_work) => return Ok(has_work),
@@ -78,6 +87,8 @@ impl<'a> Feed for SlotFeed<'a> {
                 Err(Break::Lost(error)) => {
                     // The consumer ends here, so that a spare can take the slot during a pause.
                     self.feeder = None;
+                    self.probe.note_link(Link::Disconnected);
+                    self.probe.note_waiting(0);
                     self.source.note_end(error)?;
                 }
             }
@@ -88,6 +99,15 @@ impl<'a> Feed for SlotFeed<'a> {
         self.feeder
             .as_mut()
             .expect("a run is due only with a connection")
+    }
+}
+
+fn note_wait(probe: &Probe, error: &PostgresError) {
+    if let PostgresError::SlotInUse { .. } = error {
+        probe.forget_rows();
+        probe.note_link(Link::Spare);
+    } else {
+        probe.note_link(Link::Disconnected);
     }
 }
 
@@ -124,6 +144,7 @@ struct Offset {
 pub(super) struct Feeder<'a> {
     args: &'a Run,
     consumer: Consumer,
+    probe: &'a Probe,
     /// Whether the planner has yet to learn of this connection.
     is_new: bool,
     batch: Batch,
@@ -142,10 +163,11 @@ pub(super) struct Feeder<'a> {
 }
 
 impl<'a> Feeder<'a> {
-    fn new(args: &'a Run, consumer: Consumer) -> Self {
+    fn new(args: &'a Run, consumer: Consumer, probe: &'a Probe) -> Self {
         Self {
             args,
             consumer,
+            probe,
             is_new: true,
             batch: Batch::up_to(Offset::default()),
             ending: Lines::new(Vec::new(), false, &args.follow),
@@ -216,6 +238,10 @@ impl<'a> Feeder<'a> {
                     self.has_caught_up = true;
                     return Ok(self.committed);
                 }
+                SlotEvent::CaughtUp if self.rows == 0 => {
+                    self.probe.forget_rows();
+                    continue;
+                }
                 SlotEvent::Stopping => return Ok(self.committed),
                 _ => continue,
             };
@@ -248,6 +274,7 @@ impl<'a> Feeder<'a> {
         }
         let mut due = None;
         if self.consumer.is_empty() {
+            self.probe.note_waiting(self.rows);
             // A backlog that never runs dry must not starve the signals.
             tokio::task::yield_now().await;
             due = self
@@ -297,6 +324,7 @@ impl<'a> Feeder<'a> {
                 return Err(Break::Failed(reason.into()));
             }
             say(format_args!("waiting, because {reason}"));
+            self.probe.note_waiting(self.rows);
             sleep(DISK_PAUSE).await;
             self.require_connection().await?;
         }
@@ -322,6 +350,10 @@ impl<'a> Feeder<'a> {
 impl Work for Feeder<'_> {
     fn schedule(&mut self) -> &mut Schedule {
         &mut self.schedule
+    }
+
+    fn rows(&self) -> usize {
+        self.rows.max((!self.batch.rest.is_empty()).into())
     }
 
     fn take_replaced(&mut self) -> bool {

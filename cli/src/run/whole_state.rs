@@ -23,6 +23,8 @@ pub(super) struct WholeState {
     /// The input of the last run, unless it has failed. A failed run may have undone the work of the one before it.
     handled: Option<View>,
     has_state: bool,
+    /// The changes and states that no run has handled.
+    changes: usize,
 }
 
 impl WholeState {
@@ -34,6 +36,7 @@ impl WholeState {
             current: View::default(),
             handled: None,
             has_state: false,
+            changes: 0,
         }
     }
 
@@ -46,6 +49,10 @@ impl WholeState {
 impl Work for WholeState {
     fn schedule(&mut self) -> &mut Schedule {
         &mut self.schedule
+    }
+
+    fn rows(&self) -> usize {
+        self.changes
     }
 
     /// Each run gets a new state, so no failure says anything about the next input.
@@ -61,15 +68,19 @@ impl Work for WholeState {
         }
         let composed = std::mem::take(&mut self.lines.out);
         Ok(Portion {
-            extent: Extent::default(),
+            extent: Extent {
+                rows: self.changes,
+                ..Extent::default()
+            },
             first_line: nth_line(&composed, 0),
             composed,
             repeat: Repeat::Nothing,
         })
     }
 
-    fn finish(&mut self, _: &Portion, effect: Effect, _: usize) -> Result<Rest, WorkError> {
+    fn finish(&mut self, portion: &Portion, effect: Effect, _: usize) -> Result<Rest, WorkError> {
         if effect.is_success() {
+            self.changes -= portion.extent.rows;
             return Ok(Rest::Nothing);
         }
         self.handled = None;
@@ -94,6 +105,7 @@ impl Output for WholeState {
 
     fn state(&mut self, _: &str, view: &View, origin: &Origin) -> Result<(), Error> {
         if !self.is_current(view) {
+            self.changes += 1;
             self.schedule.note_reset();
         }
         self.current = view.clone();
@@ -103,13 +115,13 @@ impl Output for WholeState {
     }
 
     fn changes(&mut self, batch: &Batch<'_>, _: &Origin) -> Result<Intake, Error> {
-        let mut has_changed = false;
+        let earlier = self.changes;
         for event in batch.iter() {
             let old = self.current.get(event.key()).map(|value| &value[..]);
-            has_changed |= old != event.value().map(AsRef::as_ref);
+            self.changes += usize::from(old != event.value().map(AsRef::as_ref));
             self.current.apply(event);
         }
-        if has_changed {
+        if self.changes > earlier {
             self.schedule.note_change();
         }
         Ok(Intake::Accepted)

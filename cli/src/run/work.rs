@@ -45,6 +45,9 @@ pub(super) enum Rest {
 pub(super) trait Work {
     fn schedule(&mut self) -> &mut Schedule;
 
+    /// The rows that have not passed. A `reset` or a `ready` may count as one.
+    fn rows(&self) -> usize;
+
     /// Whether other lines have replaced the waiting ones since the last call.
     fn take_replaced(&mut self) -> bool;
 

@@ -20,7 +20,7 @@ pub(super) async fn print(
     is_once: bool,
     stop: &Stop,
 ) -> Result<(), Error> {
-    while let Some(consumer) = stop.or(source.connect()).await {
+    while let Some(consumer) = stop.or(source.connect(|_| ())).await {
         let mut consumer = consumer?;
         let ended = stop
             .or(print_until_end(&mut consumer, &mut lines, is_once))

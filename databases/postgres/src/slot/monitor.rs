@@ -6,8 +6,9 @@ use tokio::sync::watch;
 #[derive(Clone, Debug)]
 pub struct SlotMonitor(pub(super) watch::Receiver<Metrics>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Metrics {
+    pub(super) retained_bytes: u64,
     pub(super) load: Option<LoadProgress>,
 }
 
@@ -24,6 +25,18 @@ pub struct LoadProgress {
 }
 
 impl SlotMonitor {
+    /// Whether the connection is still open. Afterwards, the metrics keep their last values.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.0.has_changed().is_ok()
+    }
+
+    /// The size of the log that the server keeps for the slot. It is read each second.
+    #[must_use]
+    pub fn retained_bytes(&self) -> u64 {
+        self.0.borrow().retained_bytes
+    }
+
     /// Returns the progress as of the last page that was read, unless that page has ended its load.
     #[must_use]
     pub fn load(&self) -> Option<LoadProgress> {

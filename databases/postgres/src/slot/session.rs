@@ -139,7 +139,10 @@ impl Session {
             load: Load::new(position),
             reader: Reader::default(),
             page_rows: Arc::new(options.page_rows.into()),
-            metrics: watch::Sender::default(),
+            metrics: watch::Sender::new(Metrics {
+                retained_bytes: slot.retained_bytes,
+                load: None,
+            }),
             obstacle: None,
             stopped_at: options.stopped_at,
             request: None,
@@ -222,6 +225,8 @@ impl Session {
                 "check the server's log",
             )));
         }
+        self.metrics
+            .send_modify(|metrics| metrics.retained_bytes = slot.retained_bytes);
         self.rights.expire(publication);
         self.state = state;
         self.is_state_current = true;
