@@ -8,6 +8,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+import psycopg
 from link import Link
 from manual.pages import example
 from processes import KVWATCH, LIMIT, CommandTest, eventually
@@ -157,6 +158,14 @@ class SlotModeTest(WithDeadLetters, SlotTest):
         self.cluster.control("stop", "--mode=immediate")
         self.addCleanup(self.cluster.control, "start")
         self.expect("503 disconnected")
+
+    def test_locked_table_is_stale(self):
+        self.order_load()
+        with psycopg.connect(self.url) as migration:
+            migration.execute("LOCK events")
+            self.listen()
+            self.expect("503 stale")
+        self.expect_idle()
 
     def test_hung_load_shows_progress_and_a_lost_stream(self):
         self.insert(*["secret"] * 10)

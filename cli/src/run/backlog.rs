@@ -9,7 +9,7 @@ use kvwatch::mirror::View;
 use super::followed::FollowedWork;
 use super::input::Content;
 use super::part::Part;
-use super::planner::{self, Effect};
+use super::planner::{Effect, NextRun};
 use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
@@ -107,7 +107,7 @@ impl Work for Backlog {
         mem::take(&mut self.is_replaced)
     }
 
-    fn begin(&mut self, run: planner::Run, _: Option<&str>) -> Result<Portion, WorkError> {
+    fn begin(&mut self, run: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
         let waiting = Content::from_memory(&self.lines.out[self.handled..]);
         let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
         self.running = Some(part);

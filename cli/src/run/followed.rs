@@ -60,7 +60,7 @@ impl Feed for Followed<'_> {
             match due {
                 None => changed.notified().await,
                 Some(due) if due > Instant::now() => {
-                    _ = timeout_at(due.into(), changed.notified()).await
+                    _ = timeout_at(due.into(), changed.notified()).await;
                 }
                 Some(_) => return Ok(true),
             }

@@ -36,7 +36,7 @@ use self::queue::{Change, Queue};
 use super::backlog::TOO_LARGE;
 use super::followed::FollowedWork;
 use super::part::nth_line;
-use super::planner::{self, Edit, Effect, Extent, USUAL_ROWS, Waiting};
+use super::planner::{Edit, Effect, Extent, NextRun, USUAL_ROWS, Waiting};
 use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
@@ -84,7 +84,7 @@ struct State {
 }
 
 struct Attempt {
-    run: planner::Run,
+    run: NextRun,
     updates: Vec<Update>,
     /// The number of those that end in it.
     transactions: usize,
@@ -245,15 +245,11 @@ impl Work for Incremental {
         self.compare().map_err(|error| explain(&self.path, &error))
     }
 
-    fn refresh_schema(&self) {
-        self.queue.tables.refresh();
-    }
-
     fn waiting(&self) -> Option<&dyn Waiting> {
         Some(&self.queue)
     }
 
-    fn begin(&mut self, run: planner::Run, stamp: Option<&str>) -> Result<Portion, WorkError> {
+    fn begin(&mut self, run: NextRun, stamp: Option<&str>) -> Result<Portion, WorkError> {
         let phase = self
             .ledger
             .header()

@@ -23,7 +23,8 @@ pub(super) fn report(notice: Notice, first_line: &[u8], rows: usize, reason: &mu
             "skipping a change of {first} that the command refuses: a later one replaces it"
         )),
         Notice::FailsOnFirst if rows > 1 => {
-            *reason = format!("{reason} on the transaction of {rows} rows that begins with {first}")
+            *reason =
+                format!("{reason} on the transaction of {rows} rows that begins with {first}");
         }
         Notice::FailsOnFirst => *reason = format!("{reason} on {first}"),
         Notice::CannotSearch => reason.push_str(SEARCH_ADVICE),

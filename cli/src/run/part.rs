@@ -9,7 +9,7 @@ use kvwatch::Revision;
 use serde::Deserialize;
 
 use super::input::Content;
-use super::planner::{Cut, Effect, Extent, Run};
+use super::planner::{Cut, Effect, Extent, NextRun};
 use super::work::Portion;
 use crate::error::Error;
 use crate::follow::{Lines, Repeat};
@@ -109,7 +109,7 @@ impl Part {
     /// Cuts a run from these lines. `ending` writes the `commit` that ends a part of a group.
     pub(super) fn cut(
         lines: &Content<'_>,
-        run: Run,
+        run: NextRun,
         ending: &mut Lines<Vec<u8>>,
     ) -> Result<(Self, Portion), Error> {
         let Cut::Front { of_transaction, .. } = run.cut else {

@@ -27,7 +27,7 @@ use self::detour::{Detour, Step};
 use self::limit::Limit;
 pub(super) use self::limit::USUAL_ROWS;
 pub(super) use self::terms::{
-    Cause, Cut, Decision, Edit, Effect, Extent, Mode, Notice, Pause, Run, Verdict, Waiting,
+    Cause, Cut, Decision, Edit, Effect, Extent, Mode, NextRun, Notice, Pause, Verdict, Waiting,
 };
 
 /// This many failures in a row count as an outage, unless their status tells more.
@@ -112,7 +112,7 @@ impl Planner {
     }
 
     /// Returns the next run. Only a mode with a ledger has `waiting` rows to look at.
-    pub(super) fn plan(&mut self, waiting: Option<&dyn Waiting>) -> Run {
+    pub(super) fn plan(&mut self, waiting: Option<&dyn Waiting>) -> NextRun {
         self.step = match (&mut self.state, waiting) {
             (State::Stuck { detour, .. }, Some(waiting)) => detour.next_step(waiting),
             _ => Step::First,
@@ -136,7 +136,7 @@ impl Planner {
                 of_transaction: self.mode.max_rows.filter(|_| !self.mode.has_ledger),
             },
         };
-        Run {
+        NextRun {
             cut,
             limit,
             isolates_marks: self.isolates_marks,
@@ -158,7 +158,9 @@ impl Planner {
                 Effect::Done.into()
             }
             Verdict::Failed(Cause::TryLater) => Effect::Wait.into(),
-            Verdict::Failed(cause) if !extent.is_outdated => self.fail(extent, cause, waiting),
+            Verdict::Failed(cause) if self.mode.has_parts && !extent.is_outdated => {
+                self.fail(extent, cause, waiting)
+            }
             Verdict::Failed(_) | Verdict::Abandoned => {
                 // A smaller input may fit on the disk. And a busy source can outdate every run, also one that is too large.
                 if self.mode.has_ledger {
@@ -298,6 +300,7 @@ impl Planner {
         let State::Stuck { detour, .. } = &mut self.state else {
             return;
         };
+        waiting.expect_detour();
         decision.effect = detour.note_failure_of_first(waiting);
         match decision.effect {
             Effect::Skip { before } => {

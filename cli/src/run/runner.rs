@@ -41,6 +41,7 @@ impl<'a, F: Feed> Runner<'a, F> {
         let mode = match args.follow.slot {
             Some(_) => Mode::SLOT,
             None if args.incremental => Mode::INCREMENTAL,
+            None if args.whole_state => Mode::WHOLE_STATE,
             None => Mode::PLAIN,
         };
         let dead_letters = DeadLetters::open(args)?;
@@ -137,11 +138,12 @@ impl<'a, F: Feed> Runner<'a, F> {
     fn begin(&mut self) -> Result<Portion, WorkError> {
         let mut work = self.feed.work();
         work.schedule().note_start();
-        if work.take_replaced() {
+        let is_replaced = work.take_replaced();
+        if is_replaced {
             self.planner.forget_lines();
         }
         work.prepare()?;
-        self.probe.note_waiting(work.rows());
+        self.probe.note_start(work.rows(), is_replaced);
         let run = self.planner.plan(work.waiting());
         work.begin(run, self.keeper.borrow().stamp())
     }
@@ -170,9 +172,6 @@ impl<'a, F: Feed> Runner<'a, F> {
             self.planner.forget_lines();
             portion.extent.is_outdated = true;
         }
-        if matches!(verdict, Verdict::Failed(_)) && portion.extent.rows == 1 {
-            work.refresh_schema();
-        }
         // A decision that a full disk prevents must not count.
         let mut planner = self.planner.clone();
         let decision = planner.decide(portion.extent, verdict, work.waiting());
@@ -182,7 +181,7 @@ impl<'a, F: Feed> Runner<'a, F> {
         let rest = work.finish(portion, decision.effect, planner.limit())?;
         self.planner = planner;
         self.probe
-            .note_run(portion.extent.rows, decision.effect, work.rows());
+            .note_run(portion.extent, decision.effect, work.rows());
         Ok((decision, rest))
     }
 

@@ -13,7 +13,7 @@ use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::input::Content;
 use super::part::Part;
-use super::planner::{self, Effect, USUAL_ROWS};
+use super::planner::{Effect, NextRun, USUAL_ROWS};
 use super::probe::{Link, Probe};
 use super::schedule::Schedule;
 use super::spool::{MEMORY_BYTES, Spool};
@@ -44,7 +44,7 @@ pub(super) struct SlotFeed<'a> {
     args: &'a Run,
     source: SlotSource<'a>,
     probe: &'a Probe,
-    feeder: Option<Feeder<'a>>,
+    collector: Option<Collector<'a>>,
 }
 
 impl<'a> SlotFeed<'a> {
@@ -59,34 +59,34 @@ impl<'a> SlotFeed<'a> {
             args,
             source,
             probe,
-            feeder: None,
+            collector: None,
         })
     }
 }
 
 impl<'a> Feed for SlotFeed<'a> {
-    type Work = Feeder<'a>;
+    type Work = Collector<'a>;
 
     async fn wait(&mut self) -> Result<bool, Error> {
         loop {
-            let feeder = match &mut self.feeder {
-                Some(feeder) => feeder,
+            let collector = match &mut self.collector {
+                Some(collector) => collector,
                 None => {
                     let consumer = self
                         .source
                         .connect(|error| note_wait(self.probe, error))
                         .await?;
                     self.probe.note_link(Link::Slot(consumer.monitor()));
-                    self.feeder
-                        .insert(Feeder::new(self.args, consumer, self.probe))
+                    self.collector
+                        .insert(Collector::new(self.args, consumer, self.probe))
                 }
             };
-            match feeder.wait().await {
+            match collector.wait().await {
                 Ok(has_work) => return Ok(has_work),
                 Err(Break::Failed(error)) => return Err(error),
                 Err(Break::Lost(error)) => {
                     // The consumer ends here, so that a spare can take the slot during a pause.
-                    self.feeder = None;
+                    self.collector = None;
                     self.probe.note_link(Link::Disconnected);
                     self.probe.note_waiting(0);
                     self.source.note_end(error)?;
@@ -96,7 +96,7 @@ impl<'a> Feed for SlotFeed<'a> {
     }
 
     fn work(&mut self) -> impl DerefMut<Target = Self::Work> {
-        self.feeder
+        self.collector
             .as_mut()
             .expect("a run is due only with a connection")
     }
@@ -141,7 +141,7 @@ struct Offset {
 }
 
 /// Passes the changes of one connection to the command.
-pub(super) struct Feeder<'a> {
+pub(super) struct Collector<'a> {
     args: &'a Run,
     consumer: Consumer,
     probe: &'a Probe,
@@ -162,7 +162,7 @@ pub(super) struct Feeder<'a> {
     schedule: Schedule,
 }
 
-impl<'a> Feeder<'a> {
+impl<'a> Collector<'a> {
     fn new(args: &'a Run, consumer: Consumer, probe: &'a Probe) -> Self {
         Self {
             args,
@@ -347,7 +347,7 @@ impl<'a> Feeder<'a> {
     }
 }
 
-impl Work for Feeder<'_> {
+impl Work for Collector<'_> {
     fn schedule(&mut self) -> &mut Schedule {
         &mut self.schedule
     }
@@ -360,7 +360,7 @@ impl Work for Feeder<'_> {
         mem::take(&mut self.is_new)
     }
 
-    fn begin(&mut self, run: planner::Run, _: Option<&str>) -> Result<Portion, WorkError> {
+    fn begin(&mut self, run: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
         let waiting = self.lines.out.content(self.batch.rest.clone(), b"");
         let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
         self.batch.running = part;

@@ -7,7 +7,7 @@ use kvwatch::mirror::View;
 
 use super::followed::FollowedWork;
 use super::part::nth_line;
-use super::planner::{self, Effect, Extent};
+use super::planner::{Effect, Extent, NextRun};
 use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
@@ -55,12 +55,7 @@ impl Work for WholeState {
         self.changes
     }
 
-    /// Each run gets a new state, so no failure says anything about the next input.
-    fn take_replaced(&mut self) -> bool {
-        true
-    }
-
-    fn begin(&mut self, _: planner::Run, _: Option<&str>) -> Result<Portion, WorkError> {
+    fn begin(&mut self, _: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
         let before = self.handled.replace(self.current.clone());
         if !before.is_some_and(|before| self.is_current(&before)) {
             self.lines

@@ -5,7 +5,7 @@ use std::ops::DerefMut;
 use kvwatch::Revision;
 
 use super::input::Content;
-use super::planner::{Effect, Extent, Run, Waiting};
+use super::planner::{Effect, Extent, NextRun, Waiting};
 use super::schedule::Schedule;
 use crate::error::Error;
 use crate::follow::Repeat;
@@ -49,15 +49,14 @@ pub(super) trait Work {
     fn rows(&self) -> usize;
 
     /// Whether other lines have replaced the waiting ones since the last call.
-    fn take_replaced(&mut self) -> bool;
+    fn take_replaced(&mut self) -> bool {
+        false
+    }
 
     /// Makes the [waiting](Self::waiting) rows complete.
     fn prepare(&mut self) -> Result<(), WorkError> {
         Ok(())
     }
-
-    /// Reads the foreign keys, which only a detour needs.
-    fn refresh_schema(&self) {}
 
     /// The rows, unless they must pass strictly in order.
     fn waiting(&self) -> Option<&dyn Waiting> {
@@ -65,7 +64,7 @@ pub(super) trait Work {
     }
 
     /// Returns the work of this run. The position file has this stamp.
-    fn begin(&mut self, run: Run, stamp: Option<&str>) -> Result<Portion, WorkError>;
+    fn begin(&mut self, run: NextRun, stamp: Option<&str>) -> Result<Portion, WorkError>;
 
     /// The whole input of the run that has begun.
     fn content<'a>(&'a self, composed: &'a [u8]) -> Content<'a> {

@@ -149,6 +149,10 @@ impl Waiting for Queue {
         }
     }
 
+    fn expect_detour(&self) {
+        self.tables.refresh();
+    }
+
     fn may_cascade(&self, end: usize) -> bool {
         let deletes = (0..end).filter(|row| self.edit(*row) == Edit::Delete);
         let tables = BTreeSet::from_iter(deletes.map(|row| self.table(row)));

@@ -9,6 +9,8 @@ const LARGEST_WITH_LEDGER: usize = 100_000;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mode {
+    /// Whether a run can have a part of the work. Otherwise each failure is only repeated.
+    pub(super) has_parts: bool,
     /// Whether any failure may be blamed on the input. Otherwise only 65 may, if transactions [may be split](Self::may_split).
     pub(super) shrinks: bool,
     /// With a ledger, only each key's last value counts. Any failure may then split a transaction, and rows may take detours.
@@ -20,10 +22,15 @@ pub(crate) struct Mode {
 impl Mode {
     /// Its command may be a reload, which should run once.
     pub(crate) const PLAIN: Self = Self {
+        has_parts: true,
         shrinks: false,
         has_ledger: false,
         max_rows: None,
         has_dead_letters: false,
+    };
+    pub(crate) const WHOLE_STATE: Self = Self {
+        has_parts: false,
+        ..Self::PLAIN
     };
     pub(crate) const SLOT: Self = Self {
         shrinks: true,
@@ -84,11 +91,14 @@ pub(crate) trait Waiting {
 
     /// Whether a delete before the row `end` may cascade in a copy.
     fn may_cascade(&self, end: usize) -> bool;
+
+    /// Announces calls of `may_cascade`, which needs the foreign keys. Only a detour is worth their cost.
+    fn expect_detour(&self) {}
 }
 
 /// The input of the next run.
 #[derive(Clone, Copy)]
-pub(crate) struct Run {
+pub(crate) struct NextRun {
     pub(crate) cut: Cut,
     /// Further whole groups follow the first one, up to this many rows in all.
     pub(crate) limit: usize,
@@ -98,7 +108,7 @@ pub(crate) struct Run {
     pub(crate) has_partial_commit: bool,
 }
 
-impl Run {
+impl NextRun {
     /// The limit for the next start, if this run has these rows and ends with a kill.
     pub(crate) fn limit_after_kill(self, rows: usize) -> usize {
         limit::cautious(self.limit, rows)

@@ -70,7 +70,10 @@ fn source_problem(link: &Link) -> Option<&'static str> {
     const DISCONNECTED: &str = "disconnected: there is no stream from the source\n";
     match link {
         Link::Disconnected => Some(DISCONNECTED),
-        Link::Slot(monitor) => (!monitor.is_connected()).then_some(DISCONNECTED),
+        Link::Slot(monitor) if !monitor.is_connected() => Some(DISCONNECTED),
+        Link::Slot(monitor) => monitor
+            .is_blocked()
+            .then_some("stale: the slot waits for a locked table\n"),
         Link::Source(source) => match source.status() {
             Status::Live => None,
             Status::Stale { .. } => Some("stale: the source is unreachable or behind\n"),

@@ -8,6 +8,7 @@ pub struct SlotMonitor(pub(super) watch::Receiver<Metrics>);
 
 #[derive(Debug)]
 pub(super) struct Metrics {
+    pub(super) is_blocked: bool,
     pub(super) retained_bytes: u64,
     pub(super) load: Option<LoadProgress>,
 }
@@ -29,6 +30,12 @@ impl SlotMonitor {
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.0.has_changed().is_ok()
+    }
+
+    /// Whether all events wait for a table that another session has locked for over two seconds.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.0.borrow().is_blocked
     }
 
     /// The size of the log that the server keeps for the slot. It is read each second.

@@ -142,6 +142,7 @@ impl Session {
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
                 load: None,
+                is_blocked: false,
             }),
             obstacle: None,
             stopped_at: options.stopped_at,
@@ -256,11 +257,8 @@ impl Session {
     }
 
     async fn take_message(&mut self) -> Result<(), Error> {
-        let data = match self
-            .stream
-            .take()
-            .map_err(|error| explain(&self.name, error))?
-        {
+        let taken = self.stream.take();
+        let data = match taken.map_err(|error| explain(&self.name, error))? {
             (b'd', data) => data,
             (b'c' | b'C', _) => return Err(self.stream.shuts_down()),
             (b'N', notice) => {
@@ -277,11 +275,10 @@ impl Session {
                 wants_reply,
             } => {
                 self.pass(position);
-                return if wants_reply {
-                    self.report(false).await
-                } else {
-                    Ok(())
-                };
+                if wants_reply {
+                    self.report(false).await?;
+                }
+                return Ok(());
             }
         };
         let size = data.0.len();
