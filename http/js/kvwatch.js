@@ -1293,6 +1293,8 @@ class Selection {
   window;
   /** @type {string | undefined} The reason of a reset that is still to be reported. */
   missed;
+  /** Whether the map itself has asked for these rows again. */
+  isReload = false;
   /** @type {string | undefined} The keys that the server has chosen. */
   #chosen;
 
@@ -1308,7 +1310,7 @@ class Selection {
   }
 
   withoutPosition() {
-    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows });
+    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows, isReload: true });
   }
 
   /** @param {Selection} other */
@@ -1388,11 +1390,12 @@ class Selections extends EventTarget {
       throw new TypeError('select needs a table, key, prefix or range in each item: for every key, write { prefix: "" }');
     }
     const selection = new Selection(selectors);
+    const wanted = this.#wanted;
+    // A listener may repeat its call when reloaded rows arrive. Another token would bring them again, for ever.
+    const isEcho = wanted?.isReload && wanted.after !== undefined && this.#shown !== wanted;
     // A handler of scrolling repeats its call until the rows arrive.
-    const isRepeat = this.#calls.length > 0 && selection.equals(this.wanted());
-    // So may a listener of those very rows. Another token would then bring them again, for ever.
-    const isEcho = isRepeat && this.wanted().after !== undefined && this.#shown !== this.#wanted;
-    const number = isEcho ? this.count : ++this.count;
+    const isRepeat = (this.#calls.length > 0 || isEcho) && selection.equals(this.wanted());
+    const number = isRepeat && isEcho ? this.count : ++this.count;
     if (!isRepeat) {
       this.#wanted = selection;
       this.dispatchEvent(new Event("select"));
@@ -2993,8 +2996,9 @@ class Session {
     }
     if (error instanceof RefusedError && !isReleasing && this.#refusesSelect(error, connection)) {
       this.resume?.forgetFailures();
-      if (error.status === 403 && this.selections.needsToken) {
-        // The refused token is older than the call.
+      if (error.status === 403 && this.selections.needsToken && !connection.selection.isReload) {
+        // The refused token is older than the call, which gets one more attempt.
+        this.selections.reload();
         return "select";
       }
       this.selections.revert(error);

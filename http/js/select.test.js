@@ -204,12 +204,15 @@ test("a revert keeps its token for digests", async (t) => {
   assert.deepEqual(tokensOf(requests).slice(3), ["token", "token"]);
 });
 
-test("a listener's repeated select loads nothing again", async (t) => {
+test("a listener's repeated select reloads only once", async (t) => {
   const { map, token, requests } = await open(t, stay(EMPTY), LAST, LAST);
   token.mockImplementation(() => `token ${token.callCount()}`);
-  const repeated = new Promise((resolve) => map.addEventListener("change", () => resolve(map.select("a")), { once: true }));
-  await Promise.all([map.select("a"), repeated]);
-  assert.equal(requests.length, 2);
+  const repeats = [];
+  map.addEventListener("change", () => repeats.push(map.select("a")));
+  await map.select("a");
+  await repeats[0];
+  await repeats[1];
+  assert.deepEqual([requests.length, repeats.length], [3, 2]);
 });
 
 for (const [first, second, prefix] of [["bad", "good", "b/"], ["good", "bad", undefined]]) {

@@ -9,6 +9,8 @@ export class Selection {
   window;
   /** @type {string | undefined} The reason of a reset that is still to be reported. */
   missed;
+  /** Whether the map itself has asked for these rows again. */
+  isReload = false;
   /** @type {string | undefined} The keys that the server has chosen. */
   #chosen;
 
@@ -24,7 +26,7 @@ export class Selection {
   }
 
   withoutPosition() {
-    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows });
+    return Object.assign(new Selection([]), { keys: this.keys, rows: this.rows, isReload: true });
   }
 
   /** @param {Selection} other */
@@ -104,11 +106,12 @@ export class Selections extends EventTarget {
       throw new TypeError('select needs a table, key, prefix or range in each item: for every key, write { prefix: "" }');
     }
     const selection = new Selection(selectors);
+    const wanted = this.#wanted;
+    // A listener may repeat its call when reloaded rows arrive. Another token would bring them again, for ever.
+    const isEcho = wanted?.isReload && wanted.after !== undefined && this.#shown !== wanted;
     // A handler of scrolling repeats its call until the rows arrive.
-    const isRepeat = this.#calls.length > 0 && selection.equals(this.wanted());
-    // So may a listener of those very rows. Another token would then bring them again, for ever.
-    const isEcho = isRepeat && this.wanted().after !== undefined && this.#shown !== this.#wanted;
-    const number = isEcho ? this.count : ++this.count;
+    const isRepeat = (this.#calls.length > 0 || isEcho) && selection.equals(this.wanted());
+    const number = isRepeat && isEcho ? this.count : ++this.count;
     if (!isRepeat) {
       this.#wanted = selection;
       this.dispatchEvent(new Event("select"));

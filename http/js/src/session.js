@@ -226,8 +226,9 @@ export class Session {
     }
     if (error instanceof RefusedError && !isReleasing && this.#refusesSelect(error, connection)) {
       this.resume?.forgetFailures();
-      if (error.status === 403 && this.selections.needsToken) {
-        // The refused token is older than the call.
+      if (error.status === 403 && this.selections.needsToken && !connection.selection.isReload) {
+        // The refused token is older than the call, which gets one more attempt.
+        this.selections.reload();
         return "select";
       }
       this.selections.revert(error);
