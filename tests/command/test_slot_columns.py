@@ -80,6 +80,21 @@ class ColumnsTest(SlotTest):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
         self.assertEqual(self.rows("secret"), [{"id": 1, "secret": "ada"}])
 
+    def test_two_claims_on_a_name_stop(self):
+        self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
+        self.assertIn("another column has the name", self.refusal("--columns=events=secret"))
+        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
+
+    def test_later_column_uncovers_no_secret(self):
+        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD later text")
+        self.assertNotIn("hidden", self.refusal("--columns=events=secret"))
+        self.assertNotIn("hidden", self.drain(url=self.reader)[0]["row"].values())
+
+    def test_granted_successors_lose_no_value(self):
+        self.after_insert("""ALTER TABLE events DROP id, ADD id bigserial PRIMARY KEY; ALTER TABLE events RENAME body TO old;
+            ALTER TABLE events ADD body text; GRANT SELECT(id, body, secret) ON events TO reader""")
+        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada", "secret": "hidden"})
+
     def test_column_may_return_under_its_name(self):
         self.after_insert("ALTER TABLE events DROP body, ADD body varchar")
         self.assertEqual(self.rows("body"), [{"id": 1, "body": "ada"}])

@@ -14,6 +14,7 @@
 //!   shape      the key and the columns of events
 //!   rights     keeps the access to each table current
 //!   chosen     the chosen columns, across migrations
+//!   identity   today's column for each column of a change
 //!   access     the columns that the role may read
 //!   install    the publication, the slot, and the order of a load
 //!   upkeep     listing and removing
@@ -29,6 +30,7 @@ mod consumer;
 mod cursor;
 mod decoder;
 mod event;
+mod identity;
 mod install;
 mod layout;
 mod load;

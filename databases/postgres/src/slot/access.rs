@@ -3,8 +3,6 @@
 //! The stream names columns as they were at the change, and the catalog as they are now. Wherever any column is hidden,
 //! a column must therefore be readable now: by its position if that is certain, and else by its name.
 
-use std::collections::BTreeMap;
-
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
@@ -26,7 +24,7 @@ pub(super) struct Access {
     reads_all: bool,
     has_row_security: bool,
     /// Whether the table is gone, and these are the rights to its successor.
-    is_replaced: bool,
+    pub(super) is_replaced: bool,
     pub(super) has_primary_key: bool,
     /// The oid of the key's index.
     pub(super) index: Option<u32>,
@@ -46,21 +44,21 @@ pub(super) struct CurrentColumn {
     /// Whether the slot's publication has it in its list of columns, or has no list.
     is_published: bool,
     /// Whether its definition is older than all changes of the slot, which therefore know it by this name.
-    is_settled: bool,
+    pub(super) is_settled: bool,
     /// Whether a column before it was ever dropped, or the table was replaced.
     may_have_moved: bool,
     /// Its place in the key.
     in_key: Option<usize>,
 }
 
-/// Which of today's columns a column of a change is.
-#[derive(Clone, Copy)]
-pub(super) enum Identity<'a> {
-    Certain(&'a CurrentColumn),
-    /// It was dropped, or another column has taken its name.
-    Gone,
-    /// Only its name tells.
-    Unknown,
+impl CurrentColumn {
+    pub(super) fn is_shown(&self) -> bool {
+        self.is_readable && !self.is_generated
+    }
+
+    pub(super) fn is_streamed(&self) -> bool {
+        self.is_published && !self.is_generated
+    }
 }
 
 /// A table whose rights are wanted.
@@ -155,19 +153,6 @@ impl Access {
         self.reads_all && self.stored().all(|column| column.is_readable)
     }
 
-    /// Whether the role may read a column of the stream. `None` if it is gone, and may have been hidden.
-    pub(super) fn may_read(&self, name: &str, identity: Identity<'_>) -> Option<bool> {
-        let column = match identity {
-            Identity::Certain(column) => Some(column),
-            Identity::Gone => None,
-            Identity::Unknown => self.column(name),
-        };
-        match column {
-            Some(column) => Some(column.is_readable && !column.is_generated),
-            None => self.hides_nothing().then_some(true),
-        }
-    }
-
     /// Whether a change has exactly the first of today's columns, and this one follows them.
     pub(super) fn was_added_after(&self, column: &CurrentColumn, names: &[&str]) -> bool {
         let mut today = self.stored().filter(|other| other.is_published);
@@ -181,54 +166,13 @@ impl Access {
         !self.is_replaced && is_prefix && today.any(|later| later.number == column.number)
     }
 
-    /// Returns today's column for each name of a change, where that is certain. A wrong guess would show a hidden one.
-    ///
-    /// The stream has no numbers, but lists the columns in their order. Each name between two settled ones is that of a
-    /// column between them which was altered or dropped. If those are as many as the names, their order pairs them.
-    pub(super) fn pair(&self, names: &[&str]) -> Vec<Identity<'_>> {
-        if self.is_replaced {
-            return vec![Identity::Unknown; names.len()];
-        }
+    /// The columns that were altered or dropped since the slot's oldest change, with their numbers.
+    pub(super) fn unsettled(&self) -> impl Iterator<Item = (u16, Option<&CurrentColumn>)> {
         let altered = self.columns.iter().filter(|column| !column.is_settled);
-        let mut candidates =
-            BTreeMap::from_iter(altered.map(|column| (column.number, Identity::Certain(column))));
-        candidates.extend(self.dropped.iter().map(|number| (*number, Identity::Gone)));
-        let settled = |name: &&str| self.column(name).filter(|column| column.is_settled);
-        let anchors = names.iter().filter_map(settled).map(Some).chain([None]);
-        let mut paired = Vec::new();
-        for (open, anchor) in names.split(|name| settled(name).is_some()).zip(anchors) {
-            let later = candidates.split_off(&anchor.map_or(u16::MAX, |column| column.number));
-            if candidates.len() == open.len() {
-                paired.extend(candidates.into_values());
-            } else {
-                paired.extend(
-                    open.iter()
-                        .enumerate()
-                        .map(|(nth, name)| self.check_name(name, nth, &candidates)),
-                );
-            }
-            paired.extend(anchor.map(Identity::Certain));
-            candidates = later;
-        }
-        paired
-    }
-
-    /// Rules out today's column of a name, if the columns that must precede it do not fit before the `nth` place.
-    fn check_name(
-        &self,
-        name: &str,
-        nth: usize,
-        candidates: &BTreeMap<u16, Identity<'_>>,
-    ) -> Identity<'_> {
-        let Some(column) = self.column(name) else {
-            return Identity::Unknown;
-        };
-        let earlier = candidates.range(..column.number).filter(|(_, other)| matches!(other, Identity::Certain(other) if other.is_published && !other.is_generated));
-        if candidates.contains_key(&column.number) && earlier.count() <= nth {
-            Identity::Unknown
-        } else {
-            Identity::Gone
-        }
+        let dropped = self.dropped.iter().map(|number| (*number, None));
+        altered
+            .map(|column| (column.number, Some(column)))
+            .chain(dropped)
     }
 
     /// Puts the flagged columns of a key into the order of today's key, if that has as many.

@@ -3,7 +3,8 @@
 //! A change that lacks the name of a chosen column passes only if the caller or the catalog tells why. A drop and an add
 //! may be a rename, and a guess would confirm the change without its value.
 
-use super::access::{Access, Identity};
+use super::access::{Access, CurrentColumn};
+use super::identity::Identity;
 use super::state::{Member, Publication, SlotName};
 use crate::catalog::choice::Columns;
 use crate::catalog::name::Name;
@@ -60,7 +61,7 @@ impl ChosenColumn {
         identities: &[Identity<'_>],
     ) -> Place {
         let if_readable =
-            |position: usize| match access.may_read(names[position], identities[position]) {
+            |position: usize| match identities[position].is_readable(names[position], access) {
                 Some(true) => Place::At(position),
                 _ => Place::Hidden,
             };
@@ -79,15 +80,27 @@ impl ChosenColumn {
             .iter()
             .flatten()
             .find_map(|name| find_former(access, names, name));
+        let is_same = |one: Option<&CurrentColumn>, other: &CurrentColumn| {
+            one.is_some_and(|one| one.number == other.number)
+        };
+        let paired = identities.iter().position(
+            |identity| matches!(identity, Identity::Certain(other) if is_same(column, other)),
+        );
         if let Some(position) = names.iter().position(|name| *name == self.name) {
-            let is_meant = match identities[position] {
-                Identity::Certain(other) => {
-                    other.name == self.name
-                        || by_number.is_some_and(|same| same.number == other.number)
+            let is_meant = match &identities[position] {
+                Identity::ByName => true,
+                Identity::Certain(other) => other.name == self.name || is_same(by_number, other),
+                // The name has moved on since the consumer's start.
+                Identity::Other(_) if by_number.is_none_or(|own| own.name != self.name) => true,
+                Identity::Other(others)
+                    if named.is_some() || others.iter().all(Option::is_some) =>
+                {
+                    false
                 }
+                // It may be a dropped secret, or the only value before its successor's backfill.
+                Identity::Other(_) if paired.is_some() => return Place::Unknown,
                 // Tools change a type by a drop and an add under one name.
-                Identity::Gone => named.is_none(),
-                Identity::Unknown => true,
+                Identity::Other(_) => true,
             };
             if is_meant {
                 return if_readable(position);
@@ -96,9 +109,6 @@ impl ChosenColumn {
         let Some(column) = column else {
             return Place::Dropped;
         };
-        let paired = identities.iter().position(
-            |other| matches!(other, Identity::Certain(other) if other.number == column.number),
-        );
         match (named, paired) {
             (Some(position), _) if access.hides_nothing() => Place::At(position),
             (Some(_), _) if named != paired => Place::Hidden,

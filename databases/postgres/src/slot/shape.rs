@@ -3,8 +3,9 @@
 use kvwatch_rows::encoding::{CellRef, print_column, table_prefix, write_cell};
 use serde::Deserialize;
 
-use super::access::{Access, Identity};
+use super::access::Access;
 use super::chosen::Place;
+use super::identity::{Identity, identify};
 use super::rights::Grant;
 use crate::catalog::name::Name;
 use crate::encode::convert;
@@ -62,21 +63,10 @@ impl Relation {
         let access = grant.access;
         access.check(&self.name)?;
         let names = Vec::from_iter(self.columns.iter().map(|column| &*column.name));
-        let identities = if self.is_current {
-            names
-                .iter()
-                .map(|name| {
-                    access
-                        .column(name)
-                        .map_or(Identity::Unknown, Identity::Certain)
-                })
-                .collect()
-        } else {
-            access.pair(&names)
-        };
         let flagged =
             Vec::from_iter((0..names.len()).filter(|position| self.columns[*position].is_flagged));
         let todays_key = access.find_key(&names);
+        let identities = self.identify(access, &names, todays_key.as_deref());
         let key = if self.identity == b'f' || flagged.is_empty() {
             todays_key.clone()
         } else {
@@ -117,6 +107,32 @@ impl Relation {
         })
     }
 
+    fn identify<'a>(
+        &self,
+        access: &'a Access,
+        names: &[&str],
+        todays_key: Option<&[usize]>,
+    ) -> Vec<Identity<'a>> {
+        if self.is_current {
+            let current = |name: &&str| {
+                access
+                    .column(name)
+                    .map_or(Identity::ByName, Identity::Certain)
+            };
+            return names.iter().map(current).collect();
+        }
+        let mut identities = identify(access, names);
+        for &position in todays_key.into_iter().flatten() {
+            // A key stays one if a wider column replaces it under its name.
+            if self.columns[position].is_flagged
+                && matches!(identities[position], Identity::Other(_))
+            {
+                identities[position] = Identity::ByName;
+            }
+        }
+        identities
+    }
+
     fn shown_by_name(
         &self,
         grant: &Grant<'_>,
@@ -138,7 +154,7 @@ impl Relation {
                 || (is_primary && (was_primary || access.has_column(names[*position])))
         };
         let is_readable = |position: &usize| {
-            access.may_read(names[*position], identities[*position]).unwrap_or_else(|| {
+            identities[*position].is_readable(names[*position], access).unwrap_or_else(|| {
                 warn_once(&format!(
                     "earlier changes of table {} come without column {:?}: it is gone, and the role may not read all columns",
                     self.name, names[*position]
@@ -192,6 +208,12 @@ impl Relation {
         if !access.has_column(chosen) {
             return self.unfit(format!(
                 "the chosen column {chosen:?} was renamed beside another migration: in the list of --columns, replace it by `NEW_NAME:={chosen}`"
+            ));
+        }
+        if names.contains(&chosen) {
+            return self.unfit(format!(
+                "in its next change, another column has the name of the chosen column {chosen:?}. In the list of --columns, write \
+                 `{chosen}:=OLD_NAME` with one of {names:?}, or `{chosen}:=` if the column is new"
             ));
         }
         let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));

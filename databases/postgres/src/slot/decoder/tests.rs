@@ -2,6 +2,7 @@ use serde_json::json;
 
 use super::super::access::Access;
 use super::super::chosen::{ChosenColumn, Place};
+use super::super::identity::identify;
 use super::*;
 use crate::catalog::choice::Columns;
 use crate::connection::fields::Fields;
@@ -156,7 +157,7 @@ fn renamed_column_is_found_or_reported() {
         let names = Vec::from_iter(streamed.split(' '));
         let access = access(today);
         assert_eq!(
-            chosen.find(&access, &names, &access.pair(&names)),
+            chosen.find(&access, &names, &identify(&access, &names)),
             place,
             "{today} / {streamed}"
         );

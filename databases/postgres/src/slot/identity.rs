@@ -1,0 +1,86 @@
+//! Which of today's columns a column of a change is.
+//!
+//! The stream has no numbers, but lists the columns in their order. A *settled* column is known by its name. Each name between
+//! two settled ones is that of a *candidate*: a column between them that was altered or dropped.
+//!
+//! | the names between them | are |
+//! | --- | --- |
+//! | as many as the candidates | certain, by their order |
+//! | fewer | known by name, unless today's column of that name cannot have been in that place |
+
+use std::collections::BTreeMap;
+
+use super::access::{Access, CurrentColumn};
+
+/// `None` is a dropped column.
+type Candidate<'a> = Option<&'a CurrentColumn>;
+
+#[derive(Clone)]
+pub(super) enum Identity<'a> {
+    Certain(&'a CurrentColumn),
+    /// Only its name tells.
+    ByName,
+    /// It is one of these, and not today's column of its name.
+    Other(Vec<Candidate<'a>>),
+}
+
+impl Identity<'_> {
+    /// Whether the role may read the column. `None` if it is gone, and may have been hidden.
+    pub(super) fn is_readable(&self, name: &str, access: &Access) -> Option<bool> {
+        let is_shown = |column: &Candidate<'_>| column.is_some_and(CurrentColumn::is_shown);
+        match (self, access.column(name)) {
+            (Self::Certain(column), _) => Some(column.is_shown()),
+            (Self::ByName, Some(column)) => Some(column.is_shown()),
+            // A place that is not certain can only hide more than the name does.
+            (Self::Other(columns), named) if is_shown(&named) && columns.iter().all(is_shown) => {
+                Some(true)
+            }
+            _ => access.hides_nothing().then_some(true),
+        }
+    }
+}
+
+pub(super) fn identify<'a>(access: &'a Access, names: &[&str]) -> Vec<Identity<'a>> {
+    if access.is_replaced {
+        return vec![Identity::ByName; names.len()];
+    }
+    let mut candidates: BTreeMap<u16, Candidate<'a>> = access.unsettled().collect();
+    let settled = |name: &&str| access.column(name).filter(|column| column.is_settled);
+    let anchors = names.iter().filter_map(settled).map(Some).chain([None]);
+    let mut identities = Vec::new();
+    for (open, anchor) in names.split(|name| settled(name).is_some()).zip(anchors) {
+        let later = candidates.split_off(&anchor.map_or(u16::MAX, |column| column.number));
+        let between = Vec::from_iter(candidates.into_values());
+        identities.extend((0..open.len()).map(|nth| identify_one(open, nth, &between)));
+        identities.extend(anchor.map(Identity::Certain));
+        candidates = later;
+    }
+    identities
+}
+
+fn identify_one<'a>(names: &[&str], nth: usize, candidates: &[Candidate<'a>]) -> Identity<'a> {
+    let Some(absent) = candidates.len().checked_sub(names.len()) else {
+        return Identity::ByName;
+    };
+    if let (0, Some(column)) = (absent, candidates[nth]) {
+        return Identity::Certain(column);
+    }
+    let mut possible = Vec::new();
+    // A change that has a column also has the older ones that are still streamed.
+    let mut older = 0;
+    for (place, candidate) in candidates.iter().enumerate().take(nth + absent + 1) {
+        if place >= nth && older <= nth {
+            possible.push(*candidate);
+        }
+        older += usize::from(candidate.is_some_and(CurrentColumn::is_streamed));
+    }
+    if possible
+        .iter()
+        .flatten()
+        .any(|column| column.name == names[nth])
+    {
+        Identity::ByName
+    } else {
+        Identity::Other(possible)
+    }
+}
