@@ -1,7 +1,9 @@
 """`run --listen`, and the alert of docs/operating.md."""
 
 import json
+import os
 import re
+import signal
 import socket
 import subprocess
 import urllib.error
@@ -165,6 +167,17 @@ class SlotModeTest(WithDeadLetters, SlotTest):
             migration.execute("LOCK events")
             self.listen()
             self.expect("503 stale")
+        self.expect_idle()
+
+    def test_silent_stream_is_stale(self):
+        self.listen()
+        self.expect_idle()
+        sender = self.slot("active_pid")
+        os.kill(sender, signal.SIGSTOP)
+        try:
+            self.expect("503 stale")
+        finally:
+            os.kill(sender, signal.SIGCONT)
         self.expect_idle()
 
     def test_hung_load_shows_progress_and_a_lost_stream(self):

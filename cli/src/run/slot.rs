@@ -325,6 +325,7 @@ impl<'a> Collector<'a> {
             }
             say(format_args!("waiting, because {reason}"));
             self.probe.note_waiting(self.rows);
+            self.probe.note_failure();
             sleep(DISK_PAUSE).await;
             self.require_connection().await?;
         }

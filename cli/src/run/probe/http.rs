@@ -72,8 +72,8 @@ fn source_problem(link: &Link) -> Option<&'static str> {
         Link::Disconnected => Some(DISCONNECTED),
         Link::Slot(monitor) if !monitor.is_connected() => Some(DISCONNECTED),
         Link::Slot(monitor) => monitor
-            .is_blocked()
-            .then_some("stale: the slot waits for a locked table\n"),
+            .is_stale()
+            .then_some("stale: the slot's stream is silent, or waits for a locked table\n"),
         Link::Source(source) => match source.status() {
             Status::Live => None,
             Status::Stale { .. } => Some("stale: the source is unreachable or behind\n"),

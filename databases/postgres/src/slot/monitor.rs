@@ -1,5 +1,6 @@
 //! The metrics of a consumer.
 
+use kvwatch::source::Freshness;
 use tokio::sync::watch;
 
 /// Reads the metrics of a [`Consumer`](crate::Consumer) on any thread, also while that receives nothing.
@@ -8,7 +9,8 @@ pub struct SlotMonitor(pub(super) watch::Receiver<Metrics>);
 
 #[derive(Debug)]
 pub(super) struct Metrics {
-    pub(super) is_blocked: bool,
+    /// When the stream last had data, or last had to wait for the caller. Each check asks the server for a reply.
+    pub(super) heard: Freshness,
     pub(super) retained_bytes: u64,
     pub(super) load: Option<LoadProgress>,
 }
@@ -32,10 +34,12 @@ impl SlotMonitor {
         self.0.has_changed().is_ok()
     }
 
-    /// Whether all events wait for a table that another session has locked for over two seconds.
+    /// Whether the consumer has had to wait for its stream for longer than [`stale_after`](crate::Watched::stale_after).
+    ///
+    /// The link or the server may be stalled, or a load may wait for a locked table. A caller that receives nothing does not count.
     #[must_use]
-    pub fn is_blocked(&self) -> bool {
-        self.0.borrow().is_blocked
+    pub fn is_stale(&self) -> bool {
+        self.0.borrow().heard.is_stale()
     }
 
     /// The size of the log that the server keeps for the slot. It is read each second.

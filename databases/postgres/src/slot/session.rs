@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
+use kvwatch::source::Freshness;
 use parking_lot::Mutex;
 use postgres_protocol::message::frontend;
 use tokio::sync::{mpsc, watch};
@@ -124,6 +125,7 @@ impl Session {
         let has_state = publication.order() != Order::Never;
         let (stream, process, state) = start(&plan, &mut db, &name, has_state).await?;
         let position = state.require_complete(&name)?.0.confirmed;
+        let heard = Freshness::now().with_stale_after(plan.stale_after);
         Ok(Self {
             db,
             stream,
@@ -142,7 +144,7 @@ impl Session {
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
                 load: None,
-                is_blocked: false,
+                heard,
             }),
             obstacle: None,
             stopped_at: options.stopped_at,
@@ -178,6 +180,9 @@ impl Session {
                     is_stopping = true;
                 }
             }
+            if self.outbox.is_full() {
+                self.note_heard();
+            }
             self.load.request_next(&mut self.db, &self.name).await?;
             tokio::select! {
                 biased;
@@ -187,9 +192,20 @@ impl Session {
                     self.fill_gaps().await?;
                     permit.map_err(|_| Error::Stopped)?.send(self.outbox.take());
                 }
-                filled = self.stream.fill(), if !is_stopping && !self.outbox.is_full() => filled?,
+                filled = self.stream.fill(), if !is_stopping && !self.outbox.is_full() => {
+                    filled?;
+                    self.note_heard();
+                }
             }
         }
+    }
+
+    fn note_heard(&self) {
+        self.metrics.send_if_modified(|metrics| {
+            metrics.heard = Freshness::now().with_stale_after(metrics.heard.stale_after());
+            // Nobody waits for a change.
+            false
+        });
     }
 
     /// Sends the last confirmation, and waits briefly until the server has it.

@@ -164,33 +164,28 @@ impl Session {
     /// Waits out migrations. Returns `None` if the slot does not have the table.
     async fn read(&mut self, table: u32, job: &Job<'_>) -> Result<Option<Found>, Error> {
         let start = Instant::now();
-        let found = loop {
+        loop {
             if self.checked.elapsed() >= CHECK {
                 self.check().await?;
             }
             let Some(member) = self.state.member(table) else {
-                break None;
+                return Ok(None);
             };
             let found = tokio::select! {
                 found = self.reader.read(&mut self.db, &mut self.rights, member, job) => found?,
                 Err(error) = keep_alive(&mut self.stream, self.reported) => return Err(error),
             };
             if found.is_some() {
-                break found;
+                return Ok(found);
             }
             if start.elapsed() > 2 * CHECK {
-                self.metrics
-                    .send_modify(|metrics| metrics.is_blocked = true);
                 warn_once(&format!(
                     "the slot waits until it can read table {}, which another session has locked",
                     member.name()
                 ));
             }
             sleep(pause(start)).await;
-        };
-        self.metrics
-            .send_modify(|metrics| metrics.is_blocked = false);
-        Ok(found)
+        }
     }
 }
 
