@@ -46,7 +46,7 @@ MISTAKES = [
     ("tail app.db --since 1h", 2, "--position FILE"),
     ("tail --db app.db", 2, "without a flag"),
     (f"tail {TODOS} --filter done=0", 2, "--where COLUMN=VALUE"),
-    (f"tail {TODOS} --listen 8080", 2, "flag of `kvwatch serve`"),
+    (f"tail {TODOS} --listen 8080", 2, "flag of `kvwatch run`, `kvwatch serve`"),
     (f"install {TODOS} --where done=0", 2, "flag of `kvwatch tail`"),
     (f"run {TODOS} --debounce 1s -- cat", 2, "--settle"),
     (f"serve {TODOS} --port 8080", 2, "write --listen"),
