@@ -68,9 +68,19 @@ class ColumnsTest(SlotTest):
         self.after_insert("ALTER TABLE events RENAME secret TO email; ALTER TABLE events ADD secret text GENERATED ALWAYS AS (email) STORED")
         self.assertIn("lacks the chosen column", self.refusal("--columns=events=email"))
 
-    def test_name_of_a_dropped_secret_shows_nothing(self):
-        self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
-        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
+    def test_granted_column_outlasts_a_backfill(self):
+        self.after_insert("""ALTER TABLE events ADD next varchar; UPDATE events SET next = body; ALTER TABLE events DROP body;
+            ALTER TABLE events RENAME next TO body; GRANT SELECT(body) ON events TO reader""")
+        self.execute("SELECT pg_copy_logical_replication_slot('mail', 'copy')")
+        self.assertEqual([line["row"].get("body") for line in self.drain(url=self.reader)], ["ada"] * 2)
+        eventually(lambda: not self.slot("active"))
+        self.execute("SELECT pg_drop_replication_slot('mail'); SELECT pg_copy_logical_replication_slot('copy', 'mail')")
+        self.assertEqual(self.rows("body:=body", url=self.reader), [{"id": 1, "body": "ada"}] * 2)
+
+    def test_new_key_shows_no_former_one(self):
+        self.after_insert("""ALTER TABLE events RENAME id TO old; ALTER TABLE events DROP CONSTRAINT events_pkey, ADD id serial PRIMARY KEY;
+            REVOKE SELECT(old) ON events FROM reader; GRANT SELECT(id, body, secret) ON events TO reader""")
+        self.assertIn("hidden now", self.refusal(url=self.reader))
 
     def test_new_column_shows_no_former_secret(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events ADD secret text; GRANT SELECT(secret) ON events TO reader")
@@ -87,7 +97,7 @@ class ColumnsTest(SlotTest):
 
     def test_later_column_uncovers_no_secret(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD later text")
-        self.assertNotIn("hidden", self.refusal("--columns=events=secret"))
+        self.assertIn("another column has the name", self.refusal("--columns=events=secret"))
         self.assertNotIn("hidden", self.drain(url=self.reader)[0]["row"].values())
 
     def test_granted_successors_lose_no_value(self):

@@ -90,6 +90,7 @@ impl ChosenColumn {
             let is_meant = match &identities[position] {
                 Identity::ByName => true,
                 Identity::Certain(other) => other.name == self.name || is_same(by_number, other),
+                Identity::Other(_) if named == Some(position) => true,
                 // The name has moved on since the consumer's start.
                 Identity::Other(_) if by_number.is_none_or(|own| own.name != self.name) => true,
                 Identity::Other(others)

@@ -27,12 +27,17 @@ pub(super) enum Identity<'a> {
 impl Identity<'_> {
     /// Whether the role may read the column. `None` if it is gone, and may have been hidden.
     pub(super) fn is_readable(&self, name: &str, access: &Access) -> Option<bool> {
-        let is_shown = |column: &Candidate<'_>| column.is_some_and(CurrentColumn::is_shown);
         match (self, access.column(name)) {
             (Self::Certain(column), _) => Some(column.is_shown()),
             (Self::ByName, Some(column)) => Some(column.is_shown()),
-            // A place that is not certain can only hide more than the name does.
-            (Self::Other(columns), named) if is_shown(&named) && columns.iter().all(is_shown) => {
+            // A dropped column has taken its grants along, so its name is all that is left. Tools change a type in that way.
+            (Self::Other(columns), Some(named))
+                if columns
+                    .iter()
+                    .flatten()
+                    .chain([&named])
+                    .all(|column| column.is_shown()) =>
+            {
                 Some(true)
             }
             _ => access.hides_nothing().then_some(true),

@@ -180,7 +180,7 @@ impl Session {
                     is_stopping = true;
                 }
             }
-            if self.outbox.is_full() {
+            if is_stopping || self.outbox.is_full() {
                 self.note_heard();
             }
             self.load.request_next(&mut self.db, &self.name).await?;

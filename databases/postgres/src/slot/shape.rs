@@ -66,7 +66,7 @@ impl Relation {
         let flagged =
             Vec::from_iter((0..names.len()).filter(|position| self.columns[*position].is_flagged));
         let todays_key = access.find_key(&names);
-        let identities = self.identify(access, &names, todays_key.as_deref());
+        let identities = self.identify(access, &names);
         let key = if self.identity == b'f' || flagged.is_empty() {
             todays_key.clone()
         } else {
@@ -107,30 +107,16 @@ impl Relation {
         })
     }
 
-    fn identify<'a>(
-        &self,
-        access: &'a Access,
-        names: &[&str],
-        todays_key: Option<&[usize]>,
-    ) -> Vec<Identity<'a>> {
-        if self.is_current {
-            let current = |name: &&str| {
-                access
-                    .column(name)
-                    .map_or(Identity::ByName, Identity::Certain)
-            };
-            return names.iter().map(current).collect();
+    fn identify<'a>(&self, access: &'a Access, names: &[&str]) -> Vec<Identity<'a>> {
+        if !self.is_current {
+            return identify(access, names);
         }
-        let mut identities = identify(access, names);
-        for &position in todays_key.into_iter().flatten() {
-            // A key stays one if a wider column replaces it under its name.
-            if self.columns[position].is_flagged
-                && matches!(identities[position], Identity::Other(_))
-            {
-                identities[position] = Identity::ByName;
-            }
-        }
-        identities
+        let current = |name: &&str| {
+            access
+                .column(name)
+                .map_or(Identity::ByName, Identity::Certain)
+        };
+        names.iter().map(current).collect()
     }
 
     fn shown_by_name(
@@ -213,7 +199,7 @@ impl Relation {
         if names.contains(&chosen) {
             return self.unfit(format!(
                 "in its next change, another column has the name of the chosen column {chosen:?}. In the list of --columns, write \
-                 `{chosen}:=OLD_NAME` with one of {names:?}, or `{chosen}:=` if the column is new"
+                 `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, put another of {names:?} after `:=`"
             ));
         }
         let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));
