@@ -179,11 +179,24 @@ class CostTest(ReloadTest):
         self.order_load()
         self.consume("sleep 1", "--max-rows=2").says(r"loading table events: \d+ of about 1000 rows")
 
-    def test_larger_pages_make_no_larger_runs(self):
+    def test_quick_command_gets_no_larger_runs(self):
         self.execute("INSERT INTO events SELECT generate_series(11, 30500)")
         self.drain()
         self.order_load()
         self.assertEqual(self.run_once("grep -c state"), [1000] * 30 + [500])
+
+    def test_cron_loads_past_a_rate_limit(self):
+        self.execute("INSERT INTO events SELECT generate_series(11, 15000)")
+        self.drain()
+        self.order_load()
+        keys = set()
+        for attempt in range(20):
+            run = self.consume(f'cd "$0"; echo >> runs{attempt}; [ $(wc -l < runs{attempt}) -le 5 ] || exit 75; cat', "--once")
+            status = run.wait()
+            keys.update(re.findall(r"events/\d+", "".join(run.lines.queue)))
+            if status == 0:
+                break
+        self.assertEqual((status, len(keys)), (0, 15000))
 
     def test_slow_command_keeps_small_pages(self):
         self.execute("INSERT INTO events SELECT generate_series(11, 3500)")

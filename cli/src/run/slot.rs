@@ -26,10 +26,6 @@ use crate::terminal::{notify, say};
 /// A batch takes no further transaction once it has this size.
 const USUAL_BYTES: u64 = 16 << 20;
 
-/// A page grows while the command handles it within this time, because each page costs the server several queries.
-const PAGE_TIME: Duration = Duration::from_millis(500);
-const MOST_RUNS_PER_PAGE: usize = 10;
-
 /// The pause after the spool has met a full disk.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
 
@@ -54,6 +50,7 @@ impl<'a> SlotFeed<'a> {
             .then_some("--incremental")
             .or(args.whole_state.then_some("--whole-state"));
         let mut source = SlotSource::new(&args.follow, name, args.once, state_flag)?;
+        // Only a whole page can be confirmed. With several runs per page, a rate limit would end each `--once` without progress.
         source.page_rows = Some(args.max_rows.map_or(USUAL_ROWS, NonZeroUsize::get));
         Ok(Self {
             args,
@@ -113,22 +110,18 @@ fn note_wait(probe: &Probe, error: &PostgresError) {
 
 /// The collected lines that the command gets before any more are received.
 struct Batch {
-    rows: usize,
     /// The bytes of the spool that are not handled yet.
     rest: Range<u64>,
     /// The first of those, which the command has.
     running: Part,
-    started: Instant,
 }
 
 impl Batch {
     fn up_to(end: Offset) -> Self {
         let bytes = if end.rows == 0 { 0 } else { end.bytes };
         Self {
-            rows: end.rows,
             rest: 0..bytes,
             running: Part::default(),
-            started: Instant::now(),
         }
     }
 }
@@ -156,8 +149,6 @@ pub(super) struct Collector<'a> {
     /// A change that has not fit into the last run.
     held: Option<SlotEvent>,
     has_caught_up: bool,
-    /// The `state` lines in a row at the end of the spool.
-    states: usize,
     progress: LoadReporter,
     schedule: Schedule,
 }
@@ -176,7 +167,6 @@ impl<'a> Collector<'a> {
             committed: Offset::default(),
             held: None,
             has_caught_up: false,
-            states: 0,
             progress: LoadReporter::new(false),
             schedule: Schedule::new(args),
         }
@@ -245,13 +235,6 @@ impl<'a> Collector<'a> {
                 SlotEvent::Stopping => return Ok(self.committed),
                 _ => continue,
             };
-            let is_state = matches!(event, SlotEvent::State { .. });
-            if is_state && self.states == USUAL_ROWS && self.may_grow_pages() {
-                // A larger page makes no larger runs, which a service might refuse.
-                self.held = Some(event);
-                self.states = 0;
-                return Ok(self.end());
-            }
             if Some(self.rows) != max_rows {
                 self.write(&event)?;
                 self.rows += 1;
@@ -292,23 +275,7 @@ impl<'a> Collector<'a> {
         received.transpose().map_err(Break::Lost)
     }
 
-    /// With `--commits`, a command may expect that each run ends with a `commit`.
-    fn may_grow_pages(&self) -> bool {
-        self.args.max_rows.is_none() && !self.args.follow.commits
-    }
-
-    /// Sizes the next page by the time that the command has taken for these rows. A kill repeats up to two pages.
-    fn size_pages(&mut self, rows: usize, time: Duration) {
-        if self.may_grow_pages() {
-            let affordable = rows as f64 * PAGE_TIME.div_duration_f64(time);
-            let runs = (affordable as usize / USUAL_ROWS).clamp(1, MOST_RUNS_PER_PAGE);
-            self.consumer.set_page_rows(runs * USUAL_ROWS);
-        }
-    }
-
     fn write(&mut self, event: &SlotEvent) -> Result<(), Break> {
-        let is_state = matches!(event, SlotEvent::State { .. });
-        self.states = if is_state { self.states + 1 } else { 0 };
         match event {
             SlotEvent::Reset { .. } => notify("loading the existing rows"),
             SlotEvent::Ready { .. } => notify("the load has read its last page"),
@@ -389,7 +356,6 @@ impl Work for Collector<'_> {
             }
             return Ok(Rest::Remainder(None));
         }
-        self.size_pages(self.batch.rows, self.batch.started.elapsed());
         self.consumer.confirm();
         self.committed = Offset::default();
         self.lines.out.remove_first(self.batch.rest.end);

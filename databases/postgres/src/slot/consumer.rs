@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -33,7 +32,6 @@ pub struct Consumer {
     /// The position that confirms the commits which were returned.
     returned: u64,
     confirmed: watch::Sender<u64>,
-    page_rows: Arc<AtomicUsize>,
     monitor: SlotMonitor,
     is_stopping: bool,
     /// Set before the channel of batches closes, and before `Stopping`.
@@ -57,7 +55,7 @@ impl Consumer {
                 Ok(session) => session,
                 Err(error) => return drop(report.send(Err(error))),
             };
-            _ = report.send(Ok((Arc::clone(&session.page_rows), session.monitor())));
+            _ = report.send(Ok(session.monitor()));
             tokio::select! {
                 biased;
                 () = sender.closed() => {}
@@ -68,13 +66,12 @@ impl Consumer {
             drop(sender);
             session.close().await;
         })?;
-        let (page_rows, monitor) = opened.await.unwrap_or(Err(Error::Stopped))?;
+        let monitor = opened.await.unwrap_or(Err(Error::Stopped))?;
         Ok(Self {
             batches,
             events: VecDeque::new(),
             returned: 0,
             confirmed,
-            page_rows,
             monitor,
             is_stopping: false,
             error,
@@ -123,11 +120,6 @@ impl Consumer {
     #[must_use]
     pub fn is_connected(&self) -> bool {
         !self.batches.is_closed()
-    }
-
-    /// Replaces [`Slot::page_rows`](crate::Slot::page_rows) for the pages that are not read yet.
-    pub fn set_page_rows(&mut self, rows: usize) {
-        self.page_rows.store(rows.max(1), Relaxed);
     }
 
     /// Returns a handle for the metrics of this connection.

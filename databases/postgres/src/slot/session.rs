@@ -8,7 +8,6 @@ mod rows;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use kvwatch::source::Freshness;
@@ -73,7 +72,7 @@ pub(super) struct Session {
     has_state: bool,
     load: Load,
     reader: Reader,
-    pub(super) page_rows: Arc<AtomicUsize>,
+    page_rows: usize,
     metrics: watch::Sender<Metrics>,
     /// Why the last change cannot be passed.
     obstacle: Option<Error>,
@@ -140,7 +139,7 @@ impl Session {
             has_state,
             load: Load::new(position),
             reader: Reader::default(),
-            page_rows: Arc::new(options.page_rows.into()),
+            page_rows: options.page_rows,
             metrics: watch::Sender::new(Metrics {
                 retained_bytes: slot.retained_bytes,
                 load: None,

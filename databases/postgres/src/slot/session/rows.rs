@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use tokio::time::sleep;
@@ -87,7 +86,7 @@ impl Session {
         let commit = self.decoder.transaction.commit;
         while let Some(step) = cursor.advance(&self.tables()) {
             let table = cursor.table;
-            let job = Job::Page(cursor, self.page_rows.load(Relaxed));
+            let job = Job::Page(cursor, self.page_rows);
             let found = self.read(table, &job).await?.unwrap_or_default();
             if let Some(member) = self
                 .state
