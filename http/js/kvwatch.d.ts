@@ -451,20 +451,20 @@ declare namespace STATES {
         let room_4: "remembers";
         export { room_4 as room };
     }
-    namespace wake {
-        let backoff_5: "never";
+    namespace unproven {
+        let backoff_5: "idle";
         export { backoff_5 as backoff };
-        let barrier_5: "no";
+        let barrier_5: "unchanged";
         export { barrier_5 as barrier };
         let task_5: "watch";
         export { task_5 as task };
-        let grace_5: "handover";
+        let grace_5: "all";
         export { grace_5 as grace };
-        let room_5: "forgets";
+        let room_5: "remembers";
         export { room_5 as room };
     }
-    namespace clock {
-        let backoff_6: "idle";
+    namespace wake {
+        let backoff_6: "never";
         export { backoff_6 as backoff };
         let barrier_6: "no";
         export { barrier_6 as barrier };
@@ -475,65 +475,77 @@ declare namespace STATES {
         let room_6: "forgets";
         export { room_6 as room };
     }
-    namespace digests {
-        let backoff_7: "repeated";
+    namespace clock {
+        let backoff_7: "idle";
         export { backoff_7 as backoff };
-        let barrier_7: "unchanged";
+        let barrier_7: "no";
         export { barrier_7 as barrier };
-        let task_7: "unchanged";
+        let task_7: "watch";
         export { task_7 as task };
         let grace_7: "handover";
         export { grace_7 as grace };
-        let room_7: "remembers";
+        let room_7: "forgets";
         export { room_7 as room };
     }
-    namespace sync {
-        let backoff_8: "never";
+    namespace digests {
+        let backoff_8: "repeated";
         export { backoff_8 as backoff };
-        let barrier_8: "yes";
+        let barrier_8: "unchanged";
         export { barrier_8 as barrier };
-        let task_8: "watch";
+        let task_8: "unchanged";
         export { task_8 as task };
         let grace_8: "handover";
         export { grace_8 as grace };
         let room_8: "remembers";
         export { room_8 as room };
     }
-    namespace select {
+    namespace sync {
         let backoff_9: "never";
         export { backoff_9 as backoff };
-        let barrier_9: "no";
+        let barrier_9: "yes";
         export { barrier_9 as barrier };
         let task_9: "watch";
         export { task_9 as task };
-        let grace_9: "all";
+        let grace_9: "handover";
         export { grace_9 as grace };
-        let room_9: "forgets";
+        let room_9: "remembers";
         export { room_9 as room };
     }
-    namespace revert {
+    namespace select {
         let backoff_10: "never";
         export { backoff_10 as backoff };
         let barrier_10: "no";
         export { barrier_10 as barrier };
-        let task_10: "revert";
+        let task_10: "watch";
         export { task_10 as task };
         let grace_10: "all";
         export { grace_10 as grace };
         let room_10: "forgets";
         export { room_10 as room };
     }
-    namespace login {
+    namespace revert {
         let backoff_11: "never";
         export { backoff_11 as backoff };
         let barrier_11: "no";
         export { barrier_11 as barrier };
-        let task_11: "watch";
+        let task_11: "revert";
         export { task_11 as task };
         let grace_11: "all";
         export { grace_11 as grace };
         let room_11: "forgets";
         export { room_11 as room };
+    }
+    namespace login {
+        let backoff_12: "never";
+        export { backoff_12 as backoff };
+        let barrier_12: "no";
+        export { barrier_12 as barrier };
+        let task_12: "watch";
+        export { task_12 as task };
+        let grace_12: "all";
+        export { grace_12 as grace };
+        let room_12: "forgets";
+        export { room_12 as room };
     }
 }
 export {};

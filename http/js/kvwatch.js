@@ -2454,6 +2454,7 @@ const TOKENS = {
   crowded:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "new",      watch: "new" },
   permission: { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
   outdated:   { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
+  unproven:   { select: "optional", load: "optional", revert: "stream",   handover: "last", sync: "quick",    watch: "quick" },
   wake:       { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
   clock:      { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
   digests:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "usable",   watch: "quick" },
@@ -2463,7 +2464,7 @@ const TOKENS = {
   login:      { select: "optional", load: "usable",   revert: "usable",   handover: "last", sync: "usable",   watch: "usable" },
 };
 
-/** @type {TokenKind[]} These may have expired unnoticed, so status 401 leads to "outdated", and is no failure. */
+/** @type {TokenKind[]} These may have expired unnoticed, so status 401 leads to "outdated" or "unproven", and is no failure. */
 const MAY_BE_OUTDATED = ["optional", "last", "selected", "stream"];
 
 /**
@@ -2482,8 +2483,10 @@ const STATES = /** @type {const} */ ({
   crowded:    { backoff: "always",   barrier: "unchanged", task: "unchanged", grace: "none",     room: "remembers" },
   /** The token has expired, or the grant has changed. */
   permission: { backoff: "idle",     barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
-  /** The token of a handover or of `select` has expired. */
+  /** The token of a handover or of the last stream has expired. */
   outdated:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "handover", room: "remembers" },
+  /** A new token of `select` has got status 401. It gets one refresh, and the token of the stream may still work. */
+  unproven:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "all",      room: "remembers" },
   /** The connection has stayed silent after a suspend. */
   wake:       { backoff: "never",    barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
   /** The clock of the proofs must be set again. */
@@ -2678,7 +2681,8 @@ class Tokens {
       if (outcome === "overdue") {
         this.#isSlow = true;
         call.end.then(() => this.isUntried(this.usable.token) && this.#selections?.reload(), () => {});
-        return this.usable;
+        this.#last = this.usable;
+        return this.#last;
       }
       return outcome === "returned" && this.#last.token ? this.#last : this.revert();
     } finally {
@@ -2977,9 +2981,9 @@ class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange) {
+    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange && !this.#hasRefreshed(connection)) {
       this.tokens.refuse();
-      return "outdated";
+      return this.#hasUnprovenToken(connection) ? "unproven" : "outdated";
     }
     const isCrowded = findsNoRoom(error, connection);
     const isReleasing = isCrowded && this.room.hasGrace;
@@ -3017,13 +3021,28 @@ class Session {
   }
 
   /**
+   * Whether a request of `select` has another token than the last stream.
+   * @param {Connection} connection
+   */
+  #hasUnprovenToken({ credential }) {
+    return this.selections.canRevert && this.tokens.isUntried(credential?.token);
+  }
+
+  /**
+   * Whether that token was asked for after a refusal, so that another refresh would not help.
+   * @param {Connection} connection
+   */
+  #hasRefreshed(connection) {
+    return (this.#state === "outdated" || this.#state === "unproven") && this.#hasUnprovenToken(connection);
+  }
+
+  /**
    * Whether a map should return to its old selectors, which would get no changes while it retries the new ones.
    * @param {RefusedError} error
    * @param {Connection} connection
    */
-  #refusesSelect({ status }, { credential }) {
-    const isBadRefresh = this.#state === "outdated" && this.tokens.isUntried(credential?.token);
-    const needsToken = status === 401 && !isBadRefresh && (credential?.token || this.tokens.hasLoggedIn);
+  #refusesSelect({ status }, connection) {
+    const needsToken = status === 401 && !this.#hasRefreshed(connection) && (connection.credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 

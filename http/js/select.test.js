@@ -172,6 +172,17 @@ for (const statuses of [[403], [401, 401]]) {
   });
 }
 
+test("select outlasts a refresh that hangs", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), refuse(401, DENIED), stay(EMPTY), LAST);
+  retime(t, (delay) => (delay === 5000 ? 0 : delay));
+  let deliver;
+  token.mockImplementation(({ refused }) => (refused ? new Promise((resolve) => (deliver = resolve)) : "bad"));
+  await map.select("a");
+  deliver("late");
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual(tokensOf(requests), ["token", "bad", "token", "late"]);
+});
+
 for (const [name, later, expected] of [["another", "tenant", ["token", "token", "tenant"]], ["the same", "token", ["token", "token"]]]) {
   test(`a repeated select finds ${name} token`, async (t) => {
     const loading = held(hello());

@@ -207,9 +207,9 @@ export class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange) {
+    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange && !this.#hasRefreshed(connection)) {
       this.tokens.refuse();
-      return "outdated";
+      return this.#hasUnprovenToken(connection) ? "unproven" : "outdated";
     }
     const isCrowded = findsNoRoom(error, connection);
     const isReleasing = isCrowded && this.room.hasGrace;
@@ -247,13 +247,28 @@ export class Session {
   }
 
   /**
+   * Whether a request of `select` has another token than the last stream.
+   * @param {Connection} connection
+   */
+  #hasUnprovenToken({ credential }) {
+    return this.selections.canRevert && this.tokens.isUntried(credential?.token);
+  }
+
+  /**
+   * Whether that token was asked for after a refusal, so that another refresh would not help.
+   * @param {Connection} connection
+   */
+  #hasRefreshed(connection) {
+    return (this.#state === "outdated" || this.#state === "unproven") && this.#hasUnprovenToken(connection);
+  }
+
+  /**
    * Whether a map should return to its old selectors, which would get no changes while it retries the new ones.
    * @param {RefusedError} error
    * @param {Connection} connection
    */
-  #refusesSelect({ status }, { credential }) {
-    const isBadRefresh = this.#state === "outdated" && this.tokens.isUntried(credential?.token);
-    const needsToken = status === 401 && !isBadRefresh && (credential?.token || this.tokens.hasLoggedIn);
+  #refusesSelect({ status }, connection) {
+    const needsToken = status === 401 && !this.#hasRefreshed(connection) && (connection.credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 

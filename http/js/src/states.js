@@ -38,6 +38,7 @@ export const TOKENS = {
   crowded:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "new",      watch: "new" },
   permission: { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
   outdated:   { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
+  unproven:   { select: "optional", load: "optional", revert: "stream",   handover: "last", sync: "quick",    watch: "quick" },
   wake:       { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
   clock:      { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
   digests:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "usable",   watch: "quick" },
@@ -47,7 +48,7 @@ export const TOKENS = {
   login:      { select: "optional", load: "usable",   revert: "usable",   handover: "last", sync: "usable",   watch: "usable" },
 };
 
-/** @type {TokenKind[]} These may have expired unnoticed, so status 401 leads to "outdated", and is no failure. */
+/** @type {TokenKind[]} These may have expired unnoticed, so status 401 leads to "outdated" or "unproven", and is no failure. */
 export const MAY_BE_OUTDATED = ["optional", "last", "selected", "stream"];
 
 /**
@@ -66,8 +67,10 @@ export const STATES = /** @type {const} */ ({
   crowded:    { backoff: "always",   barrier: "unchanged", task: "unchanged", grace: "none",     room: "remembers" },
   /** The token has expired, or the grant has changed. */
   permission: { backoff: "idle",     barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
-  /** The token of a handover or of `select` has expired. */
+  /** The token of a handover or of the last stream has expired. */
   outdated:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "handover", room: "remembers" },
+  /** A new token of `select` has got status 401. It gets one refresh, and the token of the stream may still work. */
+  unproven:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "all",      room: "remembers" },
   /** The connection has stayed silent after a suspend. */
   wake:       { backoff: "never",    barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
   /** The clock of the proofs must be set again. */

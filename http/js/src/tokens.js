@@ -145,7 +145,8 @@ export class Tokens {
       if (outcome === "overdue") {
         this.#isSlow = true;
         call.end.then(() => this.isUntried(this.usable.token) && this.#selections?.reload(), () => {});
-        return this.usable;
+        this.#last = this.usable;
+        return this.#last;
       }
       return outcome === "returned" && this.#last.token ? this.#last : this.revert();
     } finally {
