@@ -2,7 +2,7 @@
 
 import json
 
-from processes import eventually
+from processes import KVWATCH, eventually
 from slots import SlotTest, summary
 
 DROP_AND_ADD = "ALTER TABLE events DROP body, ADD email text"
@@ -75,7 +75,7 @@ class ColumnsTest(SlotTest):
         self.assertEqual([line["row"].get("body") for line in self.drain(url=self.reader)], ["ada"] * 2)
         eventually(lambda: not self.slot("active"))
         self.execute("SELECT pg_drop_replication_slot('mail'); SELECT pg_copy_logical_replication_slot('copy', 'mail')")
-        self.assertEqual(self.rows("body:=body", url=self.reader), [{"id": 1, "body": "ada"}] * 2)
+        self.assertEqual(self.rows("body", url=self.reader), [{"id": 1, "body": "ada"}] * 2)
 
     def test_new_key_shows_no_former_one(self):
         self.after_insert("""ALTER TABLE events RENAME id TO old; ALTER TABLE events DROP CONSTRAINT events_pkey, ADD id serial PRIMARY KEY;
@@ -90,10 +90,35 @@ class ColumnsTest(SlotTest):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
         self.assertEqual(self.rows("secret"), [{"id": 1, "secret": "ada"}])
 
-    def test_two_claims_on_a_name_stop(self):
+    def test_older_column_inherits_no_secret(self):
         self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
+        self.assertEqual(self.rows("secret"), [{"id": 1, "secret": "ada"}])
+
+    def test_older_granted_column_inherits_no_secret(self):
+        self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
+        self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
+
+    def test_new_column_beside_its_renamed_namesake_stops(self):
+        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events ADD secret text")
         self.assertIn("another column has the name", self.refusal("--columns=events=secret"))
-        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
+        self.assertEqual(self.rows("secret:="), [{"id": 1}])
+
+    def test_empty_successor_replaces_no_value(self):
+        self.execute("ALTER TABLE events ADD next text")
+        self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events RENAME next TO body")
+        self.assertIn("`body:=body`", self.refusal("--columns=events=body"))
+        self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "ada"}])
+
+    def test_chosen_columns_may_swap_names(self):
+        self.after_insert("ALTER TABLE events RENAME body TO x; ALTER TABLE events RENAME secret TO body; ALTER TABLE events RENAME x TO secret")
+        self.assertEqual(self.rows("body,secret"), [{"id": 1, "body": "ada", "secret": "hidden"}])
+
+    def test_revoked_column_stops_no_running_consumer(self):
+        run = self.start(KVWATCH, "run", self.reader, "--slot=mail", "--columns=events=body", "--", "cat")
+        run.says("watching")
+        self.execute("REVOKE SELECT(body) ON events FROM reader; INSERT INTO events VALUES(1, 'ada')")
+        run.says("may no longer read")
+        self.assertEqual(json.loads(run.line())["row"], {"id": 1})
 
     def test_later_column_uncovers_no_secret(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD later text")

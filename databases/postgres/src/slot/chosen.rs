@@ -45,7 +45,9 @@ pub(super) enum Place {
     At(usize),
     /// The column was added later.
     New,
-    /// The change has it, and the role may not read it.
+    /// The role may no longer read it.
+    Revoked,
+    /// The change has it in a column that may have been hidden from the role.
     Hidden,
     /// The table no longer has it.
     Dropped,
@@ -53,20 +55,22 @@ pub(super) enum Place {
 }
 
 impl ChosenColumn {
-    /// Looks for the column among the `names` of a change.
+    /// Looks for the column among the `names` of a change. `chosen` has all chosen columns of its table.
     pub(super) fn find(
         &self,
         access: &Access,
+        chosen: &[Self],
         names: &[&str],
         identities: &[Identity<'_>],
     ) -> Place {
+        let by_number = access.column_at(self.table, self.number);
+        let column = access.column(&self.name).or(by_number);
         let if_readable =
             |position: usize| match identities[position].is_readable(names[position], access) {
                 Some(true) => Place::At(position),
+                _ if column.is_some_and(|column| !column.is_shown()) => Place::Revoked,
                 _ => Place::Hidden,
             };
-        let by_number = access.column_at(self.table, self.number);
-        let column = access.column(&self.name).or(by_number);
         // The caller knew nothing of a migration after the consumer's start.
         let is_as_chosen = by_number
             .or(column)
@@ -80,31 +84,26 @@ impl ChosenColumn {
             .iter()
             .flatten()
             .find_map(|name| find_former(access, names, name));
-        let is_same = |one: Option<&CurrentColumn>, other: &CurrentColumn| {
-            one.is_some_and(|one| one.number == other.number)
-        };
-        let paired = identities.iter().position(
-            |identity| matches!(identity, Identity::Certain(other) if is_same(column, other)),
-        );
+        let paired = column.and_then(|column| {
+            identities
+                .iter()
+                .position(|identity| identity.is_certainly(column))
+        });
         if let Some(position) = names.iter().position(|name| *name == self.name) {
-            let is_meant = match &identities[position] {
-                Identity::ByName => true,
-                Identity::Certain(other) => other.name == self.name || is_same(by_number, other),
-                Identity::Other(_) if named == Some(position) => true,
+            let is_meant = match (&identities[position], named) {
+                (Identity::ByName, _) => true,
+                _ if paired == Some(position) => true,
+                (_, Some(named)) => named == position,
                 // The name has moved on since the consumer's start.
-                Identity::Other(_) if by_number.is_none_or(|own| own.name != self.name) => true,
-                Identity::Other(others)
-                    if named.is_some() || others.iter().all(Option::is_some) =>
-                {
-                    false
-                }
-                // It may be a dropped secret, or the only value before its successor's backfill.
-                Identity::Other(_) if paired.is_some() => return Place::Unknown,
-                // Tools change a type by a drop and an add under one name.
-                Identity::Other(_) => true,
+                _ if by_number.is_none_or(|own| own.name != self.name) => true,
+                (identity, None) => may_be_chosen(identity, chosen),
             };
             if is_meant {
                 return if_readable(position);
+            }
+            // A newer column has no value before its backfill.
+            if named.is_none() && paired > Some(position) {
+                return Place::Unknown;
             }
         }
         let Some(column) = column else {
@@ -119,6 +118,21 @@ impl ChosenColumn {
             }
             _ => Place::Unknown,
         }
+    }
+}
+
+/// Whether the choice may cover a column of a change that has lost its name to another one.
+fn may_be_chosen(identity: &Identity<'_>, chosen: &[ChosenColumn]) -> bool {
+    let is_chosen = |column: &CurrentColumn| chosen.iter().any(|one| one.name == column.name);
+    match identity {
+        Identity::ByName => true,
+        Identity::Certain(column) => is_chosen(column),
+        // Tools change a type by a drop and an add under one name.
+        Identity::Other(columns) => {
+            columns.iter().any(Option::is_none)
+                || columns.iter().flatten().all(|column| is_chosen(column))
+        }
+        Identity::Displaced => false,
     }
 }
 

@@ -74,8 +74,6 @@ pub(super) struct Session {
     reader: Reader,
     page_rows: usize,
     metrics: watch::Sender<Metrics>,
-    /// Why the last change cannot be passed.
-    obstacle: Option<Error>,
     stopped_at: Arc<Mutex<Option<Described>>>,
     /// The request in the current transaction.
     request: Option<Request>,
@@ -145,7 +143,6 @@ impl Session {
                 load: None,
                 heard,
             }),
-            obstacle: None,
             stopped_at: options.stopped_at,
             request: None,
             outbox: Outbox::default(),
@@ -171,8 +168,7 @@ impl Session {
         let mut is_stopping = false;
         loop {
             while !is_stopping && !self.outbox.is_full() && self.stream.has_message()? {
-                self.take_message().await?;
-                if let Some(error) = self.obstacle.take() {
+                if let Some(error) = self.take_message().await? {
                     *failure.lock() = Some(error);
                     self.outbox.drop_unfinished(self.decoder.transaction.commit);
                     self.outbox.push(SlotEvent::Stopping, 0);
@@ -271,7 +267,8 @@ impl Session {
         self.stream.confirm(self.reported, wants_reply).await
     }
 
-    async fn take_message(&mut self) -> Result<(), Error> {
+    /// Returns the reason if the message is a change that cannot be passed.
+    async fn take_message(&mut self) -> Result<Option<Error>, Error> {
         let taken = self.stream.take();
         let data = match taken.map_err(|error| explain(&self.name, error))? {
             (b'd', data) => data,
@@ -279,9 +276,9 @@ impl Session {
             (b'N', notice) => {
                 // It says, for example, that the stream waits for a standby.
                 warn_once(&server_error(notice)?.to_string());
-                return Ok(());
+                return Ok(None);
             }
-            _ => return Ok(()),
+            _ => return Ok(None),
         };
         let data = match Frame::parse(data)? {
             Frame::Data(data) => data,
@@ -293,7 +290,7 @@ impl Session {
                 if wants_reply {
                     self.report(false).await?;
                 }
-                return Ok(());
+                return Ok(None);
             }
         };
         let size = data.0.len();
@@ -309,9 +306,8 @@ impl Session {
                 if let Some(name) = self.decoder.ungranted(oid) {
                     let grant = self.rights.get(&mut self.db, oid, name).await?;
                     if let Err(error) = self.decoder.grant(oid, &grant) {
-                        self.obstacle = Some(error);
                         *self.stopped_at.lock() = self.decoder.describe(oid);
-                        return Ok(());
+                        return Ok(Some(error));
                     }
                 }
                 let incomplete = self
@@ -343,7 +339,7 @@ impl Session {
             Message::Emitted { .. } | Message::Origin => {}
             _ => return Err(Error::malformed()),
         }
-        Ok(())
+        Ok(None)
     }
 
     async fn end_transaction(&mut self, end: u64) -> Result<(), Error> {

@@ -174,9 +174,13 @@ impl Relation {
                     self.name, today.name
                 ));
             }
-            match column.find(grant.access, names, identities) {
+            match column.find(grant.access, grant.named, names, identities) {
                 Place::At(position) => places.push((position, name)),
                 Place::New => {}
+                Place::Revoked => warn_once(&format!(
+                    "changes of table {} come without the chosen column {name:?}: the role may no longer read it",
+                    self.name
+                )),
                 Place::Hidden => return Err(self.unfit(format!(
                     "the role may not read the chosen column {name:?} in its next change. If that column had another name or was \
                      dropped, consume the change as a role that may read all columns"
@@ -199,7 +203,8 @@ impl Relation {
         if names.contains(&chosen) {
             return self.unfit(format!(
                 "in its next change, another column has the name of the chosen column {chosen:?}. In the list of --columns, write \
-                 `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, put another of {names:?} after `:=`"
+                 `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, put the column's former name \
+                 after `:=`, or nothing if it was none of {names:?}"
             ));
         }
         let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));
