@@ -130,12 +130,12 @@ def load(database: Database) -> None:
     # Other parts have other tables in the slot, and no state.
     forget_slot = "DROP PUBLICATION IF EXISTS slot_peer_kvwatch"
     database.sql(forget_slot)
-    commands = {"tail": [], "run": ["--", "cat"]}
+    commands = {"tail": [], "run": ["--", "cat"], "run --max-rows=10000": ["--", "cat"]}
     for _, (name, path), (command, words) in product(range(ROUNDS), PROGRAMS.items(), commands.items()):
         install_slot(database, table, "--state")
         start = time.perf_counter()
         cpu_before = machine_cpu_seconds() - time.process_time()
-        with started(path, command, database.url, "--slot=peer", *words) as process:
+        with started(path, *command.split(), database.url, "--slot=peer", *words) as process:
             read_until(process, b'"type":"ready"', may_reset=True)
             rate = 3 * ROWS / (time.perf_counter() - start)
             cpu = machine_cpu_seconds() - time.process_time() - cpu_before
