@@ -326,6 +326,13 @@ class WebhookTest(RecipeTest):
         self.assert_copied()
         self.assertEqual(self.letters.read_text(), "")
 
+    def test_webhook_survives_an_added_column(self):
+        self.follow(printed(WEBHOOK))
+        with self.connect() as db:
+            db.executescript("BEGIN IMMEDIATE; ALTER TABLE orders ADD note; INSERT INTO orders VALUES(1, 'tea', 2, 'hot'); COMMIT")
+        eventually(lambda: any(line["type"] == "reset" for line in self.received()))
+        self.assertEqual([line.get("row") for line in self.received()], [{"id": 1, "item": "tea", "count": 2}, None])
+
     def test_idempotency_key_of_inserts_survives_a_kill(self):
         self.order("tea", "tea")
         self.kill_during_request(printed(WEBHOOK))

@@ -77,6 +77,7 @@ impl Plan {
             },
             is_durable: self.must_resume,
             wants_prev: self.wants_prev,
+            reads_state,
             wants_state: self.policy.wants_state && after.is_none(),
             wants_barrier: is_once,
             during_migration: if reads_state && !is_awaited {

@@ -33,6 +33,7 @@ const LIMITS: Limits<'static> = Limits {
     prev_values: true,
     backlog: Backlog::Withheld,
     backlog_end: 0,
+    incomplete_rows: false,
     pending: None,
 };
 /// The ends of revisions are synced after this time without a new one, and once per second while there are new ones.
@@ -346,13 +347,13 @@ impl Follower {
         }
         let doubtful = match self.repairer.check(connection, ends)? {
             None => None,
-            Some(Migrated::Unwatched) => self.barrier.is_some().then(Vec::new),
-            Some(Migrated::Only { tables, .. }) => Some(tables),
+            Some(Migrated::Unwatched) => self.barrier.is_some().then(Default::default),
+            Some(Migrated::Only { tables, widened }) => Some((tables, widened)),
             Some(Migrated::Any) => return Ok(Next::Active),
         };
-        if let Some(tables) = doubtful {
+        if let Some((tables, widened)) = doubtful {
             if self.published.seq < position.last {
-                self.hold(sink, tables, position.last, held_until)?;
+                self.hold(sink, tables, widened, position.last, held_until)?;
             }
             return Ok(Next::Active);
         }
@@ -385,6 +386,7 @@ impl Follower {
         &mut self,
         sink: &mut Sink,
         doubtful: Vec<String>,
+        widened: Vec<String>,
         last: i64,
         until: Option<Instant>,
     ) -> Result<(), Error> {
@@ -407,7 +409,8 @@ impl Follower {
         if !self.repairer.needs_any(&changed) {
             return Ok(());
         }
-        let pending = Doubts::pending(self.proven, last, Some(doubtful));
+        let pending =
+            Doubts::pending(self.proven, last, Some(doubtful)).with_widened(last, widened);
         self.skip(sink, last, Some(pending))
     }
 

@@ -36,6 +36,7 @@ pub(crate) struct Request {
     pub(crate) implied: Vec<String>,
     pub(crate) retention: Option<Retention>,
     pub(crate) backlog: Backlog,
+    pub(crate) incomplete_rows: bool,
     pub(crate) wants_barrier: bool,
 }
 
@@ -100,6 +101,7 @@ pub(crate) fn start(
             let last = Position::read(log).doing(doing)?.last;
             replay.backlog = request.backlog;
             replay.backlog_end = last;
+            replay.incomplete_rows = request.incomplete_rows;
             let engine = engine.start_revision(last.unsigned_abs());
             let engine = engine.replay(replay.clone());
             let (publisher, hub) = epochs::continue_log(log, &ends, engine, &evidence)?;

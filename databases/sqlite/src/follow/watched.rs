@@ -260,8 +260,8 @@ impl Watched {
     ///
     /// The log does not tell which changes preceded a migration. With `true`, a subscription gets all its unread changes,
     /// and then the lag. Those after the migration have the table and column names from before it. With `false`, the lag
-    /// takes their place even after `ADD COLUMN`, as it always does for later changes, for mirrors and for
-    /// [`Driver::watch_table_after`].
+    /// takes their place even after `ADD COLUMN`, as it does for mirrors and for [`Driver::watch_table_after`]. For changes
+    /// after this start, see [`incomplete_rows`](Self::incomplete_rows).
     ///
     /// ```no_run
     /// # use kvwatch_sqlite::Watched;
@@ -274,6 +274,16 @@ impl Watched {
         } else {
             Backlog::Withheld
         };
+        self
+    }
+
+    /// Whether running watchers get the changes between an `ADD COLUMN` and the repair of the triggers, and then the lag. These rows lack
+    /// the new column. By default, the lag takes their place.
+    ///
+    /// Pass `true` if your watchers act on each change, and cannot read the state again. **Do not pass it beside a mirror or
+    /// [`Driver::watch_table`], or if you serve the hub,** because these would have such rows until the lag.
+    pub fn incomplete_rows(mut self, is_delivered: bool) -> Self {
+        self.request.incomplete_rows = is_delivered;
         self
     }
 

@@ -10,7 +10,8 @@
 //! 3. Earlier releases replace the triggers too, and record nothing. All rows between the last vouching and their last
 //!    gap are in doubt.
 //! 4. Followers and replays read the log through one function, which reports doubtful rows as missing. The only
-//!    exception is the [`Backlog`] from before a driver's start. No mirror reads it, because mirrors start later.
+//!    exceptions are the [`Backlog`] from before a driver's start, which no mirror reads, and the incomplete rows that a program
+//!    without mirrors may ask for.
 //!
 //! The record is in the database, so it is restored with the rows. The last check is noted beside it, where followers
 //! may write. If that note is late or lost, the doubt only begins earlier.
@@ -47,7 +48,7 @@ pub(crate) enum Migrated {
     Unwatched,
 }
 
-/// The doubtful rows that a replay delivers, if they precede the start of its driver.
+/// The doubtful rows that a replay delivers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Backlog {
     Withheld,
@@ -93,6 +94,12 @@ impl Doubts {
             records: vec![(after, upto, tables)],
             widened: BTreeMap::new(),
         }
+    }
+
+    /// Notes the tables of a pending doubt that have only gained columns.
+    pub(crate) fn with_widened(mut self, upto: i64, tables: Vec<String>) -> Self {
+        self.widened.insert(upto, tables);
+        self
     }
 
     /// Puts all rows since the last check in doubt. The last row must end a revision.

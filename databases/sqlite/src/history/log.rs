@@ -39,6 +39,8 @@ pub(crate) struct Limits<'a> {
     /// The doubtful rows that are read nevertheless, in the revisions up to `backlog_end`.
     pub(crate) backlog: Backlog,
     pub(crate) backlog_end: i64,
+    /// Whether the later rows of tables that have only gained columns are read.
+    pub(crate) incomplete_rows: bool,
     /// Doubts beside those that the log has recorded.
     pub(crate) pending: Option<&'a Doubts>,
 }
@@ -48,6 +50,8 @@ impl Limits<'_> {
     fn doubt(&self, recorded: &Doubts, first: i64, last: i64) -> Option<i64> {
         let backlog = if last <= self.backlog_end {
             self.backlog
+        } else if self.incomplete_rows {
+            Backlog::Widened
         } else {
             Backlog::Withheld
         };
@@ -360,6 +364,7 @@ mod tests {
                 prev_values: false,
                 backlog: super::Backlog::Withheld,
                 backlog_end: 0,
+                incomplete_rows: false,
                 pending: None,
             };
             _ = log.connection.rollback_hook(Some(between));

@@ -29,6 +29,7 @@ pub(crate) struct LogReplay {
     /// See [`Limits::backlog`].
     pub(crate) backlog: Backlog,
     pub(crate) backlog_end: i64,
+    pub(crate) incomplete_rows: bool,
 }
 
 impl LogReplay {
@@ -41,6 +42,7 @@ impl LogReplay {
             turns: Turns::default(),
             backlog: Backlog::Withheld,
             backlog_end: 0,
+            incomplete_rows: false,
         }
     }
 
@@ -101,6 +103,7 @@ impl Replay for LogReplay {
             prev_values: request.prev_values,
             backlog: self.backlog,
             backlog_end: self.backlog_end,
+            incomplete_rows: self.incomplete_rows,
             pending: pending.as_ref(),
         };
         let (from, to) = (request.from.cast_signed(), request.to.cast_signed());

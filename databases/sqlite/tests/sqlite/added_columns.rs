@@ -183,3 +183,35 @@ fn running_watchers_get_no_incomplete_row() {
     writer.execute_batch(&migration).unwrap();
     assert_lag(&mut watcher);
 }
+
+#[test]
+fn incomplete_rows_pass_only_across_added_columns() {
+    let rename = "ALTER TABLE orders RENAME owner TO buyer; ALTER TABLE orders ADD owner";
+    // With the long delay, the change of the other table makes the follower go on before the repair.
+    for delay in [Duration::from_millis(10), Duration::from_secs(3600)] {
+        for migration in [ADD, rename] {
+            let stopped = Stopped::new(COLUMNS, None);
+            let watched = stopped.database.open().table("other").unwrap();
+            let (hub, _driver) = watched
+                .repair_delay(delay)
+                .incomplete_rows(true)
+                .spawn()
+                .unwrap();
+            let mut watcher = hub.watch(table("orders")).unwrap();
+            let sql = format!(
+                "BEGIN IMMEDIATE; {migration}; INSERT INTO orders VALUES(6, 7, 8, 9); INSERT INTO other VALUES(1, 1); COMMIT"
+            );
+            stopped.database.connect().execute_batch(&sql).unwrap();
+            if migration == ADD {
+                let event = watcher.recv_timeout(HANG).unwrap();
+                assert_eq!(
+                    event.value().unwrap().to_string(),
+                    r#"{"id":6,"owner":7,"item":8}"#
+                );
+                // Another start repairs at once.
+                drop(stopped.database.watch(&[]));
+            }
+            assert_lag(&mut watcher);
+        }
+    }
+}
