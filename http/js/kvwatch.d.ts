@@ -225,6 +225,10 @@ export type Credential = {
      * The same for `select`.
      */
     selects: number;
+    /**
+     * Whether it was asked for after a refusal.
+     */
+    isRefresh?: boolean | undefined;
 };
 export type TokenCall = {
     /**

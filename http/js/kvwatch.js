@@ -1407,6 +1407,11 @@ class Selections extends EventTarget {
     return this.served < this.count;
   }
 
+  /** Lets the waiting calls ask for another token. */
+  forgetToken() {
+    this.served = 0;
+  }
+
   /** Loads the wanted rows again, because the token function has returned another token for them. */
   reload() {
     this.#wanted = this.wanted().withoutPosition();
@@ -2217,6 +2222,9 @@ async function* follow(connection, session, overlap) {
     if (message.name === "hello") {
       const { stale, revision = 0, keys, visitor } = JSON.parse(message.data);
       session.noteHello(connection);
+      if (session.state === "unproven") {
+        return "select";
+      }
       // Without an id, the state that a map needs for other keys already follows.
       if (!selection.accept(keys) && (!resume || message.id)) {
         return "permission";
@@ -2454,7 +2462,7 @@ const TOKENS = {
   crowded:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "new",      watch: "new" },
   permission: { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
   outdated:   { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
-  unproven:   { select: "optional", load: "optional", revert: "stream",   handover: "last", sync: "quick",    watch: "quick" },
+  unproven:   { select: "stream",   load: "stream",   revert: "stream",   handover: "last", sync: "stream",   watch: "stream" },
   wake:       { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
   clock:      { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
   digests:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "usable",   watch: "quick" },
@@ -2483,9 +2491,9 @@ const STATES = /** @type {const} */ ({
   crowded:    { backoff: "always",   barrier: "unchanged", task: "unchanged", grace: "none",     room: "remembers" },
   /** The token has expired, or the grant has changed. */
   permission: { backoff: "idle",     barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
-  /** The token of a handover or of the last stream has expired. */
+  /** The token of a handover or of `select` has expired, and no other one may work. */
   outdated:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "handover", room: "remembers" },
-  /** A new token of `select` has got status 401. It gets one refresh, and the token of the stream may still work. */
+  /** A new token of `select` has got status 401. This request ends at its `hello`: only if the old token works, a refresh is optional. */
   unproven:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "all",      room: "remembers" },
   /** The connection has stayed silent after a suspend. */
   wake:       { backoff: "never",    barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
@@ -2495,7 +2503,7 @@ const STATES = /** @type {const} */ ({
   digests:    { backoff: "repeated", barrier: "unchanged", task: "unchanged", grace: "handover", room: "remembers" },
   /** A successor needs the place of the connection. */
   sync:       { backoff: "never",    barrier: "yes",       task: "watch",     grace: "handover", room: "remembers" },
-  /** The page has called `select`, or its token has come late. */
+  /** The page has called `select`, or its token has come late or needs a refresh. */
   select:     { backoff: "never",    barrier: "no",        task: "watch",     grace: "all",      room: "forgets" },
   /** The server has refused the new selectors, or their token. */
   revert:     { backoff: "never",    barrier: "no",        task: "revert",    grace: "all",      room: "forgets" },
@@ -2552,6 +2560,7 @@ class Timing {
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
  * @property {number} selects The same for `select`.
+ * @property {boolean} [isRefresh] Whether it was asked for after a refusal.
  */
 
 /**
@@ -2579,11 +2588,14 @@ class Tokens {
   #accepted;
   /** @type {Credential | undefined} That of the last stream, which may be a visitor's. */
   #streamed;
+  #isStreamedRefused = false;
   /** Whether `select` has waited in vain, and no call has been in time since. */
   #isSlow = false;
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
+  /** Whether the stream has its old token because a refresh was in vain. Its `hello` then does not count. */
+  #isOnFallback = false;
   #startedCalls = 0;
   /** The number of the latest call that has returned. */
   #returnedCall = 0;
@@ -2627,20 +2639,39 @@ class Tokens {
     return this.#isRefused;
   }
 
-  refuse() {
+  /** @param {Token} [token] The one that has got status 401, by default the last one. */
+  refuse(token = this.#last.token) {
     this.#isRefused = true;
+    this.#isStreamedRefused ||= token === this.#streamed?.token;
   }
 
   /** @param {Credential | undefined} credential The server has accepted it. */
   accept(credential) {
     this.#accepted = credential?.token ? credential : this.#accepted;
+    this.#isOnFallback &&= credential?.token === this.#streamed?.token;
     this.#streamed = credential;
-    this.#refreshes = 0;
+    this.#isStreamedRefused = false;
+    if (!this.#isOnFallback) {
+      this.#refreshes = 0;
+    }
+  }
+
+  /** Notes that `select` gives up after status 401. */
+  noteBadRefresh() {
+    this.#isOnFallback = this.hasLoggedIn;
   }
 
   /** @param {Token} token */
   isUntried(token) {
     return Boolean(token) && token !== this.#streamed?.token;
+  }
+
+  /**
+   * Whether the last stream has had another token, which may still work.
+   * @param {Token} token
+   */
+  hasFallbackFor(token) {
+    return this.isUntried(token) && !this.#isStreamedRefused;
   }
 
   /** Returns to the token of the last stream. */
@@ -2681,8 +2712,7 @@ class Tokens {
       if (outcome === "overdue") {
         this.#isSlow = true;
         call.end.then(() => this.isUntried(this.usable.token) && this.#selections?.reload(), () => {});
-        this.#last = this.usable;
-        return this.#last;
+        return this.usable;
       }
       return outcome === "returned" && this.#last.token ? this.#last : this.revert();
     } finally {
@@ -2757,7 +2787,7 @@ class Tokens {
           this.#returnedCall = number;
           // A call from before the refusal may return the refused token again.
           this.#isRefused &&= !wasRefused && token === this.#last.token;
-          this.#last = { token, calls, selects };
+          this.#last = { token, calls, selects, isRefresh: wasRefused };
           this.#onToken?.(this.#last);
         }
       } finally {
@@ -2981,9 +3011,13 @@ class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange && !this.#hasRefreshed(connection)) {
-      this.tokens.refuse();
-      return this.#hasUnprovenToken(connection) ? "unproven" : "outdated";
+    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange && !this.#isBadRefresh(connection)) {
+      this.tokens.refuse(connection.credential?.token);
+      if (this.tokens.hasLoggedIn && this.#hasFallback(connection)) {
+        this.selections.forgetToken();
+        return "unproven";
+      }
+      return "outdated";
     }
     const isCrowded = findsNoRoom(error, connection);
     const isReleasing = isCrowded && this.room.hasGrace;
@@ -3005,6 +3039,9 @@ class Session {
         this.selections.reload();
         return "select";
       }
+      if (isUnauthorized) {
+        this.tokens.noteBadRefresh();
+      }
       this.selections.revert(error);
       return "revert";
     }
@@ -3012,7 +3049,7 @@ class Session {
       throw error;
     }
     if (isUnauthorized) {
-      this.tokens.refuse();
+      this.tokens.refuse(connection.credential?.token);
     }
     // A login library may return the expired token once more. The renewal has not failed yet.
     const isRenewing = TOKENS[this.#state].watch === "renewed" && this.tokens.isRefused;
@@ -3021,19 +3058,20 @@ class Session {
   }
 
   /**
-   * Whether a request of `select` has another token than the last stream.
+   * Whether a request of `select` can return to the token of the last stream.
    * @param {Connection} connection
    */
-  #hasUnprovenToken({ credential }) {
-    return this.selections.canRevert && this.tokens.isUntried(credential?.token);
+  #hasFallback({ credential }) {
+    return this.selections.canRevert && this.tokens.hasFallbackFor(credential?.token);
   }
 
   /**
-   * Whether that token was asked for after a refusal, so that another refresh would not help.
+   * Whether such a request has had the one refresh of its `select`. After an outage, refreshes go on as for any new connection.
    * @param {Connection} connection
    */
-  #hasRefreshed(connection) {
-    return (this.#state === "outdated" || this.#state === "unproven") && this.#hasUnprovenToken(connection);
+  #isBadRefresh(connection) {
+    const isOwn = this.#state === "outdated" || MAY_BE_OUTDATED.includes(this.#tokenKind);
+    return isOwn && connection.credential?.isRefresh && this.#hasFallback(connection);
   }
 
   /**
@@ -3042,7 +3080,7 @@ class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, connection) {
-    const needsToken = status === 401 && !this.#hasRefreshed(connection) && (connection.credential?.token || this.tokens.hasLoggedIn);
+    const needsToken = status === 401 && !this.#isBadRefresh(connection) && (connection.credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 

@@ -161,26 +161,68 @@ test("a hanging function delays only one select", async (t) => {
   assert.deepEqual(tokensOf(requests), ["token", "token", "token", "recovered"]);
 });
 
-for (const statuses of [[403], [401, 401]]) {
-  test(`select returns to the old token after ${statuses[0]}`, async (t) => {
-    const answer = (response, request) => (tokensOf([request])[0] === "token" ? LAST : refuse(statuses[0], DENIED))(response);
-    const { map, token, requests } = await open(t, stay(EMPTY), answer, answer, answer);
+for (const [status, refresh] of [[403, []], [401, [stay(EMPTY), refuse(401, DENIED)]]]) {
+  test(`select returns to the old token after ${status}`, async (t) => {
+    const { map, token, requests } = await open(t, stay(EMPTY), refuse(status, DENIED), ...refresh, LAST);
     token.mockImplementation(() => "bad");
-    await assert.rejects(map.select("a"), { status: statuses[0] });
+    await assert.rejects(map.select("a"), { status });
     await until(map, () => map.bookmark === "e-9");
-    assert.deepEqual(tokensOf(requests), ["token", ...statuses.map(() => "bad"), "token"]);
+    assert.deepEqual([tokensOf(requests).slice(-2), sent(requests, "prefix").at(-1)], [["bad", "token"], undefined]);
   });
 }
 
 test("select outlasts a refresh that hangs", async (t) => {
-  const { map, token, requests } = await open(t, stay(EMPTY), refuse(401, DENIED), stay(EMPTY), LAST);
+  const { map, token, requests } = await open(t, stay(EMPTY), refuse(401, DENIED), stay(EMPTY), stay(EMPTY), LAST);
   retime(t, (delay) => (delay === 5000 ? 0 : delay));
   let deliver;
   token.mockImplementation(({ refused }) => (refused ? new Promise((resolve) => (deliver = resolve)) : "bad"));
   await map.select("a");
   deliver("late");
   await until(map, () => map.bookmark === "e-9");
-  assert.deepEqual(tokensOf(requests), ["token", "bad", "token", "late"]);
+  assert.deepEqual(tokensOf(requests), ["token", "bad", "token", "token", "late"]);
+});
+
+test("a late refresh gets no further one", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), refuse(401, DENIED), stay(EMPTY), stay(EMPTY), refuse(401, DENIED), LAST);
+  retime(t, (delay) => (delay === 5000 ? 0 : delay));
+  let deliver;
+  token.mockImplementation(({ refused }) => (refused ? new Promise((resolve) => (deliver = resolve)) : "bad"));
+  await map.select("a");
+  deliver("bad");
+  await until(map, () => map.bookmark === "e-9");
+  assert.deepEqual([tokensOf(requests), token.callCount()], [["token", "bad", "token", "token", "bad", "token"], 3]);
+});
+
+test("a bad refresh shows no new rows", async (t) => {
+  const { map, token } = await open(t, stay(EMPTY), refuse(401, DENIED), stay(FULL), refuse(401, DENIED), LAST);
+  token.mockImplementation(() => "bad");
+  await assert.rejects(map.select("a"), { status: 401 });
+  assert.equal(map.size, 0);
+});
+
+test("select returns to no refused token", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), ...Array(3).fill(refuse(401, DENIED)), LAST);
+  token.mockImplementation(() => "new");
+  await map.select("a");
+  assert.deepEqual(tokensOf(requests), ["token", "new", "token", "new", "new"]);
+});
+
+test("repeated selects obey the limit on refreshes", async (t) => {
+  const answer = (response, request) => (tokensOf([request])[0] === "token" ? stay(EMPTY) : refuse(401, DENIED))(response);
+  const { map, token } = await open(t, ...Array(30).fill(answer));
+  token.mockImplementation(() => "bad");
+  for (const table of "abcde") {
+    await assert.rejects(map.select(table), { status: 401 });
+  }
+  assert.equal(token.calls.filter((call) => call.arguments[0].refused).length, 3);
+});
+
+test("two expired tokens open one login dialog", async (t) => {
+  const { map, token, requests } = await open(t, stay(EMPTY), refuse(401, DENIED), refuse(401, DENIED), LAST);
+  retime(t, (delay) => (delay === 5000 ? 0 : delay));
+  token.mockImplementation(({ refused }) => (!refused ? "bad" : requests.length < 3 ? new Promise(() => {}) : "login"));
+  await map.select("a");
+  assert.deepEqual([tokensOf(requests), token.callCount()], [["token", "bad", "token", "login"], 3]);
 });
 
 for (const [name, later, expected] of [["another", "tenant", ["token", "token", "tenant"]], ["the same", "token", ["token", "token"]]]) {

@@ -39,6 +39,9 @@ export async function* follow(connection, session, overlap) {
     if (message.name === "hello") {
       const { stale, revision = 0, keys, visitor } = JSON.parse(message.data);
       session.noteHello(connection);
+      if (session.state === "unproven") {
+        return "select";
+      }
       // Without an id, the state that a map needs for other keys already follows.
       if (!selection.accept(keys) && (!resume || message.id)) {
         return "permission";

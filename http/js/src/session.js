@@ -207,9 +207,13 @@ export class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange && !this.#hasRefreshed(connection)) {
-      this.tokens.refuse();
-      return this.#hasUnprovenToken(connection) ? "unproven" : "outdated";
+    if (isUnauthorized && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange && !this.#isBadRefresh(connection)) {
+      this.tokens.refuse(connection.credential?.token);
+      if (this.tokens.hasLoggedIn && this.#hasFallback(connection)) {
+        this.selections.forgetToken();
+        return "unproven";
+      }
+      return "outdated";
     }
     const isCrowded = findsNoRoom(error, connection);
     const isReleasing = isCrowded && this.room.hasGrace;
@@ -231,6 +235,9 @@ export class Session {
         this.selections.reload();
         return "select";
       }
+      if (isUnauthorized) {
+        this.tokens.noteBadRefresh();
+      }
       this.selections.revert(error);
       return "revert";
     }
@@ -238,7 +245,7 @@ export class Session {
       throw error;
     }
     if (isUnauthorized) {
-      this.tokens.refuse();
+      this.tokens.refuse(connection.credential?.token);
     }
     // A login library may return the expired token once more. The renewal has not failed yet.
     const isRenewing = TOKENS[this.#state].watch === "renewed" && this.tokens.isRefused;
@@ -247,19 +254,20 @@ export class Session {
   }
 
   /**
-   * Whether a request of `select` has another token than the last stream.
+   * Whether a request of `select` can return to the token of the last stream.
    * @param {Connection} connection
    */
-  #hasUnprovenToken({ credential }) {
-    return this.selections.canRevert && this.tokens.isUntried(credential?.token);
+  #hasFallback({ credential }) {
+    return this.selections.canRevert && this.tokens.hasFallbackFor(credential?.token);
   }
 
   /**
-   * Whether that token was asked for after a refusal, so that another refresh would not help.
+   * Whether such a request has had the one refresh of its `select`. After an outage, refreshes go on as for any new connection.
    * @param {Connection} connection
    */
-  #hasRefreshed(connection) {
-    return (this.#state === "outdated" || this.#state === "unproven") && this.#hasUnprovenToken(connection);
+  #isBadRefresh(connection) {
+    const isOwn = this.#state === "outdated" || MAY_BE_OUTDATED.includes(this.#tokenKind);
+    return isOwn && connection.credential?.isRefresh && this.#hasFallback(connection);
   }
 
   /**
@@ -268,7 +276,7 @@ export class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, connection) {
-    const needsToken = status === 401 && !this.#hasRefreshed(connection) && (connection.credential?.token || this.tokens.hasLoggedIn);
+    const needsToken = status === 401 && !this.#isBadRefresh(connection) && (connection.credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
 

@@ -38,7 +38,7 @@ export const TOKENS = {
   crowded:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "new",      watch: "new" },
   permission: { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
   outdated:   { select: "renewed",  load: "renewed",  revert: "renewed",  handover: "last", sync: "renewed",  watch: "renewed" },
-  unproven:   { select: "optional", load: "optional", revert: "stream",   handover: "last", sync: "quick",    watch: "quick" },
+  unproven:   { select: "stream",   load: "stream",   revert: "stream",   handover: "last", sync: "stream",   watch: "stream" },
   wake:       { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
   clock:      { select: "optional", load: "quick",    revert: "quick",    handover: "last", sync: "quick",    watch: "quick" },
   digests:    { select: "optional", load: "selected", revert: "stream",   handover: "last", sync: "usable",   watch: "quick" },
@@ -67,9 +67,9 @@ export const STATES = /** @type {const} */ ({
   crowded:    { backoff: "always",   barrier: "unchanged", task: "unchanged", grace: "none",     room: "remembers" },
   /** The token has expired, or the grant has changed. */
   permission: { backoff: "idle",     barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
-  /** The token of a handover or of the last stream has expired. */
+  /** The token of a handover or of `select` has expired, and no other one may work. */
   outdated:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "handover", room: "remembers" },
-  /** A new token of `select` has got status 401. It gets one refresh, and the token of the stream may still work. */
+  /** A new token of `select` has got status 401. This request ends at its `hello`: only if the old token works, a refresh is optional. */
   unproven:   { backoff: "idle",     barrier: "unchanged", task: "watch",     grace: "all",      room: "remembers" },
   /** The connection has stayed silent after a suspend. */
   wake:       { backoff: "never",    barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
@@ -79,7 +79,7 @@ export const STATES = /** @type {const} */ ({
   digests:    { backoff: "repeated", barrier: "unchanged", task: "unchanged", grace: "handover", room: "remembers" },
   /** A successor needs the place of the connection. */
   sync:       { backoff: "never",    barrier: "yes",       task: "watch",     grace: "handover", room: "remembers" },
-  /** The page has called `select`, or its token has come late. */
+  /** The page has called `select`, or its token has come late or needs a refresh. */
   select:     { backoff: "never",    barrier: "no",        task: "watch",     grace: "all",      room: "forgets" },
   /** The server has refused the new selectors, or their token. */
   revert:     { backoff: "never",    barrier: "no",        task: "revert",    grace: "all",      room: "forgets" },

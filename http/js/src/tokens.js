@@ -16,6 +16,7 @@ import { startTimer, unlessAborted } from "./wait.js";
  * @property {Token} token
  * @property {number} calls How many calls of `sync` came before the token was asked for. A later one may need newer claims.
  * @property {number} selects The same for `select`.
+ * @property {boolean} [isRefresh] Whether it was asked for after a refusal.
  */
 
 /**
@@ -43,11 +44,14 @@ export class Tokens {
   #accepted;
   /** @type {Credential | undefined} That of the last stream, which may be a visitor's. */
   #streamed;
+  #isStreamedRefused = false;
   /** Whether `select` has waited in vain, and no call has been in time since. */
   #isSlow = false;
   /** The calls with `refused` since the last `hello`. */
   #refreshes = 0;
   #refreshedAt = 0;
+  /** Whether the stream has its old token because a refresh was in vain. Its `hello` then does not count. */
+  #isOnFallback = false;
   #startedCalls = 0;
   /** The number of the latest call that has returned. */
   #returnedCall = 0;
@@ -91,20 +95,39 @@ export class Tokens {
     return this.#isRefused;
   }
 
-  refuse() {
+  /** @param {Token} [token] The one that has got status 401, by default the last one. */
+  refuse(token = this.#last.token) {
     this.#isRefused = true;
+    this.#isStreamedRefused ||= token === this.#streamed?.token;
   }
 
   /** @param {Credential | undefined} credential The server has accepted it. */
   accept(credential) {
     this.#accepted = credential?.token ? credential : this.#accepted;
+    this.#isOnFallback &&= credential?.token === this.#streamed?.token;
     this.#streamed = credential;
-    this.#refreshes = 0;
+    this.#isStreamedRefused = false;
+    if (!this.#isOnFallback) {
+      this.#refreshes = 0;
+    }
+  }
+
+  /** Notes that `select` gives up after status 401. */
+  noteBadRefresh() {
+    this.#isOnFallback = this.hasLoggedIn;
   }
 
   /** @param {Token} token */
   isUntried(token) {
     return Boolean(token) && token !== this.#streamed?.token;
+  }
+
+  /**
+   * Whether the last stream has had another token, which may still work.
+   * @param {Token} token
+   */
+  hasFallbackFor(token) {
+    return this.isUntried(token) && !this.#isStreamedRefused;
   }
 
   /** Returns to the token of the last stream. */
@@ -145,8 +168,7 @@ export class Tokens {
       if (outcome === "overdue") {
         this.#isSlow = true;
         call.end.then(() => this.isUntried(this.usable.token) && this.#selections?.reload(), () => {});
-        this.#last = this.usable;
-        return this.#last;
+        return this.usable;
       }
       return outcome === "returned" && this.#last.token ? this.#last : this.revert();
     } finally {
@@ -221,7 +243,7 @@ export class Tokens {
           this.#returnedCall = number;
           // A call from before the refusal may return the refused token again.
           this.#isRefused &&= !wasRefused && token === this.#last.token;
-          this.#last = { token, calls, selects };
+          this.#last = { token, calls, selects, isRefresh: wasRefused };
           this.#onToken?.(this.#last);
         }
       } finally {

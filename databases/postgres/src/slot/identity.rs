@@ -22,15 +22,9 @@ pub(super) enum Identity<'a> {
     ByName,
     /// It is one of these, and not today's column of its name.
     Other(Vec<Candidate<'a>>),
-    /// It may be dropped, and today's column of its name is older. A successor would be newer.
-    Displaced,
 }
 
 impl Identity<'_> {
-    pub(super) fn is_certainly(&self, column: &CurrentColumn) -> bool {
-        matches!(self, Self::Certain(own) if own.number == column.number)
-    }
-
     /// Whether the role may read the column. `None` if it is gone, and may have been hidden.
     pub(super) fn is_readable(&self, name: &str, access: &Access) -> Option<bool> {
         match (self, access.column(name)) {
@@ -61,31 +55,25 @@ pub(super) fn identify<'a>(access: &'a Access, names: &[&str]) -> Vec<Identity<'
     let mut identities = Vec::new();
     for (open, anchor) in names.split(|name| settled(name).is_some()).zip(anchors) {
         let later = candidates.split_off(&anchor.map_or(u16::MAX, |column| column.number));
-        let between = Vec::from_iter(candidates);
-        identities.extend((0..open.len()).map(|nth| identify_one(access, open, nth, &between)));
+        let between = Vec::from_iter(candidates.into_values());
+        identities.extend((0..open.len()).map(|nth| identify_one(open, nth, &between)));
         identities.extend(anchor.map(Identity::Certain));
         candidates = later;
     }
     identities
 }
 
-fn identify_one<'a>(
-    access: &Access,
-    names: &[&str],
-    nth: usize,
-    candidates: &[(u16, Candidate<'a>)],
-) -> Identity<'a> {
+fn identify_one<'a>(names: &[&str], nth: usize, candidates: &[Candidate<'a>]) -> Identity<'a> {
     let Some(absent) = candidates.len().checked_sub(names.len()) else {
         return Identity::ByName;
     };
-    let (lowest_number, first) = candidates[nth];
-    if let (0, Some(column)) = (absent, first) {
+    if let (0, Some(column)) = (absent, candidates[nth]) {
         return Identity::Certain(column);
     }
     let mut possible = Vec::new();
     // A change that has a column also has the older ones that are still streamed.
     let mut older = 0;
-    for (place, (_, candidate)) in candidates.iter().enumerate().take(nth + absent + 1) {
+    for (place, candidate) in candidates.iter().enumerate().take(nth + absent + 1) {
         if place >= nth && older <= nth {
             possible.push(*candidate);
         }
@@ -96,13 +84,7 @@ fn identify_one<'a>(
         .flatten()
         .any(|column| column.name == names[nth])
     {
-        return Identity::ByName;
-    }
-    let has_older_namesake = access
-        .column(names[nth])
-        .is_some_and(|today| today.number < lowest_number);
-    if has_older_namesake && possible.iter().any(Option::is_none) {
-        Identity::Displaced
+        Identity::ByName
     } else {
         Identity::Other(possible)
     }
