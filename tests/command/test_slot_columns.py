@@ -88,20 +88,32 @@ class ColumnsTest(SlotTest):
 
     def test_chosen_name_shows_no_former_secret(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
-        self.assertEqual(self.rows("secret"), [{"id": 1, "secret": "ada"}])
+        for columns in ["secret", "secret,old"]:
+            self.assertIn("another column has the name", self.refusal(f"--columns=events={columns}"))
+        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
 
-    def test_older_column_inherits_no_secret(self):
+    def test_former_name_hides_a_dropped_namesake(self):
         self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
-        self.assertEqual(self.rows("secret"), [{"id": 1, "secret": "ada"}])
+        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
 
-    def test_older_granted_column_inherits_no_secret(self):
-        self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
+    def test_undone_migration_keeps_the_written_value(self):
+        self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text DEFAULT 'new'")
+        self.after_insert("ALTER TABLE events DROP body; ALTER TABLE events RENAME old TO body")
+        self.assertEqual(self.rows("body"), [{"id": 1, "body": "new"}])
+
+    def test_altered_secret_costs_no_granted_value(self):
+        self.after_insert("ALTER TABLE events ALTER secret SET NOT NULL, DROP body, ADD body text; GRANT SELECT(body) ON events TO reader")
         self.assertEqual(self.drain(url=self.reader)[0]["row"], {"id": 1, "body": "ada"})
 
-    def test_new_column_beside_its_renamed_namesake_stops(self):
-        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events ADD secret text")
-        self.assertIn("another column has the name", self.refusal("--columns=events=secret"))
-        self.assertEqual(self.rows("secret:="), [{"id": 1}])
+    def test_chosen_name_outlasts_its_retired_column(self):
+        self.execute("ALTER TABLE events ADD note text DEFAULT 'kept'")
+        self.after_insert("ALTER TABLE events RENAME note TO old; ALTER TABLE events ADD note text")
+        self.assertEqual(self.rows("note"), [{"id": 1, "note": "kept"}])
+
+    def test_newly_streamed_neighbour_stops_no_choice(self):
+        self.execute("ALTER TABLE events ADD twice int GENERATED ALWAYS AS (id) STORED, ADD last text DEFAULT 'z'")
+        self.after_insert("ALTER TABLE events ALTER twice DROP EXPRESSION, ALTER last SET NOT NULL")
+        self.assertEqual(self.rows("last"), [{"id": 1, "last": "z"}])
 
     def test_empty_successor_replaces_no_value(self):
         self.execute("ALTER TABLE events ADD next text")
@@ -122,7 +134,6 @@ class ColumnsTest(SlotTest):
 
     def test_later_column_uncovers_no_secret(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD later text")
-        self.assertIn("another column has the name", self.refusal("--columns=events=secret"))
         self.assertNotIn("hidden", self.drain(url=self.reader)[0]["row"].values())
 
     def test_granted_successors_lose_no_value(self):

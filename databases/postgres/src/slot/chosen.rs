@@ -3,7 +3,7 @@
 //! A change that lacks the name of a chosen column passes only if the caller or the catalog tells why. A drop and an add
 //! may be a rename, and a guess would confirm the change without its value.
 
-use super::access::{Access, CurrentColumn};
+use super::access::Access;
 use super::identity::Identity;
 use super::state::{Member, Publication, SlotName};
 use crate::catalog::choice::Columns;
@@ -91,18 +91,24 @@ impl ChosenColumn {
         });
         if let Some(position) = names.iter().position(|name| *name == self.name) {
             let is_meant = match (&identities[position], named) {
-                (Identity::ByName, _) => true,
                 _ if paired == Some(position) => true,
+                // A later column may have reused the former name.
+                (Identity::ByName | Identity::Suspect(_), _) => {
+                    named.is_none_or(|named| access.has_column(names[named]))
+                }
                 (_, Some(named)) => named == position,
                 // The name has moved on since the consumer's start.
                 _ if by_number.is_none_or(|own| own.name != self.name) => true,
-                (identity, None) => may_be_chosen(identity, chosen),
+                // Its value is another column's, which is harmless if chosen columns have only swapped their names.
+                (Identity::Certain(other), None) => {
+                    names.contains(&&*other.name) && chosen.iter().any(|one| one.name == other.name)
+                }
             };
             if is_meant {
                 return if_readable(position);
             }
-            // A newer column has no value before its backfill.
-            if named.is_none() && paired > Some(position) {
+            // The change has both columns, and only the caller knows which one was in use.
+            if named.is_none() && paired.is_some() {
                 return Place::Unknown;
             }
         }
@@ -118,21 +124,6 @@ impl ChosenColumn {
             }
             _ => Place::Unknown,
         }
-    }
-}
-
-/// Whether the choice may cover a column of a change that has lost its name to another one.
-fn may_be_chosen(identity: &Identity<'_>, chosen: &[ChosenColumn]) -> bool {
-    let is_chosen = |column: &CurrentColumn| chosen.iter().any(|one| one.name == column.name);
-    match identity {
-        Identity::ByName => true,
-        Identity::Certain(column) => is_chosen(column),
-        // Tools change a type by a drop and an add under one name.
-        Identity::Other(columns) => {
-            columns.iter().any(Option::is_none)
-                || columns.iter().flatten().all(|column| is_chosen(column))
-        }
-        Identity::Displaced => false,
     }
 }
 

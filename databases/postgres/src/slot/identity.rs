@@ -6,7 +6,10 @@
 //! | the names between them | are |
 //! | --- | --- |
 //! | as many as the candidates | certain, by their order |
-//! | fewer | known by name, unless today's column of that name cannot have been in that place |
+//! | fewer | known by name. One is suspect if only columns with other names fit its place |
+//!
+//! A column that may be dropped always counts by its name. Tools change a type by a drop and an add under one name, and the catalog
+//! cannot tell that from another reuse of the name.
 
 use std::collections::BTreeMap;
 
@@ -20,23 +23,23 @@ pub(super) enum Identity<'a> {
     Certain(&'a CurrentColumn),
     /// Only its name tells.
     ByName,
-    /// It is one of these, and not today's column of its name.
-    Other(Vec<Candidate<'a>>),
+    /// It is one of these, which have other names today, unless one of them was not streamed then. That is enough to hide a value,
+    /// but not to show one, or to choose another.
+    Suspect(Vec<&'a CurrentColumn>),
 }
 
 impl Identity<'_> {
-    /// Whether the role may read the column. `None` if it is gone, and may have been hidden.
+    pub(super) fn is_certainly(&self, column: &CurrentColumn) -> bool {
+        matches!(self, Self::Certain(own) if own.number == column.number)
+    }
+
+    /// Whether the role may read the column. `None` if it may have been hidden.
     pub(super) fn is_readable(&self, name: &str, access: &Access) -> Option<bool> {
         match (self, access.column(name)) {
             (Self::Certain(column), _) => Some(column.is_shown()),
-            (Self::ByName, Some(column)) => Some(column.is_shown()),
-            // A dropped column has taken its grants along, so its name is all that is left. Tools change a type in that way.
-            (Self::Other(columns), Some(named))
-                if columns
-                    .iter()
-                    .flatten()
-                    .chain([&named])
-                    .all(|column| column.is_shown()) =>
+            (Self::ByName, Some(named)) => Some(named.is_shown()),
+            (Self::Suspect(columns), Some(named))
+                if named.is_shown() && columns.iter().all(|column| column.is_shown()) =>
             {
                 Some(true)
             }
@@ -86,6 +89,6 @@ fn identify_one<'a>(names: &[&str], nth: usize, candidates: &[Candidate<'a>]) ->
     {
         Identity::ByName
     } else {
-        Identity::Other(possible)
+        Option::from_iter(possible).map_or(Identity::ByName, Identity::Suspect)
     }
 }

@@ -142,7 +142,7 @@ impl Relation {
         let is_readable = |position: &usize| {
             identities[*position].is_readable(names[*position], access).unwrap_or_else(|| {
                 warn_once(&format!(
-                    "earlier changes of table {} come without column {:?}: it is gone, and the role may not read all columns",
+                    "earlier changes of table {} come without column {:?}: it may have been dropped or renamed, and the role may not read all columns",
                     self.name, names[*position]
                 ));
                 false
@@ -170,7 +170,8 @@ impl Relation {
                 .filter(|today| today.name != name)
             {
                 warn_once(&format!(
-                    "column {name:?} of table {} is now called {:?}: change --columns, because the next connection needs that name",
+                    "column {name:?} of table {} is now called {:?}: change --columns, because the next connection needs that name. \
+                     Until that restart, rows have the old name, so order no load before it",
                     self.name, today.name
                 ));
             }
@@ -204,7 +205,7 @@ impl Relation {
             return self.unfit(format!(
                 "in its next change, another column has the name of the chosen column {chosen:?}. In the list of --columns, write \
                  `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, put the column's former name \
-                 after `:=`, or nothing if it was none of {names:?}"
+                 after `:=`, or nothing if it was none of {names:?}. Keep the items that earlier changes have needed"
             ));
         }
         let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));
