@@ -96,6 +96,11 @@ class ColumnsTest(SlotTest):
         self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
         self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
 
+    def test_former_name_may_be_in_use_again(self):
+        self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD body text")
+        self.execute("INSERT INTO events VALUES(2, 'bob', 'hidden', 'new')")
+        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}, {"id": 2, "secret": "bob"}])
+
     def test_undone_migration_keeps_the_written_value(self):
         self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text DEFAULT 'new'")
         self.after_insert("ALTER TABLE events DROP body; ALTER TABLE events RENAME old TO body")

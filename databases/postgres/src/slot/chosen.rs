@@ -93,10 +93,9 @@ impl ChosenColumn {
             let is_meant = match (&identities[position], named) {
                 _ if paired == Some(position) => true,
                 // A later column may have reused the former name.
-                (Identity::ByName | Identity::Suspect(_), _) => {
-                    named.is_none_or(|named| access.has_column(names[named]))
-                }
+                (Identity::ByName, _) => named.is_none_or(|named| access.has_column(names[named])),
                 (_, Some(named)) => named == position,
+                (Identity::Suspect(_), None) => true,
                 // The name has moved on since the consumer's start.
                 _ if by_number.is_none_or(|own| own.name != self.name) => true,
                 // Its value is another column's, which is harmless if chosen columns have only swapped their names.

@@ -196,16 +196,21 @@ impl Relation {
     }
 
     fn explain_doubt(&self, access: &Access, chosen: &str, names: &[&str]) -> Error {
+        let right = if access.hides_nothing() {
+            ""
+        } else {
+            ". A former name may need a role that reads all columns"
+        };
         if !access.has_column(chosen) {
             return self.unfit(format!(
-                "the chosen column {chosen:?} was renamed beside another migration: in the list of --columns, replace it by `NEW_NAME:={chosen}`"
+                "the chosen column {chosen:?} was renamed beside another migration: in the list of --columns, replace it by `NEW_NAME:={chosen}`{right}"
             ));
         }
         if names.contains(&chosen) {
             return self.unfit(format!(
                 "in its next change, another column has the name of the chosen column {chosen:?}. In the list of --columns, write \
                  `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, put the column's former name \
-                 after `:=`, or nothing if it was none of {names:?}. Keep the items that earlier changes have needed"
+                 after `:=`, or nothing if it was none of {names:?}. Keep the items that earlier changes have needed{right}"
             ));
         }
         let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));
@@ -216,7 +221,7 @@ impl Relation {
         };
         self.unfit(format!(
             "its next change lacks the chosen column {chosen:?}, and has {others}. In the list of --columns, replace it by \
-             `{chosen}:=OLD_NAME`, or by `{chosen}:=` if the column is new"
+             `{chosen}:=OLD_NAME`, or by `{chosen}:=` if the column is new{right}"
         ))
     }
 

@@ -133,7 +133,7 @@ fn renamed_column_is_found_or_reported() {
     for (today, streamed, place) in [
         ("id chosen", "id old", Place::At(1)),
         ("id new", "id new", Place::At(1)),
-        ("id secret", "id secret", Place::Hidden),
+        ("id secret", "id secret", Place::Revoked),
         ("id chosen", "id", Place::New),
         ("id added chosen", "id", Place::New),
         ("id unlisted generated body chosen", "id body", Place::New),
@@ -157,7 +157,7 @@ fn renamed_column_is_found_or_reported() {
         let names = Vec::from_iter(streamed.split(' '));
         let access = access(today);
         assert_eq!(
-            chosen.find(&access, &names, &identify(&access, &names)),
+            chosen.find(&access, &[], &names, &identify(&access, &names)),
             place,
             "{today} / {streamed}"
         );
