@@ -138,6 +138,12 @@ class DifferenceTest(ReloadTest):
         self.kvwatch("remove", self.url, "--slot=mail", "--table=notes")
         self.assertIn("--load public.events", self.probe())
 
+    def test_probe_warns_only_of_its_own_slot(self):
+        self.kvwatch("install", self.url, "--slot=other", "--table=notes", "--state")
+        self.execute("ALTER TABLE notes ADD later text")
+        self.assertNotIn("differs", self.probe())
+        self.assertIn("--slot other --load public.notes", self.kvwatch("status", self.url))
+
     def test_partition_is_loaded_by_its_parent(self):
         self.assertIn("load that table", self.load("p1", status=1))
 

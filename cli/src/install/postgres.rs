@@ -95,10 +95,17 @@ pub(super) fn probe(connection: &str, name: &str) -> Result<(), Error> {
         format!("slot {name} does not exist: `kvwatch status` without --slot lists the slots")
     })?;
     let printed = print(&summarize(&slot));
+    say_warnings(&slot);
     // A role for monitoring need not be one that may consume.
     slot.error
         .filter(|error| !error.is_refusal())
         .map_or(printed, |error| Err(explain(error)))
+}
+
+fn say_warnings(slot: &SlotReport) {
+    for warning in &slot.warnings {
+        say(format_args!("warning: {warning}"));
+    }
 }
 
 fn summarize(slot: &SlotReport) -> String {
@@ -174,6 +181,7 @@ fn describe_slots(connection: &str, lead: &str) -> Result<(), Error> {
             continue;
         }
         print(&format!("{lead}{}", summarize(&slot)))?;
+        say_warnings(&slot);
         if let Some(error) = slot.error {
             print(&format!("  {error}"))?;
         }

@@ -366,18 +366,22 @@ impl State {
         )))
     }
 
+    /// Returns a warning for each table that differs from its load, with the position of that load's order.
+    pub(super) fn differences(&self, name: &SlotName) -> impl Iterator<Item = (u64, String)> {
+        self.members().iter().filter_map(move |member| {
+            let publication = self.publication.as_ref()?;
+            let difference = publication.differences.get(&member.oid)?;
+            let order = publication
+                .record()
+                .and_then(|record| record.ordered_at(member.oid));
+            Some((order.unwrap_or(0), difference.advice(&member.name(), name)))
+        })
+    }
+
     /// Warns once per table and load.
     pub(super) fn warn_of_differences(&self, name: &SlotName) {
-        let Some(publication) = &self.publication else {
-            return;
-        };
-        for member in &publication.members {
-            if let Some(difference) = publication.differences.get(&member.oid) {
-                let order = publication
-                    .record()
-                    .and_then(|record| record.ordered_at(member.oid));
-                warn_once_per(order.unwrap_or(0), &difference.advice(&member.name(), name));
-            }
+        for (order, warning) in self.differences(name) {
+            warn_once_per(order, &warning);
         }
     }
 

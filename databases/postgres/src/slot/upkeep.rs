@@ -31,6 +31,8 @@ pub struct SlotReport {
     pub error: Option<Error>,
     /// The size of the retained log beyond which the slot is lost.
     pub allowed_bytes: Option<u64>,
+    /// Problems that stop no consumer, with their remedies, such as a table that a migration has changed since its load.
+    pub warnings: Vec<String>,
 }
 
 pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
@@ -38,7 +40,6 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
     let mut reports = Vec::new();
     for name in SlotName::all(&mut db).await? {
         let state = State::read(&mut db, &name).await?;
-        state.warn_of_differences(&name);
         let members = state.members().iter();
         reports.push(SlotReport {
             name: name.to_string(),
@@ -46,6 +47,10 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
             retained_bytes: state.slot.as_ref().map_or(0, |slot| slot.retained_bytes),
             is_limited: state.allowed_bytes.is_some(),
             allowed_bytes: state.allowed_bytes,
+            warnings: state
+                .differences(&name)
+                .map(|(_, warning)| warning)
+                .collect(),
             is_consumed: state
                 .slot
                 .as_ref()
