@@ -89,17 +89,38 @@ class ColumnsTest(SlotTest):
     def test_chosen_name_shows_no_former_secret(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret")
         for columns in ["secret", "secret,old"]:
-            self.assertIn("another column has the name", self.refusal(f"--columns=events={columns}"))
+            self.assertIn("another column may have the name", self.refusal(f"--columns=events={columns}"))
         self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
 
     def test_former_name_hides_a_dropped_namesake(self):
         self.after_insert("ALTER TABLE events DROP secret; ALTER TABLE events RENAME body TO secret")
-        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}])
+        self.assertEqual(self.rows("secret:=secret,secret:=body"), [{"id": 1, "secret": "ada"}])
 
-    def test_former_name_may_be_in_use_again(self):
+    def test_reused_former_name_needs_a_certain_position(self):
         self.after_insert("ALTER TABLE events RENAME secret TO old; ALTER TABLE events RENAME body TO secret; ALTER TABLE events ADD body text")
-        self.execute("INSERT INTO events VALUES(2, 'bob', 'hidden', 'new')")
-        self.assertEqual(self.rows("secret:=body"), [{"id": 1, "secret": "ada"}, {"id": 2, "secret": "bob"}])
+        self.assertIn("several names", self.refusal("--columns=events=secret:=body"))
+
+    def test_former_name_passes_no_later_namesake(self):
+        self.execute("ALTER TABLE events RENAME body TO email; ALTER TABLE events ADD body text DEFAULT 'hidden'")
+        self.after_insert("ALTER TABLE events DROP email, ADD email text")
+        self.assertIn("`email:=email`", self.refusal("--columns=events=email:=body"))
+        self.assertEqual(self.rows("email:=body,email:=email"), [{"id": 1, "email": "ada"}])
+
+    def test_position_decides_between_former_names(self):
+        self.execute("ALTER TABLE events RENAME body TO mail; ALTER TABLE events ADD body text DEFAULT 'hidden'")
+        self.after_insert("ALTER TABLE events RENAME mail TO email")
+        self.assertIn("several names", self.refusal("--columns=events=email:=body"))
+        self.assertEqual(self.rows("email:=body,email:=mail"), [{"id": 1, "email": "ada"}])
+
+    def test_two_uncertain_former_names_stop(self):
+        self.after_insert(DROP_AND_ADD)
+        self.assertIn("several names", self.refusal("--columns=events=email:=secret,email:=body"))
+
+    def test_retired_column_yields_to_no_former_name(self):
+        self.execute("ALTER TABLE events RENAME body TO email; ALTER TABLE events ADD body text DEFAULT 'hidden'")
+        self.after_insert("ALTER TABLE events RENAME email TO old; ALTER TABLE events ADD email text")
+        self.assertIn("several names", self.refusal("--columns=events=email:=body"))
+        self.assertEqual(self.rows("email:=body,email:=secret,email:=email"), [{"id": 1, "email": "ada"}])
 
     def test_undone_migration_keeps_the_written_value(self):
         self.execute("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text DEFAULT 'new'")

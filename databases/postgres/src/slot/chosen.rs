@@ -3,6 +3,8 @@
 //! A change that lacks the name of a chosen column passes only if the caller or the catalog tells why. A drop and an add
 //! may be a rename, and a guess would confirm the change without its value.
 
+use std::collections::BTreeSet;
+
 use super::access::Access;
 use super::identity::Identity;
 use super::state::{Member, Publication, SlotName};
@@ -51,6 +53,8 @@ pub(super) enum Place {
     Hidden,
     /// The table no longer has it.
     Dropped,
+    /// The change has several of its names, and its position does not decide.
+    Contested,
     Unknown,
 }
 
@@ -71,59 +75,75 @@ impl ChosenColumn {
                 _ if column.is_some_and(|column| !column.is_shown()) => Place::Revoked,
                 _ => Place::Hidden,
             };
-        // The caller knew nothing of a migration after the consumer's start.
-        let is_as_chosen = by_number
-            .or(column)
-            .is_some_and(|same| same.name == self.name);
-        let former_names = if is_as_chosen {
-            &self.former_names[..]
-        } else {
-            &[]
-        };
-        let named = former_names
-            .iter()
-            .flatten()
-            .find_map(|name| find_former(access, names, name));
+        let former_names = self.valid_former_names(access);
         let paired = column.and_then(|column| {
             identities
                 .iter()
                 .position(|identity| identity.is_certainly(column))
         });
-        if let Some(position) = names.iter().position(|name| *name == self.name) {
-            let is_meant = match (&identities[position], named) {
-                _ if paired == Some(position) => true,
-                // A later column may have reused the former name.
-                (Identity::ByName, _) => named.is_none_or(|named| access.has_column(names[named])),
-                (_, Some(named)) => named == position,
-                (Identity::Suspect(_), None) => true,
-                // The name has moved on since the consumer's start.
-                _ if by_number.is_none_or(|own| own.name != self.name) => true,
-                // Its value is another column's, which is harmless if chosen columns have only swapped their names.
-                (Identity::Certain(other), None) => {
-                    names.contains(&&*other.name) && chosen.iter().any(|one| one.name == other.name)
-                }
-            };
-            if is_meant {
-                return if_readable(position);
+        let namesake = names.iter().position(|name| *name == self.name);
+        let given = BTreeSet::from_iter(
+            former_names
+                .iter()
+                .flatten()
+                .filter_map(|name| find_former(access, names, name)),
+        );
+        let agreed = paired.filter(|position| paired == namesake || given.contains(position));
+        if let Some(position) = agreed.or(namesake.filter(|position| given.contains(position))) {
+            return if_readable(position);
+        }
+        if let Some(&position) = given.first() {
+            // Any of these names may have been another column's at that time.
+            let is_reused = paired.is_some() && access.has_column(names[position]);
+            if given.len() > 1 || namesake.is_some() || is_reused {
+                return Place::Contested;
             }
-            // The change has both columns, and only the caller knows which one was in use.
-            if named.is_none() && paired.is_some() {
-                return Place::Unknown;
+            return if access.hides_nothing() {
+                Place::At(position)
+            } else {
+                Place::Hidden
+            };
+        }
+        if let Some(position) = namesake {
+            // A running consumer follows a name that moves on to another column.
+            let has_moved_on = by_number.is_none_or(|own| own.name != self.name);
+            if has_moved_on || !is_foreign(&identities[position], names, chosen) {
+                return if_readable(position);
             }
         }
         let Some(column) = column else {
             return Place::Dropped;
         };
-        match (named, paired) {
-            (Some(position), _) if access.hides_nothing() => Place::At(position),
-            (Some(_), _) if named != paired => Place::Hidden,
-            (_, Some(position)) => if_readable(position),
-            _ if former_names.contains(&None) || access.was_added_after(column, names) => {
+        match paired {
+            // The change has both columns, and only the caller knows which one was in use.
+            Some(_) if namesake.is_some() => Place::Unknown,
+            Some(position) => if_readable(position),
+            None if former_names.contains(&None) || access.was_added_after(column, names) => {
                 Place::New
             }
-            _ => Place::Unknown,
+            None => Place::Unknown,
         }
     }
+
+    /// The caller knew nothing of a migration after the consumer's start.
+    fn valid_former_names(&self, access: &Access) -> &[Option<String>] {
+        let column = access
+            .column_at(self.table, self.number)
+            .or_else(|| access.column(&self.name));
+        if column.is_some_and(|column| column.name == self.name) {
+            &self.former_names
+        } else {
+            &[]
+        }
+    }
+}
+
+/// Whether a chosen name certainly has another column's value. Chosen columns that have only swapped their names do not count.
+fn is_foreign(identity: &Identity<'_>, names: &[&str], chosen: &[ChosenColumn]) -> bool {
+    let Identity::Certain(other) = identity else {
+        return false;
+    };
+    !names.contains(&&*other.name) || chosen.iter().all(|one| one.name != other.name)
 }
 
 /// The catalog cannot spell a name that is gone, so its case does not count.

@@ -189,6 +189,11 @@ impl Relation {
                 Place::Dropped => return Err(self.unfit(format!(
                     "the chosen column {name:?} was dropped: in the list of --columns, leave it out, or replace it by `SUCCESSOR:={name}`"
                 ))),
+                Place::Contested => return Err(self.unfit(format!(
+                    "its next change has several names of the chosen column {name:?} among {names:?}. In the list of --columns, leave the \
+                     column out, or remove the former names that no longer apply. `{name}:={name}` prefers that name, whose value may be a \
+                     hidden column's"
+                ))),
                 Place::Unknown => return Err(self.explain_doubt(grant.access, name, names)),
             }
         }
@@ -208,7 +213,7 @@ impl Relation {
         }
         if names.contains(&chosen) {
             return self.unfit(format!(
-                "in its next change, another column has the name of the chosen column {chosen:?}. In the list of --columns, write \
+                "in its next change, another column may have the name of the chosen column {chosen:?}. In the list of --columns, write \
                  `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, put the column's former name \
                  after `:=`, or nothing if it was none of {names:?}. Keep the items that earlier changes have needed{right}"
             ));
