@@ -80,6 +80,8 @@ async fn clean_clients_of_a_restored_backup_are_told_to_read_again() {
 
     let end = open.next().await.unwrap();
     assert!(end.canceled && end.compact_revision > 0, "{end:?}");
+    // Calls have their own connection to etcd, which may return after that of the watches.
+    let _revision = until_answered(async || client.revision().await).await;
     // A client that was away comes back with a revision that this history does not have yet.
     let mut late = client.watch_with(watch(last + 1)).await.unwrap();
     assert!(late.next().await.unwrap().created);

@@ -59,10 +59,13 @@ impl World {
 
     /// Waits until `more` further writes are answered.
     pub(super) async fn wait_for_answers(&self, more: u64) {
-        let due = self.state.borrow().answered + more;
-        let answers = self.wait(|state| state.answered >= due);
-        let waited = tokio::time::timeout(HANG, answers).await;
-        waited.expect("writes are answered");
+        let before = self.state.borrow().answered;
+        // One limit for all answers would measure the machine's speed.
+        for due in before + 1..=before + more {
+            let answer = self.wait(|state| state.answered >= due);
+            let waited = tokio::time::timeout(HANG, answer).await;
+            waited.expect("writes are answered");
+        }
     }
 
     /// Waits for `more` further revisions, or the end of the writes.
