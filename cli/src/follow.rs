@@ -59,11 +59,20 @@ pub(crate) trait Output {
     /// Notes that the follower is past its start, and watches for changes.
     fn note_watch(&mut self, _: &Source, _: &Origin) {}
 
-    fn reset(&mut self, reason: &str) -> Result<(), Error>;
+    fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error>;
 
     fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error>;
 
     fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error>;
+}
+
+/// Where the cause of a reset lies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Gap {
+    /// Among the changes of one hub. A replay from an earlier position delivers them, or meets the gap again.
+    InHistory,
+    /// Before a hub that does not continue the earlier lines, as after a restore. A replay may not notice that.
+    BeforeHub,
 }
 
 /// What an output did with changes.
@@ -161,11 +170,17 @@ impl Follower<'_> {
                     self.pass_state(&origin, &reason).await?
                 }
                 Step::Watch { after, reset } => match self.watch(&origin, after) {
-                    Ok(opened) => self.begin(&origin, watcher.insert(opened), reset)?,
+                    Ok(opened) => {
+                        let gap = match watcher {
+                            Some(_) => Gap::InHistory,
+                            None => Gap::BeforeHub,
+                        };
+                        self.begin(&origin, watcher.insert(opened), reset, gap)?
+                    }
                     Err(refused) => refused,
                 },
                 Step::PassReset(reason) => {
-                    self.output.borrow_mut().reset(&reason)?;
+                    self.output.borrow_mut().reset(&reason, Gap::InHistory)?;
                     Step::Receive
                 }
                 Step::Receive => {
@@ -273,10 +288,11 @@ impl Follower<'_> {
         origin: &Origin,
         watcher: &Watcher,
         reset: Option<String>,
+        gap: Gap,
     ) -> Result<Step, Error> {
         let mark = match reset {
             Some(reason) => {
-                self.output.borrow_mut().reset(&reason)?;
+                self.output.borrow_mut().reset(&reason, gap)?;
                 self.machine.passed_reset(watcher.bookmark())
             }
             None => self.machine.advance(watcher.bookmark()),

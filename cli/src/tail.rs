@@ -11,7 +11,7 @@ use kvwatch::mirror::View;
 
 use crate::args::Tail;
 use crate::error::Error;
-use crate::follow::{Effect, Intake, Keeper, Lines, Output, Plan, SlotSource, follow};
+use crate::follow::{Effect, Gap, Intake, Keeper, Lines, Output, Plan, SlotSource, follow};
 use crate::os::stop::Stop;
 use crate::source::Origin;
 
@@ -72,7 +72,7 @@ impl Output for Printer {
         false
     }
 
-    fn reset(&mut self, reason: &str) -> Result<(), Error> {
+    fn reset(&mut self, reason: &str, _: Gap) -> Result<(), Error> {
         self.0.reset(reason)
     }
 

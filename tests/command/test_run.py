@@ -190,7 +190,7 @@ class RulesTest(RunTest):
         run = self.run_script(*self.resumable, "--max-backlog", "1kB")
         self.set("a", "x" * 600)
         self.assertEqual(self.next_input(run), ["a"])
-        self.set("b", "x" * 600)
+        self.set("b", "x" * 400)
         run.says("exceeded --max-backlog")
         self.end(75)
         self.assertEqual(self.next_input(run), ["reset"])

@@ -149,16 +149,17 @@ impl Machine {
             }
             return watch(None);
         };
+        // Only a state replaces the unread changes.
+        let resume_with_reset = |reason| Step::Watch {
+            after: Some(mark.bookmark),
+            reset: Some(reason),
+        };
         if mark.unfinished == Some(Unfinished::State) {
             let reason = "the last state is incomplete".to_owned();
             if self.policy.wants_state {
                 return self.restart_if_readable(reason);
             }
-            // Only a state replaces the changes that have waited beside a reset.
-            return Step::Watch {
-                after: Some(mark.bookmark),
-                reset: Some(reason),
-            };
+            return resume_with_reset(reason);
         }
         if hub.lacks_begun {
             return self.restart(missing(hub.why_diverged));
@@ -170,11 +171,7 @@ impl Machine {
         if self.policy.wants_state {
             return Step::PassState(reason);
         }
-        // Only a state replaces the unread changes of the remaining keys.
-        Step::Watch {
-            after: Some(mark.bookmark),
-            reset: Some(reason),
-        }
+        resume_with_reset(reason)
     }
 
     /// Continues without a state that cannot be read.

@@ -30,7 +30,8 @@ pub(crate) enum Effect {
     Handled,
     /// The same, and the file keeps the stamp of a ledger.
     InLedger,
-    /// Never, because each start reads the state. The file keeps a second `run` out, and gives other starts a reset.
+    /// Never, because each start reads the state. The file keeps a second `run` out. It gives other starts a reset,
+    /// and the changes since the last successful run.
     Never,
 }
 
@@ -38,7 +39,7 @@ pub(crate) enum Effect {
 #[derive(Clone)]
 pub(crate) enum Repeat {
     Changes,
-    /// A replay from the stored position may not meet the cause of a reset again.
+    /// A reset, even if the replay from the stored position has no gap.
     Reset,
     /// The difference from the ledger that has this stamp.
     Difference(String),
@@ -50,7 +51,7 @@ pub(crate) enum Repeat {
 pub(crate) struct Passed {
     /// It belongs to the epoch of the last checkpoint.
     pub(crate) revision: Revision,
-    /// Whether a reset is among the other lines.
+    /// Whether the next start must still begin with a reset.
     pub(crate) is_reset_due: bool,
 }
 
@@ -121,16 +122,13 @@ impl Keeper {
     /// Notes that the output has received all lines up to a checkpoint, and stores it unless some of them wait.
     pub(super) fn receive(
         &mut self,
-        mut checkpoint: Checkpoint,
+        checkpoint: Checkpoint,
         has_waiting: bool,
     ) -> Result<(), Error> {
         let is_first = self.received.replace(checkpoint.clone()).is_none();
         match self.effect {
             Effect::Synced(_) => self.store(checkpoint, None),
-            Effect::Never if is_first => {
-                checkpoint.progress.unfinished = Some(Unfinished::State);
-                self.store(checkpoint, None)
-            }
+            Effect::Never if is_first => self.store(checkpoint, None),
             Effect::Never => Ok(()),
             _ if has_waiting => Ok(()),
             // Each run marks its own lines as unfinished.
@@ -169,12 +167,16 @@ impl Keeper {
     /// lines, but a missing one would skip them.
     pub(crate) fn confirm(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
         let stamp = match self.effect {
-            Effect::Never => return Ok(()),
             Effect::InLedger => self.stamp().map(str::to_owned),
-            Effect::Synced(_) | Effect::Handled => None,
+            Effect::Synced(_) | Effect::Handled | Effect::Never => None,
         };
+        let has_older = self
+            .file
+            .as_ref()
+            .and_then(PositionFile::progress)
+            .is_some();
         match self.store(checkpoint.clone(), stamp) {
-            Err(Error::Unavailable(reason)) if self.has_position() => {
+            Err(Error::Unavailable(reason)) if has_older => {
                 if self.unstored.replace(checkpoint).is_none() {
                     say(reason);
                 }
@@ -204,9 +206,12 @@ impl Keeper {
 
     fn store(
         &mut self,
-        Checkpoint { progress, keys }: Checkpoint,
+        Checkpoint { mut progress, keys }: Checkpoint,
         stamp: Option<String>,
     ) -> Result<(), Error> {
+        if let Effect::Never = self.effect {
+            progress.unfinished = Some(Unfinished::State);
+        }
         if let Some(file) = &mut self.file
             && !file.has(&progress, &keys, stamp.as_deref())
         {

@@ -1,11 +1,23 @@
 //! The lines that the command has not yet handled.
+//!
+//! A restart gets them again from the stored position. It *repeats* a waiting reset, in front of them, only if the
+//! replay cannot be trusted to bring that reset in its place:
+//!
+//! | the waiting reset | is repeated | the position advances before it |
+//! | --- | --- | --- |
+//! | [`Gap::InHistory`] | no | yes |
+//! | the same, once a run has had it | yes: the command may have handled half of it | yes |
+//! | [`Gap::BeforeHub`], or one with a state | yes | no |
+//!
+//! A job that has few runs per start, as under a rate limit, must not spend them all on repeated resets. A failed run
+//! has had only a reset that fits into one run with the whole transactions before it. The repeated reset therefore
+//! shares its run with the first of them. Without any, it merges with the reset that the replay brings.
 
 use std::mem;
 use std::time::Instant;
 
 use kvwatch::Batch;
 use kvwatch::mirror::View;
-use kvwatch::source::Source;
 
 use super::followed::FollowedWork;
 use super::input::Content;
@@ -15,7 +27,7 @@ use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{AT_START, Intake, Lines, Output, Passed, Repeat};
+use crate::follow::{AT_START, Gap, Intake, Lines, Output, Passed, Repeat};
 use crate::source::Origin;
 use crate::terminal::{notify, say};
 
@@ -37,13 +49,16 @@ pub(super) struct Backlog {
     is_replaced: bool,
     max_bytes: usize,
     wants_state: bool,
-    /// The offset at which the last reset or state ends, or 0.
-    reset_end: usize,
     /// The size of the last state among the lines. It does not count, because a reset would bring it again.
     state_bytes: usize,
-    /// The epoch of the latest watcher, and the offset at which its lines begin.
-    epoch: u64,
-    epoch_start: usize,
+    /// The offset at which the last reset or state ends, or 0.
+    reset_end: usize,
+    /// The same for the last reset that a restart must repeat.
+    repeated_end: usize,
+    /// The same for the last reset or state before which no position is valid.
+    break_end: usize,
+    /// Whether the first line continues a group whose start has been handled.
+    is_in_group: bool,
     /// The lines that the command has.
     running: Option<Part>,
     schedule: Schedule,
@@ -59,10 +74,11 @@ impl Backlog {
             lines: Lines::new(Vec::new(), false, &args.follow),
             max_bytes: args.max_backlog,
             wants_state: args.follow.state,
-            reset_end: 0,
             state_bytes: 0,
-            epoch: 0,
-            epoch_start: 0,
+            reset_end: 0,
+            repeated_end: 0,
+            break_end: 0,
+            is_in_group: false,
             running: None,
             schedule: Schedule::new(args),
         }
@@ -79,8 +95,13 @@ impl Backlog {
             self.lines.out = self.lines.out.split_off(self.handled);
             self.handled = 0;
         }
-        self.reset_end = self.reset_end.saturating_sub(bytes);
-        self.epoch_start = self.epoch_start.saturating_sub(bytes);
+        for end in [
+            &mut self.reset_end,
+            &mut self.repeated_end,
+            &mut self.break_end,
+        ] {
+            *end = end.saturating_sub(bytes);
+        }
         self.state_bytes = self.state_bytes.min(self.reset_end);
     }
 
@@ -90,15 +111,26 @@ impl Backlog {
         if is_above {
             self.remove(self.lines().len());
             self.is_replaced = true;
+            self.is_in_group = false;
             self.rows = 0;
         }
         is_above
     }
 
-    fn note_reset(&mut self, reason: &str) {
+    /// Whether the last line is a reset that the command does not have at the moment.
+    fn ends_with_idle_reset(&self) -> bool {
+        let running = self.running.unwrap_or_default().bytes as usize;
+        self.reset_end == self.lines().len() && self.reset_end > running
+    }
+
+    /// Notes the reset or state that ends the lines.
+    fn note_reset(&mut self, reason: &str, is_break: bool) {
         report_reset(reason);
-        self.rows += 1;
         self.reset_end = self.lines().len();
+        if is_break {
+            self.repeated_end = self.reset_end;
+            self.break_end = self.reset_end;
+        }
         self.schedule.note_reset();
     }
 }
@@ -116,11 +148,16 @@ impl Work for Backlog {
         mem::take(&mut self.is_replaced)
     }
 
-    fn begin(&mut self, run: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
+    fn begin(&mut self, mut run: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
+        if self.is_in_group && self.reset_end > 0 && !self.wants_state {
+            // The rest of the transaction comes alone, because a repeated reset could not share a run with its start.
+            run.limit = 0;
+        }
         let waiting = Content::from_memory(&self.lines.out[self.handled..]);
         let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
         self.running = Some(part);
-        let repeat = if self.reset_end == 0 {
+        self.repeated_end = self.repeated_end.max(part.reset_end as usize);
+        let repeat = if self.repeated_end == 0 {
             Repeat::Changes
         } else {
             Repeat::Reset
@@ -152,20 +189,16 @@ impl Work for Backlog {
                 Rest::Remainder(None)
             });
         }
-        let is_in_epoch = handled.bytes as usize > self.epoch_start;
         self.remove(handled.bytes as usize);
         self.rows -= handled.rows;
-        let is_whole = handled.groups > 0;
-        if is_last && is_whole {
+        self.is_in_group = handled.groups == 0;
+        if is_last && !self.is_in_group {
             return Ok(Rest::Nothing);
         }
-        let is_reset_due = self.reset_end > 0;
-        // The revisions before a reset may be those of another history. A state needs no position.
-        let can_resume = !is_reset_due || (is_in_epoch && !self.wants_state);
-        let revision = handled.revision.filter(|_| is_whole && can_resume);
+        let revision = handled.resumes_after().filter(|_| self.break_end == 0);
         Ok(Rest::Remainder(revision.map(|revision| Passed {
             revision,
-            is_reset_due,
+            is_reset_due: self.repeated_end > 0,
         })))
     }
 }
@@ -182,17 +215,13 @@ impl Output for Backlog {
         !self.lines().is_empty() || self.running.is_some()
     }
 
-    fn note_watch(&mut self, _: &Source, origin: &Origin) {
-        if self.epoch != origin.hub.epoch() {
-            self.epoch = origin.hub.epoch();
-            self.epoch_start = self.lines().len();
-        }
-    }
-
-    fn reset(&mut self, reason: &str) -> Result<(), Error> {
+    fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
         self.drop_if_above_limit(0);
-        self.lines.reset(reason)?;
-        self.note_reset(reason);
+        if !self.ends_with_idle_reset() {
+            self.lines.reset(reason)?;
+            self.rows += 1;
+        }
+        self.note_reset(reason, gap == Gap::BeforeHub);
         Ok(())
     }
 
@@ -201,19 +230,20 @@ impl Output for Backlog {
         let start = self.lines().len();
         self.lines.state(reason, view, origin.has_rows)?;
         self.state_bytes = self.lines().len() - start;
-        self.rows += view.len() + 1;
-        self.note_reset(reason);
+        self.rows += view.len() + 2;
+        self.note_reset(reason, true);
         Ok(())
     }
 
     fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
         self.schedule.note_change();
         for transaction in batch.transactions() {
-            let start = self.lines.out.len();
+            let earlier = self.lines().len();
             self.lines.transaction(&transaction, origin.has_rows)?;
-            // A transaction that can never fit must not take the earlier lines with it, unless a state makes up for them.
-            if self.lines.out.len() - start > self.max_bytes && !self.wants_state {
-                self.lines.out.truncate(start);
+            let total = self.lines().len();
+            // A bulk change must not take a smaller backlog with it, unless a state makes up for that.
+            if total > self.max_bytes && total - earlier > earlier && !self.wants_state {
+                self.lines.out.truncate(self.handled + earlier);
                 self.lines.out.shrink_to_fit();
                 return Ok(Intake::Dropped(TOO_LARGE));
             }

@@ -13,7 +13,7 @@ use tokio::time::timeout_at;
 use super::probe::{Link, Probe};
 use super::work::{Feed, Work};
 use crate::error::Error;
-use crate::follow::{Intake, Output};
+use crate::follow::{Gap, Intake, Output};
 use crate::source::Origin;
 
 pub(super) trait FollowedWork: Work + Output {
@@ -97,8 +97,8 @@ impl Output for Inlet<'_> {
         self.work.borrow_mut().note_watch(source, origin);
     }
 
-    fn reset(&mut self, reason: &str) -> Result<(), Error> {
-        self.add(|work| work.reset(reason))
+    fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
+        self.add(|work| work.reset(reason, gap))
     }
 
     fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {

@@ -41,7 +41,7 @@ use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{AT_START, Intake, Keeper, Lines, Output, Repeat};
+use crate::follow::{AT_START, Gap, Intake, Keeper, Lines, Output, Repeat};
 use crate::source::Origin;
 use crate::terminal::say;
 
@@ -349,7 +349,7 @@ impl Output for Incremental {
         self.has_started = true;
     }
 
-    fn reset(&mut self, reason: &str) -> Result<(), Error> {
+    fn reset(&mut self, reason: &str, _: Gap) -> Result<(), Error> {
         Err(format!("--incremental got a reset without a state: {reason}").into())
     }
 

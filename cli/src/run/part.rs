@@ -95,6 +95,8 @@ pub(super) struct Part {
     pub(super) rows: usize,
     /// The number of groups that end in it.
     pub(super) groups: usize,
+    /// The offset at which its last `reset` ends, or 0.
+    pub(super) reset_end: u64,
     /// That of its last line.
     pub(super) revision: Option<Revision>,
     /// That of the line after it.
@@ -160,6 +162,15 @@ impl Part {
         effect.is_success().then_some(self)
     }
 
+    /// The revision after which a replay has exactly the later lines. It is unknown within a group.
+    pub(super) fn resumes_after(&self) -> Option<Revision> {
+        if self.groups == 0 {
+            return None;
+        }
+        // A `reset` has no revision, and covers everything before the next change.
+        self.revision.or_else(|| self.next_revision?.checked_sub(1))
+    }
+
     /// Takes whole groups up to `limit` rows, or else up to `first_limit` rows of the first transaction. Also returns the first line.
     fn measure(
         mut lines: impl BufRead,
@@ -182,6 +193,9 @@ impl Part {
         loop {
             part.bytes += line.len() as u64;
             part.rows += usize::from(head.kind != Kind::Commit);
+            if head.kind == Kind::Reset {
+                part.reset_end = part.bytes;
+            }
             part.revision = head.revision;
             line.clear();
             let next = (lines.read_until(b'\n', &mut line)? > 0).then(|| Head::parse(&line));

@@ -12,7 +12,7 @@ use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{Intake, Lines, Output, Repeat};
+use crate::follow::{Gap, Intake, Lines, Output, Repeat};
 use crate::source::Origin;
 
 pub(super) struct WholeState {
@@ -94,7 +94,7 @@ impl Output for WholeState {
         self.due().is_some()
     }
 
-    fn reset(&mut self, reason: &str) -> Result<(), Error> {
+    fn reset(&mut self, reason: &str, _: Gap) -> Result<(), Error> {
         Err(format!("--whole-state got a reset without a state: {reason}").into())
     }
 

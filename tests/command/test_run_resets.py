@@ -1,0 +1,122 @@
+"""`run` without a state, across restarts while a `reset` waits."""
+
+import json
+import pathlib
+
+from processes import KVWATCH, eventually
+from test_run import RunTest
+
+# Accepts as many runs per start as its argument says.
+RATE_LIMITED = 'echo >> runs; [ $(wc -l < runs) -le "$0" ] || exit 75; cat >> received'
+
+
+class WaitingResetTest(RunTest):
+    def setUp(self):
+        super().setUp()
+        self.kvwatch("run", *self.resumable, "--once", "--", "true")
+
+    def commit(self, keys, value="1"):
+        """Inserts one row per letter, in a revision of their own."""
+        rows = ", ".join(f"('{key}', '{value}')" for key in keys)
+        self.sql(f"INSERT INTO settings(name, value) VALUES {rows}")
+        self.kvwatch("tail", self.file, "--position", "other", "--once")
+
+    def migrate(self, column="note"):
+        self.sql(f"ALTER TABLE settings ADD {column}")
+        self.kvwatch("install", self.file, "--table", "settings")
+
+    def start_once(self, *flags, accepted=1):
+        """Returns the keys that the command has accepted, with `!` for a reset, and the status."""
+        received = pathlib.Path("received")
+        received.write_text("")
+        pathlib.Path("runs").write_text("")
+        status = self.start(KVWATCH, "run", *self.resumable, "--once", *flags, "--", "sh", "-c", RATE_LIMITED, accepted).wait()
+        lines = map(json.loads, received.read_text().splitlines())
+        return "".join(line.get("key", "!").removeprefix("settings/") for line in lines), status
+
+    def assert_starts(self, expected, *flags, accepted=1):
+        """Each start gets its part, and only the last one catches up."""
+        starts = [self.start_once(*flags, accepted=accepted) for _ in expected]
+        self.assertEqual(starts, [(part, 75) for part in expected[:-1]] + [(expected[-1], 0)])
+        self.assertEqual(self.start_once(*flags), ("", 0))
+
+    def test_single_runs_get_past_a_migration(self):
+        for key in "abc":
+            self.commit(key)
+        self.migrate()
+        for key in "de":
+            self.commit(key)
+        self.assert_starts("abc!de", "--max-rows=1")
+
+    def test_single_runs_get_past_two_migrations(self):
+        self.commit("a")
+        self.migrate()
+        self.commit("b")
+        self.migrate("more")
+        self.commit("c")
+        self.assert_starts("a!b!c", "--max-rows=1")
+
+    def test_single_runs_reach_an_oversized_transaction(self):
+        for key in "abc":
+            self.commit(key)
+        self.commit("x", "x" * 2000)
+        self.assert_starts("abc!", "--max-rows=1", "--max-backlog=1kB")
+
+    def test_a_failed_reset_comes_first(self):
+        for key in "abc":
+            self.commit(key)
+        self.migrate()
+        for key in "de":
+            self.commit(key)
+        # The second run of the first start fails on `c` and the reset.
+        self.assert_starts(["ab", "!c", "!d", "e"], "--max-rows=2")
+
+    def test_a_split_transaction_ends_before_the_reset(self):
+        self.commit("abc")
+        self.migrate()
+        self.assertEqual(self.start_once("--max-rows=2"), ("ab", 75))
+        self.assert_starts(["abc", "!"], "--max-rows=2", accepted=2)
+
+    def test_smaller_runs_keep_a_failed_reset_due(self):
+        for key in "ab":
+            self.commit(key)
+        self.commit("x", "x" * 2000)
+        script = "echo >> runs; case $(wc -l < runs) in 1) exit 65;; 2) exit 0;; *) exit 75;; esac"
+        self.kvwatch("run", *self.resumable, "--once", "--max-backlog=1kB", "--dead-letters=refused", "--", "sh", "-c", script, status=75)
+        # Without the limit, the replay has no gap.
+        self.assert_starts(["!bx"])
+
+    def test_a_restore_behind_waiting_lines_stays_due(self):
+        self.copy(self.file, self.directory / "backup")
+        for key in "ab":
+            self.commit(key)
+        run = self.run_script(*self.resumable, "--max-rows=1")
+        self.assertEqual(self.next_input(run), ["a"])
+        self.copy(self.directory / "backup", self.file)
+        run.says("gets a reset")
+        self.end()
+        self.assertEqual(self.next_input(run), ["b"])
+        self.kill_with_command(run)
+        self.commit("c")
+        self.assertEqual(self.start_once()[0][:1], "!")
+
+    def test_a_large_backfill_keeps_the_waiting_lines(self):
+        run = self.run_script(*self.resumable, "--max-backlog=1kB")
+        self.set("a", "x" * 200)
+        self.assertEqual(self.next_input(run), ["a"])
+        with self.connect() as connection:
+            connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note; UPDATE settings SET value = '{'y' * 800}'; COMMIT")
+        run.says("exceeded --max-backlog")
+        self.end(75)
+        self.assertEqual(self.next_input(run), ["a", "reset"])
+
+    def test_a_whole_state_leaves_no_handled_changes(self):
+        run = self.run_script(*self.resumable, "--whole-state")
+        self.assertEqual(self.next_input(run), ["reset", "ready"])
+        self.end()
+        self.set("a", 1)
+        self.assertEqual(self.next_input(run), ["reset", "a", "ready"])
+        self.end()
+        eventually(lambda: not pathlib.Path(f"{self.position}-kvwatch-group").exists())
+        self.assertEqual(run.terminate(), 0)
+        self.assert_starts(["!"])
