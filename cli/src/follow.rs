@@ -30,7 +30,7 @@ pub(crate) use self::machine::AT_START;
 use self::machine::{End, Hub, Machine, Mark, Step};
 pub(crate) use self::plan::Plan;
 use self::position::{Checkpoint, Progress};
-pub(crate) use self::position::{Effect, Keeper, Passed, Repeat};
+pub(crate) use self::position::{Effect, Keeper, Repeat};
 pub(crate) use self::progress::LoadReporter;
 pub(crate) use self::slot::SlotSource;
 use crate::args;

@@ -25,12 +25,12 @@ class WaitingResetTest(RunTest):
         self.sql(f"ALTER TABLE settings ADD {column}")
         self.kvwatch("install", self.file, "--table", "settings")
 
-    def start_once(self, *flags, accepted=1):
+    def start_once(self, *flags, accepted=1, script=RATE_LIMITED):
         """Returns the keys that the command has accepted, with `!` for a reset, and the status."""
         received = pathlib.Path("received")
         received.write_text("")
         pathlib.Path("runs").write_text("")
-        status = self.start(KVWATCH, "run", *self.resumable, "--once", *flags, "--", "sh", "-c", RATE_LIMITED, accepted).wait()
+        status = self.start(KVWATCH, "run", *self.resumable, "--once", *flags, "--", "sh", "-c", script, accepted).wait()
         lines = map(json.loads, received.read_text().splitlines())
         return "".join(line.get("key", "!").removeprefix("settings/") for line in lines), status
 
@@ -62,14 +62,19 @@ class WaitingResetTest(RunTest):
         self.commit("x", "x" * 2000)
         self.assert_starts("abc!", "--max-rows=1", "--max-backlog=1kB")
 
-    def test_a_failed_reset_comes_first(self):
+    def test_a_reset_begins_a_divided_run(self):
         for key in "abc":
             self.commit(key)
         self.migrate()
         for key in "de":
             self.commit(key)
-        # The second run of the first start fails on `c` and the reset.
-        self.assert_starts(["ab", "!c", "!d", "e"], "--max-rows=2")
+        self.assert_starts(["ab", "c", "!d", "e"], "--max-rows=2")
+
+    def test_an_undivided_run_has_all_lines(self):
+        self.commit("a")
+        self.migrate()
+        self.commit("b")
+        self.assert_starts(["a!b"])
 
     def test_a_split_transaction_ends_before_the_reset(self):
         self.commit("abc")
@@ -77,14 +82,21 @@ class WaitingResetTest(RunTest):
         self.assertEqual(self.start_once("--max-rows=2"), ("ab", 75))
         self.assert_starts(["abc", "!"], "--max-rows=2", accepted=2)
 
-    def test_smaller_runs_keep_a_failed_reset_due(self):
-        for key in "ab":
-            self.commit(key)
+    def test_a_refused_row_before_a_reset_is_set_aside(self):
+        self.commit("a", "poison")
+        self.migrate()
+        self.commit("b")
+        self.assertEqual(self.start_once("--dead-letters=refused", accepted=0), ("", 75))
+        script = "cat > input; grep -q poison input && exit 65; exec < input; " + RATE_LIMITED
+        self.assertEqual(self.start_once("--dead-letters=refused", script=script), ("!b", 0))
+        self.assertEqual(json.loads(pathlib.Path("refused").read_text())["key"], "settings/a")
+
+    def test_a_failed_reset_repeats_without_its_cause(self):
+        self.commit("a")
         self.commit("x", "x" * 2000)
-        script = "echo >> runs; case $(wc -l < runs) in 1) exit 65;; 2) exit 0;; *) exit 75;; esac"
-        self.kvwatch("run", *self.resumable, "--once", "--max-backlog=1kB", "--dead-letters=refused", "--", "sh", "-c", script, status=75)
+        self.assertEqual(self.start_once("--max-rows=5", "--max-backlog=1kB"), ("a", 75))
         # Without the limit, the replay has no gap.
-        self.assert_starts(["!bx"])
+        self.assert_starts(["!x"])
 
     def test_a_restore_behind_waiting_lines_stays_due(self):
         self.copy(self.file, self.directory / "backup")

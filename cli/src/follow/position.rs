@@ -31,7 +31,7 @@ pub(crate) enum Effect {
     /// The same, and the file keeps the stamp of a ledger.
     InLedger,
     /// Never, because each start reads the state. The file keeps a second `run` out. It gives other starts a reset,
-    /// and the changes since the last successful run.
+    /// and the changes since the last start or successful run.
     Never,
 }
 
@@ -44,15 +44,6 @@ pub(crate) enum Repeat {
     /// The difference from the ledger that has this stamp.
     Difference(String),
     Nothing,
-}
-
-/// The end of the lines that have taken effect, while others still wait.
-#[derive(Clone, Copy)]
-pub(crate) struct Passed {
-    /// It belongs to the epoch of the last checkpoint.
-    pub(crate) revision: Revision,
-    /// Whether the next start must still begin with a reset.
-    pub(crate) is_reset_due: bool,
 }
 
 pub(crate) struct Keeper {
@@ -186,8 +177,8 @@ impl Keeper {
         }
     }
 
-    /// Stores that the first of the received lines have taken effect.
-    pub(crate) fn confirm_up_to(&mut self, passed: Passed) -> Result<(), Error> {
+    /// Stores that the lines up to this revision have taken effect. It must belong to the history of the last checkpoint.
+    pub(crate) fn confirm_up_to(&mut self, revision: Revision) -> Result<(), Error> {
         let Some(mut checkpoint) = self.received() else {
             return Ok(());
         };
@@ -195,12 +186,9 @@ impl Keeper {
             position,
             unfinished,
         } = &mut checkpoint.progress;
-        if passed.is_reset_due {
-            *unfinished = Some(Unfinished::State);
-        }
         // A failed run may have had the later lines.
         unfinished.get_or_insert(Unfinished::Changes(position.bookmark));
-        position.bookmark.revision = passed.revision;
+        position.bookmark.revision = revision;
         self.confirm(checkpoint)
     }
 

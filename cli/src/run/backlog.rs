@@ -1,17 +1,13 @@
 //! The lines that the command has not yet handled.
 //!
-//! A restart gets them again from the stored position. It *repeats* a waiting reset, in front of them, only if the
-//! replay cannot be trusted to bring that reset in its place:
+//! After a restart, a replay from the stored position brings them again, with each [`Gap::InHistory`] in its place.
+//! The next start must begin with a reset of its own in only two cases:
 //!
-//! | the waiting reset | is repeated | the position advances before it |
-//! | --- | --- | --- |
-//! | [`Gap::InHistory`] | no | yes |
-//! | the same, once a run has had it | yes: the command may have handled half of it | yes |
-//! | [`Gap::BeforeHub`], or one with a state | yes | no |
+//! - The command has had a reset, and may have handled half of it.
+//! - A [`Gap::BeforeHub`] or a state waits. No position before it is valid.
 //!
-//! A job that has few runs per start, as under a rate limit, must not spend them all on repeated resets. A failed run
-//! has had only a reset that fits into one run with the whole transactions before it. The repeated reset therefore
-//! shares its run with the first of them. Without any, it merges with the reset that the replay brings.
+//! That reset costs no further run, which matters under a rate limit. An undivided run has all lines anyway. If runs
+//! are divided, a reset begins its run, so the position lies right before it, and the replay's reset merges with it.
 
 use std::mem;
 use std::time::Instant;
@@ -27,7 +23,7 @@ use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{AT_START, Gap, Intake, Lines, Output, Passed, Repeat};
+use crate::follow::{AT_START, Gap, Intake, Lines, Output, Repeat};
 use crate::source::Origin;
 use crate::terminal::{notify, say};
 
@@ -53,12 +49,8 @@ pub(super) struct Backlog {
     state_bytes: usize,
     /// The offset at which the last reset or state ends, or 0.
     reset_end: usize,
-    /// The same for the last reset that a restart must repeat.
-    repeated_end: usize,
     /// The same for the last reset or state before which no position is valid.
     break_end: usize,
-    /// Whether the first line continues a group whose start has been handled.
-    is_in_group: bool,
     /// The lines that the command has.
     running: Option<Part>,
     schedule: Schedule,
@@ -76,9 +68,7 @@ impl Backlog {
             wants_state: args.follow.state,
             state_bytes: 0,
             reset_end: 0,
-            repeated_end: 0,
             break_end: 0,
-            is_in_group: false,
             running: None,
             schedule: Schedule::new(args),
         }
@@ -95,13 +85,8 @@ impl Backlog {
             self.lines.out = self.lines.out.split_off(self.handled);
             self.handled = 0;
         }
-        for end in [
-            &mut self.reset_end,
-            &mut self.repeated_end,
-            &mut self.break_end,
-        ] {
-            *end = end.saturating_sub(bytes);
-        }
+        self.reset_end = self.reset_end.saturating_sub(bytes);
+        self.break_end = self.break_end.saturating_sub(bytes);
         self.state_bytes = self.state_bytes.min(self.reset_end);
     }
 
@@ -111,7 +96,6 @@ impl Backlog {
         if is_above {
             self.remove(self.lines().len());
             self.is_replaced = true;
-            self.is_in_group = false;
             self.rows = 0;
         }
         is_above
@@ -128,7 +112,6 @@ impl Backlog {
         report_reset(reason);
         self.reset_end = self.lines().len();
         if is_break {
-            self.repeated_end = self.reset_end;
             self.break_end = self.reset_end;
         }
         self.schedule.note_reset();
@@ -148,19 +131,14 @@ impl Work for Backlog {
         mem::take(&mut self.is_replaced)
     }
 
-    fn begin(&mut self, mut run: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
-        if self.is_in_group && self.reset_end > 0 && !self.wants_state {
-            // The rest of the transaction comes alone, because a repeated reset could not share a run with its start.
-            run.limit = 0;
-        }
+    fn begin(&mut self, run: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
         let waiting = Content::from_memory(&self.lines.out[self.handled..]);
         let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
         self.running = Some(part);
-        self.repeated_end = self.repeated_end.max(part.reset_end as usize);
-        let repeat = if self.repeated_end == 0 {
-            Repeat::Changes
-        } else {
+        let repeat = if part.has_reset || self.break_end > 0 {
             Repeat::Reset
+        } else {
+            Repeat::Changes
         };
         Ok(Portion { repeat, ..portion })
     }
@@ -191,15 +169,11 @@ impl Work for Backlog {
         }
         self.remove(handled.bytes as usize);
         self.rows -= handled.rows;
-        self.is_in_group = handled.groups == 0;
-        if is_last && !self.is_in_group {
+        if is_last && handled.groups > 0 {
             return Ok(Rest::Nothing);
         }
         let revision = handled.resumes_after().filter(|_| self.break_end == 0);
-        Ok(Rest::Remainder(revision.map(|revision| Passed {
-            revision,
-            is_reset_due: self.repeated_end > 0,
-        })))
+        Ok(Rest::Remainder(revision))
     }
 }
 

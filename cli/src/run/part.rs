@@ -95,8 +95,7 @@ pub(super) struct Part {
     pub(super) rows: usize,
     /// The number of groups that end in it.
     pub(super) groups: usize,
-    /// The offset at which its last `reset` ends, or 0.
-    pub(super) reset_end: u64,
+    pub(super) has_reset: bool,
     /// That of its last line.
     pub(super) revision: Option<Revision>,
     /// That of the line after it.
@@ -117,9 +116,9 @@ impl Part {
         let Cut::Front { of_transaction, .. } = run.cut else {
             unreachable!("lines that pass in order get no trial");
         };
-        let measured = lines.reader().and_then(|lines| {
-            Self::measure(lines, run.limit, of_transaction.unwrap_or(usize::MAX))
-        });
+        let measured = lines
+            .reader()
+            .and_then(|lines| Self::measure(lines, run, of_transaction.unwrap_or(usize::MAX)));
         let (part, first_line) = measured.map_err(|error| {
             Error::Unavailable(format!(
                 "cannot read the waiting lines ({error}): check the disk of TMPDIR"
@@ -171,10 +170,10 @@ impl Part {
         self.revision.or_else(|| self.next_revision?.checked_sub(1))
     }
 
-    /// Takes whole groups up to `limit` rows, or else up to `first_limit` rows of the first transaction. Also returns the first line.
+    /// Takes whole groups up to the run's limit, or else up to `first_limit` rows of the first transaction. Also returns the first line.
     fn measure(
         mut lines: impl BufRead,
-        limit: usize,
+        run: NextRun,
         first_limit: usize,
     ) -> io::Result<(Self, Vec<u8>)> {
         let mut line = Vec::new();
@@ -193,9 +192,7 @@ impl Part {
         loop {
             part.bytes += line.len() as u64;
             part.rows += usize::from(head.kind != Kind::Commit);
-            if head.kind == Kind::Reset {
-                part.reset_end = part.bytes;
-            }
+            part.has_reset |= head.kind == Kind::Reset;
             part.revision = head.revision;
             line.clear();
             let next = (lines.read_until(b'\n', &mut line)? > 0).then(|| Head::parse(&line));
@@ -209,16 +206,18 @@ impl Part {
             part.starts_in_state |=
                 has_only_truncates && next.is_some_and(|next| next.kind == Kind::State);
             let first_limit = if part.starts_in_state {
-                limit
+                run.limit
             } else {
                 first_limit
             };
             // A `commit` whose row was set aside comes alone, so that the next row can fail alone too.
-            let is_full = part.rows == 0 || part.rows >= whole.map_or(first_limit, |_| limit);
+            let is_full = part.rows == 0 || part.rows >= whole.map_or(first_limit, |_| run.limit);
             match next {
+                Some(next) if next.kind == Kind::Reset && run.ends_before_reset => break,
                 Some(next) if !is_full || next.kind == Kind::Commit => head = next,
-                _ => return Ok((whole.unwrap_or(part), first_line)),
+                _ => break,
             }
         }
+        Ok((whole.unwrap_or(part), first_line))
     }
 }

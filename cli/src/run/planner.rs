@@ -139,6 +139,7 @@ impl Planner {
         NextRun {
             cut,
             limit,
+            ends_before_reset: self.mode.has_bare_resets && self.mode.may_split(),
             isolates_marks: self.isolates_marks,
             has_partial_commit: self.split != Split::AfterTimeout || self.step != Step::First,
         }

@@ -42,6 +42,7 @@ impl<'a, F: Feed> Runner<'a, F> {
             Some(_) => Mode::SLOT,
             None if args.incremental => Mode::INCREMENTAL,
             None if args.whole_state => Mode::WHOLE_STATE,
+            None if args.follow.state => Mode::STATE,
             None => Mode::PLAIN,
         };
         let dead_letters = DeadLetters::open(args)?;
@@ -128,7 +129,7 @@ impl<'a, F: Feed> Runner<'a, F> {
             Rest::Nothing => received.map_or(Ok(()), |received| keeper.confirm(received))?,
             Rest::Remainder(passed) => {
                 self.feed.work().schedule().note_remainder();
-                passed.map_or(Ok(()), |passed| keeper.confirm_up_to(passed))?;
+                passed.map_or(Ok(()), |revision| keeper.confirm_up_to(revision))?;
             }
         }
         self.feed.work().schedule().note_success();

@@ -2,11 +2,13 @@
 
 use std::ops::DerefMut;
 
+use kvwatch::Revision;
+
 use super::input::Content;
 use super::planner::{Effect, Extent, NextRun, Waiting};
 use super::schedule::Schedule;
 use crate::error::Error;
-use crate::follow::{Passed, Repeat};
+use crate::follow::Repeat;
 
 /// Why a run cannot begin or finish.
 pub(super) enum WorkError {
@@ -35,8 +37,8 @@ pub(super) struct Portion {
 pub(super) enum Rest {
     /// Nothing of the work that waited at its start.
     Nothing,
-    /// Some of it. If set, the position can advance.
-    Remainder(Option<Passed>),
+    /// Some of it. If set, the position can pass this revision.
+    Remainder(Option<Revision>),
 }
 
 /// The waiting lines. They decide nothing, and only do what the planner says.
