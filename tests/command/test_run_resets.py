@@ -122,6 +122,24 @@ class WaitingResetTest(RunTest):
         self.end(75)
         self.assertEqual(self.next_input(run), ["a", "reset"])
 
+    def test_lines_before_a_reset_are_dropped_first(self):
+        for flags in [[], ["--max-rows=5"]]:
+            run = self.run_script(*self.resumable, "--max-backlog=1kB", *flags)
+            self.set("a", "x" * 400)
+            self.assertEqual(self.next_input(run), ["a"])
+            self.set("bulk", "x" * 2000)
+            run.says("exceeded --max-backlog")
+            eventually(lambda: sum("watching" in line for line in run.messages) == 2)
+            self.set("b", "x" * 500)
+            run.says("(?s)exceeded --max-backlog.*exceeded --max-backlog")
+            self.end(75)
+            self.assertEqual(self.next_input(run), ["reset", "b"])
+            self.end()
+            self.set("c", 1)
+            self.assertEqual(self.next_input(run), ["c"])
+            self.kill_with_command(run)
+            self.assert_starts(["c"])
+
     def test_a_whole_state_leaves_no_handled_changes(self):
         run = self.run_script(*self.resumable, "--whole-state")
         self.assertEqual(self.next_input(run), ["reset", "ready"])

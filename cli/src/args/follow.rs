@@ -96,8 +96,7 @@ pub(crate) struct Run {
     pub(crate) timeout: Option<Duration>,
     /// The most input that may wait for the command
     ///
-    /// A reset replaces a larger backlog. Without --state, if the last transaction is most of that backlog, the
-    /// earlier lines stay.
+    /// A reset replaces a larger backlog. Without --state, it may replace only a part, such as one large transaction.
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size::parse, conflicts_with = "slot")]
     #[arg(help_heading = help::RUNS)]
     pub(crate) max_backlog: usize,

@@ -51,6 +51,9 @@ pub(super) struct Backlog {
     reset_end: usize,
     /// The same for the last reset or state before which no position is valid.
     break_end: usize,
+    /// The lines before the last reset, unless a state follows it. That reset covers their loss, so they are dropped first.
+    covered_bytes: usize,
+    covered_rows: usize,
     /// The lines that the command has.
     running: Option<Part>,
     schedule: Schedule,
@@ -69,6 +72,8 @@ impl Backlog {
             state_bytes: 0,
             reset_end: 0,
             break_end: 0,
+            covered_bytes: 0,
+            covered_rows: 0,
             running: None,
             schedule: Schedule::new(args),
         }
@@ -79,26 +84,36 @@ impl Backlog {
     }
 
     /// Removes the first lines. It frees their memory once they are half of the buffer, which bounds the copying.
-    fn remove(&mut self, bytes: usize) {
+    fn remove(&mut self, bytes: usize, rows: usize) {
         self.handled += bytes;
+        self.rows -= rows;
         if self.handled >= self.lines().len() {
             self.lines.out = self.lines.out.split_off(self.handled);
             self.handled = 0;
         }
         self.reset_end = self.reset_end.saturating_sub(bytes);
         self.break_end = self.break_end.saturating_sub(bytes);
+        self.covered_bytes = self.covered_bytes.saturating_sub(bytes);
+        self.covered_rows = self.covered_rows.saturating_sub(rows);
         self.state_bytes = self.state_bytes.min(self.reset_end);
     }
 
-    /// Drops all lines if those that count exceed the limit. A reset must follow then.
+    /// Drops lines if those that count exceed the limit. Returns whether it has dropped all, so that a reset must follow.
     fn drop_if_above_limit(&mut self, uncounted: usize) -> bool {
-        let is_above = self.lines().len().saturating_sub(uncounted) > self.max_bytes;
-        if is_above {
-            self.remove(self.lines().len());
-            self.is_replaced = true;
-            self.rows = 0;
+        let counted = self.lines().len().saturating_sub(uncounted);
+        if counted <= self.max_bytes {
+            return false;
         }
-        is_above
+        self.is_replaced = true;
+        if counted - self.covered_bytes <= self.max_bytes {
+            say(format_args!(
+                "dropping the lines before the last reset: {TOO_LARGE}"
+            ));
+            self.remove(self.covered_bytes, self.covered_rows);
+            return false;
+        }
+        self.remove(self.lines().len(), self.rows);
+        true
     }
 
     /// Whether the last line is a reset that the command does not have at the moment.
@@ -167,8 +182,7 @@ impl Work for Backlog {
                 Rest::Remainder(None)
             });
         }
-        self.remove(handled.bytes as usize);
-        self.rows -= handled.rows;
+        self.remove(handled.bytes as usize, handled.rows);
         if is_last && handled.groups > 0 {
             return Ok(Rest::Nothing);
         }
@@ -192,6 +206,8 @@ impl Output for Backlog {
     fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
         self.drop_if_above_limit(0);
         if !self.ends_with_idle_reset() {
+            self.covered_bytes = self.lines().len();
+            self.covered_rows = self.rows;
             self.lines.reset(reason)?;
             self.rows += 1;
         }
@@ -215,16 +231,17 @@ impl Output for Backlog {
             let earlier = self.lines().len();
             self.lines.transaction(&transaction, origin.has_rows)?;
             let total = self.lines().len();
+            let can_fit = total - self.covered_bytes <= self.max_bytes;
             // A bulk change must not take a smaller backlog with it, unless a state makes up for that.
-            if total > self.max_bytes && total - earlier > earlier && !self.wants_state {
+            if !can_fit && total - earlier > earlier && !self.wants_state {
                 self.lines.out.truncate(self.handled + earlier);
                 self.lines.out.shrink_to_fit();
                 return Ok(Intake::Dropped(TOO_LARGE));
             }
             self.rows += transaction.iter().count();
-        }
-        if self.drop_if_above_limit(self.state_bytes) {
-            return Ok(Intake::Dropped(TOO_LARGE));
+            if self.drop_if_above_limit(self.state_bytes) {
+                return Ok(Intake::Dropped(TOO_LARGE));
+            }
         }
         Ok(Intake::Accepted)
     }
