@@ -56,11 +56,13 @@ class WaitingResetTest(RunTest):
         self.commit("c")
         self.assert_starts("a!b!c", "--max-rows=1")
 
-    def test_single_runs_reach_an_oversized_transaction(self):
+    def test_short_starts_meet_an_overflow_only_once(self):
         for key in "abc":
             self.commit(key)
         self.commit("x", "x" * 2000)
-        self.assert_starts("abc!", "--max-rows=1", "--max-backlog=1kB")
+        self.assertEqual(self.start_once("--max-rows=1", "--max-backlog=1kB"), ("!", 0))
+        self.commit("d")
+        self.assert_starts("d", "--max-rows=1", "--max-backlog=1kB")
 
     def test_a_reset_begins_a_divided_run(self):
         for key in "abc":
@@ -92,9 +94,14 @@ class WaitingResetTest(RunTest):
         self.assertEqual(json.loads(pathlib.Path("refused").read_text())["key"], "settings/a")
 
     def test_a_failed_reset_repeats_without_its_cause(self):
-        self.commit("a")
-        self.commit("x", "x" * 2000)
-        self.assertEqual(self.start_once("--max-rows=5", "--max-backlog=1kB"), ("a", 75))
+        run = self.run_script(*self.resumable, "--max-rows=5", "--max-backlog=1kB")
+        self.set("a", 1)
+        self.assertEqual(self.next_input(run), ["a"])
+        self.set("x", "x" * 2000)
+        run.says("exceeded --max-backlog")
+        self.end()
+        self.assertEqual(self.next_input(run), ["reset"])
+        self.kill_with_command(run)
         # Without the limit, the replay has no gap.
         self.assert_starts(["!x"])
 
@@ -122,14 +129,52 @@ class WaitingResetTest(RunTest):
         self.end(75)
         self.assertEqual(self.next_input(run), ["a", "reset"])
 
-    def test_lines_before_a_reset_are_dropped_first(self):
+    def test_only_an_overflow_gives_up_earlier_lines(self):
+        run = self.run_script(*self.resumable, "--max-backlog=1kB")
+        self.set("a", "x" * 300)
+        self.assertEqual(self.next_input(run), ["a"])
+        self.set("bulk", "x" * 2000)
+        run.says("(?s)exceeded --max-backlog.*watching")
+        self.commit("b")
+        self.migrate()
+        run.says("(?s)gets a reset.*gets a reset")
+        self.commit("c", "x" * 400)
+        run.says("dropping")
+        self.end(75)
+        self.assertEqual(self.next_input(run), ["reset", "b", "reset", "c"])
+
+    def test_dropped_spare_lines_repeat_no_success(self):
+        run = self.run_script(*self.resumable, "--max-backlog=1kB")
+        self.set("a", "x" * 400)
+        self.assertEqual(self.next_input(run), ["a"])
+        self.set("bulk", "x" * 2000)
+        run.says("(?s)exceeded --max-backlog.*watching")
+        self.end(75)
+        self.assertEqual(self.next_input(run), ["a", "reset"])
+        self.set("b", "x" * 500)
+        run.says("dropping")
+        self.end()
+        self.assertEqual(self.next_input(run), ["b"])
+
+    def test_two_overflows_share_one_reset(self):
+        run = self.run_script(*self.resumable, "--max-backlog=1kB")
+        self.set("a", "x" * 400)
+        self.assertEqual(self.next_input(run), ["a"])
+        for count in [1, 2]:
+            self.set("bulk", str(count) + "x" * 2000)
+            run.says("(?s)" + "exceeded --max-backlog.*watching.*" * count)
+        self.set("b", "x" * 500)
+        run.says("dropping")
+        self.end(75)
+        self.assertEqual(self.next_input(run), ["reset", "b"])
+
+    def test_spare_lines_yield_to_later_ones(self):
         for flags in [[], ["--max-rows=5"]]:
             run = self.run_script(*self.resumable, "--max-backlog=1kB", *flags)
             self.set("a", "x" * 400)
             self.assertEqual(self.next_input(run), ["a"])
             self.set("bulk", "x" * 2000)
-            run.says("exceeded --max-backlog")
-            eventually(lambda: sum("watching" in line for line in run.messages) == 2)
+            run.says("(?s)exceeded --max-backlog.*watching")
             self.set("b", "x" * 500)
             run.says("(?s)exceeded --max-backlog.*exceeded --max-backlog")
             self.end(75)

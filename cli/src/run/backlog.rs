@@ -1,13 +1,16 @@
 //! The lines that the command has not yet handled.
 //!
 //! After a restart, a replay from the stored position brings them again, with each [`Gap::InHistory`] in its place.
-//! The next start must begin with a reset of its own in only two cases:
+//! Only two kinds of run make the next start begin with a reset of its own:
 //!
-//! - The command has had a reset, and may have handled half of it.
-//! - A [`Gap::BeforeHub`] or a state waits. No position before it is valid.
+//! - The run has a reset. The command may handle only half of it.
+//! - The run starts while a [`Gap::BeforeHub`] or a state waits. No position before that is valid.
 //!
-//! That reset costs no further run, which matters under a rate limit. An undivided run has all lines anyway. If runs
-//! are divided, a reset begins its run, so the position lies right before it, and the replay's reset merges with it.
+//! The repeated reset cannot take the only run of each start, as under a rate limit. An undivided run has all lines
+//! anyway. If runs are divided, a reset begins its run, and that run's success moves the position past its gap.
+//!
+//! An overflow gives up all lines for a reset. Without a state, nothing replaces them, so they stay as *spare* lines
+//! until later ones need the capacity. They never cause the loss of another line.
 
 use std::mem;
 use std::time::Instant;
@@ -44,16 +47,17 @@ pub(super) struct Backlog {
     ending: Lines<Vec<u8>>,
     is_replaced: bool,
     max_bytes: usize,
-    wants_state: bool,
+    /// Not with `--once`: each start would meet the overflow again, and skip the changes up to a later present.
+    keeps_spare_lines: bool,
     /// The size of the last state among the lines. It does not count, because a reset would bring it again.
     state_bytes: usize,
     /// The offset at which the last reset or state ends, or 0.
     reset_end: usize,
     /// The same for the last reset or state before which no position is valid.
     break_end: usize,
-    /// The lines before the last reset, unless a state follows it. That reset covers their loss, so they are dropped first.
-    covered_bytes: usize,
-    covered_rows: usize,
+    /// The first lines, up to the reset of the last overflow.
+    spare_bytes: usize,
+    spare_rows: usize,
     /// The lines that the command has.
     running: Option<Part>,
     schedule: Schedule,
@@ -68,12 +72,12 @@ impl Backlog {
             is_replaced: false,
             lines: Lines::new(Vec::new(), false, &args.follow),
             max_bytes: args.max_backlog,
-            wants_state: args.follow.state,
+            keeps_spare_lines: !args.follow.state && !args.once,
             state_bytes: 0,
             reset_end: 0,
             break_end: 0,
-            covered_bytes: 0,
-            covered_rows: 0,
+            spare_bytes: 0,
+            spare_rows: 0,
             running: None,
             schedule: Schedule::new(args),
         }
@@ -93,8 +97,8 @@ impl Backlog {
         }
         self.reset_end = self.reset_end.saturating_sub(bytes);
         self.break_end = self.break_end.saturating_sub(bytes);
-        self.covered_bytes = self.covered_bytes.saturating_sub(bytes);
-        self.covered_rows = self.covered_rows.saturating_sub(rows);
+        self.spare_bytes = self.spare_bytes.saturating_sub(bytes);
+        self.spare_rows = self.spare_rows.saturating_sub(rows);
         self.state_bytes = self.state_bytes.min(self.reset_end);
     }
 
@@ -104,22 +108,51 @@ impl Backlog {
         if counted <= self.max_bytes {
             return false;
         }
-        self.is_replaced = true;
-        if counted - self.covered_bytes <= self.max_bytes {
-            say(format_args!(
-                "dropping the lines before the last reset: {TOO_LARGE}"
-            ));
-            self.remove(self.covered_bytes, self.covered_rows);
+        if counted - self.spare_bytes <= self.max_bytes {
+            self.drop_spare_lines();
             return false;
         }
         self.remove(self.lines().len(), self.rows);
+        self.is_replaced = true;
         true
     }
 
-    /// Whether the last line is a reset that the command does not have at the moment.
-    fn ends_with_idle_reset(&self) -> bool {
+    fn drop_spare_lines(&mut self) {
+        say(format_args!(
+            "dropping the lines before a waiting reset, because {TOO_LARGE}"
+        ));
+        match &mut self.running {
+            // The run also has later lines, which its success must still remove.
+            Some(part) if !self.is_replaced && part.bytes > self.spare_bytes as u64 => {
+                part.bytes -= self.spare_bytes as u64;
+                part.rows -= self.spare_rows;
+            }
+            _ => self.is_replaced = true,
+        }
+        self.remove(self.spare_bytes, self.spare_rows);
+    }
+
+    /// Drops the lines from this offset on, and makes the others spare. A reset must follow.
+    fn spare_up_to(&mut self, end: usize) {
+        self.lines.out.truncate(self.handled + end);
+        self.lines.out.shrink_to_fit();
+        if self.can_merge_reset() {
+            // The last line will serve as that reset, so it must stay.
+            let earlier_end = self.lines()[..end - 1]
+                .iter()
+                .rposition(|byte| *byte == b'\n');
+            self.spare_bytes = earlier_end.map_or(0, |index| index + 1);
+            self.spare_rows = self.rows - 1;
+        } else {
+            self.spare_bytes = end;
+            self.spare_rows = self.rows;
+        }
+    }
+
+    /// Whether the last line is a reset that a later run is sure to get.
+    fn can_merge_reset(&self) -> bool {
         let running = self.running.unwrap_or_default().bytes as usize;
-        self.reset_end == self.lines().len() && self.reset_end > running
+        self.reset_end == self.lines().len() && self.reset_end > running.max(self.spare_bytes)
     }
 
     /// Notes the reset or state that ends the lines.
@@ -205,9 +238,7 @@ impl Output for Backlog {
 
     fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
         self.drop_if_above_limit(0);
-        if !self.ends_with_idle_reset() {
-            self.covered_bytes = self.lines().len();
-            self.covered_rows = self.rows;
+        if !self.can_merge_reset() {
             self.lines.reset(reason)?;
             self.rows += 1;
         }
@@ -230,12 +261,8 @@ impl Output for Backlog {
         for transaction in batch.transactions() {
             let earlier = self.lines().len();
             self.lines.transaction(&transaction, origin.has_rows)?;
-            let total = self.lines().len();
-            let can_fit = total - self.covered_bytes <= self.max_bytes;
-            // A bulk change must not take a smaller backlog with it, unless a state makes up for that.
-            if !can_fit && total - earlier > earlier && !self.wants_state {
-                self.lines.out.truncate(self.handled + earlier);
-                self.lines.out.shrink_to_fit();
+            if self.keeps_spare_lines && self.lines().len() - self.spare_bytes > self.max_bytes {
+                self.spare_up_to(earlier);
                 return Ok(Intake::Dropped(TOO_LARGE));
             }
             self.rows += transaction.iter().count();
