@@ -26,7 +26,7 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 pub(crate) use self::lines::Lines;
-pub(crate) use self::machine::AT_START;
+pub(crate) use self::machine::{AT_START, missing};
 use self::machine::{End, Hub, Machine, Mark, Step};
 pub(crate) use self::plan::Plan;
 use self::position::{Checkpoint, Progress};
@@ -78,7 +78,7 @@ pub(crate) enum Gap {
 /// What an output did with changes.
 pub(crate) enum Intake {
     Accepted,
-    /// It has dropped some of these lines for this cause, and perhaps earlier ones, and needs a reset.
+    /// It has dropped these and earlier lines for this cause, and needs a reset.
     Dropped(&'static str),
 }
 

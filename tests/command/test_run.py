@@ -145,15 +145,6 @@ class RulesTest(RunTest):
             self.assertEqual(run.wait(), 0)
             self.assertNotIn("torn", self.position.read_text())
 
-    def test_oversized_transaction_keeps_the_waiting_lines(self):
-        run = self.run_script(*self.resumable, "--max-backlog", "1kB")
-        self.set("a", 1)
-        self.assertEqual(self.next_input(run), ["a"])
-        self.set("large", "x" * 2000)
-        run.says("exceeded --max-backlog")
-        self.end(75)
-        self.assertEqual(self.next_input(run), ["a", "reset"])
-
     def test_restart_keeps_the_changes_around_a_reset(self):
         self.kvwatch("run", *self.resumable, "--once", "--", "true")
         run = self.run_script(*self.resumable, script="cat; exit 75")

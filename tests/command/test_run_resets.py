@@ -120,70 +120,32 @@ class WaitingResetTest(RunTest):
         self.assertEqual(self.start_once()[0][:1], "!")
 
     def test_a_large_backfill_keeps_the_waiting_lines(self):
-        run = self.run_script(*self.resumable, "--max-backlog=1kB")
-        self.set("a", "x" * 200)
-        self.assertEqual(self.next_input(run), ["a"])
-        with self.connect() as connection:
-            connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note; UPDATE settings SET value = '{'y' * 800}'; COMMIT")
-        run.says("exceeded --max-backlog")
-        self.end(75)
-        self.assertEqual(self.next_input(run), ["a", "reset"])
-
-    def test_only_an_overflow_gives_up_earlier_lines(self):
-        run = self.run_script(*self.resumable, "--max-backlog=1kB")
-        self.set("a", "x" * 300)
-        self.assertEqual(self.next_input(run), ["a"])
-        self.set("bulk", "x" * 2000)
-        run.says("(?s)exceeded --max-backlog.*watching")
-        self.commit("b")
-        self.migrate()
-        run.says("(?s)gets a reset.*gets a reset")
-        self.commit("c", "x" * 400)
-        run.says("dropping")
-        self.end(75)
-        self.assertEqual(self.next_input(run), ["reset", "b", "reset", "c"])
-
-    def test_dropped_spare_lines_repeat_no_success(self):
-        run = self.run_script(*self.resumable, "--max-backlog=1kB")
-        self.set("a", "x" * 400)
-        self.assertEqual(self.next_input(run), ["a"])
-        self.set("bulk", "x" * 2000)
-        run.says("(?s)exceeded --max-backlog.*watching")
-        self.end(75)
-        self.assertEqual(self.next_input(run), ["a", "reset"])
-        self.set("b", "x" * 500)
-        run.says("dropping")
-        self.end()
-        self.assertEqual(self.next_input(run), ["b"])
-
-    def test_two_overflows_share_one_reset(self):
-        run = self.run_script(*self.resumable, "--max-backlog=1kB")
-        self.set("a", "x" * 400)
-        self.assertEqual(self.next_input(run), ["a"])
-        for count in [1, 2]:
-            self.set("bulk", str(count) + "x" * 2000)
-            run.says("(?s)" + "exceeded --max-backlog.*watching.*" * count)
-        self.set("b", "x" * 500)
-        run.says("dropping")
-        self.end(75)
-        self.assertEqual(self.next_input(run), ["reset", "b"])
-
-    def test_spare_lines_yield_to_later_ones(self):
-        for flags in [[], ["--max-rows=5"]]:
-            run = self.run_script(*self.resumable, "--max-backlog=1kB", *flags)
-            self.set("a", "x" * 400)
+        for size in [800, 2000]:
+            run = self.run_script(*self.resumable, "--max-backlog=1kB")
+            self.commit("a", "x" * 200)
             self.assertEqual(self.next_input(run), ["a"])
-            self.set("bulk", "x" * 2000)
-            run.says("(?s)exceeded --max-backlog.*watching")
-            self.set("b", "x" * 500)
-            run.says("(?s)exceeded --max-backlog.*exceeded --max-backlog")
+            with self.connect() as connection:
+                connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note{size}; UPDATE settings SET value = '{'y' * size}'; COMMIT")
+            run.says("(?s)exceeded --max-backlog.*gets a reset")
             self.end(75)
-            self.assertEqual(self.next_input(run), ["reset", "b"])
-            self.end()
-            self.set("c", 1)
-            self.assertEqual(self.next_input(run), ["c"])
+            self.assertEqual(self.next_input(run), ["a", "reset"])
+            # Later changes overflow as usual.
+            self.commit("b", "x" * 2000)
+            run.says("(?s)exceeded --max-backlog.*watching")
+            self.end(75)
+            self.assertEqual(self.next_input(run), ["reset"])
             self.kill_with_command(run)
-            self.assert_starts(["c"])
+            self.sql("DELETE FROM settings")
+            self.start_once()
+
+    def test_an_overflow_replaces_a_failing_row(self):
+        run = self.run_script(*self.resumable, "--max-rows=5", "--max-backlog=1kB")
+        self.set("a", 1)
+        self.assertEqual(self.next_input(run), ["a"])
+        self.set("bulk", "x" * 2000)
+        run.says("exceeded --max-backlog")
+        self.end(65)
+        self.assertEqual(self.next_input(run), ["reset"])
 
     def test_a_whole_state_leaves_no_handled_changes(self):
         run = self.run_script(*self.resumable, "--whole-state")

@@ -96,8 +96,7 @@ pub(crate) struct Run {
     pub(crate) timeout: Option<Duration>,
     /// The most input that may wait for the command
     ///
-    /// A reset replaces a larger backlog. Without --state and --once, the lines that had fitted stay in front of
-    /// it, until later lines need their space.
+    /// A reset replaces a larger backlog.
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size::parse, conflicts_with = "slot")]
     #[arg(help_heading = help::RUNS)]
     pub(crate) max_backlog: usize,

@@ -316,6 +316,7 @@ fn watch(after: Option<Bookmark>) -> Step {
     Step::Watch { after, reset: None }
 }
 
-fn missing(cause: impl Display) -> String {
+/// The reason for a reset with this cause.
+pub(crate) fn missing(cause: impl Display) -> String {
     format!("changes are missing, because {cause}")
 }

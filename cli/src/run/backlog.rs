@@ -8,9 +8,6 @@
 //!
 //! The repeated reset cannot take the only run of each start, as under a rate limit. An undivided run has all lines
 //! anyway. If runs are divided, a reset begins its run, and that run's success moves the position past its gap.
-//!
-//! An overflow gives up all lines for a reset. Without a state, nothing replaces them, so they stay as *spare* lines
-//! until later ones need the capacity. They never cause the loss of another line.
 
 use std::mem;
 use std::time::Instant;
@@ -26,7 +23,7 @@ use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{AT_START, Gap, Intake, Lines, Output, Repeat};
+use crate::follow::{AT_START, Gap, Intake, Lines, Output, Repeat, missing};
 use crate::source::Origin;
 use crate::terminal::{notify, say};
 
@@ -47,17 +44,12 @@ pub(super) struct Backlog {
     ending: Lines<Vec<u8>>,
     is_replaced: bool,
     max_bytes: usize,
-    /// Not with `--once`: each start would meet the overflow again, and skip the changes up to a later present.
-    keeps_spare_lines: bool,
     /// The size of the last state among the lines. It does not count, because a reset would bring it again.
     state_bytes: usize,
     /// The offset at which the last reset or state ends, or 0.
     reset_end: usize,
     /// The same for the last reset or state before which no position is valid.
     break_end: usize,
-    /// The first lines, up to the reset of the last overflow.
-    spare_bytes: usize,
-    spare_rows: usize,
     /// The lines that the command has.
     running: Option<Part>,
     schedule: Schedule,
@@ -72,12 +64,9 @@ impl Backlog {
             is_replaced: false,
             lines: Lines::new(Vec::new(), false, &args.follow),
             max_bytes: args.max_backlog,
-            keeps_spare_lines: !args.follow.state && !args.once,
             state_bytes: 0,
             reset_end: 0,
             break_end: 0,
-            spare_bytes: 0,
-            spare_rows: 0,
             running: None,
             schedule: Schedule::new(args),
         }
@@ -88,71 +77,34 @@ impl Backlog {
     }
 
     /// Removes the first lines. It frees their memory once they are half of the buffer, which bounds the copying.
-    fn remove(&mut self, bytes: usize, rows: usize) {
+    fn remove(&mut self, bytes: usize) {
         self.handled += bytes;
-        self.rows -= rows;
         if self.handled >= self.lines().len() {
             self.lines.out = self.lines.out.split_off(self.handled);
             self.handled = 0;
         }
         self.reset_end = self.reset_end.saturating_sub(bytes);
         self.break_end = self.break_end.saturating_sub(bytes);
-        self.spare_bytes = self.spare_bytes.saturating_sub(bytes);
-        self.spare_rows = self.spare_rows.saturating_sub(rows);
         self.state_bytes = self.state_bytes.min(self.reset_end);
     }
 
-    /// Drops lines if those that count exceed the limit. Returns whether it has dropped all, so that a reset must follow.
+    /// Drops all lines if those that count exceed the limit. A reset must follow then.
+    ///
+    /// Older lines could stay, but their runs would delay the reset and the newer lines, which then overflow in turn.
     fn drop_if_above_limit(&mut self, uncounted: usize) -> bool {
-        let counted = self.lines().len().saturating_sub(uncounted);
-        if counted <= self.max_bytes {
-            return false;
+        let is_above = self.lines().len().saturating_sub(uncounted) > self.max_bytes;
+        if is_above {
+            self.remove(self.lines().len());
+            self.is_replaced = true;
+            self.rows = 0;
         }
-        if counted - self.spare_bytes <= self.max_bytes {
-            self.drop_spare_lines();
-            return false;
-        }
-        self.remove(self.lines().len(), self.rows);
-        self.is_replaced = true;
-        true
+        is_above
     }
 
-    fn drop_spare_lines(&mut self) {
-        say(format_args!(
-            "dropping the lines before a waiting reset, because {TOO_LARGE}"
-        ));
-        match &mut self.running {
-            // The run also has later lines, which its success must still remove.
-            Some(part) if !self.is_replaced && part.bytes > self.spare_bytes as u64 => {
-                part.bytes -= self.spare_bytes as u64;
-                part.rows -= self.spare_rows;
-            }
-            _ => self.is_replaced = true,
-        }
-        self.remove(self.spare_bytes, self.spare_rows);
-    }
-
-    /// Drops the lines from this offset on, and makes the others spare. A reset must follow.
-    fn spare_up_to(&mut self, end: usize) {
-        self.lines.out.truncate(self.handled + end);
-        self.lines.out.shrink_to_fit();
-        if self.can_merge_reset() {
-            // The last line will serve as that reset, so it must stay.
-            let earlier_end = self.lines()[..end - 1]
-                .iter()
-                .rposition(|byte| *byte == b'\n');
-            self.spare_bytes = earlier_end.map_or(0, |index| index + 1);
-            self.spare_rows = self.rows - 1;
-        } else {
-            self.spare_bytes = end;
-            self.spare_rows = self.rows;
-        }
-    }
-
-    /// Whether the last line is a reset that a later run is sure to get.
+    /// Whether the last line is a reset that the command does not have at the moment.
     fn can_merge_reset(&self) -> bool {
         let running = self.running.unwrap_or_default().bytes as usize;
-        self.reset_end == self.lines().len() && self.reset_end > running.max(self.spare_bytes)
+        self.reset_end == self.lines().len() && self.reset_end > running
     }
 
     /// Notes the reset or state that ends the lines.
@@ -215,7 +167,8 @@ impl Work for Backlog {
                 Rest::Remainder(None)
             });
         }
-        self.remove(handled.bytes as usize, handled.rows);
+        self.remove(handled.bytes as usize);
+        self.rows -= handled.rows;
         if is_last && handled.groups > 0 {
             return Ok(Rest::Nothing);
         }
@@ -237,8 +190,8 @@ impl Output for Backlog {
     }
 
     fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
-        self.drop_if_above_limit(0);
         if !self.can_merge_reset() {
+            self.drop_if_above_limit(0);
             self.lines.reset(reason)?;
             self.rows += 1;
         }
@@ -259,11 +212,14 @@ impl Output for Backlog {
     fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
         self.schedule.note_change();
         for transaction in batch.transactions() {
-            let earlier = self.lines().len();
+            let start = self.lines.out.len();
             self.lines.transaction(&transaction, origin.has_rows)?;
-            if self.keeps_spare_lines && self.lines().len() - self.spare_bytes > self.max_bytes {
-                self.spare_up_to(earlier);
-                return Ok(Intake::Dropped(TOO_LARGE));
+            // Incomplete rows only anticipate a reset, so they must not push out any other line.
+            if self.lines().len() > self.max_bytes && origin.is_incomplete(transaction.revision()) {
+                self.lines.out.truncate(start);
+                self.lines.out.shrink_to_fit();
+                self.reset(&missing(TOO_LARGE), Gap::InHistory)?;
+                continue;
             }
             self.rows += transaction.iter().count();
             if self.drop_if_above_limit(self.state_bytes) {

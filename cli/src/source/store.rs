@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kvwatch::Revision;
 use kvwatch::source::Source;
 use kvwatch_rows::schema::Schema;
 use kvwatch_sqlite::TableReader;
@@ -60,6 +61,13 @@ impl Store {
         match &*self.follower.lock() {
             Some(Follower::Log(driver)) => Some(driver.reader()),
             _ => None,
+        }
+    }
+
+    pub(super) fn last_incomplete(&self) -> Revision {
+        match &*self.follower.lock() {
+            Some(Follower::Log(driver)) => driver.last_incomplete(),
+            _ => 0,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,8 @@ pub(crate) struct Signals {
     /// The followed file. After a restore, a link may lead to another one.
     pub(crate) path: Mutex<PathBuf>,
     pub(crate) schema: Schema,
+    /// That of the current hub's replays.
+    pub(crate) last_incomplete: Mutex<Arc<AtomicU64>>,
     /// See [`Request::named`].
     named: Vec<String>,
 }
@@ -144,6 +147,7 @@ impl Worker {
         let mut next = first;
         loop {
             let (mut follower, followers) = next;
+            *self.signals.last_incomplete.lock() = follower.last_incomplete();
             let ended = self.follow(&mut sink, &mut follower);
             follower.close();
             // Others may begin a new epoch from now on.

@@ -77,6 +77,8 @@ pub(crate) struct LogReader {
     doubts: Doubts,
     /// The most rows and bytes of one revision.
     largest: (u64, u64),
+    /// The last revision that it has read with incomplete rows, or 0.
+    pub(crate) last_incomplete: Revision,
 }
 
 impl LogReader {
@@ -90,6 +92,7 @@ impl LogReader {
             shapes: HashMap::new(),
             doubts: Doubts::default(),
             largest: (0, 0),
+            last_incomplete: 0,
         }
     }
 
@@ -166,6 +169,9 @@ impl LogReader {
             bytes += changes.iter().map(size).sum::<usize>();
             if !changes.is_empty() {
                 transactions.push((end.unsigned_abs(), changes));
+            }
+            if is_incomplete {
+                self.last_incomplete = end.unsigned_abs();
             }
             upto = end;
             let is_long = limits.selector.is_some() && upto - span.after >= STEP_ROWS;
