@@ -3,11 +3,16 @@
 import json
 import pathlib
 
-from processes import KVWATCH, eventually
+import httpx
+from processes import KVWATCH, eventually, free_port
 from test_run import RunTest
 
 # Accepts as many runs per start as its argument says.
 RATE_LIMITED = 'echo >> runs; [ $(wc -l < runs) -le "$0" ] || exit 75; cat >> received'
+
+
+def wait_for_rows(port, count):
+    eventually(lambda: f"kvwatch_run_waiting_rows {count}\n" in httpx.get(f"http://127.0.0.1:{port}/metrics").text)
 
 
 class WaitingResetTest(RunTest):
@@ -119,19 +124,23 @@ class WaitingResetTest(RunTest):
         self.commit("c")
         self.assertEqual(self.start_once()[0][:1], "!")
 
-    def test_a_large_backfill_keeps_the_waiting_lines(self):
-        for size in [800, 2000]:
-            run = self.run_script(*self.resumable, "--max-backlog=1kB")
+    def test_incomplete_rows_push_out_no_other_line(self):
+        for size, backfill in [(800, ["a"]), (2000, [])]:
+            port = free_port()
+            run = self.run_script(*self.resumable, "--max-backlog=1kB", "--listen", port)
             self.commit("a", "x" * 200)
             self.assertEqual(self.next_input(run), ["a"])
             with self.connect() as connection:
                 connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note{size}; UPDATE settings SET value = '{'y' * size}'; COMMIT")
-            run.says("(?s)exceeded --max-backlog.*gets a reset")
+            run.says("gets a reset: .*the schema")
+            self.commit("b", "x" * 200)
+            expected = ["a", *backfill, "reset", "b"]
+            wait_for_rows(port, len(expected))
             self.end(75)
-            self.assertEqual(self.next_input(run), ["a", "reset"])
+            self.assertEqual(self.next_input(run), expected)
             # Later changes overflow as usual.
-            self.commit("b", "x" * 2000)
-            run.says("(?s)exceeded --max-backlog.*watching")
+            self.commit("c", "x" * 600)
+            run.says("(?s)gets a reset: [^\n]*the schema.*exceeded --max-backlog")
             self.end(75)
             self.assertEqual(self.next_input(run), ["reset"])
             self.kill_with_command(run)

@@ -44,9 +44,12 @@ pub(super) struct Backlog {
     ending: Lines<Vec<u8>>,
     is_replaced: bool,
     max_bytes: usize,
-    /// The size of the last state among the lines. It does not count, because a reset would bring it again.
-    state_bytes: usize,
-    /// The offset at which the last reset or state ends, or 0.
+    /// The size of the lines that do not count against that limit. A reset would bring the last state again. Incomplete
+    /// rows have a limit of their own: they only anticipate a reset, and should cost no other line.
+    uncounted_bytes: usize,
+    /// The offset at which those lines end, or 0.
+    uncounted_end: usize,
+    /// The same for the last reset or state.
     reset_end: usize,
     /// The same for the last reset or state before which no position is valid.
     break_end: usize,
@@ -64,7 +67,8 @@ impl Backlog {
             is_replaced: false,
             lines: Lines::new(Vec::new(), false, &args.follow),
             max_bytes: args.max_backlog,
-            state_bytes: 0,
+            uncounted_bytes: 0,
+            uncounted_end: 0,
             reset_end: 0,
             break_end: 0,
             running: None,
@@ -85,7 +89,8 @@ impl Backlog {
         }
         self.reset_end = self.reset_end.saturating_sub(bytes);
         self.break_end = self.break_end.saturating_sub(bytes);
-        self.state_bytes = self.state_bytes.min(self.reset_end);
+        self.uncounted_end = self.uncounted_end.saturating_sub(bytes);
+        self.uncounted_bytes = self.uncounted_bytes.min(self.uncounted_end);
     }
 
     /// Drops all lines if those that count exceed the limit. A reset must follow then.
@@ -99,6 +104,24 @@ impl Backlog {
             self.rows = 0;
         }
         is_above
+    }
+
+    /// Keeps the incomplete rows from this index of the buffer on, or replaces them with a reset.
+    fn admit_incomplete(&mut self, start: usize, rows: usize) -> Result<(), Error> {
+        let uncounted = self.uncounted_bytes + (self.lines.out.len() - start);
+        if uncounted <= self.max_bytes {
+            self.rows += rows;
+            self.uncounted_bytes = uncounted;
+            self.uncounted_end = self.lines().len();
+            return Ok(());
+        }
+        self.lines.out.truncate(start);
+        self.lines.out.shrink_to_fit();
+        // A backfill may have many transactions, and the operator needs only one message.
+        if self.can_merge_reset() {
+            return Ok(());
+        }
+        self.reset(&missing(TOO_LARGE), Gap::InHistory)
     }
 
     /// Whether the last line is a reset that the command does not have at the moment.
@@ -191,7 +214,7 @@ impl Output for Backlog {
 
     fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
         if !self.can_merge_reset() {
-            self.drop_if_above_limit(0);
+            self.drop_if_above_limit(self.uncounted_bytes);
             self.lines.reset(reason)?;
             self.rows += 1;
         }
@@ -203,7 +226,8 @@ impl Output for Backlog {
         self.drop_if_above_limit(0);
         let start = self.lines().len();
         self.lines.state(reason, view, origin.has_rows)?;
-        self.state_bytes = self.lines().len() - start;
+        self.uncounted_end = self.lines().len();
+        self.uncounted_bytes = self.uncounted_end - start;
         self.rows += view.len() + 2;
         self.note_reset(reason, true);
         Ok(())
@@ -214,15 +238,13 @@ impl Output for Backlog {
         for transaction in batch.transactions() {
             let start = self.lines.out.len();
             self.lines.transaction(&transaction, origin.has_rows)?;
-            // Incomplete rows only anticipate a reset, so they must not push out any other line.
-            if self.lines().len() > self.max_bytes && origin.is_incomplete(transaction.revision()) {
-                self.lines.out.truncate(start);
-                self.lines.out.shrink_to_fit();
-                self.reset(&missing(TOO_LARGE), Gap::InHistory)?;
+            let rows = transaction.iter().count();
+            if origin.is_incomplete(transaction.revision()) {
+                self.admit_incomplete(start, rows)?;
                 continue;
             }
-            self.rows += transaction.iter().count();
-            if self.drop_if_above_limit(self.state_bytes) {
+            self.rows += rows;
+            if self.drop_if_above_limit(self.uncounted_bytes) {
                 return Ok(Intake::Dropped(TOO_LARGE));
             }
         }

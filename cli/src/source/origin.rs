@@ -104,7 +104,7 @@ impl Origin {
         self.base.as_deref().unwrap_or(self).store.is_polled()
     }
 
-    /// Whether a transaction that a watcher has just received has SQLite's rows from between `ADD COLUMN` and its lag.
+    /// Whether a received transaction may have SQLite's incomplete rows, from between `ADD COLUMN` and its lag.
     pub(crate) fn is_incomplete(&self, revision: Revision) -> bool {
         revision <= self.store.last_incomplete()
     }

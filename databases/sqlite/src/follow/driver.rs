@@ -62,7 +62,7 @@ impl Driver {
         self.signals.raise(|signal| &mut signal.wants_proof);
     }
 
-    /// The last revision of the current hub that was read for a watcher with [incomplete rows](crate::Watched::incomplete_rows),
+    /// The newest revision with [incomplete rows](crate::Watched::incomplete_rows) that a replay of the current hub has read,
     /// or 0. A lag follows such rows, so a consumer that has no space for them can drop them, and keep its older changes.
     ///
     /// ```no_run

@@ -144,10 +144,10 @@ impl Worker {
     }
 
     fn follow_each(&self, mut sink: Sink, first: (Follower, Followers)) {
+        *self.signals.last_incomplete.lock() = first.0.last_incomplete();
         let mut next = first;
         loop {
             let (mut follower, followers) = next;
-            *self.signals.last_incomplete.lock() = follower.last_incomplete();
             let ended = self.follow(&mut sink, &mut follower);
             follower.close();
             // Others may begin a new epoch from now on.
@@ -166,6 +166,7 @@ impl Worker {
             let Some((follower, followers, publisher)) = self.reopen(&mut sink) else {
                 return;
             };
+            *self.signals.last_incomplete.lock() = follower.last_incomplete();
             sink = sink.reader(self.signals.reader());
             _ = sink.apply(Update::Start(publisher.into()));
             next = (follower, followers);
