@@ -139,8 +139,7 @@ class RulesTest(RunTest):
             # The reset stays due until a run has succeeded.
             self.kill_with_command(run)
             run = self.start(KVWATCH, "run", *self.resumable, "--once", *flags, "--", "sh", "-c", STEPPED)
-            # Without the limit, the large change fits.
-            self.assertEqual(self.next_input(run), expected if flags else ["reset", "large"])
+            self.assertEqual(self.next_input(run), expected)
             self.end()
             self.assertEqual(run.wait(), 0)
             self.assertNotIn("torn", self.position.read_text())

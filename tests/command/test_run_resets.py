@@ -98,17 +98,25 @@ class WaitingResetTest(RunTest):
         self.assertEqual(self.start_once("--dead-letters=refused", script=script), ("!b", 0))
         self.assertEqual(json.loads(pathlib.Path("refused").read_text())["key"], "settings/a")
 
-    def test_a_failed_reset_repeats_without_its_cause(self):
-        run = self.run_script(*self.resumable, "--max-rows=5", "--max-backlog=1kB")
-        self.set("a", 1)
-        self.assertEqual(self.next_input(run), ["a"])
-        self.set("x", "x" * 2000)
-        run.says("exceeded --max-backlog")
-        self.end()
-        self.assertEqual(self.next_input(run), ["reset"])
-        self.kill_with_command(run)
-        # Without the limit, the replay has no gap.
-        self.assert_starts(["!x"])
+    def test_a_failed_reset_resumes_behind_its_gap(self):
+        flags = ["--max-rows=5", "--max-backlog=1kB"]
+        for waiting in ["", "b"]:
+            port = free_port()
+            run = self.run_script(*self.resumable, *flags, "--listen", port)
+            self.commit("a")
+            self.assertEqual(self.next_input(run), ["a"])
+            self.commit("x", "x" * 2000)
+            run.says("(?s)exceeded --max-backlog.*watching")
+            for key in waiting:
+                self.commit(key)
+            wait_for_rows(port, 1 + len(waiting))
+            self.end()
+            self.assertEqual(self.next_input(run), ["reset", *waiting])
+            self.kill_with_command(run)
+            self.commit("c")
+            self.assert_starts([f"!{waiting}c"], *flags)
+            self.sql("DELETE FROM settings")
+            self.start_once()
 
     def test_a_restore_behind_waiting_lines_stays_due(self):
         self.copy(self.file, self.directory / "backup")

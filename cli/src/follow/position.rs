@@ -41,6 +41,9 @@ pub(crate) enum Repeat {
     Changes,
     /// A reset, even if the replay from the stored position has no gap.
     Reset,
+    /// The same for a reset that covers all earlier lines. The position moves behind its gap: to this revision, or
+    /// else to the last checkpoint.
+    FirstReset(Option<Revision>),
     /// The difference from the ledger that has this stamp.
     Difference(String),
     Nothing,
@@ -137,20 +140,23 @@ impl Keeper {
             position,
             unfinished,
         } = &mut begun.progress;
-        let stamp;
-        (*unfinished, stamp) = match repeat {
-            Repeat::Changes => (
-                unfinished.or(Some(Unfinished::Changes(position.bookmark))),
-                None,
-            ),
-            Repeat::Reset => (Some(Unfinished::State), None),
-            Repeat::Difference(stamp) => (Some(Unfinished::State), Some(stamp)),
-            Repeat::Nothing => return Ok(()),
-        };
+        let end = position.bookmark;
         let confirmed = self.unstored.as_ref().map(|unstored| &unstored.progress);
         if let Some(confirmed) = confirmed.or(self.stored()) {
             position.bookmark = confirmed.position.bookmark;
         }
+        let stamp;
+        (*unfinished, stamp) = match repeat {
+            Repeat::Changes => (unfinished.or(Some(Unfinished::Changes(end))), None),
+            Repeat::Reset => (Some(Unfinished::State), None),
+            Repeat::FirstReset(revision) => {
+                position.bookmark = end;
+                position.bookmark.revision = revision.unwrap_or(end.revision);
+                (Some(Unfinished::State), None)
+            }
+            Repeat::Difference(stamp) => (Some(Unfinished::State), Some(stamp)),
+            Repeat::Nothing => return Ok(()),
+        };
         self.store(begun, stamp)
     }
 

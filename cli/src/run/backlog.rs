@@ -7,7 +7,7 @@
 //! - The run starts while a [`Gap::BeforeHub`] or a state waits. No position before that is valid.
 //!
 //! The repeated reset cannot take the only run of each start, as under a rate limit. An undivided run has all lines
-//! anyway. If runs are divided, a reset begins its run, and that run's success moves the position past its gap.
+//! anyway. If runs are divided, a reset begins its run, and the position moves behind its gap when that run starts.
 
 use std::mem;
 use std::time::Instant;
@@ -17,7 +17,7 @@ use kvwatch::mirror::View;
 
 use super::followed::FollowedWork;
 use super::input::Content;
-use super::part::Part;
+use super::part::{Part, revision};
 use super::planner::{Effect, NextRun};
 use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
@@ -130,6 +130,24 @@ impl Backlog {
         self.reset_end == self.lines().len() && self.reset_end > running
     }
 
+    /// What the next start must repeat if this run does not succeed.
+    fn repeat(&self, part: Part, first_line: &[u8]) -> Repeat {
+        if !part.has_reset && self.break_end == 0 {
+            return Repeat::Changes;
+        }
+        let starts_with_reset = revision(first_line).is_none();
+        if !starts_with_reset || self.break_end > first_line.len() {
+            return Repeat::Reset;
+        }
+        match &self.lines()[first_line.len()..] {
+            [] => Repeat::FirstReset(None),
+            later => match revision(later) {
+                Some(next) => Repeat::FirstReset(Some(next - 1)),
+                None => Repeat::Reset,
+            },
+        }
+    }
+
     /// Notes the reset or state that ends the lines.
     fn note_reset(&mut self, reason: &str, is_break: bool) {
         report_reset(reason);
@@ -158,11 +176,7 @@ impl Work for Backlog {
         let waiting = Content::from_memory(&self.lines.out[self.handled..]);
         let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
         self.running = Some(part);
-        let repeat = if part.has_reset || self.break_end > 0 {
-            Repeat::Reset
-        } else {
-            Repeat::Changes
-        };
+        let repeat = self.repeat(part, &portion.first_line);
         Ok(Portion { repeat, ..portion })
     }
 
@@ -195,8 +209,8 @@ impl Work for Backlog {
         if is_last && handled.groups > 0 {
             return Ok(Rest::Nothing);
         }
-        let revision = handled.resumes_after().filter(|_| self.break_end == 0);
-        Ok(Rest::Remainder(revision))
+        let position = handled.resumes_after().filter(|_| self.break_end == 0);
+        Ok(Rest::Remainder(position))
     }
 }
 
