@@ -155,6 +155,33 @@ class WaitingResetTest(RunTest):
             self.sql("DELETE FROM settings")
             self.start_once()
 
+    def test_resets_for_incomplete_rows_do_not_count(self):
+        run = self.run_script(*self.resumable, "--max-backlog=1kB")
+        self.commit("a", "x" * 800)
+        self.assertEqual(self.next_input(run), ["a"])
+        with self.connect() as connection:
+            connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note; UPDATE settings SET value = '{'y' * 2000}'; COMMIT")
+        run.says("gets a reset: .*the schema")
+        self.commit("b")
+        self.end(75)
+        while (lines := self.next_input(run)) == ["a", "reset"]:
+            self.end(75)
+        self.assertEqual(lines, ["a", "reset", "b"])
+
+    def test_two_leading_resets_resume_behind_both_gaps(self):
+        run = self.run_script(*self.resumable, "--max-backlog=1kB")
+        self.commit("a", "x" * 300)
+        self.assertEqual(self.next_input(run), ["a"])
+        self.commit("x", "x" * 2000)
+        run.says("(?s)exceeded --max-backlog.*watching")
+        self.migrate()
+        run.says("gets a reset: .*the schema")
+        self.end(75)
+        self.assertEqual(set(self.next_input(run)), {"reset"})
+        self.kill_with_command(run)
+        self.commit("b")
+        self.assert_starts(["!b"], "--max-backlog=1kB")
+
     def test_an_overflow_replaces_a_failing_row(self):
         run = self.run_script(*self.resumable, "--max-rows=5", "--max-backlog=1kB")
         self.set("a", 1)

@@ -7,7 +7,8 @@
 //! - The run starts while a [`Gap::BeforeHub`] or a state waits. No position before that is valid.
 //!
 //! The repeated reset cannot take the only run of each start, as under a rate limit. An undivided run has all lines
-//! anyway. If runs are divided, a reset begins its run, and the position moves behind its gap when that run starts.
+//! anyway. If runs are divided, a reset begins its run. The start of such a run moves the position behind the gap,
+//! unless a later `BeforeHub` gap waits.
 
 use std::mem;
 use std::time::Instant;
@@ -44,8 +45,8 @@ pub(super) struct Backlog {
     ending: Lines<Vec<u8>>,
     is_replaced: bool,
     max_bytes: usize,
-    /// The size of the lines that do not count against that limit. A reset would bring the last state again. Incomplete
-    /// rows have a limit of their own: they only anticipate a reset, and should cost no other line.
+    /// At least the size of the lines that do not count against that limit. With `--state`, those are the last state,
+    /// which a reset would bring again. Otherwise they are incomplete rows, which have a second limit.
     uncounted_bytes: usize,
     /// The offset at which those lines end, or 0.
     uncounted_end: usize,
@@ -108,20 +109,23 @@ impl Backlog {
 
     /// Keeps the incomplete rows from this index of the buffer on, or replaces them with a reset.
     fn admit_incomplete(&mut self, start: usize, rows: usize) -> Result<(), Error> {
-        let uncounted = self.uncounted_bytes + (self.lines.out.len() - start);
-        if uncounted <= self.max_bytes {
+        if self.uncounted_bytes + (self.lines.out.len() - start) <= self.max_bytes {
             self.rows += rows;
-            self.uncounted_bytes = uncounted;
-            self.uncounted_end = self.lines().len();
-            return Ok(());
+        } else {
+            self.lines.out.truncate(start);
+            self.lines.out.shrink_to_fit();
+            // A backfill may have many transactions, and each merged reset would only repeat the message.
+            if self.can_merge_reset() {
+                return Ok(());
+            }
+            let reason = missing(TOO_LARGE);
+            self.lines.reset(&reason)?;
+            self.rows += 1;
+            self.note_reset(&reason, false);
         }
-        self.lines.out.truncate(start);
-        self.lines.out.shrink_to_fit();
-        // A backfill may have many transactions, and the operator needs only one message.
-        if self.can_merge_reset() {
-            return Ok(());
-        }
-        self.reset(&missing(TOO_LARGE), Gap::InHistory)
+        self.uncounted_bytes += self.lines.out.len() - start;
+        self.uncounted_end = self.lines().len();
+        Ok(())
     }
 
     /// Whether the last line is a reset that the command does not have at the moment.
@@ -131,21 +135,18 @@ impl Backlog {
     }
 
     /// What the next start must repeat if this run does not succeed.
-    fn repeat(&self, part: Part, first_line: &[u8]) -> Repeat {
+    fn repeat(&self, part: Part) -> Repeat {
         if !part.has_reset && self.break_end == 0 {
             return Repeat::Changes;
         }
-        let starts_with_reset = revision(first_line).is_none();
-        if !starts_with_reset || self.break_end > first_line.len() {
+        let lines = self.lines().split_inclusive(|byte| *byte == b'\n');
+        let leading_resets = lines.take_while(|line| revision(line).is_none());
+        let resets_end: usize = leading_resets.map(<[u8]>::len).sum();
+        if resets_end == 0 || self.break_end > resets_end {
             return Repeat::Reset;
         }
-        match &self.lines()[first_line.len()..] {
-            [] => Repeat::FirstReset(None),
-            later => match revision(later) {
-                Some(next) => Repeat::FirstReset(Some(next - 1)),
-                None => Repeat::Reset,
-            },
-        }
+        let next = revision(&self.lines()[resets_end..]);
+        Repeat::FirstReset(next.map(|next| next - 1))
     }
 
     /// Notes the reset or state that ends the lines.
@@ -176,7 +177,7 @@ impl Work for Backlog {
         let waiting = Content::from_memory(&self.lines.out[self.handled..]);
         let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
         self.running = Some(part);
-        let repeat = self.repeat(part, &portion.first_line);
+        let repeat = self.repeat(part);
         Ok(Portion { repeat, ..portion })
     }
 
