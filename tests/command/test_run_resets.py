@@ -168,6 +168,18 @@ class WaitingResetTest(RunTest):
             self.end(75)
         self.assertEqual(lines, ["a", "reset", "b"])
 
+    def test_uncounted_resets_have_a_limit(self):
+        run = self.run_script(*self.resumable, "--max-backlog=100")
+        self.commit("a")
+        self.assertEqual(self.next_input(run), ["a"])
+        for count in range(1, 8):
+            with self.connect() as connection:
+                connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note{count}; UPDATE settings SET value = '{str(count) * 200}'; COMMIT")
+            self.kvwatch("install", self.file, "--table", "settings")
+            run.says("(?s)" + "gets a reset: [^\n]*the schema.*" * count)
+            self.end(75)
+            self.assertLessEqual(len(self.next_input(run)), 5)
+
     def test_two_leading_resets_resume_behind_both_gaps(self):
         run = self.run_script(*self.resumable, "--max-backlog=1kB")
         self.commit("a", "x" * 300)

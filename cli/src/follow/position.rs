@@ -41,8 +41,8 @@ pub(crate) enum Repeat {
     Changes,
     /// A reset, even if the replay from the stored position has no gap.
     Reset,
-    /// The same for a reset that covers all earlier lines. The position moves behind its gap: to this revision, or
-    /// else to the last checkpoint.
+    /// The same for a run that starts with resets. The position moves behind their gaps: to this revision, or else to
+    /// the last checkpoint.
     FirstReset(Option<Revision>),
     /// The difference from the ledger that has this stamp.
     Difference(String),

@@ -8,7 +8,7 @@
 //!
 //! The repeated reset cannot take the only run of each start, as under a rate limit. An undivided run has all lines
 //! anyway. If runs are divided, a reset begins its run. The start of such a run moves the position behind the gap,
-//! unless a later `BeforeHub` gap waits.
+//! unless a `BeforeHub` gap waits behind a change.
 
 use std::mem;
 use std::time::Instant;
@@ -46,7 +46,7 @@ pub(super) struct Backlog {
     is_replaced: bool,
     max_bytes: usize,
     /// At least the size of the lines that do not count against that limit. With `--state`, those are the last state,
-    /// which a reset would bring again. Otherwise they are incomplete rows, which have a second limit.
+    /// which a reset would bring again. Otherwise they are incomplete rows, which have a second limit, and their resets.
     uncounted_bytes: usize,
     /// The offset at which those lines end, or 0.
     uncounted_end: usize,
@@ -108,7 +108,7 @@ impl Backlog {
     }
 
     /// Keeps the incomplete rows from this index of the buffer on, or replaces them with a reset.
-    fn admit_incomplete(&mut self, start: usize, rows: usize) -> Result<(), Error> {
+    fn admit_incomplete(&mut self, mut start: usize, rows: usize) -> Result<(), Error> {
         if self.uncounted_bytes + (self.lines.out.len() - start) <= self.max_bytes {
             self.rows += rows;
         } else {
@@ -118,12 +118,16 @@ impl Backlog {
             if self.can_merge_reset() {
                 return Ok(());
             }
+            self.drop_if_above_limit(self.uncounted_bytes);
+            start = self.lines.out.len();
             let reason = missing(TOO_LARGE);
             self.lines.reset(&reason)?;
             self.rows += 1;
             self.note_reset(&reason, false);
         }
-        self.uncounted_bytes += self.lines.out.len() - start;
+        // Only resets can exceed the second limit, and too many of them count again.
+        let uncounted = self.uncounted_bytes + (self.lines.out.len() - start);
+        self.uncounted_bytes = uncounted.min(self.max_bytes.saturating_mul(2));
         self.uncounted_end = self.lines().len();
         Ok(())
     }
