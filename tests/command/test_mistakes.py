@@ -30,6 +30,7 @@ MISTAKES = [
     ("tail app.db table=todos", 2, "two dashes: --table"),
     ("tail app.db -table todos", 2, "two dashes: --table"),
     (f"tail {TODOS} --state true", 2, "takes no value"),
+    (f"tail {TODOS} --incomplete-rows --where id=1", 2, "cannot be used with"),
     ("tail app.db 'select * from todos'", 2, "takes no SQL"),
     (f"tail {TODOS} done=0", 2, "follows --where"),
     # Typos and lists

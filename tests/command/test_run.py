@@ -176,6 +176,15 @@ class RulesTest(RunTest):
         self.assertEqual([line["key"] for line in lines if "key" in line], [f"settings/{key}" for key in keys])
         self.assertEqual((lines[-1]["type"], "torn" in self.position.read_text()), ("reset", False))
 
+    def test_several_transactions_overflow_the_whole_backlog(self):
+        run = self.run_script(*self.resumable, "--max-backlog", "1kB")
+        self.set("a", "x" * 600)
+        self.assertEqual(self.next_input(run), ["a"])
+        self.set("b", "x" * 600)
+        run.says("exceeded --max-backlog")
+        self.end(75)
+        self.assertEqual(self.next_input(run), ["reset"])
+
     def test_a_restore_of_unconfirmed_changes_gives_a_reset(self):
         run = self.run_script(*self.resumable)
         self.copy(self.file, self.directory / "backup")

@@ -30,6 +30,11 @@ class WaitingResetTest(RunTest):
         self.sql(f"ALTER TABLE settings ADD {column}")
         self.kvwatch("install", self.file, "--table", "settings")
 
+    def backfill(self, value):
+        """Adds a column, and changes an old column before the repair."""
+        with self.connect() as connection:
+            connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note{len(value)}; UPDATE settings SET value = '{value}'; COMMIT")
+
     def start_once(self, *flags, accepted=1, script=RATE_LIMITED):
         """Returns the keys that the command has accepted, with `!` for a reset, and the status."""
         received = pathlib.Path("received")
@@ -132,53 +137,30 @@ class WaitingResetTest(RunTest):
         self.commit("c")
         self.assertEqual(self.start_once()[0][:1], "!")
 
-    def test_incomplete_rows_push_out_no_other_line(self):
-        for size, backfill in [(800, ["a"]), (2000, [])]:
-            port = free_port()
-            run = self.run_script(*self.resumable, "--max-backlog=1kB", "--listen", port)
-            self.commit("a", "x" * 200)
-            self.assertEqual(self.next_input(run), ["a"])
-            with self.connect() as connection:
-                connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note{size}; UPDATE settings SET value = '{'y' * size}'; COMMIT")
-            run.says("gets a reset: .*the schema")
-            self.commit("b", "x" * 200)
-            expected = ["a", *backfill, "reset", "b"]
-            wait_for_rows(port, len(expected))
-            self.end(75)
-            self.assertEqual(self.next_input(run), expected)
-            # Later changes overflow as usual.
-            self.commit("c", "x" * 600)
-            run.says("(?s)gets a reset: [^\n]*the schema.*exceeded --max-backlog")
-            self.end(75)
-            self.assertEqual(self.next_input(run), ["reset"])
-            self.kill_with_command(run)
-            self.sql("DELETE FROM settings")
-            self.start_once()
-
-    def test_resets_for_incomplete_rows_do_not_count(self):
+    def test_a_backfill_pushes_out_no_line_by_default(self):
         run = self.run_script(*self.resumable, "--max-backlog=1kB")
-        self.commit("a", "x" * 800)
+        self.commit("a", "x" * 200)
         self.assertEqual(self.next_input(run), ["a"])
-        with self.connect() as connection:
-            connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note; UPDATE settings SET value = '{'y' * 2000}'; COMMIT")
+        self.backfill("y" * 800)
         run.says("gets a reset: .*the schema")
-        self.commit("b")
+        self.commit("b", "x" * 200)
         self.end(75)
         while (lines := self.next_input(run)) == ["a", "reset"]:
             self.end(75)
         self.assertEqual(lines, ["a", "reset", "b"])
 
-    def test_uncounted_resets_have_a_limit(self):
-        run = self.run_script(*self.resumable, "--max-backlog=100")
-        self.commit("a")
-        self.assertEqual(self.next_input(run), ["a"])
-        for count in range(1, 8):
-            with self.connect() as connection:
-                connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note{count}; UPDATE settings SET value = '{str(count) * 200}'; COMMIT")
-            self.kvwatch("install", self.file, "--table", "settings")
-            run.says("(?s)" + "gets a reset: [^\n]*the schema.*" * count)
+    def test_incomplete_rows_count_like_any_update(self):
+        for size, expected in [(300, ["a", "a", "reset"]), (800, ["reset"])]:
+            run = self.run_script(*self.resumable, "--max-backlog=1kB", "--incomplete-rows")
+            self.commit("a", "x" * 200)
+            self.assertEqual(self.next_input(run), ["a"])
+            self.backfill("y" * size)
+            run.says("gets a reset")
             self.end(75)
-            self.assertLessEqual(len(self.next_input(run)), 5)
+            self.assertEqual(self.next_input(run), expected)
+            self.kill_with_command(run)
+            self.sql("DELETE FROM settings")
+            self.start_once()
 
     def test_two_leading_resets_resume_behind_both_gaps(self):
         run = self.run_script(*self.resumable, "--max-backlog=1kB")

@@ -35,6 +35,11 @@ pub(crate) struct Follow {
     /// End each transaction with a `commit` line
     #[arg(long, help_heading = help::OUTPUT)]
     pub(crate) commits: bool,
+    /// Pass on the changes right after SQLite's ADD COLUMN, without the new column
+    ///
+    /// By default, a reset replaces them until the triggers are repaired. With a state, the flag has no effect.
+    #[arg(long, conflicts_with_all = ["key_columns", "conditions", "columns"], help_heading = help::OUTPUT)]
+    pub(crate) incomplete_rows: bool,
     /// Report only warnings and errors
     #[arg(long, short, help_heading = help::OUTPUT)]
     pub(crate) quiet: bool,

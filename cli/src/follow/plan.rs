@@ -9,6 +9,7 @@ pub(crate) struct Plan {
     pub(super) keys: Keys,
     pub(super) policy: Policy,
     pub(super) wants_prev: bool,
+    wants_incomplete_rows: bool,
     /// Whether a state also brings the consumer from one choice of keys to any other.
     pub(super) adapts_to_keys: bool,
     /// Whether a source that cannot resume is refused.
@@ -57,6 +58,7 @@ impl Plan {
             keys: flags.keys.clone(),
             policy,
             wants_prev: flags.prev,
+            wants_incomplete_rows: flags.incomplete_rows,
             adapts_to_keys: false,
             must_resume: false,
             remedy_for_resets: needs_changes.then_some(remedy_for_resets),
@@ -77,7 +79,8 @@ impl Plan {
             },
             is_durable: self.must_resume,
             wants_prev: self.wants_prev,
-            reads_state,
+            // Such rows must not get into a state.
+            wants_incomplete_rows: self.wants_incomplete_rows && !reads_state,
             wants_state: self.policy.wants_state && after.is_none(),
             wants_barrier: is_once,
             during_migration: if reads_state && !is_awaited {

@@ -24,7 +24,7 @@ use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{AT_START, Gap, Intake, Lines, Output, Repeat, missing};
+use crate::follow::{AT_START, Gap, Intake, Lines, Output, Repeat};
 use crate::source::Origin;
 use crate::terminal::{notify, say};
 
@@ -45,14 +45,11 @@ pub(super) struct Backlog {
     ending: Lines<Vec<u8>>,
     is_replaced: bool,
     max_bytes: usize,
-    /// At least the size of the lines that do not count against that limit. With `--state`, those are the last state,
-    /// which a reset would bring again. Otherwise they are incomplete rows, which have a second limit, and their resets.
-    uncounted_bytes: usize,
-    /// The offset at which those lines end, or 0.
-    uncounted_end: usize,
-    /// The same for the last reset or state.
+    /// The size of the last state among the lines. It does not count, because a reset would bring it again.
+    state_bytes: usize,
+    /// The offset at which the last reset or state ends, or 0.
     reset_end: usize,
-    /// The same for the last reset or state before which no position is valid.
+    /// The offset before which no position is valid, because a state or a [`Gap::BeforeHub`] ends there. Otherwise 0.
     break_end: usize,
     /// The lines that the command has.
     running: Option<Part>,
@@ -68,8 +65,7 @@ impl Backlog {
             is_replaced: false,
             lines: Lines::new(Vec::new(), false, &args.follow),
             max_bytes: args.max_backlog,
-            uncounted_bytes: 0,
-            uncounted_end: 0,
+            state_bytes: 0,
             reset_end: 0,
             break_end: 0,
             running: None,
@@ -90,8 +86,7 @@ impl Backlog {
         }
         self.reset_end = self.reset_end.saturating_sub(bytes);
         self.break_end = self.break_end.saturating_sub(bytes);
-        self.uncounted_end = self.uncounted_end.saturating_sub(bytes);
-        self.uncounted_bytes = self.uncounted_bytes.min(self.uncounted_end);
+        self.state_bytes = self.state_bytes.min(self.reset_end);
     }
 
     /// Drops all lines if those that count exceed the limit. A reset must follow then.
@@ -105,31 +100,6 @@ impl Backlog {
             self.rows = 0;
         }
         is_above
-    }
-
-    /// Keeps the incomplete rows from this index of the buffer on, or replaces them with a reset.
-    fn admit_incomplete(&mut self, mut start: usize, rows: usize) -> Result<(), Error> {
-        if self.uncounted_bytes + (self.lines.out.len() - start) <= self.max_bytes {
-            self.rows += rows;
-        } else {
-            self.lines.out.truncate(start);
-            self.lines.out.shrink_to_fit();
-            // A backfill may have many transactions, and each merged reset would only repeat the message.
-            if self.can_merge_reset() {
-                return Ok(());
-            }
-            self.drop_if_above_limit(self.uncounted_bytes);
-            start = self.lines.out.len();
-            let reason = missing(TOO_LARGE);
-            self.lines.reset(&reason)?;
-            self.rows += 1;
-            self.note_reset(&reason, false);
-        }
-        // Only resets can exceed the second limit, and too many of them count again.
-        let uncounted = self.uncounted_bytes + (self.lines.out.len() - start);
-        self.uncounted_bytes = uncounted.min(self.max_bytes.saturating_mul(2));
-        self.uncounted_end = self.lines().len();
-        Ok(())
     }
 
     /// Whether the last line is a reset that the command does not have at the moment.
@@ -233,7 +203,7 @@ impl Output for Backlog {
 
     fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
         if !self.can_merge_reset() {
-            self.drop_if_above_limit(self.uncounted_bytes);
+            self.drop_if_above_limit(self.state_bytes);
             self.lines.reset(reason)?;
             self.rows += 1;
         }
@@ -245,8 +215,7 @@ impl Output for Backlog {
         self.drop_if_above_limit(0);
         let start = self.lines().len();
         self.lines.state(reason, view, origin.has_rows)?;
-        self.uncounted_end = self.lines().len();
-        self.uncounted_bytes = self.uncounted_end - start;
+        self.state_bytes = self.lines().len() - start;
         self.rows += view.len() + 2;
         self.note_reset(reason, true);
         Ok(())
@@ -255,15 +224,9 @@ impl Output for Backlog {
     fn changes(&mut self, batch: &Batch<'_>, origin: &Origin) -> Result<Intake, Error> {
         self.schedule.note_change();
         for transaction in batch.transactions() {
-            let start = self.lines.out.len();
             self.lines.transaction(&transaction, origin.has_rows)?;
-            let rows = transaction.iter().count();
-            if origin.is_incomplete(transaction.revision()) {
-                self.admit_incomplete(start, rows)?;
-                continue;
-            }
-            self.rows += rows;
-            if self.drop_if_above_limit(self.uncounted_bytes) {
+            self.rows += transaction.iter().count();
+            if self.drop_if_above_limit(self.state_bytes) {
                 return Ok(Intake::Dropped(TOO_LARGE));
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvwatch::mirror::View;
 use kvwatch::source::{Source, SourceError, SourceMirror, Status};
-use kvwatch::{Bookmark, Hub, Revision, Selector};
+use kvwatch::{Bookmark, Hub, Selector};
 use kvwatch_rows::schema::{Column, Schema};
 use kvwatch_sqlite::TableReader;
 use parking_lot::Mutex;
@@ -102,11 +102,6 @@ impl Origin {
     /// Whether its transactions are differences between two states, in the order of their keys.
     pub(crate) fn is_polled(&self) -> bool {
         self.base.as_deref().unwrap_or(self).store.is_polled()
-    }
-
-    /// Whether a received transaction may have SQLite's incomplete rows, from between `ADD COLUMN` and its lag.
-    pub(crate) fn is_incomplete(&self, revision: Revision) -> bool {
-        revision <= self.store.last_incomplete()
     }
 
     /// The reader of a SQLite file with triggers, whose `schema` knows only the tables that were read.

@@ -92,8 +92,7 @@ fn follow_log(
     let mut watched = Watched::open(database.path)?.reads_tables(tables, keys.are_named());
     // A follower gets its unread changes before the reset of a migration. A mirror could give them to the wrong user.
     watched = watched.doubtful_backlog(start.consumer != Consumer::Mirror);
-    // Without a state, nothing would make up for the changes that follow `ADD COLUMN`.
-    watched = watched.incomplete_rows(!start.reads_state);
+    watched = watched.incomplete_rows(start.wants_incomplete_rows);
     if !keys.rules.grants.is_empty() {
         watched = watched.guards_access();
     }

@@ -20,8 +20,8 @@ pub(crate) struct Start {
     pub(crate) is_durable: bool,
     /// Whether events should carry previous values.
     pub(crate) wants_prev: bool,
-    /// Whether the consumer may ever read the state.
-    pub(crate) reads_state: bool,
+    /// Whether SQLite should deliver the changes between `ADD COLUMN` and the repair of its triggers.
+    pub(crate) wants_incomplete_rows: bool,
     /// Whether an attempt succeeds only once it has read the state.
     pub(crate) wants_state: bool,
     /// Whether another server should first get everything that was committed by now.
@@ -36,7 +36,7 @@ impl Start {
         after: None,
         is_durable: false,
         wants_prev: false,
-        reads_state: true,
+        wants_incomplete_rows: false,
         wants_state: true,
         wants_barrier: false,
         during_migration: DuringMigration::Wait,

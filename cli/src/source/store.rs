@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use kvwatch::Revision;
 use kvwatch::source::Source;
 use kvwatch_rows::schema::Schema;
 use kvwatch_sqlite::TableReader;
@@ -61,13 +60,6 @@ impl Store {
         match &*self.follower.lock() {
             Some(Follower::Log(driver)) => Some(driver.reader()),
             _ => None,
-        }
-    }
-
-    pub(super) fn last_incomplete(&self) -> Revision {
-        match &*self.follower.lock() {
-            Some(Follower::Log(driver)) => driver.last_incomplete(),
-            _ => 0,
         }
     }
 

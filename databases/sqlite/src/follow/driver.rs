@@ -3,7 +3,6 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvwatch::mirror::{Mirror, MirrorDriver};
@@ -60,21 +59,6 @@ impl Driver {
     #[doc(hidden)]
     pub fn request_proof(&self) {
         self.signals.raise(|signal| &mut signal.wants_proof);
-    }
-
-    /// The newest revision with [incomplete rows](crate::Watched::incomplete_rows) that a replay of the current hub has read,
-    /// or 0. A lag follows such rows, so a consumer that has no space for them can drop them, and keep its older changes.
-    ///
-    /// ```no_run
-    /// # use kvwatch_sqlite::{Watched, table};
-    /// let (hub, driver) = Watched::open("app.db")?.table("orders")?.incomplete_rows(true).spawn()?;
-    /// let event = hub.watch(table("orders"))?.recv()?;
-    /// let lag_follows = event.revision() <= driver.last_incomplete();
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[must_use]
-    pub fn last_incomplete(&self) -> Revision {
-        self.signals.last_incomplete.lock().load(Ordering::Relaxed)
     }
 
     /// Mirrors the watched rows that `selector` matches: run the driver that this returns. Its views hold rows as

@@ -1,8 +1,6 @@
 //! Following the log: it ends revisions, and publishes them.
 
 use std::mem;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use kvwatch::source::{Freshness, Probes, Sink, Update};
@@ -225,10 +223,6 @@ impl Follower {
     /// The start of the last check whose findings are published, unless it was taken before.
     pub(crate) fn take_proof(&mut self) -> Option<Freshness> {
         self.probes.take(self.published.seq)
-    }
-
-    pub(crate) fn last_incomplete(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.replay.last_incomplete)
     }
 
     /// Sets the status from the last check.

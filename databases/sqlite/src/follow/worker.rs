@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -42,8 +41,6 @@ pub(crate) struct Signals {
     /// The followed file. After a restore, a link may lead to another one.
     pub(crate) path: Mutex<PathBuf>,
     pub(crate) schema: Schema,
-    /// That of the current hub's replays.
-    pub(crate) last_incomplete: Mutex<Arc<AtomicU64>>,
     /// See [`Request::named`].
     named: Vec<String>,
 }
@@ -144,7 +141,6 @@ impl Worker {
     }
 
     fn follow_each(&self, mut sink: Sink, first: (Follower, Followers)) {
-        *self.signals.last_incomplete.lock() = first.0.last_incomplete();
         let mut next = first;
         loop {
             let (mut follower, followers) = next;
@@ -166,7 +162,6 @@ impl Worker {
             let Some((follower, followers, publisher)) = self.reopen(&mut sink) else {
                 return;
             };
-            *self.signals.last_incomplete.lock() = follower.last_incomplete();
             sink = sink.reader(self.signals.reader());
             _ = sink.apply(Update::Start(publisher.into()));
             next = (follower, followers);

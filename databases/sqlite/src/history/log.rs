@@ -77,8 +77,6 @@ pub(crate) struct LogReader {
     doubts: Doubts,
     /// The most rows and bytes of one revision.
     largest: (u64, u64),
-    /// The last revision that it has read with incomplete rows, or 0.
-    pub(crate) last_incomplete: Revision,
 }
 
 impl LogReader {
@@ -92,7 +90,6 @@ impl LogReader {
             shapes: HashMap::new(),
             doubts: Doubts::default(),
             largest: (0, 0),
-            last_incomplete: 0,
         }
     }
 
@@ -169,9 +166,6 @@ impl LogReader {
             bytes += changes.iter().map(size).sum::<usize>();
             if !changes.is_empty() {
                 transactions.push((end.unsigned_abs(), changes));
-            }
-            if is_incomplete {
-                self.last_incomplete = end.unsigned_abs();
             }
             upto = end;
             let is_long = limits.selector.is_some() && upto - span.after >= STEP_ROWS;

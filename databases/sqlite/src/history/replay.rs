@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvwatch::{Replay, ReplayError, ReplayRequest, Replayed, Revision};
 use parking_lot::Mutex;
@@ -26,8 +25,6 @@ pub(crate) struct LogReplay {
     published: Arc<Mutex<End>>,
     /// See [`Limits::pending`].
     pending: Arc<Mutex<Option<Doubts>>>,
-    /// See [`Driver::last_incomplete`](crate::Driver::last_incomplete).
-    pub(crate) last_incomplete: Arc<AtomicU64>,
     pub(crate) turns: Turns,
     pub(crate) tolerance: Tolerance,
 }
@@ -39,7 +36,6 @@ impl LogReplay {
             idle: Arc::new(Mutex::new(Some(Vec::new()))),
             published: Arc::default(),
             pending: Arc::default(),
-            last_incomplete: Arc::default(),
             turns: Turns::default(),
             tolerance: Tolerance::NONE,
         }
@@ -112,11 +108,7 @@ impl Replay for LogReplay {
             if !published.is_in(&reader.connection)? {
                 return Ok(Read::Missing(to));
             }
-            let read = reader.read(&span, position.floor, &limits);
-            // The watcher's queue orders this before the receipt of the rows.
-            self.last_incomplete
-                .fetch_max(reader.last_incomplete, Ordering::Relaxed);
-            read
+            reader.read(&span, position.floor, &limits)
         });
         let is_passing =
             matches!(&read, Err(Error::Sqlite { source, .. }) if file::is_passing(source));

@@ -192,7 +192,7 @@ fn incomplete_rows_pass_only_across_added_columns() {
         for migration in [ADD, rename] {
             let stopped = Stopped::new(COLUMNS, None);
             let watched = stopped.database.open().table("other").unwrap();
-            let (hub, driver) = watched
+            let (hub, _driver) = watched
                 .repair_delay(delay)
                 .incomplete_rows(true)
                 .spawn()
@@ -208,12 +208,10 @@ fn incomplete_rows_pass_only_across_added_columns() {
                     event.value().unwrap().to_string(),
                     r#"{"id":6,"owner":7,"item":8}"#
                 );
-                assert!(event.revision() <= driver.last_incomplete());
                 // Another start repairs at once.
                 drop(stopped.database.watch(&[]));
             }
             assert_lag(&mut watcher);
-            assert_eq!(driver.last_incomplete() > 0, migration == ADD);
         }
     }
 }
