@@ -26,11 +26,11 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 pub(crate) use self::lines::Lines;
-pub(crate) use self::machine::{AT_START, missing};
+pub(crate) use self::machine::AT_START;
 use self::machine::{End, Hub, Machine, Mark, Step};
 pub(crate) use self::plan::Plan;
 use self::position::{Checkpoint, Progress};
-pub(crate) use self::position::{Effect, Keeper, Repeat};
+pub(crate) use self::position::{Effect, Handled, Keeper, Midway, Repeat, Search};
 pub(crate) use self::progress::LoadReporter;
 pub(crate) use self::slot::SlotSource;
 use crate::args;

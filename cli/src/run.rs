@@ -139,6 +139,8 @@ async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Resul
         Effect::InLedger
     } else if args.whole_state {
         Effect::Never
+    } else if args.resumes_midway() {
+        Effect::InParts
     } else {
         Effect::Handled
     };
@@ -155,10 +157,11 @@ async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Resul
         (Effect::Never, _) => &RefCell::new(WholeState::new(args)),
         _ => &RefCell::new(Backlog::new(args)),
     };
+    let last_start = keeper.midway().clone();
     let keeper = &RefCell::new(keeper);
     let has_follower_failed = launcher.has_follower_failed.clone();
     let follower_ended = Notify::new();
-    let feed = Followed::new(work, args.once, &follower_ended);
+    let feed = Followed::new(work, args.once, &follower_ended, last_start);
     let runner = Runner::new(args, feed, keeper, launcher, probe, limit)?;
     let inlet = RefCell::new(Inlet { work, probe });
     let plan = Plan::for_run(args);

@@ -408,9 +408,9 @@ class LedgerTest(OnceTest):
             ledger.execute("PRAGMA user_version = 2")
         self.incremental(status=1)
         self.assertIn("job-kvwatch-ledger: the file has format 2", self.messages)
-        self.position.write_text('{"version":3}')
+        self.position.write_text('{"version":4}')
         self.incremental(status=1)
-        self.assertIn("job: the file has format 3", self.messages)
+        self.assertIn("job: the file has format 4", self.messages)
 
 
 class LiveTest(RunTest):

@@ -15,7 +15,7 @@ def wait_for_rows(port, count):
     eventually(lambda: f"kvwatch_run_waiting_rows {count}\n" in httpx.get(f"http://127.0.0.1:{port}/metrics").text)
 
 
-class WaitingResetTest(RunTest):
+class RestartTest(RunTest):
     def setUp(self):
         super().setUp()
         self.kvwatch("run", *self.resumable, "--once", "--", "true")
@@ -50,6 +50,8 @@ class WaitingResetTest(RunTest):
         self.assertEqual(starts, [(part, 75) for part in expected[:-1]] + [(expected[-1], 0)])
         self.assertEqual(self.start_once(*flags), ("", 0))
 
+
+class WaitingResetTest(RestartTest):
     def test_single_runs_get_past_a_migration(self):
         for key in "abc":
             self.commit(key)
@@ -74,13 +76,13 @@ class WaitingResetTest(RunTest):
         self.commit("d")
         self.assert_starts("d", "--max-rows=1", "--max-backlog=1kB")
 
-    def test_a_reset_begins_a_divided_run(self):
+    def test_a_repeated_reset_keeps_its_place(self):
         for key in "abc":
             self.commit(key)
         self.migrate()
         for key in "de":
             self.commit(key)
-        self.assert_starts(["ab", "c", "!d", "e"], "--max-rows=2")
+        self.assert_starts(["ab", "c!", "de"], "--max-rows=2")
 
     def test_an_undivided_run_has_all_lines(self):
         self.commit("a")
@@ -88,11 +90,27 @@ class WaitingResetTest(RunTest):
         self.commit("b")
         self.assert_starts(["a!b"])
 
-    def test_a_split_transaction_ends_before_the_reset(self):
-        self.commit("abc")
+    def test_a_reload_gets_its_reset_with_earlier_rows(self):
+        self.commit("a")
         self.migrate()
-        self.assertEqual(self.start_once("--max-rows=2"), ("ab", 75))
-        self.assert_starts(["abc", "!"], "--max-rows=2", accepted=2)
+        reload = "cat > input; grep -q reset input && cat input >> received"
+        self.assertEqual(self.start_once("--max-rows=5", "--dead-letters=refused", script=reload), ("a!", 0))
+
+    def test_a_failed_reset_outlasts_smaller_runs(self):
+        for key in "ab":
+            self.commit(key)
+        self.migrate()
+        run = self.run_script(*self.resumable, "--max-rows=3")
+        while self.next_input(run) != ["a", "b", "reset"]:
+            self.end(75)
+        self.end(65)
+        self.assertEqual(self.next_input(run), ["a"])
+        self.end()
+        self.assertEqual(self.next_input(run), ["b", "reset"])
+        self.end(65)
+        self.assertEqual(self.next_input(run), ["b"])
+        self.kill_with_command(run)
+        self.assertEqual(self.start_once(), ("!b!", 0))
 
     def test_a_refused_row_before_a_reset_is_set_aside(self):
         self.commit("a", "poison")
@@ -100,7 +118,8 @@ class WaitingResetTest(RunTest):
         self.commit("b")
         self.assertEqual(self.start_once("--dead-letters=refused", accepted=0), ("", 75))
         script = "cat > input; grep -q poison input && exit 65; exec < input; " + RATE_LIMITED
-        self.assertEqual(self.start_once("--dead-letters=refused", script=script), ("!b", 0))
+        self.assertEqual(self.start_once("--dead-letters=refused", script=script), ("!", 75))
+        self.assert_starts("b", "--dead-letters=refused")
         self.assertEqual(json.loads(pathlib.Path("refused").read_text())["key"], "settings/a")
 
     def test_a_failed_reset_resumes_behind_its_gap(self):

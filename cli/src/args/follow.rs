@@ -116,6 +116,12 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// Whether a start continues within a transaction. With `--commits`, a command may keep parts where a reboot loses them.
+    pub(crate) fn resumes_midway(&self) -> bool {
+        let divides_runs = self.max_rows.is_some() || self.dead_letters.is_some();
+        self.once && divides_runs && !self.follow.state && !self.follow.commits
+    }
+
     /// The value of `--max-delay`. Its default never cancels a given `--settle`.
     pub(crate) fn max_delay(&self) -> Duration {
         self.max_delay.unwrap_or(MAX_DELAY.max(self.settle * 2))

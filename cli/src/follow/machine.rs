@@ -317,6 +317,6 @@ fn watch(after: Option<Bookmark>) -> Step {
 }
 
 /// The reason for a reset with this cause.
-pub(crate) fn missing(cause: impl Display) -> String {
+fn missing(cause: impl Display) -> String {
     format!("changes are missing, because {cause}")
 }

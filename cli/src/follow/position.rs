@@ -3,14 +3,16 @@
 //! The follower reports each [`Checkpoint`] that its output has received. `run` also reports the start and the success of each run.
 
 mod file;
+mod midway;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kvwatch::{Revision, Selector};
+use kvwatch::{Bookmark, Revision, Selector};
 
-use self::file::PositionFile;
+use self::file::{Extra, PositionFile};
 pub(super) use self::file::{Progress, Unfinished};
+pub(crate) use self::midway::{Handled, Midway, Search};
 use crate::error::Error;
 use crate::terminal::say;
 
@@ -28,7 +30,9 @@ pub(crate) enum Effect {
     Synced(fn() -> io::Result<()>),
     /// When their run has succeeded. A full disk postpones the next run.
     Handled,
-    /// The same, and the file keeps the stamp of a ledger.
+    /// Like `Handled`, and the file keeps the [`Midway`].
+    InParts,
+    /// Like `Handled`, and the file keeps the stamp of a ledger.
     InLedger,
     /// Never, because each start reads the state. The file keeps a second `run` out. It gives other starts a reset,
     /// and the changes since the last start or successful run.
@@ -41,7 +45,7 @@ pub(crate) enum Repeat {
     Changes,
     /// A reset, even if the replay from the stored position has no gap.
     Reset,
-    /// The same for a run that starts with resets. The position moves behind their gaps: to this revision, or else to
+    /// The resets with which the run starts, as one. The position moves behind their gaps: to this revision, or else to
     /// the last checkpoint.
     FirstReset(Option<Revision>),
     /// The difference from the ledger that has this stamp.
@@ -55,17 +59,28 @@ pub(crate) struct Keeper {
     received: Option<Checkpoint>,
     /// A checkpoint that has taken effect, and that a full disk has kept out of the file.
     unstored: Option<Checkpoint>,
+    midway: Midway,
 }
 
 impl Keeper {
     /// Without a path, nothing is stored.
     pub(crate) fn open(path: Option<PathBuf>, effect: Effect) -> Result<Self, Error> {
-        Ok(Self {
+        let mut keeper = Self {
             file: path.map(PositionFile::open).transpose()?,
             effect,
             received: None,
             unstored: None,
-        })
+            midway: Midway::default(),
+        };
+        if let Some(Extra::Midway(midway)) = keeper.extra() {
+            match effect {
+                Effect::InParts => keeper.midway = midway.clone(),
+                // Other outputs cannot keep the reset in its place, and get it first.
+                _ if midway.owes_reset => keeper.require_state(),
+                _ => {}
+            }
+        }
+        Ok(keeper)
     }
 
     /// The path of the file, without symbolic links once it exists.
@@ -75,7 +90,19 @@ impl Keeper {
 
     /// The value that ties the ledger of `run --incremental` to the file. Every other writer removes it.
     pub(crate) fn stamp(&self) -> Option<&str> {
-        self.file.as_ref()?.stamp()
+        match self.extra()? {
+            Extra::Stamp(stamp) => Some(stamp),
+            Extra::Midway(_) => None,
+        }
+    }
+
+    pub(crate) fn midway(&self) -> &Midway {
+        &self.midway
+    }
+
+    /// Sets the progress beyond each position that is stored from now on.
+    pub(crate) fn note_midway(&mut self, midway: Midway) {
+        self.midway = midway;
     }
 
     pub(crate) fn has_position(&self) -> bool {
@@ -127,7 +154,7 @@ impl Keeper {
             _ if has_waiting => Ok(()),
             // Each run marks its own lines as unfinished.
             Effect::InLedger if checkpoint.progress.unfinished.is_some() => Ok(()),
-            Effect::Handled | Effect::InLedger => self.confirm(checkpoint),
+            Effect::Handled | Effect::InParts | Effect::InLedger => self.confirm(checkpoint),
         }
     }
 
@@ -141,10 +168,7 @@ impl Keeper {
             unfinished,
         } = &mut begun.progress;
         let end = position.bookmark;
-        let confirmed = self.unstored.as_ref().map(|unstored| &unstored.progress);
-        if let Some(confirmed) = confirmed.or(self.stored()) {
-            position.bookmark = confirmed.position.bookmark;
-        }
+        position.bookmark = self.confirmed().unwrap_or(end);
         let stamp;
         (*unfinished, stamp) = match repeat {
             Repeat::Changes => (unfinished.or(Some(Unfinished::Changes(end))), None),
@@ -165,7 +189,7 @@ impl Keeper {
     pub(crate) fn confirm(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
         let stamp = match self.effect {
             Effect::InLedger => self.stamp().map(str::to_owned),
-            Effect::Synced(_) | Effect::Handled | Effect::Never => None,
+            Effect::Synced(_) | Effect::Handled | Effect::InParts | Effect::Never => None,
         };
         let has_older = self
             .file
@@ -198,24 +222,48 @@ impl Keeper {
         self.confirm(checkpoint)
     }
 
+    /// Stores the lines that have taken effect within a transaction, if the file keeps them.
+    pub(crate) fn confirm_part(&mut self) -> Result<(), Error> {
+        match (self.effect, self.confirmed(), &self.midway.handled) {
+            (Effect::InParts, Some(confirmed), Some(_)) => self.confirm_up_to(confirmed.revision),
+            _ => Ok(()),
+        }
+    }
+
     fn store(
         &mut self,
         Checkpoint { mut progress, keys }: Checkpoint,
         stamp: Option<String>,
     ) -> Result<(), Error> {
-        if let Effect::Never = self.effect {
-            progress.unfinished = Some(Unfinished::State);
+        let mut extra = stamp.map(Extra::Stamp);
+        match self.effect {
+            Effect::Never => progress.unfinished = Some(Unfinished::State),
+            Effect::InParts if self.midway != Midway::default() => {
+                extra = Some(Extra::Midway(self.midway.clone()));
+            }
+            _ if self.midway.owes_reset => progress.unfinished = Some(Unfinished::State),
+            _ => {}
         }
         if let Some(file) = &mut self.file
-            && !file.has(&progress, &keys, stamp.as_deref())
+            && !file.has(&progress, &keys, extra.as_ref())
         {
             if let Effect::Synced(sync) = self.effect {
                 sync().map_err(Error::output)?;
             }
-            file.store(progress, &keys, stamp)?;
+            file.store(progress, &keys, extra)?;
         }
         self.unstored = None;
         Ok(())
+    }
+
+    /// The last bookmark that has taken effect.
+    fn confirmed(&self) -> Option<Bookmark> {
+        let unstored = self.unstored.as_ref().map(|unstored| &unstored.progress);
+        Some(unstored.or(self.stored())?.position.bookmark)
+    }
+
+    fn extra(&self) -> Option<&Extra> {
+        self.file.as_ref()?.extra()
     }
 
     fn stored(&self) -> Option<&Progress> {

@@ -1,20 +1,21 @@
 //! The lines that the command has not yet handled.
 //!
-//! After a restart, a replay from the stored position brings them again, with each [`Gap::InHistory`] in its place.
-//! Only two kinds of run make the next start begin with a reset of its own:
+//! After a restart, a replay from the stored position brings them again. It may miss the cause of a reset, so the
+//! position also tells which reset is due:
 //!
-//! - The run has a reset. The command may handle only half of it.
-//! - The run starts while a [`Gap::BeforeHub`] or a state waits. No position before that is valid.
-//!
-//! The repeated reset cannot take the only run of each start, as under a rate limit. An undivided run has all lines
-//! anyway. If runs are divided, a reset begins its run. The start of such a run moves the position behind the gap,
-//! unless a `BeforeHub` gap waits behind a change.
+//! | at the start of a run | the next start gets |
+//! | --- | --- |
+//! | a [`Gap::BeforeHub`] or a state waits behind a change | a reset first. No position before it is valid, so none is stored |
+//! | the run starts with resets | a reset first, and the lines behind their gaps |
+//! | a run has had a later reset, and may have handled half of it | a reset first, or with a [`Midway`] in its place |
 
+use std::hash::Hasher as _;
 use std::mem;
 use std::time::Instant;
 
 use kvwatch::Batch;
 use kvwatch::mirror::View;
+use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
 use super::followed::FollowedWork;
 use super::input::Content;
@@ -24,7 +25,7 @@ use super::schedule::Schedule;
 use super::work::{Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{AT_START, Gap, Intake, Lines, Output, Repeat};
+use crate::follow::{AT_START, Gap, Handled, Intake, Lines, Midway, Output, Repeat};
 use crate::source::Origin;
 use crate::terminal::{notify, say};
 
@@ -34,6 +35,27 @@ pub(super) const TOO_LARGE: &str = "the backlog exceeded --max-backlog";
 pub(super) fn report_reset(reason: &str) {
     let report = if reason == AT_START { notify } else { say };
     report(format_args!("the command gets a reset: {reason}"));
+}
+
+/// The lines that have left the first transaction.
+#[derive(Default)]
+struct Prefix {
+    bytes: usize,
+    hasher: SipHasher13,
+}
+
+impl Prefix {
+    fn extend(&mut self, lines: &[u8]) {
+        self.bytes += lines.len();
+        self.hasher.write(lines);
+    }
+
+    fn describe(&self) -> Option<Handled> {
+        (self.bytes > 0).then(|| Handled {
+            bytes: self.bytes,
+            hash: format!("{:032x}", self.hasher.finish128().as_u128()),
+        })
+    }
 }
 
 pub(super) struct Backlog {
@@ -51,6 +73,9 @@ pub(super) struct Backlog {
     reset_end: usize,
     /// The offset before which no position is valid, because a state or a [`Gap::BeforeHub`] ends there. Otherwise 0.
     break_end: usize,
+    prefix: Prefix,
+    /// See [`Midway::owes_reset`].
+    owes_reset: bool,
     /// The lines that the command has.
     running: Option<Part>,
     schedule: Schedule,
@@ -68,6 +93,8 @@ impl Backlog {
             state_bytes: 0,
             reset_end: 0,
             break_end: 0,
+            prefix: Prefix::default(),
+            owes_reset: false,
             running: None,
             schedule: Schedule::new(args),
         }
@@ -98,6 +125,7 @@ impl Backlog {
             self.remove(self.lines().len());
             self.is_replaced = true;
             self.rows = 0;
+            self.prefix = Prefix::default();
         }
         is_above
     }
@@ -108,19 +136,33 @@ impl Backlog {
         self.reset_end == self.lines().len() && self.reset_end > running
     }
 
-    /// What the next start must repeat if this run does not succeed.
-    fn repeat(&self, part: Part) -> Repeat {
-        if !part.has_reset && self.break_end == 0 {
-            return Repeat::Changes;
-        }
+    /// What the next start must repeat if the next run does not succeed.
+    fn repeat(&self) -> Repeat {
         let lines = self.lines().split_inclusive(|byte| *byte == b'\n');
         let leading_resets = lines.take_while(|line| revision(line).is_none());
         let resets_end: usize = leading_resets.map(<[u8]>::len).sum();
-        if resets_end == 0 || self.break_end > resets_end {
+        if self.break_end > resets_end {
             return Repeat::Reset;
+        }
+        if resets_end == 0 {
+            return Repeat::Changes;
         }
         let next = revision(&self.lines()[resets_end..]);
         Repeat::FirstReset(next.map(|next| next - 1))
+    }
+
+    /// Removes the first lines if an earlier start has handled exactly these, and others follow.
+    fn skip(&mut self, handled: &Handled) {
+        let Some((lines, [_, ..])) = self.lines().split_at_checked(handled.bytes) else {
+            return;
+        };
+        let mut prefix = Prefix::default();
+        prefix.extend(lines);
+        if prefix.describe().as_ref() == Some(handled) {
+            self.rows -= lines.split_inclusive(|byte| *byte == b'\n').count();
+            self.remove(handled.bytes);
+            self.prefix = prefix;
+        }
     }
 
     /// Notes the reset or state that ends the lines.
@@ -147,11 +189,20 @@ impl Work for Backlog {
         mem::take(&mut self.is_replaced)
     }
 
+    fn midway(&self) -> Midway {
+        Midway {
+            handled: self.prefix.describe().filter(|_| self.break_end == 0),
+            search: None,
+            owes_reset: self.owes_reset,
+        }
+    }
+
     fn begin(&mut self, run: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
         let waiting = Content::from_memory(&self.lines.out[self.handled..]);
         let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
         self.running = Some(part);
-        let repeat = self.repeat(part);
+        let repeat = self.repeat();
+        self.owes_reset |= part.has_reset && matches!(repeat, Repeat::Changes);
         Ok(Portion { repeat, ..portion })
     }
 
@@ -179,8 +230,15 @@ impl Work for Backlog {
                 Rest::Remainder(None)
             });
         }
-        self.remove(handled.bytes as usize);
+        let bytes = handled.bytes as usize;
+        if handled.groups == 0 {
+            self.prefix.extend(&self.lines.out[self.handled..][..bytes]);
+        } else {
+            self.prefix = Prefix::default();
+        }
+        self.remove(bytes);
         self.rows -= handled.rows;
+        self.owes_reset &= !handled.has_reset;
         if is_last && handled.groups > 0 {
             return Ok(Rest::Nothing);
         }
@@ -193,6 +251,17 @@ impl FollowedWork for Backlog {
     fn due(&self) -> Option<Instant> {
         // Dropped lines leave nothing until their reset arrives.
         self.schedule.due().filter(|_| !self.lines().is_empty())
+    }
+
+    fn resume(&mut self, midway: &Midway) -> Result<(), Error> {
+        if let Some(handled) = &midway.handled {
+            self.skip(handled);
+        }
+        self.owes_reset = midway.owes_reset;
+        if self.owes_reset && self.reset_end == 0 {
+            self.reset("an earlier run has not finished its reset", Gap::InHistory)?;
+        }
+        Ok(())
     }
 }
 

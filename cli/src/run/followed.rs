@@ -13,12 +13,17 @@ use tokio::time::timeout_at;
 use super::probe::{Link, Probe};
 use super::work::{Feed, Work};
 use crate::error::Error;
-use crate::follow::{Gap, Intake, Output};
+use crate::follow::{Gap, Intake, Midway, Output};
 use crate::source::Origin;
 
 pub(super) trait FollowedWork: Work + Output {
     /// The time at which the command should start. `None` while nothing waits.
     fn due(&self) -> Option<Instant>;
+
+    /// Continues where the last start of `--once` has ended. All lines have arrived, and no run has begun.
+    fn resume(&mut self, _: &Midway) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// The runner's side of the work.
@@ -27,6 +32,7 @@ pub(super) struct Followed<'a> {
     is_once: bool,
     /// `None` once `--once` has waited for it.
     follower_ended: Option<&'a Notify>,
+    last_start: Midway,
 }
 
 impl<'a> Followed<'a> {
@@ -34,11 +40,13 @@ impl<'a> Followed<'a> {
         work: &'a RefCell<dyn FollowedWork>,
         is_once: bool,
         follower_ended: &'a Notify,
+        last_start: Midway,
     ) -> Self {
         Self {
             work,
             is_once,
             follower_ended: Some(follower_ended),
+            last_start,
         }
     }
 }
@@ -51,6 +59,7 @@ impl Feed for Followed<'_> {
             // All work up to the present comes first, and then nothing needs to settle.
             if let Some(ended) = self.follower_ended.take() {
                 ended.notified().await;
+                self.work.borrow_mut().resume(&self.last_start)?;
             }
             return Ok(self.work.borrow().due().is_some());
         }

@@ -96,9 +96,9 @@ pub(super) struct Part {
     /// The number of groups that end in it.
     pub(super) groups: usize,
     pub(super) has_reset: bool,
-    /// That of its last line.
+    /// The revision of its last line.
     pub(super) revision: Option<Revision>,
-    /// That of the line after it.
+    /// The revision of the line after it.
     pub(super) next_revision: Option<Revision>,
     /// Whether its first line is a row of a table, or a key.
     starts_with_row: bool,
@@ -213,7 +213,6 @@ impl Part {
             // A `commit` whose row was set aside comes alone, so that the next row can fail alone too.
             let is_full = part.rows == 0 || part.rows >= whole.map_or(first_limit, |_| run.limit);
             match next {
-                Some(next) if next.kind == Kind::Reset && run.ends_before_reset => break,
                 Some(next) if !is_full || next.kind == Kind::Commit => head = next,
                 _ => break,
             }

@@ -29,6 +29,7 @@ pub(super) use self::limit::USUAL_ROWS;
 pub(super) use self::terms::{
     Cause, Cut, Decision, Edit, Effect, Extent, Mode, NextRun, Notice, Pause, Verdict, Waiting,
 };
+use crate::follow::Search;
 
 /// This many failures in a row count as an outage, unless their status tells more.
 const OUTAGE_FAILURES: u32 = 5;
@@ -72,7 +73,7 @@ enum Refusal {
 pub(super) struct Planner {
     mode: Mode,
     state: State,
-    /// That of the current run.
+    /// The step of the current run.
     step: Step,
     // These outlast a success.
     limit: Limit,
@@ -102,6 +103,22 @@ impl Planner {
             1
         } else {
             self.limit.rows()
+        }
+    }
+
+    /// Returns the size of the runs while it is reduced, for a later start.
+    pub(super) fn progress(&self) -> Option<Search> {
+        (self.limit() < self.mode.largest_run()).then_some(Search {
+            rows: self.limit(),
+            splits: self.split != Split::No,
+        })
+    }
+
+    /// Continues with the [progress](Self::progress) of an earlier start.
+    pub(super) fn resume(&mut self, search: Search) {
+        self.limit.lower(search.rows);
+        if search.splits {
+            self.split = Split::AfterFailure;
         }
     }
 
@@ -139,7 +156,6 @@ impl Planner {
         NextRun {
             cut,
             limit,
-            ends_before_reset: self.mode.has_bare_resets && self.mode.may_split(),
             isolates_marks: self.isolates_marks,
             has_partial_commit: self.split != Split::AfterTimeout || self.step != Step::First,
         }

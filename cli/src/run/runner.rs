@@ -16,7 +16,7 @@ use super::system::Job;
 use super::work::{Feed, Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
-use crate::follow::{Keeper, Repeat};
+use crate::follow::{Keeper, Midway, Repeat};
 
 pub(super) struct Runner<'a, F> {
     args: &'a Run,
@@ -42,17 +42,20 @@ impl<'a, F: Feed> Runner<'a, F> {
             Some(_) => Mode::SLOT,
             None if args.incremental => Mode::INCREMENTAL,
             None if args.whole_state => Mode::WHOLE_STATE,
-            None if args.follow.state => Mode::STATE,
             None => Mode::PLAIN,
         };
         let dead_letters = DeadLetters::open(args)?;
         let mode = mode.with_flags(args.max_rows.map(usize::from), dead_letters.is_some());
+        let mut planner = Planner::new(mode, limit);
+        if let Some(search) = keeper.borrow().midway().search {
+            planner.resume(search);
+        }
         Ok(Self {
             args,
             feed,
             keeper,
             launcher,
-            planner: Planner::new(mode, limit),
+            planner,
             probe,
             dead_letters,
         })
@@ -126,10 +129,17 @@ impl<'a, F: Feed> Runner<'a, F> {
         }
         let mut keeper = self.keeper.borrow_mut();
         match rest {
-            Rest::Nothing => received.map_or(Ok(()), |received| keeper.confirm(received))?,
+            Rest::Nothing => {
+                keeper.note_midway(Midway::default());
+                received.map_or(Ok(()), |received| keeper.confirm(received))?;
+            }
             Rest::Remainder(passed) => {
                 self.feed.work().schedule().note_remainder();
-                passed.map_or(Ok(()), |revision| keeper.confirm_up_to(revision))?;
+                keeper.note_midway(self.midway());
+                match passed {
+                    Some(revision) => keeper.confirm_up_to(revision)?,
+                    None => keeper.confirm_part()?,
+                }
             }
         }
         self.feed.work().schedule().note_success();
@@ -154,9 +164,9 @@ impl<'a, F: Feed> Runner<'a, F> {
         if portion.first_line.is_empty() {
             return Ok(None);
         }
-        self.keeper
-            .borrow_mut()
-            .begin_run(mem::replace(&mut portion.repeat, Repeat::Nothing))?;
+        let mut keeper = self.keeper.borrow_mut();
+        keeper.note_midway(self.midway());
+        keeper.begin_run(mem::replace(&mut portion.repeat, Repeat::Nothing))?;
         let composed = mem::take(&mut portion.composed);
         let started = self.launcher.start(&self.feed.work().content(&composed));
         started.map(Some).map_err(Error::Unavailable)
@@ -184,6 +194,13 @@ impl<'a, F: Feed> Runner<'a, F> {
         self.probe
             .note_run(portion.extent, decision.effect, work.rows());
         Ok((decision, rest))
+    }
+
+    fn midway(&mut self) -> Midway {
+        Midway {
+            search: self.planner.progress(),
+            ..self.feed.work().midway()
+        }
     }
 
     fn fail(&mut self, failure: Failure, pause: Pause) -> Option<End> {

@@ -8,7 +8,7 @@ use super::input::Content;
 use super::planner::{Effect, Extent, NextRun, Waiting};
 use super::schedule::Schedule;
 use crate::error::Error;
-use crate::follow::Repeat;
+use crate::follow::{Midway, Repeat};
 
 /// Why a run cannot begin or finish.
 pub(super) enum WorkError {
@@ -26,7 +26,7 @@ impl From<Error> for WorkError {
 /// The work of one run.
 pub(super) struct Portion {
     pub(super) extent: Extent,
-    /// That of its first row, or else its first line. Empty if the command need not run.
+    /// The line of its first row, or else its first line. Empty if the command need not run.
     pub(super) first_line: Vec<u8>,
     /// The lines that were written for this run. They follow any stored ones.
     pub(super) composed: Vec<u8>,
@@ -61,6 +61,11 @@ pub(super) trait Work {
     /// The rows, unless they must pass strictly in order.
     fn waiting(&self) -> Option<&dyn Waiting> {
         None
+    }
+
+    /// What the runs so far have done beyond the position. The planner adds its search.
+    fn midway(&self) -> Midway {
+        Midway::default()
     }
 
     /// Returns the work of this run. The position file has this stamp.

@@ -10,6 +10,7 @@ use kvwatch::{Bookmark, LockFile, Selector, SelectorPart};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use super::midway::Midway;
 use crate::error::Error;
 use crate::os::sharing;
 use crate::source::Position;
@@ -26,8 +27,17 @@ const EMPTY: &str = "the file is empty: restore it, or delete it to start at the
 
 const FOREIGN: &str = "this is no position of kvwatch, or a damaged one: restore it, or name a new file to start at the present";
 
-/// The version of a file that has a stamp. Other files stay at version 1, which every release reads.
+/// The versions of files with an [`Extra`]. Other files stay at version 1, which every release reads.
 const STAMPED: u64 = 2;
+const MIDWAY: u64 = 3;
+
+/// What one mode of `run` keeps beside the position. Every other writer removes it.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Extra {
+    /// Ties a ledger to the file.
+    Stamp(String),
+    Midway(Midway),
+}
 
 /// How far the output has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +56,7 @@ pub(crate) enum Unfinished {
     State,
 }
 
-/// The content of the file. Version 1 has neither `version` nor `stamp`.
+/// The content of the file. Version 1 has no `version`, `stamp` or `midway`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Stored {
@@ -63,9 +73,10 @@ struct Stored {
     /// See [`Unfinished::State`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     torn: bool,
-    /// Ties a ledger to this file.
     #[serde(skip_serializing_if = "Option::is_none")]
     stamp: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    midway: Option<Midway>,
 }
 
 /// The field that all later versions share.
@@ -80,7 +91,7 @@ type Keys = String;
 pub(super) struct PositionFile {
     path: PathBuf,
     stored: Option<(Progress, Vec<Keys>)>,
-    stamp: Option<String>,
+    extra: Option<Extra>,
     /// The file at `path`, locked. Two commands would each skip the lines of the other.
     held: Option<LockFile>,
     /// Takes the place of that lock on Windows.
@@ -115,24 +126,24 @@ impl PositionFile {
         let text = text_file::decode(bytes).ok_or_else(foreign)?;
         let bytes = text.as_bytes();
         if let Ok(Versioned { version }) = serde_json::from_slice(bytes)
-            && version > STAMPED
+            && version > MIDWAY
         {
             return Err(failed(&format!(
                 "the file has format {version}, which needs a later release of kvwatch: upgrade, or name a new file"
             )));
         }
-        let (stored, stamp) = match bytes.trim_ascii() {
+        let (stored, extra) = match bytes.trim_ascii() {
             [] if !target.exists() => (None, None),
             [] => return Err(failed(EMPTY)),
             bytes => {
-                let (progress, stored) = parse(bytes).ok_or_else(foreign)?;
-                (Some((progress, stored.keys)), stored.stamp)
+                let (progress, keys, extra) = parse(bytes).ok_or_else(foreign)?;
+                (Some((progress, keys)), extra)
             }
         };
         Ok(Self {
             path: target,
             stored,
-            stamp,
+            extra,
             held,
             #[cfg(windows)]
             _claim: claim,
@@ -148,13 +159,13 @@ impl PositionFile {
         &self,
         progress: &Progress,
         selector: &Selector,
-        stamp: Option<&str>,
+        extra: Option<&Extra>,
     ) -> bool {
-        self.stamp() == stamp && self.progress() == Some(progress) && !self.has_other_keys(selector)
+        self.extra() == extra && self.progress() == Some(progress) && !self.has_other_keys(selector)
     }
 
-    pub(super) fn stamp(&self) -> Option<&str> {
-        self.stamp.as_deref()
+    pub(super) fn extra(&self) -> Option<&Extra> {
+        self.extra.as_ref()
     }
 
     /// Changes only the progress in memory.
@@ -194,15 +205,21 @@ impl PositionFile {
         &mut self,
         progress: Progress,
         selector: &Selector,
-        stamp: Option<String>,
+        extra: Option<Extra>,
     ) -> Result<(), Error> {
         let Progress {
             ref position,
             unfinished,
         } = progress;
+        let (version, stamp, midway) = match extra.clone() {
+            None => (None, None, None),
+            Some(Extra::Stamp(stamp)) => (Some(STAMPED), Some(stamp), None),
+            Some(Extra::Midway(midway)) => (Some(MIDWAY), None, Some(midway)),
+        };
         let stored = Stored {
-            version: stamp.as_ref().map(|_| STAMPED),
+            version,
             stamp,
+            midway,
             begun: match unfinished {
                 Some(Unfinished::Changes(last)) => Some(last.to_string()),
                 _ => None,
@@ -238,7 +255,7 @@ impl PositionFile {
                 .map_err(|error| self.explain(&error))?;
         }
         self.stored = Some((progress, stored.keys));
-        self.stamp = stored.stamp;
+        self.extra = extra;
         Ok(())
     }
 
@@ -293,11 +310,14 @@ fn read(path: &Path) -> io::Result<(Option<LockFile>, Vec<u8>)> {
     Ok((cfg!(unix).then_some(held), bytes))
 }
 
-fn parse(bytes: &[u8]) -> Option<(Progress, Stored)> {
+fn parse(bytes: &[u8]) -> Option<(Progress, Vec<Keys>, Option<Extra>)> {
     let stored: Stored = serde_json::from_slice(bytes).ok()?;
-    if stored.version != stored.stamp.as_ref().map(|_| STAMPED) {
-        return None;
-    }
+    let extra = match (stored.version, stored.stamp, stored.midway) {
+        (None, None, None) => None,
+        (Some(STAMPED), Some(stamp), None) => Some(Extra::Stamp(stamp)),
+        (Some(MIDWAY), None, Some(midway)) => Some(Extra::Midway(midway)),
+        _ => return None,
+    };
     let proof = stored
         .cursor
         .as_ref()
@@ -309,13 +329,11 @@ fn parse(bytes: &[u8]) -> Option<(Progress, Stored)> {
         None => stored.torn.then_some(Unfinished::State),
     };
     let position = Position { bookmark, proof };
-    Some((
-        Progress {
-            position,
-            unfinished,
-        },
-        stored,
-    ))
+    let progress = Progress {
+        position,
+        unfinished,
+    };
+    Some((progress, stored.keys, extra))
 }
 
 /// Whether one of the known parts has all keys of `part`. The escapes keep a prefix a prefix.

@@ -15,8 +15,6 @@ pub(crate) struct Mode {
     pub(super) shrinks: bool,
     /// With a ledger, only each key's last value counts. Any failure may then split a transaction, and rows may take detours.
     pub(super) has_ledger: bool,
-    /// Whether a reset comes without a state, so that the changes before it still count.
-    pub(super) has_bare_resets: bool,
     pub(super) max_rows: Option<usize>,
     pub(super) has_dead_letters: bool,
 }
@@ -27,21 +25,16 @@ impl Mode {
         has_parts: true,
         shrinks: false,
         has_ledger: false,
-        has_bare_resets: true,
         max_rows: None,
         has_dead_letters: false,
     };
-    pub(crate) const STATE: Self = Self {
-        has_bare_resets: false,
-        ..Self::PLAIN
-    };
     pub(crate) const WHOLE_STATE: Self = Self {
         has_parts: false,
-        ..Self::STATE
+        ..Self::PLAIN
     };
     pub(crate) const SLOT: Self = Self {
         shrinks: true,
-        ..Self::STATE
+        ..Self::PLAIN
     };
     pub(crate) const INCREMENTAL: Self = Self {
         has_ledger: true,
@@ -109,8 +102,6 @@ pub(crate) struct NextRun {
     pub(crate) cut: Cut,
     /// Further whole groups follow the first one, up to this many rows in all.
     pub(crate) limit: usize,
-    /// Whether a `reset` can only be the first line. A restart that repeats it then repeats no earlier line.
-    pub(crate) ends_before_reset: bool,
     /// Whether `reset` and `ready` come without rows.
     pub(crate) isolates_marks: bool,
     /// Whether a part of a transaction ends with a `commit`. After a timeout, commands get it only with the last part.

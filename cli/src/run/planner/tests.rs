@@ -1,3 +1,5 @@
+use std::mem;
+
 use super::*;
 
 const SUCCESS: Verdict = Verdict::Succeeded { is_slow: false };
@@ -149,6 +151,17 @@ impl Job {
         }
     }
 
+    fn run_refusing(&mut self, refused: usize) {
+        let mut accepted = self.clone();
+        accepted.run(SUCCESS);
+        let input = &accepted.passed[self.passed.len()..];
+        if input.iter().any(|row| refused >> row.nth & 1 == 1) {
+            self.run(Verdict::Failed(Cause::Refused));
+        } else {
+            *self = accepted;
+        }
+    }
+
     /// Plays each sequence of this many outcomes, and then successes.
     fn play(mut self, outcomes: usize, all: &[Row]) {
         if outcomes > 0 && !self.waiting.is_empty() {
@@ -200,6 +213,29 @@ fn any_six_outcomes_lose_no_row() {
                     job.run(Verdict::Failed(Cause::Unknown));
                 }
                 job.play(6, &rows(queue));
+            }
+        }
+    }
+}
+
+#[test]
+fn restarts_after_each_run_change_no_plan() {
+    for max_rows in [None, Some(2), Some(4)] {
+        let mode = Mode::PLAIN.with_flags(max_rows, true);
+        for queue in QUEUES {
+            // Each bit marks a row that the command refuses.
+            for refused in 0..1 << rows(queue).len() {
+                let mut service = Job::new(mode, queue);
+                let mut cron = service.clone();
+                while !service.waiting.is_empty() {
+                    service.run_refusing(refused);
+                    cron.run_refusing(refused);
+                    assert_eq!(cron.passed, service.passed, "{queue} {refused:b}");
+                    let earlier = mem::replace(&mut cron.planner, Planner::new(mode, usize::MAX));
+                    if let Some(search) = earlier.progress() {
+                        cron.planner.resume(search);
+                    }
+                }
             }
         }
     }

@@ -1,0 +1,35 @@
+//! The progress of `run --once` beyond its position.
+//!
+//! Under a rate limit, a start may get only one run. With these facts, the next start continues as a service would.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Midway {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) handled: Option<Handled>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) search: Option<Search>,
+    /// Whether a run has had a reset behind the position, and no run with a reset has succeeded since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) owes_reset: bool,
+}
+
+/// The first lines of the transaction after the position, which need no further run.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Handled {
+    pub(crate) bytes: usize,
+    /// SipHash-1-3 with 128 bits and a key of zeros, in hex. Only lines with this hash are skipped.
+    pub(crate) hash: String,
+}
+
+/// The size of the runs after a refusal.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Search {
+    pub(crate) rows: usize,
+    /// Whether the size also divides the first transaction.
+    pub(crate) splits: bool,
+}
