@@ -139,8 +139,11 @@ async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Resul
         Effect::InLedger
     } else if args.whole_state {
         Effect::Never
-    } else if args.resumes_midway() {
-        Effect::InParts
+    } else if args.may_end_midway() {
+        // A command that waits for `commit` may keep the earlier parts of a transaction only during one start.
+        Effect::InParts {
+            skips_handled: !args.follow.commits,
+        }
     } else {
         Effect::Handled
     };

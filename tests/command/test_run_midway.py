@@ -34,12 +34,23 @@ class MidwayTest(RestartTest):
         self.commit("l")
         for flags in [[], ["--max-rows=3"]]:
             saved = self.position.read_text()
-            starts = [self.start_once("--dead-letters=refused", *flags, script=ONE_REQUEST) for _ in range(24)]
-            self.assertEqual(("".join(keys for keys, _ in starts), starts[-1]), ("abdeghi!l", ("", 0)))
+            received = ""
+            for _ in range(40):
+                keys, status = self.start_once("--dead-letters=refused", *flags, script=ONE_REQUEST)
+                received += keys
+                if status != 75:
+                    break
+            self.assertEqual((received, status), ("abdeghi!l", 0))
             letters = pathlib.Path("refused")
             self.assertEqual([json.loads(line)["key"][-1] for line in letters.read_text().splitlines()], list("cfjk"))
             letters.unlink()
             self.position.write_text(saved)
+
+    def test_a_success_ends_the_stored_search(self):
+        self.commit("abcdefghi", "poison")
+        for _ in range(2):
+            self.assertEqual(self.start_once("--dead-letters=refused", script=ONE_REQUEST), ("", 75))
+        self.assert_starts(["a", "bcdefghi"], "--dead-letters=refused")
 
     def test_a_kill_keeps_the_handled_part(self):
         self.commit("abc")
@@ -49,9 +60,27 @@ class MidwayTest(RestartTest):
 
     def test_commits_repeat_the_whole_transaction(self):
         self.commit("abc")
-        self.assertEqual(self.start_once("--max-rows=2", "--commits"), ("ab!", 75))
+        self.assertEqual(self.start_once("--max-rows=2", "--commits"), ("ab.", 75))
+        self.run_once.says("the next start repeats this transaction")
         self.assertNotIn("version", self.stored())
-        self.assertEqual(self.start_once("--max-rows=2", "--commits", accepted=2), ("ab!c!", 0))
+        self.assertEqual(self.start_once("--max-rows=2", "--commits", accepted=2), ("ab.c.", 0))
+
+    def test_commits_get_no_second_reset(self):
+        self.commit("xy")
+        self.commit("abc")
+        self.migrate()
+        self.assert_starts(["xy.ab.", "ab.c.!"], "--max-rows=2", "--commits", accepted=2)
+
+    def test_commits_skip_no_part_of_other_starts(self):
+        self.commit("abc")
+        self.assertEqual(self.start_once("--max-rows=2"), ("ab", 75))
+        self.assert_starts(["ab.c."], "--max-rows=2", "--commits", accepted=2)
+
+    def test_catching_up_restores_the_old_format(self):
+        self.commit("abc")
+        self.assertEqual(self.start_once("--max-rows=2"), ("ab", 75))
+        self.assertEqual(self.start_once("--max-rows=2", "--prefix=settings/z"), ("", 0))
+        self.assertNotIn("version", self.stored())
 
     def test_other_lines_repeat_the_whole_transaction(self):
         self.commit("abc")
@@ -85,4 +114,4 @@ class MidwayTest(RestartTest):
             self.position.write_text(json.dumps(self.stored() | {"version": 3, "midway": {"owes_reset": True}}))
             if keys:
                 self.commit(keys)
-            self.assert_starts(["ab", "c!"] if keys else ["!"], "--max-rows=2")
+            self.assert_starts(["!", "ab", "c"] if keys else ["!"], "--max-rows=2")

@@ -2,10 +2,11 @@
 
 import json
 import pathlib
+import resource
 
 import httpx
 from processes import KVWATCH, eventually, free_port
-from test_run import RunTest
+from test_run import STEPPED, RunTest
 
 # Accepts as many runs per start as its argument says.
 RATE_LIMITED = 'echo >> runs; [ $(wc -l < runs) -le "$0" ] || exit 75; cat >> received'
@@ -36,13 +37,15 @@ class RestartTest(RunTest):
             connection.executescript(f"BEGIN IMMEDIATE; ALTER TABLE settings ADD note{len(value)}; UPDATE settings SET value = '{value}'; COMMIT")
 
     def start_once(self, *flags, accepted=1, script=RATE_LIMITED):
-        """Returns the keys that the command has accepted, with `!` for a reset, and the status."""
+        """Returns the keys that the command has accepted, with `!` for a reset and `.` for a commit, and the status."""
         received = pathlib.Path("received")
         received.write_text("")
         pathlib.Path("runs").write_text("")
-        status = self.start(KVWATCH, "run", *self.resumable, "--once", *flags, "--", "sh", "-c", script, accepted).wait()
+        self.run_once = self.start(KVWATCH, "run", *self.resumable, "--once", *flags, "--", "sh", "-c", script, accepted)
+        status = self.run_once.wait()
         lines = map(json.loads, received.read_text().splitlines())
-        return "".join(line.get("key", "!").removeprefix("settings/") for line in lines), status
+        keys = (line.get("key", "." if line["type"] == "commit" else "!") for line in lines)
+        return "".join(key.removeprefix("settings/") for key in keys), status
 
     def assert_starts(self, expected, *flags, accepted=1):
         """Each start gets its part, and only the last one catches up."""
@@ -112,7 +115,7 @@ class WaitingResetTest(RestartTest):
         self.kill_with_command(run)
         self.assertEqual(self.start_once(), ("!b!", 0))
 
-    def test_a_refused_row_before_a_reset_is_set_aside(self):
+    def test_sets_aside_a_row_before_a_reset(self):
         self.commit("a", "poison")
         self.migrate()
         self.commit("b")
@@ -214,3 +217,20 @@ class WaitingResetTest(RestartTest):
         eventually(lambda: not pathlib.Path(f"{self.position}-kvwatch-group").exists())
         self.assertEqual(run.terminate(), 0)
         self.assert_starts(["!"])
+
+    def test_a_whole_state_outlasts_a_full_disk(self):
+        server = self.serve(self.file, "--table", "settings")
+        line = [KVWATCH, "run", server.url, "--position", self.position, "--whole-state", "--", "sh", "-c", STEPPED]
+        run = self.start("sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh", *line)
+        self.addCleanup(self.stop, run)
+        self.assertEqual(self.next_input(run), ["reset", "ready"])
+        self.end()
+        self.set("a", 1)
+        self.assertEqual(self.next_input(run), ["reset", "a", "ready"])
+        usual = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.prlimit(run.process.pid, resource.RLIMIT_FSIZE, (0, usual[1]))
+        self.end()
+        run.says("free some space on its disk")
+        resource.prlimit(run.process.pid, resource.RLIMIT_FSIZE, usual)
+        self.set("b", 1)
+        self.assertEqual(self.next_input(run), ["reset", "a", "b", "ready"])

@@ -35,7 +35,7 @@ pub(crate) struct Follow {
     /// End each transaction with a `commit` line
     #[arg(long, help_heading = help::OUTPUT)]
     pub(crate) commits: bool,
-    /// Pass on the changes right after SQLite's ADD COLUMN, without the new column
+    /// Pass on a SQLite file's changes right after ADD COLUMN, without the new column
     ///
     /// By default, a reset replaces them until the triggers are repaired. With a state, the flag has no effect.
     #[arg(long, conflicts_with_all = ["key_columns", "conditions", "columns"], help_heading = help::OUTPUT)]
@@ -116,10 +116,10 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Whether a start continues within a transaction. With `--commits`, a command may keep parts where a reboot loses them.
-    pub(crate) fn resumes_midway(&self) -> bool {
+    /// Whether a start may end after a few runs, with changes left that no state replaces.
+    pub(crate) fn may_end_midway(&self) -> bool {
         let divides_runs = self.max_rows.is_some() || self.dead_letters.is_some();
-        self.once && divides_runs && !self.follow.state && !self.follow.commits
+        self.once && divides_runs && !self.follow.state
     }
 
     /// The value of `--max-delay`. Its default never cancels a given `--settle`.

@@ -6,6 +6,7 @@ mod file;
 mod midway;
 
 use std::io;
+use std::mem;
 use std::path::{Path, PathBuf};
 
 use kvwatch::{Bookmark, Revision, Selector};
@@ -31,7 +32,10 @@ pub(crate) enum Effect {
     /// When their run has succeeded. A full disk postpones the next run.
     Handled,
     /// Like `Handled`, and the file keeps the [`Midway`].
-    InParts,
+    InParts {
+        /// Whether a start continues within a transaction. Otherwise the file keeps only an owed reset.
+        skips_handled: bool,
+    },
     /// Like `Handled`, and the file keeps the stamp of a ledger.
     InLedger,
     /// Never, because each start reads the state. The file keeps a second `run` out. It gives other starts a reset,
@@ -74,7 +78,7 @@ impl Keeper {
         };
         if let Some(Extra::Midway(midway)) = keeper.extra() {
             match effect {
-                Effect::InParts => keeper.midway = midway.clone(),
+                Effect::InParts { .. } => keeper.note_midway(midway.clone()),
                 // Other outputs cannot keep the reset in its place, and get it first.
                 _ if midway.owes_reset => keeper.require_state(),
                 _ => {}
@@ -102,7 +106,13 @@ impl Keeper {
 
     /// Sets the progress beyond each position that is stored from now on.
     pub(crate) fn note_midway(&mut self, midway: Midway) {
-        self.midway = midway;
+        self.midway = match self.effect {
+            Effect::InParts { skips_handled } if skips_handled => midway,
+            _ => Midway {
+                owes_reset: midway.owes_reset,
+                ..Midway::default()
+            },
+        };
     }
 
     pub(crate) fn has_position(&self) -> bool {
@@ -154,7 +164,7 @@ impl Keeper {
             _ if has_waiting => Ok(()),
             // Each run marks its own lines as unfinished.
             Effect::InLedger if checkpoint.progress.unfinished.is_some() => Ok(()),
-            Effect::Handled | Effect::InParts | Effect::InLedger => self.confirm(checkpoint),
+            Effect::Handled | Effect::InParts { .. } | Effect::InLedger => self.confirm(checkpoint),
         }
     }
 
@@ -189,7 +199,7 @@ impl Keeper {
     pub(crate) fn confirm(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
         let stamp = match self.effect {
             Effect::InLedger => self.stamp().map(str::to_owned),
-            Effect::Synced(_) | Effect::Handled | Effect::InParts | Effect::Never => None,
+            Effect::Synced(_) | Effect::Handled | Effect::InParts { .. } | Effect::Never => None,
         };
         let has_older = self
             .file
@@ -224,10 +234,17 @@ impl Keeper {
 
     /// Stores the lines that have taken effect within a transaction, if the file keeps them.
     pub(crate) fn confirm_part(&mut self) -> Result<(), Error> {
-        match (self.effect, self.confirmed(), &self.midway.handled) {
-            (Effect::InParts, Some(confirmed), Some(_)) => self.confirm_up_to(confirmed.revision),
-            _ => Ok(()),
+        let confirmed = self.confirmed().filter(|_| self.midway.handled.is_some());
+        confirmed.map_or(Ok(()), |confirmed| self.confirm_up_to(confirmed.revision))
+    }
+
+    /// Removes a [`Midway`] that no run has removed, because its lines did not come again. No line may wait.
+    pub(crate) fn end_midway(&mut self) -> Result<(), Error> {
+        if mem::take(&mut self.midway) == Midway::default() {
+            return Ok(());
         }
+        self.received()
+            .map_or(Ok(()), |received| self.confirm(received))
     }
 
     fn store(
@@ -238,9 +255,10 @@ impl Keeper {
         let mut extra = stamp.map(Extra::Stamp);
         match self.effect {
             Effect::Never => progress.unfinished = Some(Unfinished::State),
-            Effect::InParts if self.midway != Midway::default() => {
+            Effect::InParts { .. } if self.midway != Midway::default() => {
                 extra = Some(Extra::Midway(self.midway.clone()));
             }
+            // Without a `Midway` in the file, the next start begins with the reset.
             _ if self.midway.owes_reset => progress.unfinished = Some(Unfinished::State),
             _ => {}
         }

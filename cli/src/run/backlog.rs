@@ -62,7 +62,7 @@ pub(super) struct Backlog {
     lines: Lines<Vec<u8>>,
     /// The size of the handled lines at the start of the buffer. All other offsets count from there.
     handled: usize,
-    /// The other lines, except for those of type `commit`.
+    /// The number of waiting lines, except for those of type `commit`.
     rows: usize,
     ending: Lines<Vec<u8>>,
     is_replaced: bool,
@@ -153,7 +153,8 @@ impl Backlog {
 
     /// Removes the first lines if an earlier start has handled exactly these, and others follow.
     fn skip(&mut self, handled: &Handled) {
-        let Some((lines, [_, ..])) = self.lines().split_at_checked(handled.bytes) else {
+        let Some((lines @ [.., b'\n'], [_, ..])) = self.lines().split_at_checked(handled.bytes)
+        else {
             return;
         };
         let mut prefix = Prefix::default();
@@ -254,12 +255,14 @@ impl FollowedWork for Backlog {
     }
 
     fn resume(&mut self, midway: &Midway) -> Result<(), Error> {
-        if let Some(handled) = &midway.handled {
-            self.skip(handled);
-        }
         self.owes_reset = midway.owes_reset;
         if self.owes_reset && self.reset_end == 0 {
+            // The replay has not met the gap again. Behind the changes, the reset could wait for ever.
+            let changes = mem::take(&mut self.lines.out);
             self.reset("an earlier run has not finished its reset", Gap::InHistory)?;
+            self.lines.out.extend(changes);
+        } else if let Some(handled) = &midway.handled {
+            self.skip(handled);
         }
         Ok(())
     }

@@ -106,17 +106,16 @@ impl Planner {
         }
     }
 
-    /// Returns the size of the runs while it is reduced, for a later start.
-    pub(super) fn progress(&self) -> Option<Search> {
-        (self.limit() < self.mode.largest_run()).then_some(Search {
+    /// Returns the search that a later start should continue. After a success, that start may try a full run again.
+    pub(super) fn current_search(&self) -> Option<Search> {
+        matches!(self.state, State::Searching { .. }).then_some(Search {
             rows: self.limit(),
             splits: self.split != Split::No,
         })
     }
 
-    /// Continues with the [progress](Self::progress) of an earlier start.
-    pub(super) fn resume(&mut self, search: Search) {
-        self.limit.lower(search.rows);
+    pub(super) fn resume_search(&mut self, search: Search) {
+        self.search(search.rows);
         if search.splits {
             self.split = Split::AfterFailure;
         }

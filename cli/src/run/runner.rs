@@ -17,6 +17,10 @@ use super::work::{Feed, Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Keeper, Midway, Repeat};
+use crate::terminal::say;
+
+const REPEAT_ADVICE: &str = "the next start repeats this transaction from its first row, because of --commits or --state. \
+    If a rate limit ends each start within it, leave out --once";
 
 pub(super) struct Runner<'a, F> {
     args: &'a Run,
@@ -48,7 +52,7 @@ impl<'a, F: Feed> Runner<'a, F> {
         let mode = mode.with_flags(args.max_rows.map(usize::from), dead_letters.is_some());
         let mut planner = Planner::new(mode, limit);
         if let Some(search) = keeper.borrow().midway().search {
-            planner.resume(search);
+            planner.resume_search(search);
         }
         Ok(Self {
             args,
@@ -68,6 +72,7 @@ impl<'a, F: Feed> Runner<'a, F> {
         }
         while let Some(has_work) = self.launcher.idle(self.feed.wait()).await {
             if !has_work? {
+                self.keeper.borrow_mut().end_midway()?;
                 return Ok(End::CaughtUp);
             }
             // A signal may have arrived while the feed was busy.
@@ -198,8 +203,16 @@ impl<'a, F: Feed> Runner<'a, F> {
 
     fn midway(&mut self) -> Midway {
         Midway {
-            search: self.planner.progress(),
+            search: self.planner.current_search(),
             ..self.feed.work().midway()
+        }
+    }
+
+    fn warn_of_repeated_parts(&mut self) {
+        let is_within_transaction = self.feed.work().midway().handled.is_some();
+        let keeper = self.keeper.borrow();
+        if is_within_transaction && keeper.has_position() && keeper.midway().handled.is_none() {
+            say(REPEAT_ADVICE);
         }
     }
 
@@ -207,6 +220,7 @@ impl<'a, F: Feed> Runner<'a, F> {
         self.probe.note_failure();
         // `--once` goes on only towards a dead letter.
         if self.args.once && (self.args.dead_letters.is_none() || pause != Pause::None) {
+            self.warn_of_repeated_parts();
             return Some(End::Failed(failure));
         }
         self.feed

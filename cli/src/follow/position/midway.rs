@@ -1,6 +1,6 @@
 //! The progress of `run --once` beyond its position.
 //!
-//! Under a rate limit, a start may get only one run. With these facts, the next start continues as a service would.
+//! Under a rate limit, a start may get only one run. With these facts, the next start continues with the run that has failed.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ pub(crate) struct Handled {
     pub(crate) hash: String,
 }
 
-/// The size of the runs after a refusal.
+/// The size of the runs between a refusal and the next success.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Search {

@@ -219,23 +219,26 @@ fn any_six_outcomes_lose_no_row() {
 }
 
 #[test]
-fn restarts_after_each_run_change_no_plan() {
+fn one_run_per_start_gets_past_refused_rows() {
     for max_rows in [None, Some(2), Some(4)] {
         let mode = Mode::PLAIN.with_flags(max_rows, true);
         for queue in QUEUES {
+            let all = rows(queue);
             // Each bit marks a row that the command refuses.
-            for refused in 0..1 << rows(queue).len() {
-                let mut service = Job::new(mode, queue);
-                let mut cron = service.clone();
-                while !service.waiting.is_empty() {
-                    service.run_refusing(refused);
-                    cron.run_refusing(refused);
-                    assert_eq!(cron.passed, service.passed, "{queue} {refused:b}");
-                    let earlier = mem::replace(&mut cron.planner, Planner::new(mode, usize::MAX));
-                    if let Some(search) = earlier.progress() {
-                        cron.planner.resume(search);
+            for refused in 0..1 << all.len() {
+                let mut job = Job::new(mode, queue);
+                // The longest search has the whole queue, its first transaction, a quarter of that, and one row.
+                for _ in 0..4 * all.len() {
+                    if job.waiting.is_empty() {
+                        break;
+                    }
+                    job.run_refusing(refused);
+                    let earlier = mem::replace(&mut job.planner, Planner::new(mode, usize::MAX));
+                    if let Some(search) = earlier.current_search() {
+                        job.planner.resume_search(search);
                     }
                 }
+                assert_eq!(job.passed, all, "{queue} {refused:b}");
             }
         }
     }
