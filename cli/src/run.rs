@@ -142,7 +142,7 @@ async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Resul
     } else if args.may_end_midway() {
         // A command that waits for `commit` may keep the earlier parts of a transaction only during one start.
         Effect::InParts {
-            skips_handled: !args.follow.commits,
+            splits: !args.follow.commits,
         }
     } else {
         Effect::Handled

@@ -5,8 +5,8 @@ import pathlib
 
 from test_run_resets import RestartTest
 
-# Each start gets one request, which is refused if it has poison.
-ONE_REQUEST = "echo >> runs; [ $(wc -l < runs) = 1 ] || exit 75; cat > input; grep -q poison input && exit 65; cat input >> received"
+# Allows as many requests per start as its argument says, and refuses those with poison.
+STRICT = "echo >> runs; [ $(wc -l < runs) -le $0 ] || exit 75; cat > input; grep -q poison input && exit 65; cat input >> received"
 
 
 class MidwayTest(RestartTest):
@@ -36,7 +36,7 @@ class MidwayTest(RestartTest):
             saved = self.position.read_text()
             received = ""
             for _ in range(40):
-                keys, status = self.start_once("--dead-letters=refused", *flags, script=ONE_REQUEST)
+                keys, status = self.start_once("--dead-letters=refused", *flags, script=STRICT)
                 received += keys
                 if status != 75:
                     break
@@ -49,7 +49,7 @@ class MidwayTest(RestartTest):
     def test_a_success_ends_the_stored_search(self):
         self.commit("abcdefghi", "poison")
         for _ in range(2):
-            self.assertEqual(self.start_once("--dead-letters=refused", script=ONE_REQUEST), ("", 75))
+            self.assertEqual(self.start_once("--dead-letters=refused", script=STRICT), ("", 75))
         self.assert_starts(["a", "bcdefghi"], "--dead-letters=refused")
 
     def test_a_kill_keeps_the_handled_part(self):
@@ -70,6 +70,12 @@ class MidwayTest(RestartTest):
         self.commit("abc")
         self.migrate()
         self.assert_starts(["xy.ab.", "ab.c.!"], "--max-rows=2", "--commits", accepted=2)
+
+    def test_commits_keep_the_search_among_transactions(self):
+        self.commit("a", "poison")
+        self.commit("b")
+        starts = [self.start_once("--dead-letters=refused", "--commits", script=STRICT, accepted=2) for _ in range(3)]
+        self.assertEqual(starts, [("", 75), (".", 75), ("b.", 0)])
 
     def test_commits_skip_no_part_of_other_starts(self):
         self.commit("abc")

@@ -116,7 +116,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Whether a start may end after a few runs, with changes left that no state replaces.
+    /// Whether a start may end between the runs of one backlog, so that the position file should keep their progress.
     pub(crate) fn may_end_midway(&self) -> bool {
         let divides_runs = self.max_rows.is_some() || self.dead_letters.is_some();
         self.once && divides_runs && !self.follow.state

@@ -33,8 +33,8 @@ pub(crate) enum Effect {
     Handled,
     /// Like `Handled`, and the file keeps the [`Midway`].
     InParts {
-        /// Whether a start continues within a transaction. Otherwise the file keeps only an owed reset.
-        skips_handled: bool,
+        /// Whether the parts of a transaction may go to different starts.
+        splits: bool,
     },
     /// Like `Handled`, and the file keeps the stamp of a ledger.
     InLedger,
@@ -105,14 +105,14 @@ impl Keeper {
     }
 
     /// Sets the progress beyond each position that is stored from now on.
-    pub(crate) fn note_midway(&mut self, midway: Midway) {
-        self.midway = match self.effect {
-            Effect::InParts { skips_handled } if skips_handled => midway,
-            _ => Midway {
-                owes_reset: midway.owes_reset,
-                ..Midway::default()
-            },
-        };
+    pub(crate) fn note_midway(&mut self, mut midway: Midway) {
+        let splits = matches!(self.effect, Effect::InParts { splits: true });
+        if midway.is_within_transaction() && !splits {
+            // The next start repeats the transaction, beginning with the size of its first run.
+            midway.handled = None;
+            midway.search = self.midway.search;
+        }
+        self.midway = midway;
     }
 
     pub(crate) fn has_position(&self) -> bool {

@@ -166,6 +166,14 @@ impl Backlog {
         }
     }
 
+    fn prepend_reset(&mut self) -> Result<(), Error> {
+        debug_assert!(self.handled == 0 && self.reset_end == 0);
+        let changes = mem::take(&mut self.lines.out);
+        self.reset("an earlier run has not finished its reset", Gap::InHistory)?;
+        self.lines.out.extend(changes);
+        Ok(())
+    }
+
     /// Notes the reset or state that ends the lines.
     fn note_reset(&mut self, reason: &str, is_break: bool) {
         report_reset(reason);
@@ -258,9 +266,7 @@ impl FollowedWork for Backlog {
         self.owes_reset = midway.owes_reset;
         if self.owes_reset && self.reset_end == 0 {
             // The replay has not met the gap again. Behind the changes, the reset could wait for ever.
-            let changes = mem::take(&mut self.lines.out);
-            self.reset("an earlier run has not finished its reset", Gap::InHistory)?;
-            self.lines.out.extend(changes);
+            self.prepend_reset()?;
         } else if let Some(handled) = &midway.handled {
             self.skip(handled);
         }

@@ -1,6 +1,6 @@
 //! The progress of `run --once` beyond its position.
 //!
-//! Under a rate limit, a start may get only one run. With these facts, the next start continues with the run that has failed.
+//! Under a rate limit, a start may get only one run. With these facts, the next start still makes progress.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,12 @@ pub(crate) struct Midway {
     /// Whether a run has had a reset behind the position, and no run with a reset has succeeded since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) owes_reset: bool,
+}
+
+impl Midway {
+    pub(super) fn is_within_transaction(&self) -> bool {
+        self.handled.is_some() || self.search.is_some_and(|search| search.splits)
+    }
 }
 
 /// The first lines of the transaction after the position, which need no further run.
