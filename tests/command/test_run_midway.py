@@ -71,11 +71,11 @@ class MidwayTest(RestartTest):
         self.migrate()
         self.assert_starts(["xy.ab.", "ab.c.!"], "--max-rows=2", "--commits", accepted=2)
 
-    def test_commits_keep_the_search_among_transactions(self):
+    def test_commits_store_no_search(self):
         self.commit("a", "poison")
         self.commit("b")
-        starts = [self.start_once("--dead-letters=refused", "--commits", script=STRICT, accepted=2) for _ in range(3)]
-        self.assertEqual(starts, [("", 75), (".", 75), ("b.", 0)])
+        self.assertEqual(self.start_once("--dead-letters=refused", "--commits", script=STRICT), ("", 75))
+        self.assertNotIn("version", self.stored())
 
     def test_commits_skip_no_part_of_other_starts(self):
         self.commit("abc")

@@ -105,14 +105,15 @@ impl Keeper {
     }
 
     /// Sets the progress beyond each position that is stored from now on.
-    pub(crate) fn note_midway(&mut self, mut midway: Midway) {
-        let splits = matches!(self.effect, Effect::InParts { splits: true });
-        if midway.is_within_transaction() && !splits {
-            // The next start repeats the transaction, beginning with the size of its first run.
-            midway.handled = None;
-            midway.search = self.midway.search;
-        }
-        self.midway = midway;
+    pub(crate) fn note_midway(&mut self, midway: Midway) {
+        self.midway = match self.effect {
+            Effect::InParts { splits: true } => midway,
+            // A search's small size would apply to the repeated parts too, so that they might never fit into a start.
+            _ => Midway {
+                owes_reset: midway.owes_reset,
+                ..Midway::default()
+            },
+        };
     }
 
     pub(crate) fn has_position(&self) -> bool {

@@ -16,12 +16,6 @@ pub(crate) struct Midway {
     pub(crate) owes_reset: bool,
 }
 
-impl Midway {
-    pub(super) fn is_within_transaction(&self) -> bool {
-        self.handled.is_some() || self.search.is_some_and(|search| search.splits)
-    }
-}
-
 /// The first lines of the transaction after the position, which need no further run.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
