@@ -311,3 +311,56 @@ impl Output for Backlog {
         Ok(Intake::Accepted)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::Command;
+
+    const FIRST: &str = "{\"type\":\"delete\",\"revision\":\"1\",\"key\":\"a\"}\n";
+    const SECOND: &str = "{\"type\":\"delete\",\"revision\":\"1\",\"key\":\"b\"}\n";
+
+    /// Returns a backlog of two rows, after a start that claims to have handled this many bytes.
+    fn resumed(bytes: usize) -> Backlog {
+        let words = ["kvwatch", "run", "app.db", "--once", "--", "true"];
+        let Command::Run(args) = Command::parse_from(words) else {
+            unreachable!("the words name `run`");
+        };
+        let mut backlog = Backlog::new(&args);
+        backlog.lines.out = [FIRST, SECOND].concat().into_bytes();
+        backlog.rows = 2;
+        let mut prefix = Prefix::default();
+        prefix.extend(&backlog.lines()[..bytes]);
+        let midway = Midway {
+            handled: prefix.describe(),
+            ..Midway::default()
+        };
+        backlog.resume(&midway).unwrap();
+        backlog
+    }
+
+    #[test]
+    fn skips_only_whole_lines_that_others_follow() {
+        for bytes in 0..=FIRST.len() + SECOND.len() {
+            let expected = if bytes == FIRST.len() {
+                vec![SECOND]
+            } else {
+                vec![FIRST, SECOND]
+            };
+            let backlog = resumed(bytes);
+            assert_eq!(backlog.lines(), expected.concat().as_bytes(), "{bytes}");
+            assert_eq!(backlog.rows(), expected.len(), "{bytes}");
+        }
+    }
+
+    #[test]
+    fn a_later_restore_voids_the_handled_lines() {
+        let mut backlog = resumed(FIRST.len());
+        backlog.reset("a migration", Gap::InHistory).unwrap();
+        assert!(backlog.midway().handled.is_some());
+        backlog.reset("a restore", Gap::BeforeHub).unwrap();
+        assert!(backlog.midway().handled.is_none());
+    }
+}
