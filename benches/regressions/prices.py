@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from figures import CPU, DATABASE_CPU, DELAY, MEMORY, READ, Figure
+from figures import Figure
 
 
 @dataclass(frozen=True)
@@ -17,71 +17,7 @@ class Price:
     reason: str
 
 
-PRICES = [
-    Price(
-        release="6f0d603b",
-        parts="serve",
-        steps=("moved parent",),
-        figures=(DELAY, CPU, MEMORY),
-        reason="children move with their parent's group, so that a new parent resets nobody",
-    ),
-    Price(
-        release="6f0d603b",
-        parts="serve",
-        steps=("start", "restart", "outage"),
-        figures=(DELAY, CPU),
-        reason="a load indexes each child and lists it in its groups, so that a new parent resets nobody",
-    ),
-    Price(
-        release="6f0d603b",
-        parts="serve",
-        steps=("migration", "outage", "many commits", "bulk update", "late link"),
-        figures=(MEMORY,),
-        reason="a child's change is published in its groups too, and the next step begins with that memory",
-    ),
-    Price(
-        release="118482cb",
-        parts="serve",
-        steps=("migration",),
-        figures=(MEMORY,),
-        reason="a large difference is published as changes, so that clients without a state get it too",
-    ),
-    Price(
-        release="118482cb",
-        parts="serve",
-        steps=("outage",),
-        figures=(MEMORY,),
-        reason="the step begins with the memory of the migration before it",
-    ),
-    Price(
-        release="118482cb",
-        parts="postgres-slot-serve",
-        steps=("migration",),
-        figures=(CPU,),
-        reason="a large difference is published as changes, so that clients without a state get it too",
-    ),
-    Price(
-        release="118482cb",
-        parts="postgres-slot-serve",
-        steps=("many commits",),
-        figures=(MEMORY,),
-        reason="a backlog no longer waits for the checks, so the rules can fall behind it and catch up by one difference",
-    ),
-    Price(
-        release="118482cb",
-        parts="refill",
-        steps=("refill",),
-        figures=(READ, DATABASE_CPU),
-        reason="the slot stays, so that no other table is read, and its stream has the refill too",
-    ),
-    Price(
-        release="118482cb",
-        parts="backfill",
-        steps=("backfill",),
-        figures=(DATABASE_CPU,),
-        reason="the server decodes the start of the backlog, so that a small migration can keep its slot",
-    ),
-]
+PRICES: list[Price] = []
 
 
 def accepted_reason(commit: str, part: str, step: str, figure: Figure) -> str:

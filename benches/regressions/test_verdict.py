@@ -2,6 +2,7 @@
 
 import pytest
 from figures import CPU, FAILED, FIGURES, READ, Measurement
+from prices import Price
 from report import report
 from verdict import Comparison
 
@@ -62,7 +63,8 @@ def test_one_bad_round_before_excuses_nothing(bad):
     assert worse([day({CPU: 1}), day({CPU: 1}), bad], [day({CPU: 3})] * 3) == [(STEP, CPU)]
 
 
-def test_a_price_covers_only_its_release():
+def test_a_price_covers_only_its_release(monkeypatch):
+    monkeypatch.setattr("prices.PRICES", [Price("6f0d603b", "serve", (STEP,), (CPU,), "a reason")])
     days = [day()], [day({CPU: 1, READ: 9})]
     assert worse(*days, commit="6f0d603b") == [(STEP, READ)]
     assert worse(*days, commit="118482cb") == [(STEP, CPU), (STEP, READ)]
