@@ -37,3 +37,8 @@ mod release_5e8d4c98;
 #[path = "../162b1c42/api.rs"]
 #[rustfmt::skip]
 mod release_162b1c42;
+
+#[allow(warnings, clippy::all, clippy::pedantic, clippy::restriction)]
+#[path = "../9cf17826/api.rs"]
+#[rustfmt::skip]
+mod release_9cf17826;

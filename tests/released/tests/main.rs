@@ -63,6 +63,11 @@ const EIGHTH: Release = Release {
     binary: env!("CARGO_BIN_EXE_released-162b1c42"),
 };
 
+const NINTH: Release = Release {
+    directory: "9cf17826",
+    binary: env!("CARGO_BIN_EXE_released-9cf17826"),
+};
+
 /// The frozen programs and data of a release.
 struct Release {
     directory: &'static str,

@@ -1,7 +1,7 @@
 //! Programs that end by themselves. What they print is in the folder `output`.
 
 use crate::cluster::Cluster;
-use crate::{EIGHTH, FIFTH, FIRST, FOURTH, Release, SECOND, SEVENTH, SIXTH, THIRD};
+use crate::{EIGHTH, FIFTH, FIRST, FOURTH, NINTH, Release, SECOND, SEVENTH, SIXTH, THIRD};
 
 /// Compares what a program prints with what it printed at its release. There, `*` at the end of a line
 /// stands for a message to people, which may change.
@@ -65,6 +65,10 @@ prints_the_same! {
     EIGHTH: drafts_and_node node_health
 }
 
+prints_the_same! {
+    NINTH: rollbacks cluster_node incomplete_rows unix_url
+}
+
 #[test]
 fn added_column() {
     let data = SIXTH.data();
@@ -98,6 +102,11 @@ mod postgres {
     #[test]
     fn loaded_slot() {
         super::check_with_cluster(&crate::EIGHTH, "loaded_slot");
+    }
+
+    #[test]
+    fn table_load() {
+        super::check_with_cluster(&crate::NINTH, "table_load");
     }
 }
 
