@@ -26,5 +26,7 @@ mod release_5e8d4c98;
 mod release_6944def;
 #[path = "../6f0d603b/command/main.rs"]
 mod release_6f0d603b;
+#[path = "../9cf17826/command/main.rs"]
+mod release_9cf17826;
 #[path = "../a40403bd/command/main.rs"]
 mod release_a40403bd;
