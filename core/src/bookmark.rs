@@ -13,9 +13,11 @@ pub use lineage::{Lineage, LineageError};
 
 /// The position from which a consumer resumes: a revision and the epoch that it belongs to.
 ///
-/// Get one from [`Watcher::bookmark`](crate::Watcher::bookmark),
-/// [`Event::bookmark`](crate::Event::bookmark) or the view of a mirror. Store it with the consumer's
-/// own state, as text or as two numbers. After a restart, pass it to
+/// **Save [`Watcher::bookmark`](crate::Watcher::bookmark), and not the bookmark of an event.** The latter covers the
+/// event's whole transaction, so a consumer that stops within that transaction skips the rest in silence.
+///
+/// Receive a batch, apply it, and then save the watcher's bookmark with the consumer's
+/// own state, as text or as two numbers. The view of a mirror has a bookmark too. After a restart, pass it to
 /// [`WatchOptions::after`](crate::WatchOptions::after), which delivers everything above its revision.
 ///
 /// If the store was replaced or rolled back in the meantime, its revisions refer to different commits.
@@ -31,7 +33,9 @@ pub use lineage::{Lineage, LineageError};
 /// let (mut publisher, hub) = Builder::new().epoch(CLUSTER).spawn()?;
 /// let mut watcher = hub.watch(Selector::all())?;
 /// publisher.publish(Change::put("a", "1"))?;
-/// watcher.recv()?;
+/// for event in watcher.recv_batch()?.iter() {
+///     println!("{event:?}");
+/// }
 /// let bookmark = watcher.bookmark();
 /// assert_eq!((bookmark.epoch, bookmark.revision), (CLUSTER, 1));
 ///

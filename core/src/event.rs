@@ -137,19 +137,23 @@ impl Event {
         self.as_ref().revision()
     }
 
-    /// The position after this event's transaction, from which another watch can resume. The
-    /// transaction may have more events. Unlike this method,
-    /// [`Watcher::bookmark`](crate::Watcher::bookmark) advances only after all of them were delivered.
+    /// The position after this event's *whole* transaction.
+    ///
+    /// **Do not save it after each event.** If the consumer stops within a transaction, a resume from here skips the rest
+    /// of it, without a lag. Save [`Watcher::bookmark`](crate::Watcher::bookmark), which advances only after the
+    /// transaction's last event. Use this method to wait for a revision, or to label an event.
     ///
     /// ```
-    /// # use kvwatch_core::{Builder, Change, WatchOptions};
+    /// # use kvwatch_core::{Builder, Change, Selector, WatchOptions};
     /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// # let mut watcher = hub.watch("a")?;
-    /// publisher.publish(Change::put("a", "1"))?;
-    /// publisher.publish(Change::put("a", "2"))?;
+    /// # let mut watcher = hub.watch(Selector::all())?;
+    /// publisher.publish_transaction([Change::put("a", "1"), Change::put("b", "1")])?;
     /// let first = watcher.recv()?;
-    /// let mut again = hub.watch_with("a", WatchOptions::new().after(first.bookmark()))?;
-    /// assert_eq!(again.recv()?.value().unwrap(), "2");
+    /// assert_eq!(first.bookmark().revision, 1); // It already covers `b`.
+    ///
+    /// let safe = watcher.bookmark();
+    /// let mut resumed = hub.watch_with(Selector::all(), WatchOptions::new().after(safe))?;
+    /// assert_eq!(resumed.recv_batch()?.len(), 2);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
@@ -294,7 +298,7 @@ impl<'a> EventRef<'a> {
         self.record.revision
     }
 
-    /// The position after this event's transaction: see [`Event::bookmark`].
+    /// The position after this event's *whole* transaction. **Do not save it after each event:** see [`Event::bookmark`].
     #[must_use]
     pub fn bookmark(&self) -> Bookmark {
         Bookmark {
