@@ -36,6 +36,13 @@ pub enum EndReason {
     /// Everything published was delivered first. Read the store again, and watch the hub of its new
     /// engine.
     SourceReset,
+    /// The publisher was shut down or dropped before it published the store's last commit, because that publish was
+    /// cancelled or refused. Everything published was delivered first, but the store has more. Bookmarks stay before
+    /// that commit: resume from a log or another node, or read the store again.
+    ///
+    /// The engine can know this only if the store numbers the revisions, as with
+    /// [`publish_transactions`](crate::Publisher::publish_transactions) and [`Draft::at`](crate::Draft::at).
+    Unpublished,
 }
 
 impl EndReason {
@@ -59,7 +66,7 @@ impl EndReason {
     pub(crate) fn follows_everything(self) -> bool {
         matches!(
             self,
-            Self::ShutDown | Self::PublisherPanicked | Self::SourceReset
+            Self::ShutDown | Self::PublisherPanicked | Self::SourceReset | Self::Unpublished
         )
     }
 }
@@ -73,6 +80,7 @@ impl fmt::Display for EndReason {
             Self::Failed => "the dispatcher failed",
             Self::PublisherPanicked => "the publisher's thread panicked",
             Self::SourceReset => "the store was put back to another state",
+            Self::Unpublished => "the publisher ended before it published the store's last commit",
         })
     }
 }
@@ -93,6 +101,7 @@ impl End {
             EndReason::Failed => 4,
             EndReason::PublisherPanicked => 5,
             EndReason::SourceReset => 6,
+            EndReason::Unpublished => 7,
         })
     }
 
@@ -104,6 +113,7 @@ impl End {
             4 => Some(EndReason::Failed),
             5 => Some(EndReason::PublisherPanicked),
             6 => Some(EndReason::SourceReset),
+            7 => Some(EndReason::Unpublished),
             _ => None,
         }
     }

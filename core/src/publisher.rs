@@ -71,6 +71,9 @@ pub use permit::{Permit, ReserveError};
 /// [`close`](Self::close) does the same and waits for it. Once the dispatcher has stopped,
 /// publishing fails with [`Closed`](crate::PublishErrorKind::Closed).
 ///
+/// If the publish of a store's own revision was cancelled or refused, and that revision is still unpublished,
+/// watchers end with [`EndReason::Unpublished`] instead.
+///
 /// # Multiple writers
 ///
 /// A store with several writers publishes under its commit lock, once the change is readable. Each engine
@@ -115,7 +118,7 @@ impl Drop for Publisher {
             engine.scheduler.close(if thread::panicking() {
                 EndReason::PublisherPanicked
             } else {
-                EndReason::ShutDown
+                self.sender.shutdown_reason()
             });
         }
     }

@@ -43,6 +43,7 @@ mod tasks;
 mod threads;
 mod tokio;
 mod tower;
+mod unpublished;
 mod visible;
 mod volume;
 mod waiting;

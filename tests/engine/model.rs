@@ -3,7 +3,7 @@
 //! proptest shrinks a failing schedule and prints it as Rust values, ready for a test of its own.
 
 use kvwatch::{Change, Filter, PrevValue};
-use kvwatch_tests::model::{Model, Op, ReceiveMode, WatchSpec};
+use kvwatch_tests::model::{Cancelled, Model, Op, ReceiveMode, WatchSpec};
 use kvwatch_tests::selector::NaiveSelector;
 use proptest::prelude::*;
 
@@ -96,6 +96,10 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
+fn cancelled() -> impl Strategy<Value = Cancelled> {
+    (1..4_u64, 0..4_u64).prop_map(|(revisions, retried)| Cancelled { revisions, retried })
+}
+
 /// `PROPTEST_CASES` raises the number of cases.
 fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
@@ -113,12 +117,16 @@ proptest! {
     fn engine_and_model_agree_on_random_schedules(
         history in prop_oneof![Just(0_usize), 1..20_usize, Just(10_000)],
         ops in prop::collection::vec(op(), 1..80),
+        cancelled in prop::option::of(cancelled()),
     ) {
         let mut model = Model::new(history);
         for op in ops {
             if let Err(difference) = model.step(op.clone()) {
                 prop_assert!(false, "at {op:?}: {difference}");
             }
+        }
+        if let Some(Err(difference)) = cancelled.map(|cancelled| model.stop(cancelled)) {
+            prop_assert!(false, "at {cancelled:?}: {difference}");
         }
         if let Err(difference) = model.finish() {
             prop_assert!(false, "at the end: {difference}");

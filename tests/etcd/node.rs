@@ -202,6 +202,20 @@ async fn slow_client_has_the_whole_grace_period() {
 }
 
 #[tokio::test]
+async fn unpublished_commit_is_an_ordinary_shutdown() {
+    let mut node = Node::start().await;
+    let stream = watch(&node.client.with_leader(), request("k", true)).await;
+    node.flood();
+    let entry = [(21, [put("k")])];
+    drop(node.publisher.publish_transactions_async(entry));
+    node.publisher.close(HANG).unwrap();
+    node.etcd.set_has_leader(false);
+    let events = (1..=20).map(|revision| ("event", revision));
+    assert_eq!(rest(stream).await, Vec::from_iter(events));
+    assert_eq!(node.serving.await.unwrap().unwrap(), 0);
+}
+
+#[tokio::test]
 async fn stop_counts_the_clients_that_it_cuts() {
     let mut node = Node::with_grace(Duration::from_millis(50)).await;
     let _unread = watch(&node.client, request("k", false)).await;

@@ -16,9 +16,9 @@ use kvwatch::{
 use self::history::ModelHistory;
 use crate::HANG;
 use crate::checker::{Complete, check};
-use crate::lost;
 use crate::record::{Item, Log, Trace};
 use crate::selector::{NaiveSelector, passes};
+use crate::{lost, put};
 
 /// One step of a schedule.
 #[derive(Clone, Debug)]
@@ -41,6 +41,15 @@ pub enum Op {
     Lost(u64),
     /// Publish these changes as a jump of the store's state over this many revisions.
     Resync(u64, Vec<Change>),
+}
+
+/// A publish that is cancelled right before the shutdown.
+#[derive(Clone, Copy, Debug)]
+pub struct Cancelled {
+    /// The number of its revisions.
+    pub revisions: u64,
+    /// How many of them the store publishes again.
+    pub retried: u64,
 }
 
 /// The parameters of a watch.
@@ -174,6 +183,41 @@ impl Model {
             Op::Lost(count) => self.lose(count),
             Op::Resync(count, changes) => self.resync(count, changes),
         }
+    }
+
+    /// Cancels a publish, and shuts the engine down before the watchers have received their events.
+    ///
+    /// # Errors
+    /// The difference.
+    pub fn stop(&mut self, cancelled: Cancelled) -> Result<(), String> {
+        let committed = self.last + cancelled.revisions;
+        let entries = (self.last + 1..=committed).map(|revision| (revision, vec![put("a")]));
+        let mut entries = Vec::from_iter(entries);
+        drop(self.publisher.publish_transactions_async(entries.clone()));
+        entries.truncate(cancelled.retried as usize);
+        if !entries.is_empty() {
+            self.publish(entries, false)?;
+        }
+        self.publisher.close(HANG).map_err(|e| e.to_string())?;
+        let reason = if self.last < committed {
+            EndReason::Unpublished
+        } else {
+            EndReason::ShutDown
+        };
+        for which in 0..self.watching.len() {
+            self.watching[which].ended.get_or_insert(reason);
+            while self.receive(which, ReceiveMode::Try)? {}
+            let watching = &self.watching[which];
+            let progress = watching.watcher.progress();
+            let is_exact = progress == self.last.max(watching.trace.start - 1);
+            if watching.ended != Some(EndReason::Overflow) && !is_exact {
+                return Err(format!("it ends at {} with progress {progress}", self.last));
+            }
+        }
+        if self.hub.end_reason() != Some(reason) {
+            return Err(format!("the engine has not ended with {reason:?}"));
+        }
+        Ok(())
     }
 
     /// Receives all remaining events, and shuts the engine down.

@@ -191,7 +191,8 @@ impl Sink {
         }
     }
 
-    /// The async version of [`apply`](Self::apply). If the future is dropped, watchers get a lag for its revisions.
+    /// The async version of [`apply`](Self::apply). If the future is dropped, nothing is published. Watchers get a lag if
+    /// a later update skips its revisions.
     ///
     /// ```
     /// # use kvwatch::source::{Sink, Update};
@@ -468,6 +469,10 @@ fn done<T, I>(published: Result<T, PublishError<I>>) -> Result<(), PublishErrorK
 /// The publisher is dropped afterwards, so a watcher that ends finds the final status.
 impl Drop for Sink {
     fn drop(&mut self) {
+        // Closing a source may cancel its publish. That is no loss to report: the store outlives the source anyway.
+        if let Some(publisher) = &mut self.publisher {
+            publisher.forget_commits();
+        }
         let status = self.source.status();
         if !status.has_ended() {
             let error = match status {

@@ -102,7 +102,7 @@ impl Chunk {
     }
 
     /// The revisions as they were handed in.
-    pub(crate) fn revisions(&self) -> impl Iterator<Item = Revision> {
+    pub(crate) fn revisions(&self) -> impl DoubleEndedIterator<Item = Revision> {
         self.entries.iter().map(|entry| entry.0)
     }
 

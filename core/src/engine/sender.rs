@@ -53,9 +53,12 @@ pub(crate) struct Sender {
     last: Revision,
     /// Whether the replay source keeps two changes of a key in one transaction.
     keeps_every_change: bool,
-    /// Revisions of the store's own, above `last`, whose publish was refused or cancelled. The store may
-    /// go on without them.
+    /// Store revisions above `last` whose publish was refused or cancelled, or whose draft was dropped. A publish
+    /// that skips one of them reports a lag.
     unpublished: BTreeSet<Revision>,
+    /// The highest revision whose publish was refused or cancelled. A store publishes after its commit, so it has
+    /// this revision. A draft that was dropped before its publish proves no commit, and does not count.
+    committed: Revision,
     /// There is room for at least this, which only this sender uses up.
     room: Capacity,
     scheduling: PublisherState,
@@ -72,6 +75,7 @@ impl Sender {
             last: engine.pipeline().revisions.claimed(),
             keeps_every_change: keeps_every_change.unwrap_or(true),
             unpublished: BTreeSet::new(),
+            committed: 0,
             engine,
             room: Capacity::default(),
             scheduling: PublisherState::new(),
@@ -252,6 +256,15 @@ impl Sender {
             .pipeline()
             .ended()
             .or_else(|| self.engine.pipeline().closing())
+    }
+
+    /// The reason with which a shutdown ends the watchers.
+    pub(crate) fn shutdown_reason(&self) -> EndReason {
+        if self.committed > self.last {
+            EndReason::Unpublished
+        } else {
+            EndReason::ShutDown
+        }
     }
 
     /// Ends the engine after everything published. From now on every publish fails.

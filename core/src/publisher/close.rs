@@ -35,6 +35,8 @@ impl Publisher {
     /// remaining events. Unless the dispatcher has a thread of its own, or inline dispatch is off, the calling thread
     /// dispatches, and the timeout does not interrupt it. Every later publish fails with [`Closed`](crate::PublishErrorKind::Closed).
     ///
+    /// After a cancelled or refused publish, watchers may end with [`EndReason::Unpublished`]. The call succeeds then too.
+    ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, EndReason, RecvError};
     /// # use std::time::Duration;
@@ -51,7 +53,7 @@ impl Publisher {
     /// [`Timeout`](WaitError::Timeout): the shutdown continues in the background. Call this again to wait longer.
     /// [`Closed`](WaitError::Closed): the dispatcher had already stopped.
     pub fn close(&mut self, timeout: Duration) -> Result<(), WaitError> {
-        self.end(EndReason::ShutDown, timeout)
+        self.end(self.sender.shutdown_reason(), timeout)
     }
 
     /// Ends the engine after everything published, and waits until it has ended.

@@ -32,7 +32,7 @@ use crate::sync::trace::emit;
 /// ```
 ///
 /// **End each transaction with [`publish`](Self::publish) or [`rollback`](Self::rollback).** Dropping a draft discards its unpublished changes, and logs a warning.
-/// Revisions from `at` then count as [refused](Publisher::publish_transactions), so the store cannot skip them in silence.
+/// The store may have committed the revisions from `at`, so a later publish that [skips them](Publisher::publish_transactions) causes a lag or fails.
 /// A leaked draft reports nothing.
 #[must_use = "a draft publishes nothing until you call `publish`"]
 pub struct Draft<'a> {
@@ -43,6 +43,8 @@ pub struct Draft<'a> {
     unnamed: Option<Revision>,
     /// Whether the revisions increase. Otherwise a revision names no single transaction, and `publish` refuses them all.
     is_ordered: bool,
+    /// The last transaction for which `publish_async` was called, or 0. The store has committed up to there.
+    committed: Revision,
 }
 
 /// # Publishing borrowed keys and values
@@ -69,6 +71,7 @@ impl Publisher {
             current: None,
             unnamed: None,
             is_ordered: true,
+            committed: 0,
         }
     }
 }
@@ -161,6 +164,11 @@ impl Draft<'_> {
             return false;
         };
         self.unnamed.take_if(|unnamed| *unnamed == revision);
+        if revision == self.committed {
+            // A new attempt under this revision is not committed until its own publish.
+            let earlier = drafted.revisions().rfind(|other| *other < revision);
+            self.committed = earlier.unwrap_or(0);
+        }
         drafted.remove(revision)
     }
 
@@ -180,6 +188,7 @@ impl Draft<'_> {
     /// The async version of [`publish`](Self::publish).
     ///
     /// Cancel safe: if the future is dropped before it completes, nothing is published, and the draft keeps its changes.
+    /// Unless you retry or roll them back, a shutdown then ends the watchers with [`Unpublished`](crate::EndReason::Unpublished).
     ///
     /// ```
     /// # use kvwatch_core::Builder;
@@ -192,10 +201,16 @@ impl Draft<'_> {
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
-    pub async fn publish_async(&mut self) -> Result<Revision, PublishError<Entries>> {
-        // If the engine has stopped, the send reports that, and returns the changes.
-        let _ = self.publisher.room().await;
-        self.send(WaitPolicy::Awaited)
+    pub fn publish_async(
+        &mut self,
+    ) -> impl Future<Output = Result<Revision, PublishError<Entries>>> {
+        // `select!` may drop the future before its first poll.
+        self.committed = self.publisher.drafted.last_revision().unwrap_or(0);
+        async move {
+            // If the engine has stopped, the send reports that, and returns the changes.
+            let _ = self.publisher.room().await;
+            self.send(WaitPolicy::Awaited)
+        }
     }
 
     #[inline]
@@ -205,6 +220,7 @@ impl Draft<'_> {
         } = &mut *self.publisher;
         self.unnamed = None;
         self.is_ordered = true;
+        self.committed = 0;
         let sent = if self.current.take().is_some() {
             sender.send_entries(drafted, wait)
         } else {
@@ -219,7 +235,13 @@ impl Draft<'_> {
             sender, drafted, ..
         } = &mut *self.publisher;
         if self.current.is_some() {
-            sender.note_unpublished(drafted.revisions());
+            for revision in drafted.revisions() {
+                if revision <= self.committed {
+                    sender.note_unpublished([revision].into_iter());
+                } else {
+                    sender.note_in_doubt(revision);
+                }
+            }
         }
         let changes = drafted.records.len();
         drafted.clear();

@@ -31,6 +31,12 @@ impl Publisher {
         self.sender.note_unpublished(revisions.into_iter());
     }
 
+    /// Lets the shutdown end with [`EndReason::ShutDown`] even after a cancelled or refused publish. Sources need this.
+    #[doc(hidden)]
+    pub fn forget_commits(&mut self) {
+        self.sender.forget_commits();
+    }
+
     /// Like [`reset`](Self::reset), but returns without waiting. [`Hub::ended`](crate::Hub::ended) awaits the end.
     #[doc(hidden)]
     pub fn start_reset(self) {

@@ -20,13 +20,12 @@ use crate::sync::unwind::catch_panic;
 /// publisher runs for as long as they do, up to 128 events. [`poll_reserve`](Self::poll_reserve) never yields.
 ///
 /// A task that waits between its publishes rarely yields. The engine recognizes it by the watchers that have run
-/// meanwhile, or, with the feature `tokio`, by its worker. In doubt it yields, so a store that may be cancelled should
-/// [reserve](Self::reserve_async) before it commits.
+/// meanwhile, or, with the feature `tokio`, by its worker. In doubt it yields.
 ///
-/// A publish takes effect in the final poll of its future. Dropping the future earlier publishes
-/// nothing and drops the changes. To keep them, [reserve](Self::reserve_async) capacity first. If a
-/// dropped future held store-assigned revisions and the store skips them, the next publish reports them
-/// as [lost](Self::lost).
+/// **A store should [reserve](Self::reserve_async), commit, and then publish through the permit.** A publish takes effect
+/// in the final poll of its future. Dropping the future earlier, as `select!` does, publishes nothing and drops the changes.
+/// If the engine numbers the revisions, no watcher learns of that loss. If the store numbers them, a publish that skips them
+/// reports them as [lost](Self::lost), and a shutdown ends the watchers with [`EndReason::Unpublished`].
 impl Publisher {
     /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.
     ///
@@ -191,7 +190,7 @@ impl Publisher {
     /// # Errors
     /// [`Closed`](WaitError::Closed) if the dispatcher had stopped for another reason.
     pub fn close_async(&mut self) -> impl Future<Output = Result<(), WaitError>> + Send + use<> {
-        self.end_async(EndReason::ShutDown)
+        self.end_async(self.sender.shutdown_reason())
     }
 
     /// The async version of [`reset`](Self::reset), without a timeout. The reset begins with this call,

@@ -478,7 +478,8 @@ impl Stream {
 /// The protocol's name for the end of a hub.
 pub(super) fn name_of(reason: EndReason) -> &'static str {
     match reason {
-        EndReason::ShutDown | EndReason::Closed => "shutdown",
+        // After `Unpublished`, a client resumes as after any shutdown, and so gets the missing commit.
+        EndReason::ShutDown | EndReason::Closed | EndReason::Unpublished => "shutdown",
         EndReason::SourceReset => "source_reset",
         _ => "failed",
     }

@@ -291,6 +291,19 @@ async fn heartbeats_and_progress_pass_other_keys() {
 }
 
 #[tokio::test]
+async fn unpublished_commit_is_an_ordinary_shutdown() {
+    let mut store = Store::new();
+    let router = store.feed().public();
+    let mut events = Events::open(&router, "").await;
+    store.put("a", "1");
+    let entry = [(2, [kvwatch::Change::delete("a")])];
+    drop(store.publisher.publish_transactions_async(entry));
+    store.publisher.close(HANG).unwrap();
+    let expected = ["hello#1-0", "changes#1-1", "progress#1-1", "end"];
+    assert_eq!(events.expect(&expected).await["reason"], "shutdown");
+}
+
+#[tokio::test]
 async fn ends_after_the_last_change_of_its_hub() {
     let mut store = Store::new();
     let router = store.feed().public();

@@ -155,14 +155,28 @@ impl Sender {
         chunk
     }
 
-    /// Notes revisions that were to be published, and were not.
+    /// Notes committed revisions whose publish was refused or cancelled.
     pub(crate) fn note_unpublished(&mut self, revisions: impl Iterator<Item = Revision>) {
-        // After the end nothing is published any more.
-        if self.stopped().is_none() {
-            let valid = self.last + 1..=MAX_REVISION;
-            self.unpublished
-                .extend(revisions.filter(|it| valid.contains(it)));
+        for revision in revisions {
+            if self.note_in_doubt(revision) {
+                self.committed = self.committed.max(revision);
+            }
         }
+    }
+
+    /// Notes an unpublished revision that the store may have committed. Returns `false` if it cannot be published anyway.
+    pub(crate) fn note_in_doubt(&mut self, revision: Revision) -> bool {
+        let is_publishable =
+            self.stopped().is_none() && (self.last + 1..=MAX_REVISION).contains(&revision);
+        if is_publishable {
+            self.unpublished.insert(revision);
+        }
+        is_publishable
+    }
+
+    /// Lets a shutdown end normally, although the store has unpublished commits.
+    pub(crate) fn forget_commits(&mut self) {
+        self.committed = 0;
     }
 
     /// Checks that no unpublished revision is missing between two others of this chunk.

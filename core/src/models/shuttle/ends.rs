@@ -132,6 +132,31 @@ fn reliable_everything_arrives_when_the_dispatcher_is_dropped_after_the_publishe
 }
 
 #[test]
+fn reliable_cancelled_publish_shows_after_the_last_event() {
+    for inline in [true, false] {
+        check(move || {
+            let builder = Builder::new().inline_dispatch(inline);
+            let (mut publisher, hub, dispatcher) = builder.build().unwrap();
+            let dispatcher = thread::spawn(|| dispatcher.run());
+            let mut watcher = hub.watch("k").unwrap();
+            let watcher = thread::spawn(move || {
+                let items = watcher
+                    .iter()
+                    .map(|item| item.map(|event| event.revision()));
+                let end = RecvError::Closed(EndReason::Unpublished);
+                assert_eq!(Vec::from_iter(items), [Ok(1), Ok(2), Err(end)]);
+                assert_eq!(watcher.progress(), 2);
+            });
+            publish(&mut publisher, 2);
+            drop(publisher.publish_transactions_async([(3, [Change::put("k", "v")])]));
+            drop(publisher);
+            watcher.join().unwrap();
+            dispatcher.join().unwrap();
+        });
+    }
+}
+
+#[test]
 fn clean_every_watcher_has_ended_when_the_wait_for_the_end_returns() {
     check(|| {
         let (publisher, hub, dispatcher) = Builder::new().build().unwrap();

@@ -238,7 +238,7 @@ impl<H: Host> WatchStream<H> {
                 .history
                 .hub
                 .end_reason()
-                .is_some_and(EndReason::is_normal)
+                .is_some_and(|end| end.is_normal() || end == EndReason::Unpublished)
             {
                 self.drain();
             } else {
