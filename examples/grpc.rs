@@ -12,10 +12,10 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// Applies an entry every 200 ms. Its index is its revision. Every other entry changes nothing.
 async fn apply(mut publisher: Publisher) -> Result<()> {
     for index in 1.. {
+        // Reserve before the commit, so that Ctrl-C cannot fall between a commit and its publish.
+        let permit = publisher.reserve_async().await?;
         let change = (index % 2 == 0).then(|| Change::put("app/index", format!("{index}")));
-        publisher
-            .publish_transactions_async([(index, change)])
-            .await?;
+        permit.publish_transactions([(index, change)])?;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Ok(())

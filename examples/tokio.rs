@@ -27,9 +27,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     for port in 80..85 {
         // If the dispatcher falls behind, this waits without blocking the thread.
-        publisher
-            .publish_async(Change::put("app/port", port.to_string()))
-            .await?;
+        let permit = publisher.reserve_async().await?;
+        // A store commits here. No await follows, so a cancelled task loses no event.
+        permit.publish(Change::put("app/port", port.to_string()))?;
     }
     drop(publisher);
     println!("the task has ended: {}", watching.await?);

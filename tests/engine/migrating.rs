@@ -5,7 +5,8 @@ include!("../support/snippets/adapter.rs");
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use futures::{StreamExt, TryStreamExt};
+    use futures::future::ok;
+    use futures::{FutureExt, StreamExt, TryStreamExt};
     use kvwatch::mirror::{Mirror, Snapshot, SnapshotRequest};
     use kvwatch::{EndReason, RecvError};
     use kvwatch_tests::HANG;
@@ -47,7 +48,7 @@ mod tests {
         watches.expired(vec!["1".into()]);
         *store.lock().unwrap() = state(90);
         watches.installed(90).unwrap();
-        watches.applied(puts(91..=151)).await.unwrap();
+        watches.apply(ok(puts(91..=151))).await.unwrap();
         assert_eq!(mirror.wait_for(151, HANG).unwrap().len(), 151);
     }
 
@@ -56,20 +57,32 @@ mod tests {
         let (mut watches, hub) = Watches::start(Some(7), 2).unwrap();
         let mut watcher = hub.watch(Selector::all()).unwrap();
         for chunk in [1..=5, 4..=8, 6..=7, 9..=10] {
-            watches.applied(puts(chunk)).await.unwrap();
+            watches.apply(ok(puts(chunk))).await.unwrap();
         }
         drop(watches);
         let revisions = watcher.iter().map(|event| event.unwrap().revision());
         assert!(revisions.eq(3..=10));
     }
 
+    #[test]
+    fn cancelled_apply_commits_nothing() {
+        let builder = Builder::new().ingress_capacity(1).inline_dispatch(false);
+        let (mut publisher, hub, _dispatcher) = builder.build().unwrap();
+        let _watcher = hub.watch(Selector::all()).unwrap();
+        publisher.publish_transactions(puts([1])).unwrap();
+        let expired = Vec::new();
+        let mut watches = Watches { publisher, expired };
+        let commit = async { panic!("the store has committed without capacity to publish") };
+        assert!(watches.apply(commit).now_or_never().is_none());
+    }
+
     #[tokio::test]
     async fn expired_keys_leave_with_the_next_entry() {
         let (mut watches, _store, mirror) = mirrored_node(3);
         watches.expired(vec!["1".into(), "2".into()]);
-        watches.applied(puts([3])).await.unwrap();
+        watches.apply(ok(puts([3]))).await.unwrap();
         let rewrite = vec![(4, vec![Change::put("2", "again")])];
-        watches.applied(rewrite).await.unwrap();
+        watches.apply(ok(rewrite)).await.unwrap();
         let view = mirror.wait_for(4, HANG).unwrap();
         assert_eq!(Vec::from_iter(view.iter().map(|(key, _)| key)), ["2", "3"]);
     }
@@ -93,7 +106,7 @@ mod tests {
     async fn client_is_registered_before_its_first_poll() {
         let (mut watches, hub) = Watches::start(None, 0).unwrap();
         let items = watch(&hub, Selector::all(), HANG).unwrap();
-        watches.applied(puts(1..=50)).await.unwrap();
+        watches.apply(ok(puts(1..=50))).await.unwrap();
         drop(watches);
         let items: Vec<_> = tokio::spawn(items.collect()).await.unwrap();
         assert_eq!(items.iter().flatten().count(), 50);
@@ -104,7 +117,7 @@ mod tests {
         let (mut watches, hub) = Watches::start(None, 0).unwrap();
         let items = watch(&hub, Selector::all(), HANG).unwrap();
         for index in 1..=300 {
-            watches.applied(puts([index])).await.unwrap();
+            watches.apply(ok(puts([index]))).await.unwrap();
             watches.publisher.flush(HANG).unwrap();
         }
         drop(watches);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvwatch::mirror::{Snapshot as MirrorSnapshot, SnapshotRequest};
-use kvwatch::{Builder, Change, Hub, PrevValue, PublishError, Publisher, Revision};
+use kvwatch::{Builder, Change, Hub, PrevValue, Publisher, Revision};
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
     Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StorageError,
@@ -178,6 +178,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         I: IntoIterator<Item = Entry<TypeConfig>> + OptionalSend,
     {
+        // Reserve first. A shutdown could cancel an await between the commit and its publish.
+        let permit = self.publisher.reserve_async().await.map_err(stopped)?;
         let applied: Vec<(Revision, Vec<Change>)> = {
             let mut state = self.store.state.write();
             let entries = entries.into_iter();
@@ -187,10 +189,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let answers = vec![(); applied.len()];
         // Entry 0 is before anything that can be watched.
         let published = applied.into_iter().filter(|(index, _)| *index > 0);
-        self.publisher
-            .publish_transactions_async(published)
-            .await
-            .map_err(stopped)?;
+        permit.publish_transactions(published).map_err(stopped)?;
         Ok(answers)
     }
 
@@ -200,6 +199,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _: &SnapshotMeta<u64, ()>,
         new: Box<State>,
     ) -> Result<(), StorageError<u64>> {
+        let permit = self.publisher.reserve_async().await.map_err(stopped)?;
         self.file.write(State::clone(&new));
         let revision = new.revision();
         let (changes, old) = {
@@ -211,10 +211,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .installed
             .lock()
             .push(old.revision() + 1..=revision);
-        self.publisher
-            .resync_async(revision, changes)
-            .await
-            .map_err(stopped)?;
+        permit.resync(revision, changes).map_err(stopped)?;
         Ok(())
     }
 
@@ -237,7 +234,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 /// A node whose watch engine has stopped stops too.
-fn stopped<T: std::fmt::Debug>(error: PublishError<T>) -> StorageError<u64> {
+fn stopped(error: impl ToString) -> StorageError<u64> {
     StorageIOError::write_state_machine(openraft::AnyError::error(error)).into()
 }
 

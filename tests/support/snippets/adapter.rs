@@ -8,8 +8,10 @@ use kvwatch::{Builder, Bytes, Change, Hub, Publisher, Revision, Selector};
 use kvwatch::{WatchOptions, WatcherExt};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+/// Each entry's index and changes. A no-op or a failed compare-and-swap has no changes.
+type Chunk = Vec<(Revision, Vec<Change>)>;
 
-/// The state machine calls each method after it has changed its store, in the same order.
+/// The state machine calls these methods in the order in which it changes its store.
 struct Watches {
     publisher: Publisher,
     /// Deletes that have no revision yet.
@@ -28,14 +30,18 @@ impl Watches {
         Ok((Self { publisher, expired }, hub))
     }
 
-    /// Publishes each entry's index and changes. A no-op or a failed compare-and-swap has no changes.
-    async fn applied(&mut self, mut chunk: Vec<(Revision, Vec<Change>)>) -> Result<()> {
+    /// Runs `commit`, which applies entries to the store, and publishes them.
+    async fn apply(&mut self, commit: impl Future<Output = Result<Chunk>>) -> Result<()> {
+        let published = self.publisher.revision();
+        // Reserve first. A shutdown could cancel an await between the commit and its publish.
+        let permit = self.publisher.reserve_async().await?;
+        let mut chunk = commit.await?;
         // Chunks may overlap, and one old index would fail the whole call.
-        chunk.retain(|(index, _)| *index > self.publisher.revision());
+        chunk.retain(|(index, _)| *index > published);
         if let Some((_, changes)) = chunk.first_mut() {
             // The deletes come first, because the entry may write an expired key again.
             changes.splice(..0, self.expired.drain(..));
-            self.publisher.publish_transactions_async(chunk).await?;
+            permit.publish_transactions(chunk)?;
         }
         Ok(())
     }
