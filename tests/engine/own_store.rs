@@ -4,7 +4,6 @@
 #[allow(dead_code, reason = "`main` runs in the tests of the examples")]
 mod example;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{io, thread};
@@ -13,14 +12,12 @@ use futures::StreamExt as _;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use kvwatch::mirror::View;
-use kvwatch::{Builder, Bytes, RecvError, Selector, Watcher};
+use kvwatch::{Bookmark, Builder, RecvError, Selector, TryRecvError, Watcher};
 use kvwatch_tests::{HANG, join_in_time};
 use redb::backends::InMemoryBackend;
 use redb::{Database, StorageBackend, TableDefinition};
 
-use self::example::{Cache, Store};
-
-type Rows = BTreeMap<Bytes, Bytes>;
+use self::example::{Cache, Rows, Store};
 
 fn keys() -> Selector {
     Selector::prefix("app/")
@@ -195,21 +192,136 @@ impl StorageBackend for Disk {
     }
 }
 
-#[test]
-fn close_reports_a_commit_in_doubt() {
-    let directory = tempfile::tempdir().unwrap();
+/// A store with one commit, and the switch that fails its syncs.
+fn failing_store(directory: &tempfile::TempDir) -> (Store, Arc<AtomicBool>) {
     let mut store = Store::open(&directory.path().join("store"), Builder::new()).unwrap();
     let disk = Disk::default();
     let fails = Arc::clone(&disk.fails);
     store.database = Database::builder().create_with_backend(disk).unwrap();
-    let store = Arc::new(store);
     store.write(&[("app/a", Some("1"))]).unwrap();
+    (store, fails)
+}
+
+#[test]
+fn write_reports_a_commit_in_doubt() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, fails) = failing_store(&directory);
+    let store = Arc::new(store);
     let mut watcher = store.hub.watch(keys()).unwrap();
     let (_mirror, mirror_thread) = example::mirror(Arc::clone(&store), keys()).unwrap();
 
     fails.store(true, Ordering::Relaxed);
     store.write(&[("app/a", Some("2"))]).unwrap_err();
+    assert!(matches!(watcher.try_recv(), Err(TryRecvError::Lagged(lag)) if lag.last == 2));
     store.close().unwrap();
-    assert!(matches!(watcher.recv(), Err(RecvError::Lagged(lag)) if lag.last == 2));
     join_in_time(mirror_thread);
+}
+
+#[test]
+fn write_after_a_doubt_is_published() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut store, fails) = failing_store(&directory);
+    let mut watcher = store.hub.watch(keys()).unwrap();
+    fails.store(true, Ordering::Relaxed);
+    store.write(&[("app/a", Some("2"))]).unwrap_err();
+
+    // The store recovers without the failed commit.
+    store.database = failing_store(&tempfile::tempdir().unwrap()).0.database;
+    assert_eq!(store.write(&[("app/a", Some("3"))]).unwrap(), 3);
+    assert!(matches!(watcher.recv(), Err(RecvError::Lagged(_))));
+    assert_eq!(watcher.recv().unwrap().value().unwrap(), "3");
+    assert_eq!(store.read(&keys()).unwrap().revision(), 3);
+}
+
+#[test]
+fn commit_that_the_store_lacks_causes_no_lag() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(&directory.path().join("store"), Builder::new()).unwrap();
+    let mut watcher = store.hub.watch(keys()).unwrap();
+    // What `write` does after a failed commit. redb itself never answers then.
+    let mut publisher = store.publisher.lock().unwrap();
+    publisher.draft().at(1).put("app/a", "1");
+    store.report_unpublished(&mut publisher).unwrap();
+    drop(publisher);
+    assert_eq!(store.write(&[("app/a", Some("2"))]).unwrap(), 1);
+    store.close().unwrap();
+    assert!(watcher.iter().all(|item| item.is_ok()));
+}
+
+/// Follows until the first save, and then stops as if killed.
+fn first_save(store: &Store, (mut cache, watcher): (Cache, Watcher)) -> (Rows, Bookmark) {
+    let mut saved = None;
+    let save = |rows: &Rows, bookmark| {
+        saved = Some((rows.clone(), bookmark));
+        Err("killed".into())
+    };
+    cache.follow(store, watcher, save).unwrap_err();
+    saved.unwrap()
+}
+
+#[test]
+fn saved_copy_has_whole_transactions() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(&directory.path().join("store"), Builder::new()).unwrap();
+    let mut copy = Cache::start(&store, keys()).unwrap();
+    for round in 0..20 {
+        let [old, new] = [round, round + 1].map(|nth| format!("app/{nth}"));
+        let writes = [(&*old, None), (&new, Some("")), ("app/last", Some(&new))];
+        store.write(&writes).unwrap();
+        let (saved, bookmark) = first_save(&store, copy);
+        assert_eq!(saved, rows(&store.read(&keys()).unwrap().into_view()));
+        copy = Cache::resume(&store, keys(), saved, bookmark).unwrap();
+        assert_eq!(copy.1.start_revision(), round + 2);
+    }
+}
+
+#[test]
+fn copy_saved_after_a_lag_never_goes_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = Builder::new().history_events(1500).queue_capacity(1);
+    let mut store = Store::open(&directory.path().join("store"), engine).unwrap();
+    let memory = Database::builder().create_with_backend(InMemoryBackend::new());
+    store.database = memory.unwrap();
+    store.write(&[("app/a", Some("0"))]).unwrap();
+    let (mut cache, mut watcher) = Cache::start(&store, keys()).unwrap();
+    for value in 1..=200 {
+        let value = value.to_string();
+        store.write(&[("app/a", Some(&*value)); 10]).unwrap();
+    }
+    while cache.rows[&b"app/a"[..]] != "200" {
+        cache.handle(&store, watcher.recv()).unwrap();
+    }
+    // The lag has caused a read, and the watcher is still far behind it.
+    let (saved, bookmark) = first_save(&store, (cache, watcher));
+
+    let (mut cache, mut watcher) = Cache::resume(&store, keys(), saved, bookmark).unwrap();
+    for item in watcher.try_iter() {
+        cache.handle(&store, item).unwrap();
+        assert_eq!(cache.rows[&b"app/a"[..]], "200");
+    }
+}
+
+#[test]
+fn saved_copy_survives_restarts_and_restores() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, backup] = ["store", "backup"].map(|name| directory.path().join(name));
+    let open = || Store::open(&path, Builder::new()).unwrap();
+    drop(open());
+    std::fs::copy(&path, &backup).unwrap();
+    let store = open();
+    let copy = Cache::start(&store, keys()).unwrap();
+    store.write(&[("app/a", Some("1"))]).unwrap();
+    let (mut saved, bookmark) = first_save(&store, copy);
+    drop(store);
+
+    // This row shows whether the copy was resumed or read again.
+    saved.insert("app/saved".into(), "".into());
+    let resume = |store| Cache::resume(store, keys(), saved.clone(), bookmark).unwrap();
+    let restarted = open();
+    assert_eq!(resume(&restarted).0.rows, saved);
+
+    let restored = Store::open(&backup, Builder::new()).unwrap();
+    restored.write(&[("app/b", Some("1"))]).unwrap();
+    let expected = Rows::from([("app/b".into(), "1".into())]);
+    assert_eq!(resume(&restored).0.rows, expected);
 }

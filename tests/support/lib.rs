@@ -93,9 +93,6 @@ mod documents {
     #[doc = include_str!("../../docs/reference/redb.md")]
     mod redb_reference {}
 
-    #[doc = include_str!("../../docs/replay.md")]
-    mod replay {}
-
     #[doc = include_str!("../../docs/sqlite.md")]
     mod sqlite {}
 

@@ -1,4 +1,4 @@
-//! A store with watches, and two copies of it: `cargo run -p kvwatch-examples --example own_store -- FILE`.
+//! A store with watches, and three copies of it: `cargo run -p kvwatch-examples --example own_store -- FILE`.
 //! `docs/library.md` explains each part.
 
 use std::collections::BTreeMap;
@@ -8,18 +8,19 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kvwatch::mirror::{Snapshot, SnapshotRequest};
-use kvwatch::{Backoff, Builder, Bytes, Draft, Event, Hub, Mirror, Publisher};
-use kvwatch::{RecvError, Revision, Selector, Watcher};
+use kvwatch::{Backoff, Bookmark, Builder, Bytes, Draft, Event, Hub, Lineage, Mirror, Publisher};
+use kvwatch::{RecvError, Revision, Selector, WatchError, WatchOptions, Watcher};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const DATA: TableDefinition<&[u8], &[u8]> = TableDefinition::new("data");
 const REVISION: TableDefinition<(), Revision> = TableDefinition::new("revision");
+const LINEAGE: TableDefinition<(), &str> = TableDefinition::new("lineage");
 
 pub(crate) struct Store {
     pub(crate) database: Database,
-    publisher: Mutex<Publisher>,
+    pub(crate) publisher: Mutex<Publisher>,
     pub(crate) hub: Hub,
 }
 
@@ -35,7 +36,9 @@ impl Store {
         let mut publisher = self.publisher.lock().unwrap();
         drop(publisher.reserve()?); // Fails after `close`, while nothing is committed yet.
         let transaction = self.database.begin_write()?;
-        let revision = last_revision(&transaction.open_table(REVISION)?)? + 1;
+        let stored = last_revision(&transaction.open_table(REVISION)?)?;
+        // The publisher is ahead if it has reported a commit that the store turns out to lack.
+        let revision = stored.max(publisher.revision()) + 1;
         transaction.open_table(REVISION)?.insert((), revision)?;
 
         let mut draft = publisher.draft();
@@ -44,8 +47,23 @@ impl Store {
             draft.rollback(revision);
             return Err(error);
         }
-        transaction.commit()?;
+        if let Err(error) = transaction.commit() {
+            drop(draft);
+            self.report_unpublished(&mut publisher)?;
+            return Err(error.into());
+        }
         Ok(draft.publish()?)
+    }
+
+    /// A write that failed may have committed. If it has, or if the store cannot tell, watchers get a lag.
+    pub(crate) fn report_unpublished(&self, publisher: &mut Publisher) -> Result<()> {
+        let last = self.revision().unwrap_or(publisher.revision() + 1);
+        Ok(publisher.lost(last)?) // Does nothing if that revision is published.
+    }
+
+    fn revision(&self) -> Result<Revision> {
+        // After a failed commit, redb refuses writers. Its readers still see the old state.
+        last_revision(&self.database.begin_write()?.open_table(REVISION)?)
     }
 }
 
@@ -84,9 +102,11 @@ impl Store {
     }
 }
 
+pub(crate) type Rows = BTreeMap<Bytes, Bytes>;
+
 pub(crate) struct Cache {
     keys: Selector,
-    pub(crate) rows: BTreeMap<Bytes, Bytes>,
+    pub(crate) rows: Rows,
     /// The revision of the last read. The rows already contain every event up to it.
     read_at: Revision,
 }
@@ -135,6 +155,61 @@ impl Cache {
     }
 }
 
+impl Cache {
+    /// Follows the store until it closes. `save` stores the rows and their bookmark atomically.
+    pub(crate) fn follow(
+        &mut self,
+        store: &Store,
+        mut watcher: Watcher,
+        mut save: impl FnMut(&Rows, Bookmark) -> Result<()>,
+    ) -> Result<()> {
+        loop {
+            match watcher.recv_batch() {
+                Ok(batch) => {
+                    for event in batch.iter() {
+                        self.apply(&event.to_event());
+                    }
+                    let mut bookmark = watcher.bookmark();
+                    // After a read, the rows are ahead of the watcher. Older events would set them back.
+                    bookmark.revision = bookmark.revision.max(self.read_at);
+                    save(&self.rows, bookmark)?;
+                }
+                Err(RecvError::Closed(reason)) if reason.is_normal() => return Ok(()),
+                Err(error) => self.handle(store, Err(error))?,
+            }
+        }
+    }
+
+    /// Continues a saved copy, or reads the store again if the engine refuses its bookmark.
+    pub(crate) fn resume(
+        store: &Store,
+        keys: Selector,
+        rows: Rows,
+        bookmark: Bookmark,
+    ) -> Result<(Self, Watcher)> {
+        let options = WatchOptions::new().after(bookmark);
+        match store.hub.watch_with(keys.clone(), options) {
+            Ok(watcher) => {
+                let read_at = bookmark.revision;
+                Ok((
+                    Self {
+                        keys,
+                        rows,
+                        read_at,
+                    },
+                    watcher,
+                ))
+            }
+            Err(
+                WatchError::Compacted { .. }
+                | WatchError::OtherEpoch { .. }
+                | WatchError::RolledBack { .. },
+            ) => Self::start(store, keys),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
 pub(crate) fn mirror(store: Arc<Store>, keys: Selector) -> Result<(Mirror, JoinHandle<()>)> {
     let hub = store.hub.clone();
     let read = move |request: SnapshotRequest| store.read(request.selector());
@@ -153,9 +228,15 @@ impl Store {
         let transaction = database.begin_write()?;
         transaction.open_table(DATA)?; // Creates it, so that a new store can be read.
         let last = last_revision(&transaction.open_table(REVISION)?)?;
-        transaction.commit()?;
+        let lineage = match transaction.open_table(LINEAGE)?.get(())? {
+            Some(text) => text.value().parse()?,
+            None => Lineage::default(),
+        };
 
-        let (publisher, hub) = engine.start_revision(last).spawn()?;
+        let (publisher, hub) = engine.start_revision(last).continues(lineage).spawn()?;
+        let lineage = hub.lineage().to_string();
+        transaction.open_table(LINEAGE)?.insert((), &*lineage)?;
+        transaction.commit()?;
         Ok(Self {
             database,
             publisher: Mutex::new(publisher),
@@ -169,17 +250,8 @@ impl Store {
         let locked = self.publisher.lock();
         // The panic of a writer must not keep the consumers waiting.
         let mut publisher = locked.unwrap_or_else(PoisonError::into_inner);
-        // A write that failed may have committed, without a publish. Watchers then get a lag, also in doubt.
-        let last = self.revision().unwrap_or(publisher.revision() + 1);
-        if last > publisher.revision() {
-            publisher.lost(last)?;
-        }
+        self.report_unpublished(&mut publisher)?;
         Ok(publisher.close(Duration::from_secs(60))?)
-    }
-
-    fn revision(&self) -> Result<Revision> {
-        // After a failed commit, redb refuses writers. Its readers still see the old state.
-        last_revision(&self.database.begin_write()?.open_table(REVISION)?)
     }
 }
 
@@ -188,6 +260,8 @@ fn main() -> Result<()> {
     let store = Arc::new(Store::open(path.as_ref(), Builder::new())?);
     let (mirror, mirror_thread) = mirror(store.clone(), Selector::prefix("app/"))?;
     let (mut cache, mut watcher) = Cache::start(&store, Selector::prefix("app/"))?;
+    let saved = cache.rows.clone();
+    let (mut copy, resumed) = Cache::resume(&store, cache.keys.clone(), saved, watcher.bookmark())?;
 
     store.write(&[("app/port", Some("80")), ("web/port", Some("443"))])?;
     let revision = store.write(&[("app/missing", None)])?; // This commit changes nothing.
@@ -199,6 +273,10 @@ fn main() -> Result<()> {
         cache.handle(&store, item)?;
     }
     println!("the cache has {:?}", cache.rows);
+    copy.follow(&store, resumed, |rows, _bookmark| {
+        println!("the resumed copy has {rows:?}");
+        Ok(())
+    })?;
     mirror_thread.join().expect("the mirror does not panic");
     Ok(())
 }
