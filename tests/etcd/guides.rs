@@ -12,7 +12,7 @@ include!("../support/snippets/adapter.rs");
 fn apply(runtime: &Runtime, watches: &mut Watches, index: Revision) {
     let changes = vec![Change::put("app/index", index.to_string())];
     runtime
-        .block_on(watches.applied(vec![(index, changes)]))
+        .block_on(watches.apply(async { Ok(vec![(index, changes)]) }))
         .unwrap();
 }
 
@@ -43,7 +43,7 @@ mod plain {
         let serving = runtime.spawn(serving);
         let mut client = Running::start(&Etcdctl::new(address), &["watch", "app/index"]);
         runtime
-            .block_on(watches.applied(vec![(1, Vec::new())]))
+            .block_on(watches.apply(async { Ok(vec![(1, Vec::new())]) }))
             .unwrap();
         eventually("the client watches", || hub.watchers().len() == 1);
         // The confirmation of the watch must leave before the link is lost.
