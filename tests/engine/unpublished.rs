@@ -194,6 +194,19 @@ fn closed_source_ends_normally() {
     assert_eq!(watcher.recv(), Err(RecvError::Closed(EndReason::ShutDown)));
 }
 
+#[test]
+fn source_reports_an_update_dropped_unpolled() {
+    let resync = Update::Resync(1, vec![put("k")]);
+    for dropped in [Update::Transactions(vec![entry(1)]), resync] {
+        let (publisher, hub) = Builder::new().spawn().unwrap();
+        let mut watcher = hub.watch("k").unwrap();
+        let mut sink = Sink::new(publisher);
+        drop(sink.apply_async(dropped));
+        sink.apply(Update::Transactions(vec![entry(2)])).unwrap();
+        assert_eq!(watcher.recv(), Err(RecvError::Lagged(lost(1, 1, false))));
+    }
+}
+
 #[tokio::test]
 async fn stopped_apply_loop_resumes_on_another_node() {
     let node = || Builder::new().epoch(7).spawn().unwrap();

@@ -211,14 +211,33 @@ impl Sink {
     ///
     /// # Errors
     /// As [`apply`](Self::apply).
-    pub async fn apply_async(&mut self, update: Update) -> Result<(), PublishErrorKind> {
+    pub fn apply_async(
+        &mut self,
+        update: Update,
+    ) -> impl Future<Output = Result<(), PublishErrorKind>> {
+        enum Pending<'a, T, R> {
+            Transactions(T),
+            Resync(R),
+            NeverWaits(&'a mut Sink, Update),
+        }
         self.retries.has_reloaded |= !matches!(update, Update::Transactions(_));
-        match update {
+        // The publish is created now, so that it notes its revisions even if `select!` drops it before the first poll.
+        let pending = match update {
             Update::Transactions(all) => {
-                done(self.running()?.publish_transactions_async(all).await)
+                let publisher = self.running();
+                Pending::Transactions(publisher.map(|open| open.publish_transactions_async(all)))
             }
-            Update::Resync(at, changes) => done(self.running()?.resync_async(at, changes).await),
-            never_waits => self.apply(never_waits),
+            Update::Resync(at, changes) => {
+                Pending::Resync(self.running().map(|open| open.resync_async(at, changes)))
+            }
+            other => Pending::NeverWaits(self, other),
+        };
+        async move {
+            match pending {
+                Pending::Transactions(publish) => done(publish?.await),
+                Pending::Resync(publish) => done(publish?.await),
+                Pending::NeverWaits(sink, update) => sink.apply(update),
+            }
         }
     }
 
