@@ -15,13 +15,14 @@ rounds, and the spread is their middle half. A row is a tie if its spread includ
 ";
 
 /// The headlines of the README's rows.
-const IN_README: [&str; 6] = [
+const IN_README: [&str; 7] = [
     "throughput to 100,000 watchers, one per key",
     "throughput to 100,000 waiting tasks, one per key",
     "throughput to 1,000 tasks that watch one key",
     "throughput to one thread",
     "latency from task to task on an idle runtime, p50",
     "cost of a publish that wakes 100 tasks",
+    "cost of that publish with `inline_dispatch(false)`",
 ];
 
 /// The table. `is_rival` tells the peers that compete from the bare channels.

@@ -54,13 +54,24 @@ fn wake_all(scale: Scale) -> Group {
         tasks: 100,
         events: scale.of(2_000),
     });
-    let cost = delay("a publish wakes 100 tasks: until it returns, p50", 0);
+    let cost = delay("a publish wakes 100 tasks: until it returns, p50", 0)
+        .headline("cost of a publish that wakes 100 tasks");
     let last = delay(
         "a publish wakes 100 tasks: until the last has the event, p50",
         1,
     )
     .headline("until the last of 100 woken tasks has the event, p50");
-    compare(&job, &ALL, [cost, last])
+    // Under its own name, this case would run only with `--options`.
+    let label = "inline_dispatch(false)";
+    let not_inline = |row: &RowSpec| {
+        RowSpec::new(format!("{}; `{label}`", row.name), row.unit, label).reading(row.reading)
+    };
+    let cost_not_inline =
+        not_inline(&cost).headline("cost of that publish with `inline_dispatch(false)`");
+    let last_not_inline =
+        not_inline(&last).headline("until the last has the event, with `inline_dispatch(false)`");
+    let rows = [cost, cost_not_inline, last, last_not_inline];
+    compare(&job, &ALL, rows).case(label, OURS_NOT_INLINE, job)
 }
 
 fn blocking_handler(scale: Scale, watchers: usize, waiter: &str, reading: usize) -> Group {

@@ -27,15 +27,10 @@ fn rows(name: &str, job: &Job, ours: &[(&'static str, Option<f64>)]) -> Group {
     let group = Group::new("W4", job, &cases);
     ours.iter().fold(group, |group, &(ours, limit)| {
         let mut row = if ours == OURS {
+            let is_headline = name == "publish, one matches, busy";
             RowSpec::new(name, Unit::Nanoseconds, ours)
                 .beside(PEERS)
-                .headline(match name {
-                    "publish, one matches, busy" => Some("cost of a publish under load"),
-                    "publish, a hundred match, idle" => {
-                        Some("cost of a publish that wakes 100 tasks")
-                    }
-                    _ => None,
-                })
+                .headline(is_headline.then_some("cost of a publish under load"))
         } else {
             RowSpec::new(format!("{name}; {ours}"), Unit::Nanoseconds, ours)
         };
