@@ -10,11 +10,13 @@ mod churn;
 mod fan_out;
 mod in_step;
 mod latency;
+mod long_values;
 mod many_keys;
 mod memory;
 mod publish;
 mod quiet_key;
 mod receivers;
+mod resume;
 mod same_events;
 mod sweep;
 mod tasks;
@@ -34,11 +36,13 @@ pub(crate) use churn::Churn;
 pub(crate) use fan_out::{FanOut, Receiving};
 pub(crate) use in_step::InStep;
 pub(crate) use latency::{Latency, Pace};
+pub(crate) use long_values::LongValues;
 pub(crate) use many_keys::ManyKeys;
 pub(crate) use memory::Memory;
 pub(crate) use publish::{Load, Publish, TimedUntil};
 pub(crate) use quiet_key::QuietKey;
 pub(crate) use receivers::{ReceiverKind, WatchKind};
+pub(crate) use resume::Resume;
 pub(crate) use same_events::SameEvents;
 pub(crate) use sweep::Sweep;
 pub(crate) use tasks::Tasks;
@@ -58,6 +62,7 @@ pub(crate) enum Job {
     FanOut(FanOut),
     ManyKeys(ManyKeys),
     WaitingTasks(WaitingTasks),
+    LongValues(LongValues),
     InStep(InStep),
     Publish(Publish),
     Latency(Latency),
@@ -66,6 +71,7 @@ pub(crate) enum Job {
     Sweep(Sweep),
     Churn(Churn),
     Behind(Behind),
+    Resume(Resume),
     BlockingHandler(BlockingHandler),
     Borrowed(Borrowed),
     BusyRuntime(BusyRuntime),
@@ -88,6 +94,7 @@ impl Job {
             Self::FanOut(job) => job.run(peer, setup),
             Self::ManyKeys(job) => job.run(peer, setup),
             Self::WaitingTasks(job) => job.run(peer, setup),
+            Self::LongValues(job) => job.run(peer, setup),
             Self::InStep(job) => job.run(peer, setup),
             Self::Publish(job) => job.run(peer, setup),
             Self::Latency(job) => job.run(peer, setup),
@@ -96,6 +103,7 @@ impl Job {
             Self::Sweep(job) => job.run(peer),
             Self::Churn(job) => job.run(peer, setup),
             Self::Behind(job) => job.run(peer, setup),
+            Self::Resume(job) => job.run(),
             Self::BlockingHandler(job) => job.run(peer, setup),
             Self::Borrowed(job) => job.run(peer, setup),
             Self::BusyRuntime(job) => job.run(peer, setup),

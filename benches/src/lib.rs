@@ -14,7 +14,8 @@
 //!
 //! These rules hold for every measurement:
 //!
-//! * Keys have 16 bytes and values 64. Each is allocated separately, before the clock starts.
+//! * Keys have 16 bytes and values 64. The workload `long` has values of 1,024 bytes.
+//!   Each is allocated separately, before the clock starts.
 //!   The sweep and some rows of w1 and sharing allocate them as they publish. The flood beside a
 //!   quiet key reuses one key and one value.
 //! * At most [`OUTSTANDING`] events are published and not yet received.

@@ -3,6 +3,7 @@
 mod apply;
 mod behind;
 mod growth;
+mod long;
 mod memory;
 mod scale;
 mod sharing;
@@ -31,6 +32,8 @@ pub(crate) enum Workload {
     W2,
     /// One watcher per key
     W3,
+    /// Long values
+    Long,
     /// The publisher's cost of an event
     W4,
     /// Shared runtimes, shared events and borrowed keys
@@ -63,6 +66,7 @@ impl Workload {
             Self::W1 => w1::groups(scale),
             Self::W2 => w2::groups(scale),
             Self::W3 => w3::groups(scale),
+            Self::Long => long::groups(scale),
             Self::W4 => w4::groups(scale),
             Self::Sharing => sharing::groups(scale),
             Self::W5 => w5::groups(scale),

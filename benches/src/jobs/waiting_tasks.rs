@@ -59,7 +59,11 @@ impl WaitingTasks {
 }
 
 /// The tasks get their events in no common order, so they report the number of all received events.
-async fn receive(mut output: impl Output, received: Arc<AtomicU64>, progress: Arc<Progress>) {
+pub(super) async fn receive(
+    mut output: impl Output,
+    received: Arc<AtomicU64>,
+    progress: Arc<Progress>,
+) {
     let mut previous = 0;
     loop {
         let seq = output.recv_async().await;
