@@ -31,7 +31,7 @@ pub const SLED: &str = "sled";
 pub const BUS: &str = "bus";
 /// The broadcast queue of the multiqueue2 crate.
 pub const MULTIQUEUE: &str = "multiqueue2";
-/// The disruptor crate, whose reader never sleeps.
+/// The disruptor crate, whose reader never sleeps, and takes no event out of the ring.
 pub const DISRUPTOR: &str = "disruptor";
 /// The rtrb ring buffer, which never blocks.
 pub const RTRB: &str = "rtrb";

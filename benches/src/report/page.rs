@@ -25,15 +25,19 @@ row with each other, not with another machine's.
 
 - **Watch engines and broadcasts** do the job of kvwatch. [d-engine](https://docs.rs/d-engine-core) and
   [sled](https://docs.rs/sled) know which watcher wants which key. tokio's `broadcast` (events by value, or behind an
-  `Arc`), async-broadcast, bus, multiqueue2 and disruptor deliver every event to every receiver, which then filters by
-  key. The receiver of disruptor never sleeps.
+  `Arc`), async-broadcast, bus and multiqueue2 deliver every event to every receiver, which then filters by key.
 - **Direct** is a map of unbounded tokio channels, to which the writer sends by itself. It has no prefixes, no history and no bound
   for a slow watcher.
 - **Bare channels** have one receiver and match nothing. They are the limit, not an alternative. The *pipe* is two
-  channels and the thread between them, as in any engine with a dispatcher.
+  channels and the thread between them, as in any engine with a dispatcher. disruptor is a limit too: its reader never sleeps, and
+  only peeks at a number in the ring. A watcher of kvwatch owns its event.
 - **Only wakes** wakes a task for each event, and delivers nothing. It shows the cost of tokio's wakes and polls. It is no strict
   limit, because an engine can deliver several events with one wake.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
+- The row with 1,000 *waiting tasks* depends on the flow control. Here, a publisher with 8,192 events in flight sleeps until half of
+  them are received. With other flow control, or none, kvwatch's lead over direct can shrink to a tie.
+- *Long values* come in bursts of 1,024 events with random keys, from a thread to tasks on one worker. The clock runs from a burst's
+  first publish to its last receipt.
 - On a *busy* runtime, eight pairs of tasks pass messages, and delays from task to task are counted in those. These rows need the feature `tokio`.
 - Where a *handler blocks*, a task publishes on a runtime with two workers. The first watcher that receives the event blocks its worker.
 - In the *apply loop*, a task publishes a chunk of entries on each tick of the timer. The means cover eight shapes, from one watcher to 1,000.
@@ -44,7 +48,8 @@ without the bare channels, is **bold**. Comparisons with a million watchers run 
 ";
 
 /// They match no keys, and are no alternative to kvwatch.
-const CHANNELS: [&str; 6] = [
+const CHANNELS: [&str; 7] = [
+    names::DISRUPTOR,
     names::RTRB,
     names::CROSSBEAM,
     names::FLUME,
