@@ -12,7 +12,7 @@ use crate::engine::pipeline::Pipeline;
 use crate::engine::scratch::DispatchState;
 use crate::lagged::Lagged;
 use crate::log::entry::Resync;
-use crate::log::segment::{Run, Segment};
+use crate::log::segment::{Copies, Run, Segment};
 use crate::options::Overflow;
 use crate::registry::Registry;
 use crate::registry::queue::Queue;
@@ -142,8 +142,7 @@ impl Pipeline {
         let mut queued = 0;
         let mut last_served = None;
         let mut last_woken = None;
-        // Beyond the size of the segment, sharing it takes less memory than further copies.
-        let mut copies = segment.bytes();
+        let mut copies = Copies::new(segment);
         for (watcher, picking) in state.matched.drain(..) {
             state.slot_marks[watcher as usize] = 0;
             let queue = registry.queue(watcher);
@@ -305,7 +304,7 @@ impl Pipeline {
         let registry = self.registry.read();
         if let Some(segment) = difference {
             self.find_matches(state, &registry, segment);
-            let mut copies = segment.bytes();
+            let mut copies = Copies::new(segment);
             for (watcher, picking) in state.matched.drain(..) {
                 state.slot_marks[watcher as usize] = 0;
                 let run = Some(Run::new(segment, picking));
@@ -327,7 +326,7 @@ impl Pipeline {
         deferred: &mut Deferred,
     ) {
         for queue in queues {
-            if queue.enqueue_gap(gap, None, &mut 0, &mut deferred.wakes) {
+            if queue.enqueue_gap(gap, None, &mut Copies::default(), &mut deferred.wakes) {
                 self.counters.fell_behind.add_unshared(1);
             }
         }

@@ -12,6 +12,8 @@
 //! segment that nobody holds any longer are filled again instead of
 //! being freed and allocated anew.
 
+mod copies;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,6 +22,7 @@ use crate::log::key_hashes::KeyHashes;
 use crate::log::records::{Record, Records};
 use crate::options::Filter;
 use crate::selector::{Part, Selector};
+pub(crate) use copies::Copies;
 
 /// The number of events gathered into one segment, unless one transaction is larger.
 pub(crate) const SEGMENT_EVENTS: usize = 256;
@@ -124,7 +127,7 @@ impl Segment {
 
 /// The records of a segment that a run holds. They are nearly always adjacent, and then need no
 /// allocation.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Picks {
     Span { start: u32, end: u32 },
     List(Box<[u32]>),
@@ -196,21 +199,27 @@ impl Run {
     /// Copies a sparse run of at most `max_bytes` out of its segment, so that it does not keep the whole segment
     /// in memory.
     pub(crate) fn detach_if_sparse(self, max_bytes: usize) -> Self {
+        if self.is_sparse(max_bytes) {
+            self.detach()
+        } else {
+            self
+        }
+    }
+
+    /// Whether the run is a small part of a large segment, and its copy takes at most `max_bytes`.
+    fn is_sparse(&self, max_bytes: usize) -> bool {
         if self.bytes() < MIN_DETACH_BYTES || self.len() * SPARSE_FACTOR > self.records.len() {
-            return self;
+            return false;
         }
         let own: usize = (0..self.len()).map(|nth| self.bytes_of(nth)).sum();
-        if own * SPARSE_FACTOR > self.bytes() || own > max_bytes {
-            return self;
-        }
-        self.detach()
+        own * SPARSE_FACTOR <= self.bytes() && own <= max_bytes
     }
 
     /// Copies the run into a segment of its own, unless its records are half of the segment or more.
     /// A large transaction that many watchers match is so shared by all of them.
     ///
     /// A copy above `max_bytes` is charged to the `budget` of all watchers, and is made only while that lasts.
-    pub(crate) fn detach_unless_dense(self, max_bytes: usize, budget: &mut usize) -> Self {
+    fn detach_unless_dense(self, max_bytes: usize, budget: &mut usize) -> Self {
         if self.len() == self.records.len() {
             return self;
         }
@@ -224,7 +233,7 @@ impl Run {
     }
 
     /// Copies the run into a segment of its own.
-    pub(crate) fn detach(self) -> Self {
+    fn detach(&self) -> Self {
         let count = self.len();
         let mut own = Records::sized_for((0..count).map(|nth| self.record(nth)));
         self.copy_into(&mut own);

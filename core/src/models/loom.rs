@@ -13,7 +13,7 @@ use crate::engine::scheduler::ModelledParker;
 use crate::id::WatcherId;
 use crate::log::history::{History, Step};
 use crate::log::runs::Runs;
-use crate::log::segment::{Picking, Run, Segment};
+use crate::log::segment::{Copies, Picking, Run, Segment};
 use crate::options::{Filter, Overflow};
 use crate::registry::queue::{Queue, Taken, Unread};
 use crate::sync::wait::Waiter;
@@ -77,7 +77,8 @@ impl Shared {
             .append(Some(&segment), last, &mut Vec::new());
         self.appended.store(last, SeqCst);
         let picking = Picking::new(0..revisions.len() as u32);
-        let enqueued = self.queue.enqueue(Run::new(&segment, picking), &mut 0);
+        let run = Run::new(&segment, picking);
+        let enqueued = self.queue.enqueue(run, &mut Copies::new(&segment));
         self.dispatched.store(last, SeqCst);
         if let Some(waiter) = enqueued.waiter {
             waiter.wake();

@@ -33,7 +33,7 @@ use crate::end::{End, EndReason};
 use crate::id::WatcherId;
 use crate::lagged::Lagged;
 use crate::log::runs::Runs;
-use crate::log::segment::Run;
+use crate::log::segment::{Copies, Run};
 use crate::options::{Filter, Overflow};
 use crate::stats::WatcherStats;
 use crate::sync::SpinThenSleepMutex;
@@ -220,7 +220,9 @@ impl Enqueued {
 
 /// A queue may share segments of which it needs little for up to this fraction of its bytes.
 /// Copying each event out of its segment would cost a watcher that keeps up most of its time.
-const SHARED_FRACTION: usize = 4;
+///
+/// A full segment of long values is a little above a quarter of the default bytes, and must fit.
+const SHARED_FRACTION: usize = 3;
 
 impl Queue {
     /// A live queue that starts at the very beginning, until [`start_at`](Self::start_at).
@@ -267,10 +269,9 @@ impl Queue {
         usize::from(self.state.is_locked()) ^ self.capacity_bytes
     }
 
-    /// Queues what this watcher matched of a segment. Called by the dispatcher. `copies` is the number
-    /// of bytes that all queues may still copy out of the segment beyond their capacity.
+    /// Queues what this watcher matched of a segment. Called by the dispatcher.
     #[inline]
-    pub(crate) fn enqueue(&self, mut run: Run, copies: &mut usize) -> Enqueued {
+    pub(crate) fn enqueue(&self, mut run: Run, copies: &mut Copies) -> Enqueued {
         let mut state = self.state.lock();
         if !state.is_live() {
             return Enqueued {
@@ -316,17 +317,17 @@ impl Queue {
 
     /// Queues a run that fits.
     #[inline(always)]
-    fn push_run(&self, state: &mut State, mut run: Run, copies: &mut usize) {
+    fn push_run(&self, state: &mut State, mut run: Run, copies: &mut Copies) {
         let held = state.bytes.saturating_add(run.bytes());
         if held > self.capacity_bytes {
             // What fits in an empty queue may be much larger than its bytes.
             run = if state.runs.is_empty() {
-                run.detach_unless_dense(self.capacity_bytes, copies)
+                copies.detach_unless_dense(run, self.capacity_bytes)
             } else {
-                run.detach()
+                copies.detach(run)
             };
         } else if held > self.capacity_bytes / SHARED_FRACTION {
-            run = run.detach_if_sparse(self.capacity_bytes);
+            run = copies.detach_if_sparse(run, self.capacity_bytes);
         }
         state.events += run.len() as u32;
         state.bytes += run.bytes();
@@ -500,69 +501,4 @@ impl Queue {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::change::Change;
-    use crate::lagged::LagReason;
-    use crate::log::segment::{Picking, Segment};
-    use crate::sync::wait::Wakes;
-
-    fn run(revisions: std::ops::Range<Revision>) -> Run {
-        let events = revisions.clone().count() as u32;
-        let changes = revisions.map(|revision| (revision, Change::put("k", "v")));
-        Run::new(&Segment::new(0, changes.collect()), Picking::new(0..events))
-    }
-
-    #[test]
-    fn small_neighbours_do_not_fill_the_default_bytes() {
-        let (filter, overflow) = (Filter::All, Overflow::CatchUp);
-        for events in [8, 32, 128, 256] {
-            let queue = Queue::new(WatcherId(1), filter, false, overflow, 256, 1 << 20);
-            for nth in 0..256 {
-                let revisions = nth * events..(nth + 1) * events;
-                let changes = revisions.map(|it| (it, Change::put("sym/12345", "12345678")));
-                let run = Run::new(&Segment::new(0, changes.collect()), Picking::new(0..1));
-                assert_eq!(queue.enqueue(run, &mut 0).queued, 1, "{nth} of {events}");
-            }
-        }
-    }
-
-    /// A dispatcher that found the watcher before its end may come late.
-    #[test]
-    fn clean_queue_takes_nothing_after_its_end() {
-        let lag = Lagged {
-            first: 4,
-            last: 5,
-            reason: LagReason::Dropped,
-            heals: false,
-        };
-        let gap = Gap {
-            lag,
-            may_be_filled: false,
-        };
-        for is_closed in [true, false] {
-            let (filter, overflow) = (Filter::All, Overflow::CatchUp);
-            let queue = Queue::new(WatcherId(1), filter, false, overflow, 9, usize::MAX);
-            assert_eq!(queue.enqueue(run(1..3), &mut 0).queued, 2);
-            let (reason, left, progress) = if is_closed {
-                drop(queue.close(|| 2, None));
-                (EndReason::Closed, 0, 0)
-            } else {
-                drop(queue.end(EndReason::ShutDown, 2));
-                (EndReason::ShutDown, 2, 2)
-            };
-            assert_eq!(queue.enqueue(run(3..4), &mut 0).queued, 0);
-            assert!(!queue.enqueue_gap(gap, None, &mut 0, &mut Wakes::default()));
-            drop(queue.end(EndReason::Failed, 2));
-            assert_eq!((queue.len(), queue.end_reason()), (left, Some(reason)));
-            let mut ready = Runs::default();
-            if left > 0 {
-                assert!(matches!(queue.take(&mut ready, None, || 2), Taken::Runs));
-                ready = Runs::default();
-            }
-            let ended = queue.take(&mut ready, None, || 2);
-            assert!(matches!(ended, Taken::Ended(end) if end == reason));
-            assert_eq!((queue.len(), queue.progress(2)), (0, progress));
-        }
-    }
-}
+mod tests;

@@ -8,7 +8,7 @@ use super::{Queue, State, Taken, Unread};
 use crate::change::Revision;
 use crate::lagged::Lagged;
 use crate::log::runs::Runs;
-use crate::log::segment::Run;
+use crate::log::segment::{Copies, Run};
 use crate::sync::wait::Wakes;
 
 /// Revisions that never came in.
@@ -93,12 +93,12 @@ impl State {
 
 impl Queue {
     /// Queues a gap, with this watcher's part of the difference that heals it. Called by the dispatcher. Returns
-    /// whether the watcher has fallen behind instead. See [`enqueue`](Self::enqueue) for `copies`.
+    /// whether the watcher has fallen behind instead.
     pub(crate) fn enqueue_gap(
         &self,
         gap: Gap,
         difference: Option<Run>,
-        copies: &mut usize,
+        copies: &mut Copies,
         wakes: &mut Wakes,
     ) -> bool {
         let mut state = self.state.lock();
