@@ -70,9 +70,11 @@ pub(super) fn summary(rows: &[Row], rounds: usize, machine: &str) -> String {
 pub(super) fn speed(rows: &[Row], machine: &str) -> String {
     let hardware = machine.lines().next().unwrap_or_default();
     format!(
-        "{}\n`make bench` measures these rows, on {hardware}\n\
-         *Direct* is a map of tokio channels, to which the writer sends by itself. [Benchmarks](docs/{FILE}) has more rows,\n\
-         and also covers `kvwatch serve`, PostgreSQL and the server beside etcd.\n",
+        "{}\n`make bench` measures these medians, on {hardware}\n\
+         *Direct* is a map of tokio channels, to which the writer sends by itself. *Broadcast* is tokio's, and *Arc* means that it shares its events.\n\
+         The *router* is d-engine's design: a task forwards events to a channel per watcher.\n\
+         On a runtime that is never idle, [give the watchers a runtime of their own](docs/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
+         [Benchmarks](docs/{FILE}) has more rows.\n",
         summary::render_short(rows, |peer| !CHANNELS.contains(&peer)),
     )
 }

@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 
 use crate::peers::names;
-use crate::row::{Estimate, Row};
+use crate::row::{Estimate, Row, Unit};
 use crate::statistics;
 
 const HEAD: &str = "\
@@ -17,10 +17,10 @@ rounds, and the spread is their middle half. A row is a tie if its spread includ
 /// The headlines of the README's rows.
 const IN_README: [&str; 7] = [
     "throughput to 100,000 watchers, one per key",
-    "throughput to 100,000 waiting tasks, one per key",
     "throughput to 1,000 tasks that watch one key",
     "throughput to one thread",
     "latency from task to task on an idle runtime, p50",
+    "latency from a thread to 1,000 tasks on a busy runtime, p50",
     "cost of a publish that wakes 100 tasks",
     "cost of that publish with `inline_dispatch(false)`",
 ];
@@ -39,7 +39,7 @@ pub(super) fn render_short(rows: &[Row], is_rival: impl Fn(&str) -> bool) -> Str
         let cells = row.and_then(|row| cells(row, &is_rival));
         table += &line(&cells.expect("the summary has this row")[..4]);
     }
-    table
+    table.replace(", p50", "")
 }
 
 fn line(cells: &[impl Borrow<str>]) -> String {
@@ -63,12 +63,21 @@ fn cells(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<[String; 6]> {
     let high = quartile(0.75);
     Some([
         title.to_owned(),
-        row.unit.format(ours.median),
-        format!("{name}: {}", row.unit.figure(best.median)),
+        readable(row.unit, ours.median),
+        format!("{name}: {}", readable(row.unit, best.median)),
         faster(name, low, high),
         format!("{ratio:.2}"),
         format!("{low:.2} to {high:.2}"),
     ])
+}
+
+/// A figure with its unit. A time has at most three digits.
+fn readable(unit: Unit, reading: f64) -> String {
+    match unit {
+        Unit::Nanoseconds if reading >= 1e3 => readable(Unit::Microseconds, reading / 1e3),
+        Unit::Microseconds if reading >= 1e3 => format!("{} ms", unit.figure(reading / 1e3)),
+        _ => unit.format(reading),
+    }
 }
 
 /// The cell that names the winner, given the spread of the ratio.
@@ -85,13 +94,19 @@ fn faster(peer: &str, low: f64, high: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::row::Unit;
 
     #[test]
     fn a_spread_that_includes_one_is_tied() {
         assert_eq!(faster("peer", 0.81, 1.02), "tie");
         assert_eq!(faster("peer", 1.0, 1.0), "tie");
         assert_eq!(faster("peer", 1.01, 1.79), "**kvwatch**");
+    }
+
+    #[test]
+    fn long_times_get_a_larger_unit() {
+        assert_eq!(readable(Unit::Nanoseconds, 114.0), "114 ns");
+        assert_eq!(readable(Unit::Nanoseconds, 36_792.0), "36.8 µs");
+        assert_eq!(readable(Unit::Microseconds, 41_244.0), "41.2 ms");
     }
 
     #[test]
@@ -114,7 +129,7 @@ mod tests {
         };
         assert_eq!(
             line(&cells(&row, |name| name != "bare").unwrap()),
-            "| latency | 10.0 µs | fast: 5.00 | **fast** | 0.50 | 0.25 to 0.60 |\n"
+            "| latency | 10.0 µs | fast: 5.00 µs | **fast** | 0.50 | 0.25 to 0.60 |\n"
         );
     }
 }

@@ -92,8 +92,10 @@ fn busy_runtime(scale: Scale) -> Group {
         events: scale.of(4_000),
     });
     let name = "a thread publishes 20k events/s to 1,000 tasks, one per key, on a busy runtime";
+    let [median, tail] = percentiles(name);
+    let median = median.headline("latency from a thread to 1,000 tasks on a busy runtime, p50");
     // d-engine has the design of the router, and the appendix shows only two peers.
-    compare(&job, &[ROUTER, DIRECT], percentiles(name))
+    compare(&job, &[ROUTER, DIRECT], [median, tail])
 }
 
 fn same_events(scale: Scale, threads: usize, name: &str) -> Group {
