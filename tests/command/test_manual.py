@@ -28,7 +28,8 @@ def test_troubleshooting_quotes_messages_of_the_code():
     code = "".join(file.read_text().split("\nmod tests {")[0] for file in files)
     # Removes comments, joins continued strings, and writes placeholders as the page does.
     code = re.sub(r"\{[\w:?#.]*\}", "...", re.sub(r"(?m)^ *//.*|\\\n\s*", "", code))
-    tables = re.findall(r"\| message \|.*\n.*\n((?:\|.*\n)+)", (ROOT / "docs/troubleshooting.md").read_text())
+    text = "\n".join(page.read_text() for page in ROOT.glob("docs/**/troubleshooting.md"))
+    tables = re.findall(r"\| message \|.*\n.*\n((?:\|.*\n)+)", text)
     messages = [row.split("`")[1] for table in tables for row in table.splitlines()]
     assert messages
     assert [message for message in messages if message not in code] == []

@@ -11,11 +11,30 @@ const URL: &str = "https://github.com/kvwatch/kvwatch/";
 /// In per cent. kvwatch and its engine count together, as they are one API.
 const MIN_EXAMPLES: usize = 60;
 
-/// The Markdown files that readers see.
+/// The files with this extension in a directory and below it, with their text.
+fn files(directory: &Path, extension: &str) -> Vec<(PathBuf, String)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(files(&path, extension));
+        } else if path.extension().is_some_and(|end| end == extension) {
+            let text = fs::read_to_string(&path).unwrap();
+            found.push((path, text));
+        }
+    }
+    found
+}
+
+/// The Rust files in a directory and below it, with their text.
+fn programs(directory: &Path) -> Vec<(PathBuf, String)> {
+    files(directory, "rs")
+}
+
+/// The Markdown files that readers see: the whole manual, and the pages at the top of each package.
 fn documents() -> Vec<(PathBuf, String)> {
-    let mut documents = Vec::new();
-    let folders = ["", "docs", "docs/reference", "tests"];
-    for folder in folders.into_iter().chain(packages()) {
+    let mut documents = files(&repository().join("docs"), "md");
+    for folder in ["", "examples", "tests"].into_iter().chain(packages()) {
         for file in fs::read_dir(repository().join(folder)).unwrap() {
             let path = file.unwrap().path();
             // The README of `kvwatch` is a link to the one of the repository.
@@ -155,21 +174,6 @@ const MAY_USE_SECONDARY_NAMES: [&str; 6] = [
     "CHANGELOG.md",
     "docs/benchmark-tables.md",
 ];
-
-/// The Rust files in a directory and below it, with their text.
-fn programs(directory: &Path) -> Vec<(PathBuf, String)> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(directory).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(programs(&path));
-        } else if path.extension().is_some_and(|end| end == "rs") {
-            let text = fs::read_to_string(&path).unwrap();
-            found.push((path, text));
-        }
-    }
-    found
-}
 
 #[test]
 fn docs_and_examples_use_the_primary_publish_methods() {
