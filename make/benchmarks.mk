@@ -13,7 +13,7 @@ regressions: ## the command beside the last release; fails if it is worse (W=pos
 	  --before '$(or $(BEFORE),$(RELEASED))' --after '$(AFTER)' --parts '$(W)'
 
 .PHONY: bench
-bench: ## kvwatch beside its peers: renews docs/benchmark*.md and the README (W=w3 prints one workload, W=--summary the main rows); installs protoc if it is missing
+bench: ## kvwatch beside its peers: renews docs/benchmarks.md, its appendix and the README (W=w3 prints one workload, W=--summary the main rows); installs protoc if it is missing
 	$(MAKE) packages DEBIAN_PACKAGES=protobuf-compiler
 	$(CARGO) run --release --manifest-path benches/peers/Cargo.toml \
 	  --target-dir target/peers -- $(or $(W),--page docs) --out target/bench

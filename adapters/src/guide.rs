@@ -12,11 +12,11 @@
 //! | What does a watch cost, and which thread pays? | [`cost`] |
 //!
 //! The repository has guides for whole systems:
-//! [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/databases.md),
-//! [Raft](https://github.com/kvwatch/kvwatch/blob/main/docs/raft.md), [restarts and
-//! replay](https://github.com/kvwatch/kvwatch/blob/main/docs/replay.md),
-//! [etcd](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd.md), and
-//! [operating](https://github.com/kvwatch/kvwatch/blob/main/docs/operating.md).
+//! [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/library/databases.md),
+//! [Raft](https://github.com/kvwatch/kvwatch/blob/main/docs/library/raft.md), [restarts and
+//! replay](https://github.com/kvwatch/kvwatch/blob/main/docs/library/replay.md),
+//! [etcd](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd/grpc.md), and
+//! [operating](https://github.com/kvwatch/kvwatch/blob/main/docs/library/operating.md).
 //!
 //! # Glossary
 //!

@@ -34,7 +34,7 @@
 //! | `kvwatch_subscription_acknowledged_revision` | the position of a subscription |
 //! | `kvwatch_subscription_lag_revisions` | how far it is behind the publisher |
 //!
-//! [docs/grafana.json](https://github.com/kvwatch/kvwatch/blob/main/docs/grafana.json) is a dashboard
+//! [docs/library/grafana.json](https://github.com/kvwatch/kvwatch/blob/main/docs/library/grafana.json) is a dashboard
 //! for these metrics.
 
 use ::metrics::{Unit, counter, describe_counter, describe_gauge, gauge};

@@ -92,7 +92,7 @@ impl Report {
         write_all(folder, files.into())
     }
 
-    /// Writes the appendix with its plots into a folder, and returns the files' paths.
+    /// Writes the appendix with its plots below a folder, and returns the files' paths.
     ///
     /// # Errors
     /// As [`write`](Self::write).
@@ -104,7 +104,7 @@ impl Report {
         let plots: Vec<&str> = files.iter().map(|file| &*file.0).collect();
         let appendix = page::appendix(&self.rows, &plots, self.rounds, &self.machine);
         files.push((page::APPENDIX.to_owned(), appendix));
-        write_all(folder, files)
+        write_all(&folder.join(page::APPENDIX_DIRECTORY), files)
     }
 }
 

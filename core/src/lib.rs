@@ -39,7 +39,7 @@
 //! Imports point one way: the public types use `engine`, which uses `event`, `registry` and `log`, which use
 //! plain data (`change`, `selector`, `options`, `error`, ..) and `sync`. A watcher's queue is in `registry`,
 //! which owns the queues. `event` is public, but sits below the engine because it is plain data.
-//! [docs/design.md](https://github.com/kvwatch/kvwatch/blob/main/docs/design.md) has the architecture, its
+//! [docs/internals/design.md](https://github.com/kvwatch/kvwatch/blob/main/docs/internals/design.md) has the architecture, its
 //! terms, and the reasons.
 
 #![forbid(unsafe_code)]

@@ -67,7 +67,7 @@
 //!
 //! A node of a cluster calls `set_cluster` and `set_has_leader` on its [`Etcd`], and `read_barrier` on the builder. Requests that change the
 //! cluster, such as MemberAdd and MoveLeader, are refused. Errors have etcd's codes and messages: [`RequestError`] lists them.
-//! [The reference](https://github.com/kvwatch/kvwatch/blob/main/docs/reference/etcd-api.md#differences-from-etcd) lists the differences from
+//! [The reference](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd/reference/api.md#differences-from-etcd) lists the differences from
 //! etcd.
 //!
 //! Each watch of a client is a [`Watcher`](kvwatch::Watcher) of the hub, and keeps its promises. If it misses events, it is

@@ -5,7 +5,7 @@
 //!                └───▶ a node that fell too far behind ─▶ install_snapshot ─▶ resync ─▶ the same
 //! ```
 //!
-//! [`state_machine`] and [`grpc`] are the parts that a store on Raft needs; `docs/raft.md` explains them. The rest is a
+//! [`state_machine`] and [`grpc`] are the parts that a store on Raft needs; `docs/library/raft.md` explains them. The rest is a
 //! log, a network and a cluster in memory.
 
 pub mod cluster;

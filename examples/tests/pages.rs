@@ -238,6 +238,6 @@ fn source_prints_the_state_that_its_guide_shows() {
     source.kill().unwrap();
     source.wait().unwrap();
     let line = line.unwrap().unwrap();
-    let guide = include_str!("../../docs/writing-a-source.md");
+    let guide = include_str!("../../docs/library/writing-a-source.md");
     assert!(guide.contains(&format!("-- settings\n{line}\n")), "{line}");
 }

@@ -7,7 +7,7 @@ each change to the members of its project. The page also loads the latest news, 
 without a login sees only the public news.
 
 The login is a stand-in: whoever opens /?user=ann is Ann. Like a provider's token, hers says only who she is.
-docs/providers.md has the flags for real providers.
+docs/browser/providers.md has the flags for real providers.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-// The example of docs/reference/javascript.md, for the type checker.
+// The example of docs/browser/reference/javascript.md, for the type checker.
 
 declare const token: string;
 

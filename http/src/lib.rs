@@ -5,7 +5,7 @@
 //! | `server` | `Feed` | a read-only axum router that sends the state and then every change, as server-sent events |
 //! | `client` | `HttpSource` | a local [`Hub`](kvwatch::Hub) that follows such a router, across its restarts |
 //!
-//! [The reference](https://github.com/kvwatch/kvwatch/blob/main/docs/reference/http.md) specifies the protocol and the limits.
+//! [The reference](https://github.com/kvwatch/kvwatch/blob/main/docs/browser/reference/http.md) specifies the protocol and the limits.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -1,4 +1,4 @@
-//! Version 1 of the protocol, without I/O. `docs/reference/http.md` specifies it.
+//! Version 1 of the protocol, without I/O. `docs/browser/reference/http.md` specifies it.
 
 #[cfg(feature = "client")]
 pub(crate) mod decode;

@@ -1,4 +1,4 @@
-// Stand-ins for the login libraries of docs/providers.md. Each names the version whose source it follows.
+// Stand-ins for the login libraries of docs/browser/providers.md. Each names the version whose source it follows.
 
 const loaded = Promise.withResolvers();
 

@@ -61,7 +61,7 @@ class AudienceTest(teams.SqliteTeams):
         for table in ["invoices", "reviews", "releases"]:
             self.commit(f"CREATE TABLE {table}(id integer PRIMARY KEY, project integer)", f"INSERT INTO {table} VALUES(1, 1), (2, 2)")
         self.install("projects", "invoices", "reviews", "releases")
-        self.start_with(example("docs/reference/grants.md", "grant invoices"))
+        self.start_with(example("docs/browser/reference/grants.md", "grant invoices"))
         self.assertEqual(self.state(None), ["projects/1", "releases/1,1"])
         self.assertEqual(self.state(token(sub="eve")), ["projects/1", "releases/1,1", "reviews/1,1"])
         self.assertEqual(len(self.state(token(sub="ann"))), 8)

@@ -51,7 +51,7 @@ def with_free_space(kibibytes, script):
 
 
 class PostgresTest(RecipeTest, SlotTest):
-    page = "docs/postgres.md"
+    page = "docs/command/postgres.md"
 
     def setUp(self):
         super().setUp()
@@ -107,7 +107,7 @@ class PostgresTest(RecipeTest, SlotTest):
 
 
 class ServerTest(RecipeTest):
-    page = "docs/server.md"
+    page = "docs/etcd/server.md"
 
     def setUp(self):
         super().setUp()
@@ -188,7 +188,7 @@ class ServerTest(RecipeTest):
 
 
 class PageCacheTest(RecipeTest):
-    page = "docs/replay.md"
+    page = "docs/library/replay.md"
 
     def test_dropping_pages_keeps_the_contents(self):
         file = pathlib.Path("app.redb")
@@ -203,7 +203,7 @@ class PageCacheTest(RecipeTest):
 
 
 class SecretTest(RecipeTest):
-    page = "docs/http.md"
+    page = "docs/browser/http.md"
 
     def status(self, token):
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=LIMIT)) as connection:
@@ -211,7 +211,7 @@ class SecretTest(RecipeTest):
             return connection.getresponse().status
 
     def test_only_the_owner_can_read_secrets(self):
-        for self.page, name in [("docs/http.md", "secret"), ("docs/server.md", "users")]:
+        for self.page, name in [("docs/browser/http.md", "secret"), ("docs/etcd/server.md", "users")]:
             self.shell("umask 022; " + self.printed(f"> {name}"))
             self.assertEqual(os.stat(name).st_mode & 0o077, 0, name)
 
@@ -239,7 +239,7 @@ class SecretTest(RecipeTest):
 
 
 class AuditLogTest(RecipeTest):
-    page = "docs/reference/cli.md"
+    page = "docs/command/reference/cli.md"
 
     def logged(self):
         """Returns the logged keys and values, without torn lines and repeats."""

@@ -8,7 +8,7 @@ from test_bad_days import RecipeTest, with_free_space
 
 
 class BackupTest(RecipeTest):
-    page = "docs/reference/sqlite-recovery.md"
+    page = "docs/command/reference/sqlite-recovery.md"
 
     def setUp(self):
         super().setUp()

@@ -1,4 +1,4 @@
-"""The recipes of docs/frameworks.md, with the real libraries under Vite's dev server."""
+"""The recipes of docs/browser/frameworks.md, with the real libraries under Vite's dev server."""
 
 import collections
 import contextlib
@@ -13,7 +13,7 @@ from processes import LIMIT, CommandTest, eventually, free_port
 from selenium.common import WebDriverException
 from users import SECRET, bearer
 
-PAGE = "docs/frameworks.md"
+PAGE = "docs/browser/frameworks.md"
 PACKAGES = ROOT / "tests/command/frameworks/node_modules"
 # More than the six connections that a browser allows to a host.
 SAVES = 8

@@ -43,7 +43,7 @@ class HelpTest(CommandTest):
         for command in self.commands()[1:]:
             for flag in re.findall(r"^  (?: {4}|-[^h], )(--[\w-]+)", self.help(*command, "--help"), re.MULTILINE):
                 offered[flag].add(command[0])
-        text = (pathlib.Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
+        text = (pathlib.Path(__file__).parents[2] / "docs/command/reference/cli.md").read_text()
         listed = collections.defaultdict(set)
         for flag, commands in re.findall(r"^\| `(--[\w-]+)[^|]*\| ([^|]+) \|", text.split("\n## Flags\n")[1].split("\n## ")[0], re.MULTILINE):
             listed[flag].update(commands.split(", "))

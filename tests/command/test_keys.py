@@ -16,7 +16,7 @@ from processes import KVWATCH, LIMIT, eventually, free_port, is_listening
 from provider import ISSUER, Provider, Proxy, base64url, jwks, key, openssl
 from users import SECRET, UsersTest, bearer, claims_of, sign
 
-PROVIDERS = "docs/providers.md"
+PROVIDERS = "docs/browser/providers.md"
 
 
 def claims(**others):

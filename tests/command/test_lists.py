@@ -1,4 +1,4 @@
-"""The snippets of docs/lists.md in Chromium, against the guide's tables and rules."""
+"""The snippets of docs/browser/lists.md in Chromium, against the guide's tables and rules."""
 
 import re
 import time
@@ -8,7 +8,7 @@ from manual.pages import ROOT, example
 from processes import CommandTest, eventually
 from users import SECRET, sign
 
-PAGE = "docs/lists.md"
+PAGE = "docs/browser/lists.md"
 # Board 1 is public, and board 2 is for members.
 PUBLIC = list(range(1, 121))
 PRIVATE = [201, 202]

@@ -1,4 +1,4 @@
-"""The token functions of docs/providers.md in Chromium, against a real server. logins.js replaces the libraries."""
+"""The token functions of docs/browser/providers.md in Chromium, against a real server. logins.js replaces the libraries."""
 
 import time
 
@@ -7,7 +7,7 @@ from manual.pages import ROOT, example
 from processes import CommandTest, eventually
 from provider import Provider, jwks, key
 
-PAGE = "docs/providers.md"
+PAGE = "docs/browser/providers.md"
 PUBLIC = ["Everybody"]
 ALL = ["Ann", "Everybody"]
 RULES = "key people=\npublic people if name=Everybody\ngrant people.id=token.sub"

@@ -6,7 +6,7 @@ import re
 
 from processes import CommandTest
 
-MANUAL = pathlib.Path(__file__).parents[2] / "docs/reference/sqlite.md"
+MANUAL = pathlib.Path(__file__).parents[2] / "docs/command/reference/sqlite.md"
 
 
 class ToolTest(CommandTest):

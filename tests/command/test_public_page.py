@@ -1,4 +1,4 @@
-"""The page of docs/lists.md with the better-auth recipe of docs/providers.md: in Chromium, behind nginx, with the real library."""
+"""The page of docs/browser/lists.md with the better-auth recipe of docs/browser/providers.md: in Chromium, behind nginx, with the real library."""
 
 import re
 
@@ -6,8 +6,8 @@ from browser import browser, run
 from manual.pages import ROOT, example
 from processes import CommandTest, eventually, free_port
 
-LISTS = "docs/lists.md"
-PROVIDERS = "docs/providers.md"
+LISTS = "docs/browser/lists.md"
+PROVIDERS = "docs/browser/providers.md"
 FRAMEWORKS = ROOT / "tests/command/frameworks"
 PUBLIC, MEMBERS, ACME, GLOBEX = 1, 2, 3, 4
 # The guide has no tenants.

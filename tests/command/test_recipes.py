@@ -1,4 +1,4 @@
-"""The recipes of docs/cli.md, as printed. Each test has a bad day, and compares the result with the store."""
+"""The recipes of docs/command/cli.md, as printed. Each test has a bad day, and compares the result with the store."""
 
 import contextlib
 import functools
@@ -15,7 +15,7 @@ from manual.pages import ROOT, Block, parse
 from processes import PROGRAMS, CommandTest, eventually
 from slots import SlotTest
 
-PAGE = (ROOT / "docs/cli.md").read_text()
+PAGE = (ROOT / "docs/command/cli.md").read_text()
 BLOCKS = [step for step in parse(PAGE) if isinstance(step, Block)]
 # A float cannot tell this number from the next.
 LARGE = 2**53

@@ -15,7 +15,7 @@ import time
 from processes import KVWATCH, CommandTest, eventually
 
 KILLS = int(os.environ.get("KILLS", "3"))
-GUIDE = pathlib.Path(__file__).parents[2] / "docs" / "cli.md"
+GUIDE = pathlib.Path(__file__).parents[2] / "docs/command/cli.md"
 
 # Prints its process id and its input as one line, and exits with the status that the test then puts into a file.
 STEPPED = """

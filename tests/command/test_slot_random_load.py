@@ -1,4 +1,4 @@
-"""Random histories of the indexer in docs/postgres.md, which must end equal to SQL.
+"""Random histories of the indexer in docs/command/postgres.md, which must end equal to SQL.
 
 Writes, truncations, migrations, kills, crashes and a spare meet whole and partial loads.
 HISTORIES=n runs more histories, and SEED=n chooses the first.
@@ -178,7 +178,7 @@ class History:
 class HistoryTest(SlotTest):
     def test_index_ends_equal_to_sql(self):
         self.counts = collections.Counter()
-        (self.directory / "index").write_text(example("docs/postgres.md", "REPLACE INTO entries"))
+        (self.directory / "index").write_text(example("docs/command/postgres.md", "REPLACE INTO entries"))
         for seed in range(SEED, SEED + HISTORIES):
             try:
                 History(self, seed).play()

@@ -16,10 +16,10 @@ from processes import CommandTest, eventually
 from provider import Provider, jwks, key
 from users import SECRET, sign
 
-GUIDE = "docs/http.md"
-PROVIDERS = "docs/providers.md"
-REFERENCE = "docs/reference/javascript.md"
-RULES = "docs/rules.md"
+GUIDE = "docs/browser/http.md"
+PROVIDERS = "docs/browser/providers.md"
+REFERENCE = "docs/browser/reference/javascript.md"
+RULES = "docs/browser/rules.md"
 RULE = ["--grant", "tasks.project_id=token.sub"]
 OPENING = 'import { LiveMap, parseRow } from "/v1/kvwatch.js"; const token = null;'
 
@@ -105,7 +105,7 @@ class SnippetTest(teams.SqliteTeams):
     def test_the_claim_needs_the_exact_issuer(self):
         self.commit("CREATE TABLE todos(id INTEGER PRIMARY KEY, user_id integer)", "INSERT INTO todos VALUES(1, 7), (2, 8)")
         self.serve_with("--key todos=user_id --jwt-issuer https://id.example")
-        claims = json.loads(example("docs/reference/grants.md", '"kvwatch":')) | {"exp": time.time() + 900}
+        claims = json.loads(example("docs/browser/reference/grants.md", '"kvwatch":')) | {"exp": time.time() + 900}
         self.assertEqual([self.state(sign(claims | {"iss": f"https://id.example{end}"})) for end in ["", "/"]], [["todos/7,1"], None])
         self.server.says(re.escape(example(PROVIDERS, "refused a token")))
 

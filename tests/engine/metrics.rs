@@ -92,7 +92,7 @@ fn prometheus_accepts_every_name_and_help_text() {
 
 #[test]
 fn dashboard_shows_figures_that_exist() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/grafana.json");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/library/grafana.json");
     let dashboard: serde_json::Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
     let scraped = scrape();
     let panels = dashboard["panels"].as_array().unwrap();

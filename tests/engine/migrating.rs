@@ -1,4 +1,4 @@
-//! The adapter of `docs/migrating.md`, inside a simulated Raft node.
+//! The adapter of `docs/library/migrating.md`, inside a simulated Raft node.
 
 include!("../support/snippets/adapter.rs");
 
@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn guide_shows_this_adapter() {
         let adapter = include_str!("../support/snippets/adapter.rs");
-        assert!(include_str!("../../docs/migrating.md").contains(adapter));
+        assert!(include_str!("../../docs/library/migrating.md").contains(adapter));
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! The engine's promises from `docs/guarantees.md`. The name of each test starts with its promise.
+//! The engine's promises from `docs/library/guarantees.md`. The name of each test starts with its promise.
 
 use std::time::Duration;
 

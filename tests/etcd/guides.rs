@@ -1,4 +1,4 @@
-//! The adapter of `docs/migrating.md`, behind the servers of `docs/etcd.md`.
+//! The adapter of `docs/library/migrating.md`, behind the servers of `docs/etcd/grpc.md`.
 #![expect(dead_code, reason = "the engine's tests use the rest of the adapter")]
 
 use kvwatch_tests::etcd::{Certificates, Etcdctl, free_port};
@@ -18,7 +18,7 @@ fn apply(runtime: &Runtime, watches: &mut Watches, index: Revision) {
 
 #[test]
 fn guide_shows_these_snippets() {
-    let guide = include_str!("../../docs/etcd.md");
+    let guide = include_str!("../../docs/etcd/grpc.md");
     assert!(guide.contains(include_str!("../support/snippets/serve.rs")));
     assert!(guide.contains(include_str!("../support/snippets/serve_with_tls.rs")));
     assert!(guide.contains(include_str!("../support/snippets/cluster_key.rs")));

@@ -172,7 +172,7 @@ const MAY_USE_SECONDARY_NAMES: [&str; 6] = [
     "adapters/src/tokio.rs",
     "adapters/src/tokio/publisher.rs",
     "CHANGELOG.md",
-    "docs/benchmark-tables.md",
+    "docs/internals/benchmark-tables.md",
 ];
 
 #[test]

@@ -51,67 +51,67 @@ mod documents {
     #[doc = include_str!("../../databases/sqlite/README.md")]
     mod sqlite_readme {}
 
-    #[doc = include_str!("../../docs/databases.md")]
+    #[doc = include_str!("../../docs/library/databases.md")]
     mod databases {}
 
-    #[doc = include_str!("../../docs/etcd.md")]
+    #[doc = include_str!("../../docs/etcd/grpc.md")]
     mod etcd {}
 
-    #[doc = include_str!("../../docs/reference/etcd-api.md")]
+    #[doc = include_str!("../../docs/etcd/reference/api.md")]
     mod etcd_api {}
 
-    #[doc = include_str!("../../docs/reference/change-log.md")]
+    #[doc = include_str!("../../docs/library/reference/change-log.md")]
     mod change_log_reference {}
 
-    #[doc = include_str!("../../docs/reference/etcd-source.md")]
+    #[doc = include_str!("../../docs/etcd/reference/source.md")]
     mod etcd_source_reference {}
 
-    #[doc = include_str!("../../docs/etcd-source.md")]
+    #[doc = include_str!("../../docs/etcd/source.md")]
     mod etcd_source {}
 
-    #[doc = include_str!("../../docs/reference/http.md")]
+    #[doc = include_str!("../../docs/browser/reference/http.md")]
     mod http_reference {}
 
-    #[doc = include_str!("../../docs/guarantees.md")]
+    #[doc = include_str!("../../docs/library/guarantees.md")]
     mod guarantees {}
 
-    #[doc = include_str!("../../docs/library.md")]
+    #[doc = include_str!("../../docs/library/store.md")]
     mod library {}
 
-    #[doc = include_str!("../../docs/migrating.md")]
+    #[doc = include_str!("../../docs/library/migrating.md")]
     mod migrating {}
 
-    #[doc = include_str!("../../docs/operating.md")]
+    #[doc = include_str!("../../docs/library/operating.md")]
     mod operating {}
 
-    #[doc = include_str!("../../docs/postgres.md")]
+    #[doc = include_str!("../../docs/command/postgres.md")]
     mod postgres {}
 
-    #[doc = include_str!("../../docs/raft.md")]
+    #[doc = include_str!("../../docs/library/raft.md")]
     mod raft {}
 
-    #[doc = include_str!("../../docs/reference/redb.md")]
+    #[doc = include_str!("../../docs/library/reference/redb.md")]
     mod redb_reference {}
 
-    #[doc = include_str!("../../docs/sqlite.md")]
+    #[doc = include_str!("../../docs/command/sqlite.md")]
     mod sqlite {}
 
-    #[doc = include_str!("../../docs/testing.md")]
+    #[doc = include_str!("../../docs/library/testing.md")]
     mod testing {}
 
-    #[doc = include_str!("../../docs/writing-a-source.md")]
+    #[doc = include_str!("../../docs/library/writing-a-source.md")]
     mod writing_a_source {}
 
     #[doc = include_str!("../../docs/concepts.md")]
     mod concepts {}
 
-    #[doc = include_str!("../../docs/writers.md")]
+    #[doc = include_str!("../../docs/library/writers.md")]
     mod writers {}
 
-    #[doc = include_str!("../../docs/choosing.md")]
+    #[doc = include_str!("../../docs/library/choosing.md")]
     mod choosing {}
 
-    #[doc = include_str!("../../docs/shutdown.md")]
+    #[doc = include_str!("../../docs/library/shutdown.md")]
     mod shutdown {}
 }
 

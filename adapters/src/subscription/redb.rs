@@ -26,7 +26,7 @@ const POSITIONS: TableDefinition<&str, (u64, u64)> = TableDefinition::new("kvwat
 /// If the disk fails during a commit, the database and the disk may differ. Every later call on this
 /// handle and its clones then fails with [`Error::PreviousIo`], including reads. Close the database,
 /// and [drop its cached
-/// pages](https://github.com/kvwatch/kvwatch/blob/main/docs/replay.md#after-an-io-error) before you
+/// pages](https://github.com/kvwatch/kvwatch/blob/main/docs/library/replay.md#after-an-io-error) before you
 /// reopen it. Events whose position was lost are delivered again.
 #[derive(Clone)]
 pub struct RedbPositions {

@@ -9,6 +9,8 @@ use crate::workloads::Workload;
 
 /// The page with the summary. Its other sections have the results of other commands.
 pub(super) const FILE: &str = "benchmarks.md";
+/// The directory of the appendix and its plots, beside that page.
+pub(super) const APPENDIX_DIRECTORY: &str = "internals";
 pub(super) const APPENDIX: &str = "benchmark-tables.md";
 
 pub(super) const README: &str = "../README.md";
@@ -73,7 +75,7 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
         "{}\n`make bench` measures these medians, on {hardware}\n\
          *Direct* is a map of tokio channels, to which the writer sends by itself. *Broadcast* is tokio's, and *Arc* means that it shares its events.\n\
          The *router* is d-engine's design: a task forwards events to a channel per watcher.\n\
-         On a runtime that is never idle, [give the watchers a runtime of their own](docs/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
+         On a runtime that is never idle, [give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          [Benchmarks](docs/{FILE}) has more rows.\n",
         summary::render_short(rows, |peer| !CHANNELS.contains(&peer)),
     )
@@ -89,7 +91,7 @@ pub(super) fn with_section(page: &str, heading: &str, text: &str) -> String {
 /// The appendix. `plots` are the names of the files beside it.
 pub(super) fn appendix(rows: &[Row], plots: &[&str], rounds: usize, machine: &str) -> String {
     let mut page = format!(
-        "# Appendix: all benchmarks of the engine\n\n[Benchmarks]({FILE}) has the rows that matter most.\n\n\
+        "# Appendix: all benchmarks of the engine\n\n[Benchmarks](../{FILE}) has the rows that matter most.\n\n\
          `make bench` writes this page: medians of {rounds} rounds on {machine}\n{METHOD}",
     );
     for workload in Workload::value_variants() {

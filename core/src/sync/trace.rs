@@ -1,7 +1,7 @@
 //! Calling the `tracing` subscriber, which is user code.
 
 /// The target of warnings about missed events. Watchers get the same news, so a program may omit them.
-/// `docs/operating.md` publishes the name.
+/// `docs/library/operating.md` publishes the name.
 pub(crate) const MISSED: &str = "kvwatch_core::missed";
 
 /// Emits a `tracing` event. A panic of the subscriber, such as that of `println!` on a closed pipe, is

@@ -50,7 +50,7 @@ pub trait RowsMut: Rows {
 
 /// An ordered database that holds a [`ChangeLog`](crate::ChangeLog).
 ///
-/// The page on [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/databases.md#add-a-database) links to
+/// The page on [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/library/databases.md#add-a-database) links to
 /// implementations for fjall and RocksDB.
 pub trait LogDatabase: Send + Sync + 'static {
     /// The error of the database.

@@ -2,7 +2,7 @@
 //!
 //! This is the base of `kvwatch-redb`, and of crates for other databases. Programs use those. To add a
 //! database, implement [`LogDatabase`] for it, and commit through a [`ChangeLog`]. The page on
-//! [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/databases.md) shows how.
+//! [databases](https://github.com/kvwatch/kvwatch/blob/main/docs/library/databases.md) shows how.
 #![forbid(unsafe_code)]
 
 mod change;

@@ -26,8 +26,8 @@
 //! | handle each change at least once, as for an outbox | [`Watched::slot`] |
 //! | leave out secrets | [`Watched::table_columns`], or `GRANT SELECT (a, b)` |
 //!
-//! See [the guide](https://github.com/kvwatch/kvwatch/blob/main/docs/postgres.md) and
-//! [the reference](https://github.com/kvwatch/kvwatch/blob/main/docs/reference/postgres.md).
+//! See [the guide](https://github.com/kvwatch/kvwatch/blob/main/docs/command/postgres.md) and
+//! [the reference](https://github.com/kvwatch/kvwatch/blob/main/docs/command/reference/postgres.md).
 //!
 //! # How it works
 //!

@@ -20,7 +20,7 @@
 //!
 //! The [`Hub`](kvwatch::Hub) works with everything that [`kvwatch`] offers: watchers for threads and tasks,
 //! mirrors, subscriptions, work queues. [`WatchedDatabase`] says what is guaranteed, and the
-//! [reference](https://github.com/kvwatch/kvwatch/blob/main/docs/reference/redb.md) compares durability settings.
+//! [reference](https://github.com/kvwatch/kvwatch/blob/main/docs/library/reference/redb.md) compares durability settings.
 //!
 //! This crate takes redb 5, and re-exports it as [`redb`]. The feature `redb` of `kvwatch` is unrelated: it takes
 //! redb 4, and only stores the positions of subscriptions. Use [`WatchedDatabase::positions`] instead.

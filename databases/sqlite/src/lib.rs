@@ -46,7 +46,7 @@
 //! Feature `bundled` builds SQLite with the program. Without it, the system's library is used. A program can have one
 //! version of `rusqlite` only; this crate works with 0.32 to 0.44, and re-exports the one that it uses.
 //!
-//! [The guide](https://github.com/kvwatch/kvwatch/blob/main/docs/sqlite.md) helps you choose a mode. Its references say
+//! [The guide](https://github.com/kvwatch/kvwatch/blob/main/docs/command/sqlite.md) helps you choose a mode. Its references say
 //! what holds after a power cut, what the triggers cost, and which changes they do not see.
 //!
 //! # How it works

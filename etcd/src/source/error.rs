@@ -309,7 +309,7 @@ pub enum SyncError {
     Mirror(#[source] MirrorWaitError),
     /// The watch did not reach this revision [in time](super::EtcdSource::silence), and the member does not say
     /// whether it has more to send. [`EtcdSource::fence`](super::EtcdSource::fence) helps: see
-    /// [which servers need it](https://github.com/kvwatch/kvwatch/blob/main/docs/reference/etcd-source.md#waiting-for-a-revision).
+    /// [which servers need it](https://github.com/kvwatch/kvwatch/blob/main/docs/etcd/reference/source.md#waiting-for-a-revision).
     #[error(
         "etcd does not say whether its watch has reached revision {wanted}: give the source a key to \
          write, with EtcdSource::fence"

@@ -20,7 +20,7 @@ impl Rocks {
         let mut options = rocksdb::Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
-        // Keep the WAL and `paranoid_checks` on: see docs/reference/change-log.md.
+        // Keep the WAL and `paranoid_checks` on: see docs/library/reference/change-log.md.
         DB::open_cf(&options, path, [LOG]).map(Self)
     }
 

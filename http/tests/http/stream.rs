@@ -81,7 +81,7 @@ async fn sends_the_example_of_the_specification() {
     sent.replace_range(times, r#""time":0,"age":1,"#);
     let guide = std::fs::read_to_string(concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../docs/reference/http.md"
+        "/../docs/browser/reference/http.md"
     ));
     assert!(guide.unwrap().contains(&sent), "{sent}");
 }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::{SERVER, restore, text};
 
-const PAGE: &str = include_str!("../../../docs/reference/backups.md");
+const PAGE: &str = include_str!("../../../docs/etcd/reference/backups.md");
 
 /// The page's text between two marks.
 fn printed(after: &str, before: &str) -> &'static str {

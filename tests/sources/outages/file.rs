@@ -88,7 +88,7 @@ impl Followed for File {
 
 #[test]
 fn page_shows_the_judged_code() {
-    let page = include_str!("../../../docs/writing-a-source.md");
+    let page = include_str!("../../../docs/library/writing-a-source.md");
     let code = include_str!("../../../examples/source.rs");
     assert!(page.contains(code.split_once("\n\n").unwrap().1));
 }

@@ -1,6 +1,6 @@
 //! Every constant that decides which thread dispatches, and how long a thread spins or sleeps.
 //!
-//! `docs/design.md` names the benchmark that justifies each rule.
+//! `docs/internals/design.md` names the benchmark that justifies each rule.
 
 use std::time::Duration;
 

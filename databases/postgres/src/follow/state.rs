@@ -21,7 +21,7 @@ use crate::plan::Plan;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(3));
 const REVOKED: &str = "the role may no longer read a published column";
-/// The target of the notice of polling, so that a program can omit it. `docs/operating.md` publishes the name.
+/// The target of the notice of polling, so that a program can omit it. `docs/library/operating.md` publishes the name.
 const POLLING: &str = "kvwatch_postgres::polling";
 
 /// The result of reading the tables.

@@ -310,7 +310,7 @@ impl State {
             ))),
             Some(_) if self.publication.is_none() => Err(Error::invalid(format!(
                 "slot {name} has no publication {}, so it may belong to another program: leave it alone, and give kvwatch's \
-                 slots other names. If kvwatch created it, it has missed changes: see reference/postgres-slots.md in the manual",
+                 slots other names. If kvwatch created it, it has missed changes: see docs/command/reference/postgres-slots.md",
                 name.publication()
             ))),
             _ => Ok(()),
