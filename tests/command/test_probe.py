@@ -1,4 +1,4 @@
-"""`run --listen`, and the alert of docs/library/operating.md."""
+"""`run --listen`, and the alert of docs/command/monitoring.md."""
 
 import json
 import os
@@ -130,7 +130,7 @@ class PlainTest(WithDeadLetters, SqliteTest):
 
     def test_alert_fires_for_each_stall(self):
         self.listen()
-        rules = example("docs/library/operating.md", "KvwatchJobStuck")
+        rules = example("docs/command/monitoring.md", "KvwatchJobStuck")
         self.assertLessEqual(set(re.findall(r"kvwatch_run_(\w+)", rules)), set(self.metrics()))
         (self.directory / "rules.yml").write_text(rules)
         healthy = {"up": "1x20", "kvwatch_run_ready": "1 0 0 1x17", "kvwatch_run_oldest_row_age_seconds": "0 60 120 0x17"}
