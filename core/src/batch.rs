@@ -33,9 +33,9 @@ pub struct Batch<'a> {
     /// The number of events of the first run that were delivered before.
     skip: usize,
     with_prev: bool,
-    /// Where the watcher gets the events from that are put back.
+    /// The watcher's ready runs, to which `put_back_from` returns events.
     home: &'a mut Runs,
-    /// The watcher's number of events of its first run that were delivered.
+    /// The watcher's count of the delivered events in its first run.
     delivered: &'a mut u32,
 }
 

@@ -52,8 +52,8 @@ pub struct Event {
     position: Position,
 }
 
-/// The index of the event's record, and whether the previous value is shown: in one number, so that
-/// an event is two words that travel in registers.
+/// The index of the event's record, and whether the previous value is shown. Both share one number, so that an event is
+/// two words and fits in registers.
 #[derive(Clone, Copy)]
 struct Position(u64);
 

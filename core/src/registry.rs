@@ -49,8 +49,8 @@ use crate::sync::wait::{Waiter, Wakes};
 /// A registry with fewer parts than this fits into the caches: prefetching gains nothing.
 const PREFETCH_PARTS: usize = 2048;
 
-/// One part of one watcher's selector, with everything that a look-up reads if the part is a short
-/// key, so that it does not wait for the queue as well.
+/// One part of one watcher's selector, with a copy of the fields that a lookup needs. For a short key, the
+/// lookup then avoids a cache miss on the queue.
 #[derive(Debug)]
 struct Registration {
     part: Part,
@@ -93,7 +93,7 @@ pub(crate) struct Registry {
     /// here, so the hasher is a fast one.
     unions: HashMap<Slot, Box<[Slot]>>,
     counts: WatcherCounts,
-    /// The watchers that no longer count, with the last revision that they are still due.
+    /// The draining watchers, each with the last revision that it must still get. `counts` excludes them.
     draining: BTreeMap<Slot, Revision>,
     fragile: Fragile,
     removals: u64,
@@ -218,7 +218,7 @@ impl Registry {
         self.draining.contains_key(&watcher)
     }
 
-    /// The draining watchers that are due nothing after this revision.
+    /// The draining watchers whose last revision is at most `revision`.
     pub(crate) fn drained(&self, revision: Revision) -> Vec<(Slot, Arc<Queue>)> {
         let drained = self.draining.iter().filter(|(_, last)| **last <= revision);
         drained
@@ -310,8 +310,9 @@ impl Registry {
         registrations.filter_map(|(_, it)| keys.overlaps(&it.part).then_some(&it.queue))
     }
 
-    /// Calls `found` for every watcher that wants a change of one of these keys, with the number of
-    /// the key, key by key. A watcher is found once for each part of its selector that matches.
+    /// Calls `found` with the key's index and the watcher, for every watcher that wants a change to one of these
+    /// keys. The calls are in the order of the keys. A watcher is found once for each part of its selector that
+    /// matches.
     pub(crate) fn matching<'a>(
         &self,
         keys: impl Iterator<Item = (&'a [u8], EventKind)> + Clone,
@@ -390,9 +391,9 @@ impl Registry {
         self.prefetch_hits(hits, kinds);
     }
 
-    /// Prefetches what the look-up will read for these hits, and the queues of the watchers that
-    /// want such a change. The look-up of one key waits for memory several times in sequence; here
-    /// the waits of all keys overlap.
+    /// Prefetches the memory that the look-up will read for these hits, and the queues of the watchers that want
+    /// such a change. The look-up of one key waits for memory several times in sequence; here the waits of all
+    /// keys overlap.
     ///
     /// Each step has a loop of its own: the shorter a loop, the more of its iterations overlap.
     fn prefetch_hits(&self, hits: &[Hit], kinds: &[EventKind]) {
@@ -438,7 +439,7 @@ impl Registry {
     }
 }
 
-/// Makes the processor read all of these values, whatever they are.
+/// Loads these values into the CPU cache. `black_box` keeps the compiler from removing the reads.
 fn prefetch(reads: impl Iterator<Item = usize>) {
     black_box(reads.fold(0, |all, read| all ^ read));
 }

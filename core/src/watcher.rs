@@ -678,8 +678,8 @@ impl Drop for Watcher {
     fn drop(&mut self) {
         let handle = &self.receiver.handle;
         drop(handle.unregister());
-        // A closer may keep the queue, but not what is in it. The watcher is not waiting: a waiter that
-        // is still registered is dropped.
+        // A closer may keep the queue alive, so free the queued events now. No receive is waiting, so a registered
+        // waiter is dropped instead of woken.
         drop(handle.queue.close(|| 0, None));
     }
 }

@@ -50,7 +50,7 @@ impl Reading<'_> {
 struct Covered {
     upto: Revision,
     lag: Option<Lagged>,
-    /// Whether other watchers should find the step, because it is too large to read twice.
+    /// Whether the step should stay cached for other watchers, because it is too large to read twice.
     is_large: bool,
 }
 
@@ -68,10 +68,10 @@ impl Covered {
 #[derive(Debug, Default)]
 pub(crate) struct HistoryCursor {
     entry: u64,
-    /// Everything up to here must be read from the store, whatever was dispatched: without a history,
-    /// events that no watcher wanted were not sent.
+    /// The watcher must read the store's log up to this revision, however far dispatching is. Without a history, the
+    /// publisher did not send the events that no watcher wanted.
     unsent_up_to: Revision,
-    /// Boxed, because few watchers ever have one.
+    /// Boxed, because few watchers need it.
     rare: Option<Box<Rare>>,
 }
 
@@ -103,7 +103,7 @@ impl HistoryCursor {
         }
     }
 
-    /// Called when the watcher does not read from the store any more.
+    /// Releases the log reader, once the watcher has stopped reading from the store.
     #[inline]
     pub(crate) fn leave_log(&mut self) {
         if let Some(rare) = &mut self.rare {
@@ -114,7 +114,7 @@ impl HistoryCursor {
         }
     }
 
-    /// Does one step of bounded work, and adds what matches to `ready`.
+    /// Does one step of bounded work, and adds the matching runs to `ready`.
     #[inline(never)]
     pub(crate) fn read(
         &mut self,
@@ -150,7 +150,7 @@ impl HistoryCursor {
                 Covered::new(upto, None)
             }
             Step::Resync(resync) if resync.serves(selector, next) => {
-                // Delivered by the receives after the one that reports the lag.
+                // This receive reports the lag, if any. The difference follows it.
                 if let Some(difference) = &resync.difference {
                     reading.deliver(difference.select(queue.filter, selector, 0), ready);
                 }
@@ -164,7 +164,8 @@ impl HistoryCursor {
             },
         };
         let next = next.max(covered.upto + 1);
-        // Others find a large step only while some watcher reads the log, so this one stays until it has delivered it.
+        // A large step stays cached only while some watcher reads the log. Keep this watcher behind until it has
+        // delivered the step, so that other watchers can share it.
         let unread = if covered.is_large {
             Revision::MAX
         } else {
@@ -182,8 +183,8 @@ impl HistoryCursor {
             self.leave_log();
             engine.pipeline().counters.caught_up.add(1);
             emit!(debug, watcher = %queue.id, revision = covered.upto, "watcher caught up");
-            // Events published before this watcher registered may still wait, or may be sent late:
-            // the publisher has checked the interest without it.
+            // Events published before this watcher registered may still wait in the ingress, or may be sent late. The
+            // publisher checked the interest without this watcher, so it may not have requested a dispatch.
             engine
                 .scheduler
                 .request_dispatch(engine.pipeline().revisions.claimed());

@@ -8,11 +8,10 @@ use crate::log::history::STEP_BYTES;
 use crate::log::records::Records;
 use crate::log::segment::SEGMENT_EVENTS;
 
-/// The records of several entries, and what it takes to hand the entries back.
+/// The records of several entries, and the boundaries needed to return the entries in an error.
 ///
-/// Entries are written here first and then copied, all at once, to the memory from which watchers
-/// read them. Another core has used that memory: writing each change there by itself would wait
-/// for it each time.
+/// Entries are written here first and then copied, all at once, to the memory from which watchers read them. Another
+/// core has used that memory, so writing the changes there one by one would cause a cache miss each time.
 #[derive(Debug, Default)]
 pub(crate) struct Chunk {
     pub(crate) records: Records,
@@ -85,7 +84,7 @@ impl Chunk {
         self.entries.last().map(|entry| entry.0)
     }
 
-    /// Empties the chunk and keeps its memory for the next one, unless it is large.
+    /// Empties the chunk and keeps its memory for reuse, unless the allocation is large.
     #[inline]
     pub(crate) fn clear(&mut self) {
         let entries = self.entries.capacity().max(self.records.capacity());
@@ -101,7 +100,7 @@ impl Chunk {
         self.entries.len()
     }
 
-    /// The revisions as they were handed in.
+    /// The revisions, in the order that the store gave them.
     pub(crate) fn revisions(&self) -> impl DoubleEndedIterator<Item = Revision> {
         self.entries.iter().map(|entry| entry.0)
     }
@@ -164,7 +163,7 @@ impl Chunk {
         Ok(())
     }
 
-    /// The entries as they were handed in.
+    /// Rebuilds the entries that the store passed in.
     pub(crate) fn into_entries(self) -> Entries {
         let mut changes = self.records.changes();
         self.entries

@@ -20,7 +20,7 @@ use crate::registry::queue::gaps::Gap;
 use crate::registry::slab::Slot;
 use crate::sync::RwLockReadGuard;
 
-/// The outcome of a step. [`DispatchState::cancelled`] has the watchers whose queues it has overflowed for good.
+/// The outcome of a step. [`DispatchState::cancelled`] lists the watchers that it cancelled on overflow.
 pub(super) struct Queued<'a> {
     /// Everything up to this revision is in the queues.
     pub(super) last: Revision,
@@ -68,7 +68,7 @@ impl Pipeline {
         }
     }
 
-    /// Takes what waits, if that is only a few events.
+    /// Takes the waiting events if there are only a few.
     #[inline(always)]
     fn next_few(&self, state: &mut DispatchState) -> Option<Sealed> {
         if state.rest.is_some() {
@@ -78,27 +78,27 @@ impl Pipeline {
         let few = self
             .ingress
             .receive_few(&mut state.buffer, self.config.epochs.current())?;
-        // Revisions behind them may have sent no message.
+        // Later revisions may have been published without a message, and still need a step.
         state.more_waits = few.last < published;
         Some(few)
     }
 
-    /// Takes what waits, up to one segment or one gap. `None` if nothing waits.
+    /// Takes up to one segment of events, or one gap. `None` if nothing waits.
     fn next_batch(&self, state: &mut DispatchState) -> Option<MessageBatch> {
         if state.rest.is_none() {
-            // Read before the ingress is found empty: what was published by then has been received.
+            // Read this first. If the ingress is then empty, every message up to this revision was received.
             let published = self.revisions.published();
             let Some(mut batch) = self.ingress.receive() else {
                 state.more_waits = false;
                 let is_unsent = published > self.revisions.dispatched();
                 return is_unsent.then(|| MessageBatch::without_messages(None, published));
             };
-            // Revisions behind it may have sent no message.
+            // Later revisions may have been published without a message, and still need a step.
             state.more_waits = batch.closed || batch.last < published;
             match batch.gap {
                 None if !batch.is_large(state.segment_events) => return Some(batch),
                 None => state.rest = Some(batch),
-                // The messages are the difference that heals it.
+                // The batch holds the difference that heals the gap, so both go in one step.
                 Some(gap) if gap.heals => return Some(batch),
                 // The gap is a step of its own, before the messages.
                 Some(gap) => {
@@ -111,13 +111,14 @@ impl Pipeline {
         self.next_of_rest(state)
     }
 
-    /// Takes the next segment of a batch that is larger than one, or that follows a gap.
+    /// Takes the next segment of a batch that is larger than a segment, or that follows a gap.
     #[cold]
     fn next_of_rest(&self, state: &mut DispatchState) -> Option<MessageBatch> {
         let mut rest = state.rest.take()?;
         let next = rest.cut(state.segment_events);
         state.rest = (!rest.is_cut_up()).then_some(rest);
-        // More may have come since. The publisher has asked for this step, and does not ask again.
+        // More messages may have arrived meanwhile. The publisher has already requested a step, and does not ask
+        // again.
         state.more_waits = true;
         Some(next)
     }
@@ -225,7 +226,7 @@ impl Pipeline {
     }
 }
 
-/// Revisions that never came in go into the history, and into [every live queue](crate::registry::queue::gaps).
+/// Gaps go into the history, and into [every live queue](crate::registry::queue::gaps).
 impl Pipeline {
     fn dispatch_gap(
         &self,
@@ -266,7 +267,8 @@ impl Pipeline {
             .write()
             .append_resync(resync.clone(), &mut deferred.retired);
         self.revisions.mark_appended(resync.revision());
-        // Live watchers get what the history would give them. Without one, the difference is part of the gap.
+        // Live watchers get the same lag and events as readers of the history. Without a history, the difference is
+        // part of the gap.
         let mut gap = self.replayable(resync.unhealed(0));
         gap.may_be_filled &= !self.config.keeps_history();
         let mut recipient = None;
@@ -287,7 +289,7 @@ impl Pipeline {
         Queued { last, recipient }
     }
 
-    /// A gap for which watchers ask the store's log, if there is one.
+    /// Creates a gap that watchers try to fill from the store's log, if a replay source is open.
     fn replayable(&self, lag: Lagged) -> Gap {
         let may_be_filled = self.config.replay.is_open();
         Gap { lag, may_be_filled }

@@ -1,13 +1,13 @@
-//! The bounded way in: one message a call of the publisher, gathered into batches that become
-//! segments as they are.
+//! The bounded queue between publisher and dispatcher. Each publish call sends one message. Messages are gathered
+//! into batches, which directly become segments.
 //!
 //! ```text
 //!   publish ──▶ open batch ── full ──▶ channel of batches ──▶ the thread that dispatches
 //!                    └──────────── if the channel is empty ───────▲
 //! ```
 //!
-//! So a record is written once, to the memory from which watchers read it. A message of its own in
-//! the channel for each call, gathered by the dispatcher, would cost more processor time an event.
+//! A record is written once, to the memory from which watchers read it. Sending each message through the channel, for
+//! the dispatcher to gather, would cost more CPU time per event.
 
 use std::mem;
 use std::sync::Arc;
@@ -26,16 +26,16 @@ use crate::sync::{AtomicBool, AtomicU64, CachePadded, Channel, SpinThenSleepMute
 /// Only the publisher sends, and only the thread that holds the dispatch lock receives.
 #[derive(Debug)]
 pub(crate) struct Ingress {
-    /// The batch that the publisher writes to. A full batch is moved into the channel under this
-    /// lock: so while it is held and the channel is empty, every earlier batch has been received.
+    /// The batch that the publisher writes to. A full batch is moved into the channel under this lock. A thread that
+    /// holds the lock and finds the channel empty knows that every earlier batch was received.
     open_batch: CachePadded<SpinThenSleepMutex<MessageBatch>>,
     /// Every batch has at least one message, so `capacity` bounds it. A bounded channel would allocate all its slots.
     channel: Channel<MessageBatch>,
     pub(crate) spares: Spares,
-    /// In messages.
+    /// The maximum number of waiting messages.
     capacity: usize,
-    /// In bytes that closed batches hold in memory: the open one is bounded anyway. One batch may
-    /// exceed it.
+    /// The maximum size of the closed batches in memory. One batch may exceed it. The open batch does not count,
+    /// because it is bounded anyway.
     capacity_bytes: usize,
     /// The number of events in a batch, unless one call brings more.
     batch_events: usize,
@@ -46,12 +46,12 @@ pub(crate) struct Ingress {
     /// the dispatch lock.
     received: AtomicU64,
     received_bytes: AtomicU64,
-    /// Whether the publisher waits for room.
+    /// Whether the publisher waits for capacity.
     waiting: AtomicBool,
     waiter: WaitCell,
 }
 
-/// What the publisher may still send.
+/// The free capacity of the ingress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Capacity {
     pub(crate) messages: usize,
@@ -105,10 +105,11 @@ impl Ingress {
         !self.channel.is_empty()
     }
 
-    /// The room that is left. Only the publisher uses it up.
+    /// The free capacity. Only the publisher reduces it.
     pub(crate) fn room(&self) -> Capacity {
         let messages = self.capacity.saturating_sub(self.len());
-        // After the messages: the bytes of those received are counted before them.
+        // Read the bytes after the messages. The receiving thread counts the bytes first, so this load includes the
+        // bytes of every message that `len` saw as received.
         let received = self.received_bytes.load(Relaxed);
         let bytes = self.sent_bytes.load(Relaxed).saturating_sub(received);
         Capacity {
@@ -117,11 +118,11 @@ impl Ingress {
         }
     }
 
-    /// Sends one message with this many events. Returns the bytes of the batches that it closed, which
-    /// take room from now on.
+    /// Sends one message with this many events. Returns the bytes of the batches that it closed, which now count
+    /// against the capacity.
     ///
-    /// The publisher must have reserved room. `write` must not run user code: the publisher drops the
-    /// store's changes later.
+    /// The publisher must have reserved capacity. `write` must not run user code: the publisher drops the store's
+    /// changes later.
     pub(crate) fn send(
         &self,
         events: usize,
@@ -147,8 +148,8 @@ impl Ingress {
         closed
     }
 
-    /// Sends the difference of a resync, behind its gap, as a batch of its own. Returns the bytes of
-    /// the batches that it closed. The publisher must have reserved room.
+    /// Sends a resync's gap and difference as a separate batch. Returns the bytes of the batches that it closed. The
+    /// publisher must have reserved capacity.
     pub(crate) fn send_resync(
         &self,
         gap: Lagged,
@@ -163,7 +164,8 @@ impl Ingress {
             closed = self.close(&mut open);
         }
         if let Some(before) = &mut open.gap {
-            // Revisions right before were dropped. So no watcher can use the difference.
+            // The preceding revisions are missing too, so no watcher has the state to which the difference applies.
+            // Extend the earlier gap instead.
             before.last = revision;
         } else {
             open.gap = Some(gap);
@@ -207,8 +209,9 @@ impl Ingress {
 
     /// The open batch as a segment, if it is next and has only a few events. The dispatch lock must be held.
     ///
-    /// This is a shortcut of [`receive`](Self::receive) for single events: it moves no batch, and mostly
-    /// allocates nothing. The publisher continues in the memory of the empty `buffer`, and so waits for no copy.
+    /// This is a shortcut of [`receive`](Self::receive) for single events: it moves no batch, and mostly allocates
+    /// nothing. It swaps the open batch's records with the empty `buffer`, so the publisher does not wait while they
+    /// are copied.
     #[inline]
     pub(crate) fn receive_few(&self, buffer: &mut Records, epoch: u64) -> Option<Sealed> {
         // Taking the lock would stall the publisher for nothing.
@@ -264,8 +267,8 @@ impl Ingress {
         Some(next)
     }
 
-    /// The publisher's waiter, once half of the room is free. The ingress is mostly emptied from
-    /// there on, and a publisher woken for every bit of room would be woken all the time.
+    /// Takes the publisher's waiter once half of the capacity is free. The ingress usually drains from there on, and
+    /// waking the publisher for each free slot would wake it constantly.
     pub(crate) fn room_made(&self) -> Option<Waiter> {
         if !self.waiting.load(SeqCst) {
             return None;
@@ -280,12 +283,12 @@ impl Ingress {
         }
     }
 
-    /// The publisher's waiter, whether or not there is room.
+    /// Takes the publisher's waiter, even if the ingress is full.
     pub(crate) fn take_waiter(&self) -> Option<Waiter> {
         self.waiter.take()
     }
 
-    /// Registers the publisher's waiter. Check for room again afterwards.
+    /// Registers the publisher's waiter. Check for capacity again afterwards.
     pub(crate) fn wait_for_room(&self, waiter: Waiter) {
         self.waiter.register(waiter);
         self.waiting.store(true, SeqCst);

@@ -25,7 +25,7 @@
 //!   steps after the dispatcher's drop are always the caller's.
 //!
 //! No event is stranded, because every thread that leaves events or wakes tells the [`dispatcher`], and the [`parker`]
-//! misses no such request. That holds whoever has the [`baton`], and for any [constants](tuning).
+//! misses no such request. This does not depend on who has the [`baton`], or on the [constants](tuning).
 //!
 //! This file has the steps that all of these callers take.
 
@@ -222,14 +222,14 @@ impl Scheduler {
         }
     }
 
-    /// Waits until a claimed revision is published, if a thread waits for it and it was not
-    /// dispatched. Returns whether it is published, so that the caller looks for it again. Called,
-    /// without a lock, by a thread that has found nothing to dispatch.
+    /// Waits for the publish of a claimed revision that a thread awaits and that is not dispatched yet. Returns `true`
+    /// once it is published, so that the caller takes another step. The caller has found nothing to dispatch, and must
+    /// hold no lock.
     ///
-    /// The publisher checks for waiters after it has published, without a fence in between: the
-    /// fence would be a large part of a publish that no watcher wants. So the publisher may miss a
-    /// thread that starts to wait at that moment. The claim comes before, with a fence. So the
-    /// thread that dispatches for the missed waiter sees the claim, and waits here for the publish.
+    /// The publisher checks for waiters right after it publishes. It uses no fence in between, because a fence would be
+    /// a large share of the cost of an unwanted event. It can therefore miss a thread that starts to wait at that
+    /// moment. The earlier claim does have a fence, so the thread that dispatches for the missed waiter sees the claim,
+    /// and waits here for the publish.
     fn wait_for_claimed(&self) -> bool {
         let claimed = self.pipeline.revisions.claimed();
         if !self.pipeline.waiters.any_up_to(claimed)
@@ -289,7 +289,7 @@ impl Scheduler {
         slot
     }
 
-    /// Removes a watcher, unless it is gone. Returns its queue, which must be dropped without any lock.
+    /// Removes a watcher, unless it was already removed. Returns its queue, which must be dropped without any lock.
     pub(crate) fn unregister(
         &self,
         slot: Slot,
@@ -318,7 +318,7 @@ impl Scheduler {
         let drained = self.pipeline.registry.read().drained(dispatched);
         for (slot, queue) in drained {
             self.end_drain(slot, &queue, deferred);
-            // The watcher may be gone, and this reference the last one.
+            // If the watcher was dropped, this is the last reference to its queue, so drop it outside the locks.
             deferred.unregistered.push(queue);
         }
     }
@@ -339,11 +339,11 @@ impl Scheduler {
         self.finish_soon();
     }
 
-    /// Ends the engine because its dispatcher is dropped: behind everything published if the publisher
-    /// is gone, and otherwise at once.
+    /// Ends the engine because its dispatcher is dropped. If the publisher has closed, everything published is
+    /// dispatched first. Otherwise the engine fails at once.
     ///
-    /// It does not wait for a reset, because a read of the store's log may be under way on this very thread.
-    /// The end of that read finishes the engine.
+    /// It does not wait for a reset, because a read of the store's log may be under way on this very thread. The engine
+    /// then ends when that read returns.
     pub(crate) fn abandon(&self) {
         self.abandoned.store(true, SeqCst);
         if self.pipeline.closing().is_some() {
@@ -377,7 +377,8 @@ impl Scheduler {
             };
             let mut state = self.pipeline.dispatch.lock();
             let more = self.step(&mut state, guard.deferred) != StepOutcome::Idle;
-            // A reset waits for the reads of the store's log. Races with the last `ReplayCall`, which then finishes again.
+            // A reset waits for the reads of the store's log. Races with the last `ReplayCall`, which requests another
+            // `finish` when it ends.
             if !more && (reason != EndReason::SourceReset || self.pipeline.config.replay.is_idle())
             {
                 self.end(&state, reason, guard.deferred);
@@ -420,8 +421,8 @@ impl Scheduler {
     }
 }
 
-/// Dropped only by a panic while dispatching, after every other guard: a bug of ours must not
-/// leave a thread waiting for ever.
+/// Fails the engine if dispatching panics, so that a bug leaves no thread waiting for ever. It is dropped only during a
+/// panic, after every lock guard.
 struct FailOnPanic<'a> {
     scheduler: &'a Scheduler,
     deferred: &'a mut Deferred,

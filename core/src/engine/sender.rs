@@ -1,4 +1,4 @@
-//! One call of the publisher: it reserves capacity, checks the interest, sends the message, and tells the scheduler.
+//! The steps of a publish: reserve capacity, check the interest, send the message, and tell the scheduler.
 
 mod gaps;
 
@@ -22,11 +22,11 @@ use crate::options::Writer;
 use crate::replay::Replay;
 use crate::sync::wait::Waiter;
 
-/// How long a publish waits for room.
+/// How long a publish waits for capacity.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WaitPolicy {
     Try,
-    /// A task has awaited the room. It yields if it holds its thread for long.
+    /// An async task has already awaited capacity. It yields if it holds its thread for long.
     Awaited,
     Until(Instant),
     Block,
@@ -45,7 +45,7 @@ impl WaitPolicy {
     }
 }
 
-/// The mechanism of the publisher.
+/// The state and logic behind a `Publisher`.
 #[derive(Debug)]
 pub(crate) struct Sender {
     engine: Arc<Engine>,
@@ -59,12 +59,12 @@ pub(crate) struct Sender {
     /// The highest revision whose publish was refused or cancelled. A store publishes after its commit, so it has
     /// this revision. A draft that was dropped before its publish proves no commit, and does not count.
     committed: Revision,
-    /// There is room for at least this, which only this sender uses up.
+    /// A lower bound of the free capacity in the ingress. It stays valid because only this sender uses capacity.
     room: Capacity,
     scheduling: PublisherState,
-    /// An empty chunk with the memory of the last one.
+    /// An empty chunk that reuses the memory of the previous chunk.
     spare: Chunk,
-    /// The writers in whose name transactions are published now.
+    /// The writers to which new transactions are attributed.
     pub(crate) writers: Vec<Writer>,
 }
 
@@ -99,8 +99,7 @@ impl Sender {
 
     /// Publishes one change.
     ///
-    /// The steps that each event takes are inlined, and rare ones are not: publishing is bound by
-    /// the number of its instructions.
+    /// The instruction count limits the speed of publishing, so common steps are inlined and rare steps are not.
     pub(crate) fn publish_one(
         &mut self,
         change: Change,
@@ -144,7 +143,7 @@ impl Sender {
         self.keep_or_return(chunk, sent)
     }
 
-    /// Keeps the memory of a chunk that was sent, and returns one that was refused.
+    /// Keeps a sent chunk for reuse, or returns a refused chunk in the error.
     #[inline]
     fn keep_or_return(
         &mut self,
@@ -194,8 +193,8 @@ impl Sender {
         Ok(last)
     }
 
-    /// Records these revisions as those of the current writers. This must precede the send, because a
-    /// watcher may receive an event before its publish returns.
+    /// Attributes these revisions to the current writers. This must precede the send, because a watcher may receive an
+    /// event before its publish returns.
     #[cold]
     fn attribute(&self, revisions: impl IntoIterator<Item = Revision>) {
         for revision in revisions {
@@ -226,8 +225,8 @@ impl Sender {
         wanted || self.engine.pipeline().config.keeps_history()
     }
 
-    /// Claims everything up to `revision`. The interest may be checked only after that. Returns
-    /// whether it need not be checked.
+    /// Claims everything up to `revision`. The caller must claim before it checks the interest. Returns `true` if the
+    /// caller can skip that check and treat the message as wanted.
     fn claim(&self, revision: Revision) -> bool {
         let skips_interest = self.scheduling.skips_interest();
         if skips_interest {
@@ -238,7 +237,7 @@ impl Sender {
         skips_interest
     }
 
-    /// Checks a chunk, and makes sure that there is room for it. Returns its last revision.
+    /// Checks a chunk, and reserves capacity for it. Returns its last revision.
     #[inline(always)]
     fn reserve_for(
         &mut self,
@@ -250,7 +249,7 @@ impl Sender {
         Ok(last)
     }
 
-    /// The reason for which nothing can be published any more, if so.
+    /// The end reason, if the engine has ended or is closing.
     fn stopped(&self) -> Option<EndReason> {
         self.engine
             .pipeline()
@@ -275,7 +274,7 @@ impl Sender {
         }
     }
 
-    /// Counts a message that was sent, and the bytes of the batches that it closed.
+    /// Deducts a sent message from the capacity. `closed` is the size in bytes of the batches that it closed.
     #[inline(always)]
     fn take_room(&mut self, closed: usize) {
         debug_assert!(
@@ -288,7 +287,7 @@ impl Sender {
         }
     }
 
-    /// Marks a message as published, sent or not.
+    /// Marks a message as published, even if it was not sent because no watcher wants it.
     #[inline(always)]
     fn submitted(&mut self, last: Revision, events: usize, transactions: usize) {
         debug_assert!(self.last < last);
@@ -317,7 +316,7 @@ impl Sender {
 
 /// # Capacity
 impl Sender {
-    /// Makes sure that there is room for one message.
+    /// Reserves capacity for one message.
     #[inline(always)]
     pub(crate) fn reserve(&mut self, wait: WaitPolicy) -> Result<(), PublishErrorKind> {
         if let Some(reason) = self.engine.pipeline().ended() {
@@ -332,7 +331,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Looks for room that was made. There is none for a publisher that was closed.
+    /// Reads the free capacity from the ingress again. Fails if the engine has ended or is closing.
     #[inline(never)]
     fn refill(&mut self) -> Result<(), PublishErrorKind> {
         if let Some(reason) = self.stopped() {
@@ -345,8 +344,8 @@ impl Sender {
         Ok(())
     }
 
-    /// Wakes the task of a pending `poll_reserve`, before another call takes the room or the place of its
-    /// waker. The task could otherwise sleep for ever.
+    /// Wakes the task of a pending `poll_reserve`, before another call uses the capacity or replaces the task's waker.
+    /// The task could otherwise sleep for ever.
     fn wake_pending_poll(&self) {
         if let Some(task @ Waiter::Task(_)) = self.engine.pipeline().ingress.take_waiter() {
             self.engine.scheduler.wake_from_publisher(task);
@@ -388,9 +387,9 @@ impl Sender {
         outcome.unwrap_or(Err(full))
     }
 
-    /// Checks for room, registers a waiter, and checks again.
+    /// Checks for capacity, registers a waiter, and checks again.
     fn check_room(&mut self, waiter: impl FnOnce() -> Waiter) -> Result<bool, EndReason> {
-        // Publishing trusts `room`, so a closed sender must never get any.
+        // Publishing trusts `room`, so it must stay empty once the sender is closed.
         if let Some(reason) = self.stopped() {
             return Err(reason);
         }
@@ -410,7 +409,7 @@ impl Sender {
         }
     }
 
-    /// Ready once there is room for a message.
+    /// Polls for capacity for one message.
     pub(crate) fn poll_room(&mut self, cx: &Context<'_>) -> Poll<Result<(), EndReason>> {
         match self.check_room(|| Waiter::Task(cx.waker().clone())) {
             Ok(true) => Poll::Ready(Ok(())),
@@ -422,9 +421,10 @@ impl Sender {
 
 /// # Skipped revisions
 impl Sender {
-    /// Goes on after revisions that never come in. If they had events, or may have had some, watchers
-    /// are told. So they are of unpublished revisions before them. A gap is dispatched at once, because
-    /// it concerns every watcher, whichever events come next.
+    /// Advances past revisions that will never be published. Records them as a gap if `had_events` is set, which means
+    /// that they had or may have had events. If an earlier revision is still in `unpublished`, the gap is always
+    /// recorded, and extends back to `self.last + 1`. A gap concerns every watcher, so the dispatcher is woken at once
+    /// instead of by the next wanted event.
     fn pass_over(&mut self, mut revisions: Lagged, had_events: bool) {
         let next = self.last + 1;
         let skips_unpublished = self.has_unpublished(next..revisions.first);
@@ -444,7 +444,7 @@ impl Sender {
         self.engine.scheduler.wake_dispatcher();
     }
 
-    /// The revisions after the last published one, up to `last`, as a gap.
+    /// Returns a gap from the next revision through `last`.
     fn gap_up_to(&self, last: Revision, heals: bool) -> Lagged {
         Lagged {
             first: self.last + 1,
@@ -464,8 +464,8 @@ impl Sender {
         self.unpublished.range(revisions).next().is_some()
     }
 
-    /// Reports unpublished revisions as lost, if this chunk, which is about to be sent, passes over
-    /// them.
+    /// Reports all revisions between `self.last` and the chunk as lost, if any of them is in `unpublished`. Call it
+    /// right before sending the chunk, because it also removes the chunk's own revisions from that set.
     fn report_passed_over(&mut self, chunk: &Chunk) {
         let next = chunk.revisions().next().unwrap_or(self.last + 1);
         if self.has_unpublished(self.last + 1..next) {

@@ -1,4 +1,4 @@
-//! The bounded log of what was dispatched. A watcher that is behind reads on from here.
+//! The bounded log of dispatched events, from which a watcher that is behind catches up.
 //!
 //! ```text
 //!   floor                                              head
@@ -8,8 +8,8 @@
 //!     └ transactions are removed from here, one by one; a segment's memory with its last one
 //! ```
 //!
-//! A resync is a gap and the transaction behind it, in one entry: that transaction is the
-//! difference between the states at both ends of the gap, so it is of no use without the gap.
+//! A resync's gap and the transaction after it share one entry. That transaction is the difference
+//! between the states at both ends of the gap, so it is useless without the gap.
 
 mod ages;
 
@@ -25,17 +25,17 @@ use crate::log::segment::{SEGMENT_EVENTS, Segment};
 /// One step through the history ends at this many bytes, however few events that is.
 pub(crate) const STEP_BYTES: usize = 256 * 1024;
 
-/// What the history holds at a revision.
+/// The result of reading the history at a revision.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// All records of these segments, less the given number at the start of the first one. Nothing
-    /// is missing between the segments.
+    /// All records of these segments, except the given number at the start of the first segment.
+    /// Nothing is missing between the segments.
     Segments(Vec<Segment>, usize),
-    /// These revisions were removed, or never came in. A replay source may have them.
+    /// These revisions were removed, or never reached the engine. A replay source may have them.
     Lagged(Lagged),
-    /// A resync. Its revisions exist nowhere.
+    /// A resync. Watchers do not ask the replay source for its gap.
     Resync(Resync),
-    /// Nothing up to this revision, the newest one.
+    /// There are no more events. The value is the history's newest revision.
     Head(Revision),
 }
 
@@ -45,7 +45,7 @@ pub(crate) enum Step {
 /// caller's `retired`.
 #[derive(Debug)]
 pub(crate) struct History {
-    /// With 0 the history keeps nothing but the head's number.
+    /// If this is 0, the history keeps no events and only tracks the head.
     max_events: usize,
     max_bytes: usize,
     entries: VecDeque<HistoryEntry>,
@@ -57,7 +57,7 @@ pub(crate) struct History {
     /// The number and bytes of the records that were not removed.
     events: usize,
     bytes: usize,
-    /// The oldest revision from which on nothing is missing except in gaps.
+    /// The history has every revision from here on, except for recorded gaps.
     floor: Revision,
     /// With `max_events` of 0, the newest gap, so that its reason is known.
     unheld_gap: Option<Lagged>,
@@ -125,7 +125,7 @@ impl History {
         self.shrink(retired);
     }
 
-    /// Appends revisions that never came in.
+    /// Appends a gap: revisions that never reached the engine.
     pub(crate) fn append_gap(&mut self, gap: Lagged) {
         self.head = gap.last;
         if self.max_events == 0 {
@@ -208,8 +208,9 @@ impl History {
                 }
                 _ => return,
             };
-            // What exceeds the number of events is removed at once: the records are long out of the
-            // caches, and few of them are read. The bytes of each transaction must be read.
+            // Remove all excess events at once, because their records have left the CPU caches, and
+            // this reads few of them. Excess bytes go one transaction at a time, because each
+            // transaction's size must be read.
             let excess = self.events.saturating_sub(self.max_events).max(1);
             let records = &segment.records;
             if !only && self.removed_records + excess >= records.len() {
@@ -316,7 +317,8 @@ impl History {
         }
     }
 
-    /// The revisions from `next` on, which is below the floor, that are missing for one reason.
+    /// Returns the missing revisions from `next` on that share one reason. `next` must be below the
+    /// floor.
     fn missing(&self, next: Revision) -> Lagged {
         let removed = Lagged {
             first: next,

@@ -44,7 +44,7 @@ struct Slice {
 const SHARED: u32 = u32::MAX;
 /// There is no value: a delete, or a key that did not exist.
 const ABSENT: u32 = u32::MAX - 1;
-/// The store did not hand in the previous value.
+/// The store did not provide the previous value.
 const UNAVAILABLE: u32 = u32::MAX - 2;
 
 impl Slice {
@@ -95,7 +95,7 @@ struct SharedBytes(Vec<Bytes>);
 impl SharedBytes {
     #[inline]
     fn clear(&mut self) {
-        // Mostly there are none: short keys and values are copied.
+        // The list is usually empty, because short keys and values are copied.
         if !self.0.is_empty() {
             self.drop_each();
         }
@@ -140,7 +140,7 @@ fn trim<T>(vector: &mut Vec<T>) {
 }
 
 impl Records {
-    /// Allocates room for this many events and bytes.
+    /// Allocates capacity for this many events and bytes.
     pub(crate) fn with_capacity(events: usize, bytes: usize) -> Self {
         Self {
             list: Vec::with_capacity(events),
@@ -277,7 +277,7 @@ impl Records {
         Self::with_capacity(events, lengths.filter(|length| *length <= MAX_COPIED).sum())
     }
 
-    /// Appends the record `nth` of `other`, which keeps none of the caller's own `Bytes` of it.
+    /// Appends the record `nth` of `other`, and removes that record's shared `Bytes` from `other`.
     pub(crate) fn move_from(&mut self, other: &mut Self, nth: usize) {
         let record = other.list[nth];
         self.push_from(other, &record);
@@ -331,7 +331,7 @@ impl Records {
         }
     }
 
-    /// All records as the changes that the store handed in.
+    /// All records as the changes that the store published.
     pub(crate) fn changes(&self) -> impl Iterator<Item = Change> {
         self.list.iter().map(|record| Change {
             key: self.key_bytes(record),
@@ -345,8 +345,8 @@ impl Records {
         self.epoch = epoch;
     }
 
-    /// Finds the [spans](Self::spans) in advance, for many watchers that are to be matched with these
-    /// records. Call it after the last record.
+    /// Finds the [spans](Self::spans) in advance, so that many watchers can be matched against these records. Call it
+    /// after the last record.
     pub(crate) fn find_spans(&mut self) {
         if self.list.len() < MIN_SPANNED {
             return;
@@ -364,8 +364,8 @@ impl Records {
         self.span_ends = ends;
     }
 
-    /// Whether so few of the usual number of `events` are here that [`copy_out`](Self::copy_out) suits
-    /// them better than [`take`](Self::take).
+    /// Whether there are so few records, compared with a full batch of `events`, that [`copy_out`](Self::copy_out)
+    /// suits them better than [`take`](Self::take).
     pub(crate) fn are_few(&self, events: usize) -> bool {
         self.list.len() < events * 3 / 4 && self.list.capacity() <= events
     }
@@ -451,8 +451,8 @@ impl Records {
         range.len() * size_of::<Record>() + offset(range.end) - offset(range.start)
     }
 
-    /// The end of the transaction that the nth record belongs to. Without such a record, the end of
-    /// all.
+    /// The end of the transaction that the nth record belongs to. Returns the number of records if `nth` is out of
+    /// range.
     pub(crate) fn transaction_end(&self, nth: usize) -> usize {
         let Some(record) = self.list.get(nth) else {
             return self.list.len();
@@ -503,8 +503,8 @@ impl Records {
         record.prev.to_prev_value(self.get_bytes(record.prev))
     }
 
-    /// The spans of records of one key and kind from index `skip` on, in order. Matching asks once
-    /// for each: a key that changes all the time is matched once a segment instead of once an event.
+    /// The spans of records of one key and kind from index `skip` on, in order. Matching checks each span once, so a
+    /// key that changes constantly is matched once per segment instead of once per event.
     pub(crate) fn spans(&self, skip: usize) -> impl Iterator<Item = Range<u32>> {
         let mut start = skip as u32;
         let passed = self.span_ends.partition_point(|&end| end <= start);
@@ -532,7 +532,7 @@ impl Records {
 /// Whether two [heads](Records::head) are equal.
 #[inline(always)]
 fn is_same((key, kind): (&[u8], EventKind), other: (&[u8], EventKind)) -> bool {
-    // Most keys that differ do so at their end. To compare that first takes no call.
+    // Most keys differ at their end, and comparing the last 8 bytes first needs no function call.
     key.last_chunk::<8>() == other.0.last_chunk() && (key, kind) == other
 }
 

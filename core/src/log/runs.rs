@@ -6,12 +6,13 @@ use std::{iter, option};
 use crate::change::Revision;
 use crate::log::segment::Run;
 
-/// Runs in order. Most watchers never have more than one run queued. That one is stored inline: it
-/// needs no allocation, and is fetched together with the queue.
+/// Runs in order. Most watchers never have more than one run queued, so the first run is stored
+/// inline: it needs no allocation, and is fetched together with the queue.
 #[derive(Debug, Default)]
 pub(crate) struct Runs {
     first: Option<Run>,
-    /// Empty if there is no first. Boxed, because every watcher and every queue has one.
+    /// The runs after `first`, so it is empty if `first` is `None`. Boxed, because every watcher
+    /// and every queue has a `Runs`.
     #[expect(
         clippy::box_collection,
         reason = "an inline VecDeque is four times as large"

@@ -5,12 +5,11 @@
 //!   Run       Arc + picks      ·      r8 b   r8 c             the records that one watcher matched
 //! ```
 //!
-//! A segment holds whole transactions, so a run holds everything that its watcher matched of each
-//! of its revisions: a revision never spans two runs.
+//! A segment holds whole transactions, so a run holds all of its watcher's matches for each of its revisions. A
+//! revision never spans two runs.
 //!
-//! The records are in vectors rather than in the shared allocation itself. So the vectors of a
-//! segment that nobody holds any longer are filled again instead of
-//! being freed and allocated anew.
+//! The records are in vectors rather than in the shared allocation itself, so that the vectors of an unused
+//! segment can be reused instead of freed.
 
 mod copies;
 
@@ -27,7 +26,7 @@ pub(crate) use copies::Copies;
 /// The number of events gathered into one segment, unless one transaction is larger.
 pub(crate) const SEGMENT_EVENTS: usize = 256;
 
-/// The records from which a search for one key is faster than a scan.
+/// The number of records from which a search for one key is faster than a scan.
 const MIN_SEARCHED: usize = 8;
 
 /// An immutable sequence of records with growing revisions.
@@ -48,7 +47,7 @@ impl Segment {
         Self::of_shared(Arc::new(records))
     }
 
-    /// The segment of another segment's records.
+    /// Creates a segment from records that are already shared.
     pub(crate) fn of_shared(records: Arc<Records>) -> Self {
         Self {
             records,
@@ -215,10 +214,11 @@ impl Run {
         own * SPARSE_FACTOR <= self.bytes() && own <= max_bytes
     }
 
-    /// Copies the run into a segment of its own, unless its records are half of the segment or more.
-    /// A large transaction that many watchers match is so shared by all of them.
+    /// Copies the run into a segment of its own, unless its records are half of the segment or more. This lets
+    /// many watchers share one large transaction.
     ///
-    /// A copy above `max_bytes` is charged to the `budget` of all watchers, and is made only while that lasts.
+    /// A copy above `max_bytes` is charged to the `budget` of all watchers, and is made only if the budget
+    /// covers it.
     fn detach_unless_dense(self, max_bytes: usize, budget: &mut usize) -> Self {
         if self.len() == self.records.len() {
             return self;
@@ -336,7 +336,7 @@ impl Run {
         }
     }
 
-    /// The end of the revision of the nth record: the number of the first record above it.
+    /// The index after the last record that has the same revision as the nth record.
     pub(crate) fn revision_end(&self, nth: usize) -> usize {
         let revision = self.revision(nth);
         let is_same = |nth: usize| nth < self.len() && self.revision(nth) == revision;

@@ -60,14 +60,14 @@ impl Publisher {
     pub(super) fn end(&mut self, reason: EndReason, timeout: Duration) -> Result<(), WaitError> {
         let start = Instant::now();
         self.sender.close(reason);
-        // No revision is that high: the wait ends with the engine.
+        // No event has this revision, so the wait ends when the engine does.
         let wanted = Revision::MAX;
         match self.hub().wait_for(wanted, timeout) {
             Err(WaitError::Closed { reason: end, .. }) if end == reason => {}
             other => return other,
         }
         if let Some(thread) = self.thread.take() {
-            // Nothing is left for the thread to do but to call wakers, of which one may block.
+            // The thread only has wakers left to call. A waker may block, so a plain join could exceed the timeout.
             sync::wait_while(|| !thread.is_finished() && start.elapsed() < timeout);
             if !thread.is_finished() {
                 return Err(WaitError::Timeout { wanted });

@@ -37,9 +37,10 @@ use crate::sync::trace::emit;
 #[must_use = "a draft publishes nothing until you call `publish`"]
 pub struct Draft<'a> {
     publisher: &'a mut Publisher,
-    /// The store's revision for the next change. `None` if the engine chooses it, which it then never skips.
+    /// The store's revision for the next change. `None` if the engine assigns the revision. The engine never skips a
+    /// revision.
     current: Option<Revision>,
-    /// The last transaction that a change has begun, instead of `at`.
+    /// The revision of the last transaction that began with a change instead of a call of `at`.
     unnamed: Option<Revision>,
     /// Whether the revisions increase. Otherwise a revision names no single transaction, and `publish` refuses them all.
     is_ordered: bool,
@@ -62,7 +63,7 @@ impl Publisher {
     /// ```
     #[inline]
     pub fn draft(&mut self) -> Draft<'_> {
-        // A leaked draft has left its changes.
+        // Discard the changes of a leaked draft.
         if self.drafted.len() > 0 {
             self.drafted.clear();
         }
@@ -157,7 +158,8 @@ impl Draft<'_> {
         } = &mut *self.publisher;
         let named = revision.into();
         if named > Some(sender.last()) {
-            // The failed transaction may not have begun, and its further changes must not join the one before.
+            // The failed transaction may not have begun, and its further changes must not join the previous
+            // transaction.
             self.current = self.current.max(named);
         }
         let Some(revision) = named.or(self.unnamed) else {

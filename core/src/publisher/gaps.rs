@@ -169,7 +169,8 @@ impl Publisher {
         epochs.adopt(lineage, self.sender.last())
     }
 
-    /// Notes that the remote store may restart unseen, until the next [`adopt_lineage`](Self::adopt_lineage).
+    /// Notes that the remote store may restart without the publisher noticing, until the next
+    /// [`adopt_lineage`](Self::adopt_lineage).
     #[doc(hidden)]
     pub fn await_lineage(&mut self) {
         self.sender

@@ -109,8 +109,9 @@ impl Publisher {
         })
     }
 
-    /// Drops changes that found no room, and records a gap for them. `measure` gets them with the next
-    /// revision, and returns their first and last revision and the numbers of events and transactions.
+    /// Drops changes that the full ingress refused, and records a gap for them. `measure` takes the
+    /// changes and the next revision, and returns
+    /// `(first revision, last revision, events, transactions)`.
     fn or_drop<T>(
         &mut self,
         published: Result<Revision, PublishError<T>>,

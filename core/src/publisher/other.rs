@@ -1,4 +1,5 @@
-//! Shorthands, aliases and plumbing. They stay supported, but rustdoc shows one spelling of each ability.
+//! Shorthands, aliases and plumbing. They stay supported, but are hidden so that rustdoc shows one method per
+//! operation.
 
 use std::time::Duration;
 

@@ -35,7 +35,7 @@ pub struct Permit<'a> {
 }
 
 impl<'a> Permit<'a> {
-    /// Publishing through it fails if there is no room after all.
+    /// `wait` must not block, so that a publish through the permit fails if the capacity is missing.
     pub(super) fn new(publisher: &'a mut Publisher, wait: WaitPolicy) -> Self {
         Self { publisher, wait }
     }

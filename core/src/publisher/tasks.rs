@@ -50,8 +50,8 @@ impl Publisher {
         Ok(Permit::new(self, WaitPolicy::Awaited))
     }
 
-    /// Yields if that is due, and waits for room. If there will be none, a publish says why, and returns its
-    /// changes.
+    /// Yields if the task has used up its time slice, and then waits for capacity. A caller that publishes next may
+    /// ignore the error, because the publish reports it again and returns the changes.
     pub(super) async fn room(&mut self) -> Result<(), EndReason> {
         self.time_slice
             .yield_if_due(&self.sender.engine().scheduler)
@@ -232,7 +232,7 @@ impl Publisher {
     }
 }
 
-/// Entries whose publish waits for room. If it is dropped before, the publisher notes their revisions.
+/// Entries that wait for capacity. Dropping them before the publish notes their revisions as unpublished.
 struct Unpublished<'a, C, E: IntoIterator<Item = (Revision, C)>> {
     publisher: &'a mut Publisher,
     entries: Option<E>,
@@ -244,7 +244,7 @@ impl<'a, C, E: IntoIterator<Item = (Revision, C)>> Unpublished<'a, C, E> {
         Self { publisher, entries }
     }
 
-    /// The entries, to be published at once.
+    /// Takes the entries. The caller must publish them at once, because the drop no longer notes them.
     fn take(&mut self) -> (&mut Publisher, E) {
         let entries = self.entries.take().expect("they are taken once");
         (self.publisher, entries)
@@ -257,12 +257,12 @@ impl<C, E: IntoIterator<Item = (Revision, C)>> Drop for Unpublished<'_, C, E> {
             return;
         };
         let note = || {
-            // The changes are dropped after the note, because that may panic.
+            // Dropping the changes may panic, so note the revision first.
             for (revision, _changes) in entries {
                 self.publisher.note_unpublished([revision]);
             }
         };
-        // The entries may be the store's code. A second panic that leaves a drop would end the program.
+        // The iterator may run the store's code. A second panic during unwinding would abort the process.
         if thread::panicking() {
             catch_panic(note);
         } else {

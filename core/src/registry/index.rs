@@ -1,4 +1,4 @@
-//! Which watchers an event concerns, by its key: one structure for each kind of selector.
+//! The index from a key to its watchers, with one structure for each kind of selector.
 //!
 //! ```text
 //!            ┌ exact   hash table                 one look-up
@@ -26,7 +26,7 @@ use crate::registry::key_hash::KeyHasher;
 use crate::registry::slab::Slot;
 use crate::selector::Part;
 
-/// One question to one table: does any watcher have a key, or a prefix, of this hash?
+/// A look-up of one hash, of a key or a prefix, in one table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Probe {
     /// The number of the key that this is about.

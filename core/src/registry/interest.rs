@@ -1,4 +1,4 @@
-//! A coarse summary of what is watched. The publisher checks it before it wakes anybody.
+//! A coarse summary of the watched keys. The publisher checks it before it wakes anybody.
 //!
 //! It is a counting filter: it may report interest in a key that nobody watches (then the
 //! dispatcher is woken for nothing), but it never denies interest that exists. A registration
@@ -15,11 +15,11 @@ use crate::registry::key_hash::KeyHasher;
 use crate::selector::Part;
 use crate::sync::{AtomicU32, AtomicU64};
 
-/// The number of counters for exact keys and prefixes, indexed by hash. With 4 Ki watched keys the
-/// counter of a key that nobody watches is raised one time in 17, with 64 Ki two times in three.
+/// The number of counters for exact keys and prefixes, indexed by hash. The false positive rate is 1 in 17
+/// with 4 Ki watched keys, and 2 in 3 with 64 Ki.
 const COUNTERS: usize = 1 << 16;
 
-/// Longer prefixes count with their first bytes only, so that one word tells all lengths in use.
+/// Longer prefixes are truncated to this length, so that one word has a bit for every length.
 const MAX_PREFIX: usize = 63;
 
 /// Counters of everything that is watched.
@@ -123,7 +123,7 @@ impl Interest {
         false
     }
 
-    /// Counts a watched part of this [hash](KeyHasher::hash_of). Call it under the registry's write
+    /// Counts a watched part, given its [hash](KeyHasher::hash_of). Call it under the registry's write
     /// lock.
     pub(crate) fn raise(&self, hasher: &KeyHasher, part: &Part, hash: u32) {
         self.for_each_counter(hasher, part, hash, Counters::raise);
@@ -134,7 +134,7 @@ impl Interest {
         self.for_each_counter(hasher, part, hash, Counters::lower);
     }
 
-    /// Applies `count` to every counter that this part counts in.
+    /// Applies `count` to every counter of this part.
     fn for_each_counter(
         &self,
         hasher: &KeyHasher,

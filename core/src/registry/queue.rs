@@ -5,11 +5,11 @@
 //! | live | queues each run, less the records below `next` | takes runs, waits if there are none | to behind, by the dispatcher: a run or a [gap](gaps) does not fit |
 //! | behind | queues nothing | takes the queued runs, then reads on from the history at `next` | to live, by the watcher: `next` is above everything that the history holds, or above a drain's last revision |
 //!
-//! The end is independent of the mode, and is set by any thread: once, unless a close drops events
-//! that a shutdown would have delivered. A watcher reports it when its queue is empty and its mode
-//! is live. So the mode at the end decides what is still delivered: an overflow and a close leave
-//! the watcher live, so nothing more is read; a shutdown leaves it behind if it was, so it reads to
-//! the history's end. A drain is an end with a last revision: both modes continue until `next` is above it.
+//! The end is independent of the mode, and any thread can set it. It is set once, unless a close drops events that a
+//! shutdown would have delivered. A watcher reports the end when its queue is empty and its mode is live, so the mode
+//! decides which events it still delivers. An overflow or a close leaves the watcher live, and it reads nothing more.
+//! After a shutdown, a watcher that is behind stays behind, and reads the history to its end. A drain is an end with a
+//! last revision: both modes continue until `next` is above that revision.
 //!
 //! No event is lost between the modes. The dispatcher appends to the history and then takes this
 //! lock; the watcher takes this lock and then checks whether the history holds more
@@ -42,8 +42,8 @@ use gaps::Gap;
 
 /// Shared by the watcher, its closers and the registry.
 ///
-/// The fields are in the order in which [`enqueue`](Self::enqueue) reads them: with very many
-/// watchers, each cache line is waited for.
+/// The fields are in the order in which [`enqueue`](Self::enqueue) reads them. With very many watchers, each cache
+/// line costs a miss.
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Queue {
@@ -65,8 +65,8 @@ struct State {
     end: End,
     /// Events at or above `next` were dispatched without this watcher, because it ended first.
     cut_off: bool,
-    /// From a gap until the watcher has taken everything, an overflow does not cancel it. Its consumer may be reading
-    /// the store.
+    /// Whether an overflow leaves the watcher behind instead of cancelling it. This holds from a gap until the watcher
+    /// has emptied its queue, because its consumer may be reading the store.
     has_grace: bool,
     /// The number of queued events.
     events: u32,
@@ -82,7 +82,7 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Rare {
-    /// Their revisions give their places among the runs.
+    /// The queued gaps. Their revisions determine their order among the runs.
     gaps: VecDeque<Gap>,
     /// The last revision that a drained watcher delivers.
     last: Option<Revision>,
@@ -145,7 +145,7 @@ impl State {
         }
     }
 
-    /// Whether more is due than the queued events.
+    /// Whether the watcher must read the history, or has a queued gap.
     fn is_behind(&self) -> bool {
         self.behind || self.first_gap().is_some()
     }
@@ -156,18 +156,17 @@ impl State {
     }
 }
 
-/// What a watcher finds in its queue.
+/// The result of [`Queue::take`].
 #[derive(Debug)]
 pub(crate) enum Taken {
-    /// All queued runs, or those before a gap.
+    /// All queued runs, or the runs before the first gap.
     Runs,
     /// A lag, and the run that heals it, if any.
     Gap(Lagged),
     Unread(Unread),
     /// Nothing is queued, and nothing will be.
     Ended(EndReason),
-    /// Nothing is queued yet. `registered` tells whether the waker handed in is the one that will
-    /// be woken.
+    /// Nothing is queued yet. `registered` tells whether the caller's waker is already registered.
     Empty {
         registered: bool,
     },
@@ -178,7 +177,7 @@ pub(crate) enum Taken {
 pub(crate) enum Unread {
     /// Nothing is queued, and the watcher is behind. It reads the history from this revision.
     History(Revision),
-    /// It reads these from the store's log, until it has [filled the gap](Queue::fill_gap).
+    /// The watcher reads these revisions from the store's log, until it has [filled the gap](Queue::fill_gap).
     Gap(Lagged),
 }
 
@@ -186,14 +185,14 @@ pub(crate) enum Unread {
 #[derive(Debug)]
 pub(crate) struct Advanced {
     pub(crate) went_live: bool,
-    /// The watcher must drop what it has read after this revision, because it was drained.
+    /// The watcher must drop the events that it has read after this revision, because it was drained.
     pub(crate) last: Revision,
 }
 
 /// The result of queueing a run.
 #[derive(Debug)]
 pub(crate) struct Enqueued {
-    /// To be woken without any guard.
+    /// The caller must wake this waiter after releasing all locks.
     pub(crate) waiter: Option<Waiter>,
     /// The number of events queued.
     pub(crate) queued: usize,
@@ -203,7 +202,7 @@ pub(crate) struct Enqueued {
     pub(crate) overflowed: Option<Revision>,
     /// Whether that overflow has ended the watcher.
     pub(crate) is_cancelled: bool,
-    /// Whether the watcher takes nothing until it has caught up.
+    /// Whether the watcher was already behind. Its queue then accepts no runs until it has caught up.
     pub(crate) was_behind: bool,
 }
 
@@ -218,14 +217,14 @@ impl Enqueued {
     };
 }
 
-/// A queue may share segments of which it needs little for up to this fraction of its bytes.
-/// Copying each event out of its segment would cost a watcher that keeps up most of its time.
+/// Sparse runs share their segments until the queue holds `capacity_bytes / SHARED_FRACTION` bytes. If every event
+/// were copied out of its segment, a watcher that keeps up would spend most of its time on the copies.
 ///
 /// A full segment of long values is a little above a quarter of the default bytes, and must fit.
 const SHARED_FRACTION: usize = 3;
 
 impl Queue {
-    /// A live queue that starts at the very beginning, until [`start_at`](Self::start_at).
+    /// Creates a live queue at revision 0. [`start_at`](Self::start_at) sets the real start.
     pub(crate) fn new(
         id: WatcherId,
         filter: Filter,
@@ -239,7 +238,7 @@ impl Queue {
             filter,
             with_prev,
             overflow,
-            // More than this are never queued.
+            // A queue never holds more than `u32::MAX` events.
             capacity: u32::try_from(capacity).unwrap_or(u32::MAX),
             capacity_bytes,
             state: SpinThenSleepMutex::new(State {
@@ -269,7 +268,7 @@ impl Queue {
         usize::from(self.state.is_locked()) ^ self.capacity_bytes
     }
 
-    /// Queues what this watcher matched of a segment. Called by the dispatcher.
+    /// Queues this watcher's run of a segment. Called by the dispatcher.
     #[inline]
     pub(crate) fn enqueue(&self, mut run: Run, copies: &mut Copies) -> Enqueued {
         let mut state = self.state.lock();
@@ -287,7 +286,7 @@ impl Queue {
         }
         let skip = run.count_before(state.next);
         if skip == run.len() {
-            // All of it is below `next`: this watcher starts later.
+            // The whole run is below `next`: the watcher starts later, or has read the run from the history.
             return Enqueued::NOTHING;
         }
         let was_empty = state.runs.is_empty();
@@ -320,7 +319,7 @@ impl Queue {
     fn push_run(&self, state: &mut State, mut run: Run, copies: &mut Copies) {
         let held = state.bytes.saturating_add(run.bytes());
         if held > self.capacity_bytes {
-            // What fits in an empty queue may be much larger than its bytes.
+            // An empty queue accepts one revision of any size, so the run may far exceed `capacity_bytes`.
             run = if state.runs.is_empty() {
                 copies.detach_unless_dense(run, self.capacity_bytes)
             } else {
@@ -334,8 +333,8 @@ impl Queue {
         state.runs.push_back(run);
     }
 
-    /// The number of events from `skip` on that fit: whole revisions, and at least one revision
-    /// into an empty queue.
+    /// Counts the events from `skip` on that fit into the queue. Only whole revisions count, and the first revision
+    /// always fits into an empty queue.
     fn count_fitting(&self, run: &Run, skip: usize, state: &State) -> usize {
         let room = self.capacity.saturating_sub(state.events) as usize;
         let room_bytes = self.capacity_bytes.saturating_sub(state.bytes);
@@ -464,8 +463,8 @@ impl Queue {
         let mut state = self.state.lock();
         let last = state.last();
         let was_behind = state.behind;
-        // Even if it was closed while it was reading. It delivers what it has read, so its progress must not stay
-        // below that.
+        // Move `next` even if the watcher was closed during the read. It still delivers the events that it has read,
+        // so its progress must cover them.
         state.next = state.next.max(next.min(last + 1));
         state.behind = was_behind && next <= last && appended() >= next;
         Advanced {

@@ -1,5 +1,4 @@
-//! What the publisher cannot publish: revisions that were dropped, lost or refused, and jumps of the
-//! store's state.
+//! Gaps in the published revisions: dropped, lost or refused transactions, and jumps of the store's state.
 
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -13,8 +12,8 @@ use crate::lagged::Lagged;
 use crate::selector::Selector;
 
 impl Sender {
-    /// Records a gap for a message that found no room, and returns the gap's last revision. A
-    /// message refused for another reason is returned as it is.
+    /// Records a gap for a message that the full ingress refused, and returns the gap's last revision. Returns any
+    /// other error unchanged.
     pub(crate) fn record_gap<T>(
         &mut self,
         refused: PublishError<T>,
@@ -29,7 +28,7 @@ impl Sender {
         counters.published_events.add_unshared(events);
         counters.published_transactions.add_unshared(transactions);
         counters.dropped_events.add_unshared(events);
-        // Skipped revisions between the dropped ones may be another writer's.
+        // Attribute only consecutive revisions, because a skipped revision may belong to another writer.
         if !self.writers.is_empty() && revisions.last - revisions.first < transactions as u64 {
             self.attribute(revisions.first..=revisions.last);
         }
@@ -37,7 +36,7 @@ impl Sender {
         Ok(revisions.last)
     }
 
-    /// Records that everything up to `upto` is lost, unless it was published.
+    /// Reports the revisions after the last published revision, through `upto`, as lost.
     pub(crate) fn lose(&mut self, upto: Revision) -> Result<(), PublishErrorKind> {
         let last = self.last;
         if upto <= last {
@@ -53,14 +52,15 @@ impl Sender {
         Ok(())
     }
 
-    /// Publishes the only entry of a chunk as the difference that a jump of the store's state made.
+    /// Publishes the only entry of a chunk as the difference between the store's states before and after a jump.
     pub(crate) fn resync(
         &mut self,
         chunk: Chunk,
         wait: WaitPolicy,
     ) -> Result<Revision, PublishError<Chunk>> {
         if chunk.revisions().next() == Some(self.last + 1) {
-            // Nothing is passed over: an ordinary transaction, but with the changes of every writer.
+            // No revision is skipped, so this is an ordinary transaction. It may hold any writer's changes, so it is
+            // attributed to no writer.
             let writers = mem::take(&mut self.writers);
             let published = self.publish_entries(chunk, wait);
             self.writers = writers;
@@ -75,14 +75,14 @@ impl Sender {
         };
         let skipped = self.last + 1..revision;
         if let Some(&lost) = self.unpublished.range(skipped).next_back() {
-            // The store's state may have had these changes before the jump. Then the difference lacks them.
+            // The store may have applied the unpublished changes before the jump, so the difference may lack them.
             self.pass_over(self.gap_up_to(lost, false), true);
             return self.resync(chunk, wait);
         }
         Ok(self.send_resync(self.gap_up_to(revision - 1, true), None, chunk))
     }
 
-    /// Publishes the only entry of a chunk, which lacks the changes of these keys.
+    /// Publishes the only entry of a chunk, which lacks the changes to `lost_keys`.
     pub(crate) fn publish_incomplete(
         &mut self,
         chunk: Chunk,
@@ -117,7 +117,7 @@ impl Sender {
         revision
     }
 
-    /// Publishes transactions under the store's own revisions, and notes them if they are refused.
+    /// Publishes transactions under the store's own revisions, and notes the revisions as unpublished on error.
     pub(crate) fn publish_entries(
         &mut self,
         mut chunk: Chunk,
@@ -141,8 +141,8 @@ impl Sender {
         sent
     }
 
-    /// Collects entries that have the store's revisions. A store may catch a panic of its iterator and continue, so
-    /// they then count as unpublished.
+    /// Collects entries that have the store's revisions. If the iterator panics, the revisions collected so far count
+    /// as unpublished, because the store may catch the panic and continue.
     pub(crate) fn collect<C: IntoIterator<Item = Change>>(
         &mut self,
         entries: impl IntoIterator<Item = (Revision, C)>,
@@ -179,7 +179,7 @@ impl Sender {
         self.committed = 0;
     }
 
-    /// Checks that no unpublished revision is missing between two others of this chunk.
+    /// Fails if the chunk skips a revision in `unpublished` between two of its own revisions.
     fn check_passed_over(&self, chunk: &Chunk) -> Result<(), PublishErrorKind> {
         if self.unpublished.is_empty() {
             return Ok(());
@@ -203,7 +203,7 @@ mod tests {
     use crate::engine::Engine;
     use crate::engine::config::Config;
 
-    /// A store may try again for ever, or go on for ever after the engine has ended.
+    /// A store may retry for ever, or keep publishing after the engine has ended.
     #[test]
     fn bounded_refused_revisions_are_noted_once() {
         let engine = Arc::new(Engine::new(Config {

@@ -9,8 +9,8 @@ use crate::log::runs::Runs;
 use crate::sync::wait::Waiter;
 
 impl Queue {
-    /// Ends this watcher after everything that is still to be delivered, unless it has ended. Called when the engine
-    /// ends at this revision.
+    /// Ends this watcher after its remaining events, unless it has already ended. Called when the engine ends at
+    /// revision `dispatched`.
     pub(crate) fn end(&self, reason: EndReason, dispatched: Revision) -> Option<Waiter> {
         let mut state = self.state.lock();
         if state.is_draining() && state.last() <= dispatched {
@@ -21,8 +21,8 @@ impl Queue {
         state.waiter.take()
     }
 
-    /// Ends this watcher after the revision that `last` reads, and returns that and the waiter. `None` if it has
-    /// ended before. See [`close`](Self::close) for the reason to read under the lock.
+    /// Ends this watcher after the revision that `last` reads, and returns that revision and the waiter. Returns
+    /// `None` if the watcher has already ended. See [`close`](Self::close) for the reason to read under the lock.
     pub(crate) fn drain(&self, last: impl Fn() -> Revision) -> Option<(Revision, Option<Waiter>)> {
         let mut state = self.state.lock();
         if state.end != End::NONE {
@@ -46,11 +46,10 @@ impl Queue {
         state.waiter.take()
     }
 
-    /// Ends this watcher at once. `dispatched` reads the revision dispatched so far; it is called
-    /// under the lock, so that it is not below what an earlier [`progress`](Self::progress) has
-    /// seen. `dropped` is the first revision that the watcher has taken and drops without
-    /// delivering it. Returns the waiter to wake, and the queued runs, to be dropped without any
-    /// guard.
+    /// Ends this watcher at once. `dispatched` reads the last dispatched revision. It runs under the lock, so that
+    /// its result is at least the revision that an earlier [`progress`](Self::progress) saw. `dropped` is the first
+    /// revision that the watcher has taken but will not deliver. Returns the waiter and the queued runs, which the
+    /// caller must wake and drop outside all locks.
     pub(crate) fn close(
         &self,
         dispatched: impl Fn() -> Revision,

@@ -1,8 +1,8 @@
 //! Gaps in a live watcher's queue.
 //!
-//! A gap concerns every watcher. If it sent them all to the history, thousands would each search it, and could be
-//! slower than the store. They stay live instead: the gap waits among their runs, and later events queue up after it.
-//! Only a watcher whose queue is full falls behind, and then finds the gap in the history.
+//! A gap concerns every watcher. If all watchers fell behind, thousands would search the history, and could be slower
+//! than the store. They stay live instead: the gap is queued among their runs, and later events follow it. Only a
+//! watcher whose queue is full falls behind, and then finds the gap in the history.
 
 use super::{Queue, State, Taken, Unread};
 use crate::change::Revision;
@@ -11,7 +11,7 @@ use crate::log::runs::Runs;
 use crate::log::segment::{Copies, Run};
 use crate::sync::wait::Wakes;
 
-/// Revisions that never came in.
+/// Revisions whose events never reached the engine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Gap {
     pub(crate) lag: Lagged,
@@ -25,7 +25,8 @@ impl Gap {
         self.lag.last + u64::from(self.lag.heals)
     }
 
-    /// The part of the gap that concerns a watcher at `next`. No difference heals a part.
+    /// The part of the gap that concerns a watcher at `next`. A partial gap never heals, because the difference
+    /// applies only to the state before the whole gap.
     fn starting_at(mut self, next: Revision) -> Self {
         if next > self.lag.first {
             self.lag.first = next;
@@ -144,7 +145,7 @@ impl Queue {
         match state.rare().gaps.front_mut() {
             Some(gap) if upto < gap.lag.last => gap.lag.first = upto + 1,
             Some(_) => state.pop_gap(),
-            // Closed while the watcher was reading: see `advance`.
+            // The watcher was closed during the read. Its progress must still cover the read: see `advance`.
             None => state.next = state.next.max(upto + 1),
         }
     }
