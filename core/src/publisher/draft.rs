@@ -122,20 +122,6 @@ impl Draft<'_> {
     /// Takes back the transaction with this revision, because the store has rolled it back. `None` names the
     /// transaction that began without [`at`](Self::at). Returns whether the draft had that transaction.
     ///
-    /// All other transactions stay, so you may repeat the call, or make it before the failed transaction's `at`. The call
-    /// causes neither an event nor a lag.
-    ///
-    /// To retry a named transaction, call `at` again. Otherwise a further change goes to the highest revision that this draft has named
-    /// since its last publish. If the store has used the revision up, as a failed Raft entry does, call `at` to publish it empty.
-    /// Either call must precede the `at` of any later transaction.
-    ///
-    /// If you cannot tell whether the store has committed, drop the draft instead, and then read the store's revision again.
-    /// Publishing a revision later, even empty, declares that the dropped attempt was not committed. A rollback declares nothing about
-    /// that attempt. Its revision still counts as refused, so skipping it causes a lag or the error `PassedOver`.
-    ///
-    /// The call moves all later changes, so take several transactions back from the newest to the oldest. It does nothing
-    /// after a refused publish, or in a draft whose revisions do not increase, which `publish` refuses.
-    ///
     /// ```
     /// # use kvwatch_core::{Builder, Selector};
     /// # let (mut publisher, hub) = Builder::new().spawn()?;
@@ -149,6 +135,20 @@ impl Draft<'_> {
     /// assert_eq!([watcher.recv()?.revision(), watcher.recv()?.revision()], [1, 3]);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    ///
+    /// All other transactions stay, so you may repeat the call, or make it before the failed transaction's `at`. The call
+    /// causes neither an event nor a lag.
+    ///
+    /// To retry a named transaction, call `at` again. Otherwise a further change goes to the highest revision that this draft has named
+    /// since its last publish. If the store has used the revision up, as a failed Raft entry does, call `at` to publish it empty.
+    /// Either call must precede the `at` of any later transaction.
+    ///
+    /// If you cannot tell whether the store has committed, drop the draft instead, and then read the store's revision again.
+    /// Publishing a revision later, even empty, declares that the dropped attempt was not committed. A rollback declares nothing about
+    /// that attempt. Its revision still counts as refused, so skipping it causes a lag or the error `PassedOver`.
+    ///
+    /// The call moves all later changes, so take several transactions back from the newest to the oldest. It does nothing
+    /// after a refused publish, or in a draft whose revisions do not increase, which `publish` refuses.
     pub fn rollback(&mut self, revision: impl Into<Option<Revision>>) -> bool {
         if !self.is_ordered {
             return false;
