@@ -30,6 +30,7 @@ use crate::engine::Engine;
 /// thread.join().unwrap();
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[doc(alias = "WatchDispatcher")]
 #[must_use = "without a running dispatcher nothing is delivered in the background"]
 pub struct Dispatcher {
     engine: Arc<Engine>,

@@ -41,6 +41,7 @@ use crate::watcher::Watcher;
 /// assert_eq!(watcher.try_recv()?.key(), "app/port");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[doc(alias = "WatchRegistry")]
 #[derive(Clone)]
 pub struct Hub {
     pub(crate) engine: Arc<Engine>,
@@ -71,6 +72,7 @@ impl Hub {
     ///
     /// # Errors
     /// See [`WatchError`].
+    #[doc(alias("subscribe", "register"))]
     pub fn watch(&self, selector: impl Into<Selector>) -> Result<Watcher, WatchError> {
         self.watch_with(selector, WatchOptions::new())
     }

@@ -70,6 +70,7 @@ pub use iter::{Iter, TryIter};
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[doc(alias = "WatcherHandle")]
 #[must_use = "a watcher that is dropped is unregistered"]
 pub struct Watcher {
     pub(crate) receiver: Receiver,

@@ -120,6 +120,7 @@ impl Publisher {
     /// # Errors
     /// [`Full`](crate::PublishErrorKind::Full) if the ingress is full, and
     /// [`Closed`](crate::PublishErrorKind::Closed) if the dispatcher is gone.
+    #[doc(alias = "try_send")]
     pub fn try_reserve(&mut self) -> Result<Permit<'_>, PublishError<()>> {
         self.reserve_within(WaitPolicy::Try)
     }

@@ -28,6 +28,7 @@ impl Publisher {
     /// [`OnDispatcher`](crate::PublishErrorKind::OnDispatcher) if waiting would block the dispatcher's
     /// thread, and [`Revision`](crate::PublishErrorKind::Revision) after
     /// [`MAX_REVISION`](crate::MAX_REVISION).
+    #[doc(alias = "send")]
     pub fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
         self.sender.publish_one(change, WaitPolicy::Block)
     }
