@@ -184,7 +184,9 @@ impl Builder {
 
     /// Sets the last revision that the store has committed. Default: 0.
     ///
-    /// The next transaction gets a higher revision. Older revisions count as compacted.
+    /// This is the last commit, whereas [`WatchOptions::start_revision`](crate::WatchOptions::start_revision) is
+    /// the first revision to deliver. The next transaction gets a higher revision. Older revisions count as
+    /// compacted.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -101,13 +101,14 @@ pub struct Change {
 }
 
 impl Change {
-    /// Creates a put, which sets the key to `value`. The value may be empty.
+    /// Creates a put, which sets the key to `value`. The value may be empty. This function takes no borrowed
+    /// slices, so publish borrowed data through a [`Draft`](crate::Draft).
     ///
     /// Publishing copies keys and values of up to 512 bytes, and frees the originals. Longer ones are
     /// shared. If they are slices of a larger buffer, use [`detached`](Self::detached).
     ///
-    /// A key or value can be anything that converts to [`Bytes`] without a copy: a `String`, a
-    /// `Vec<u8>` or a literal. Publish borrowed data through a [`Draft`](crate::Draft), or call `to_owned` on it:
+    /// A key or value can be anything that converts to [`Bytes`] without a copy: a `String`, a `Vec<u8>` or a
+    /// literal. To build a `Change` from borrowed data, call `to_owned` on it:
     ///
     /// ```
     /// # use kvwatch_core::{Bytes, Change};

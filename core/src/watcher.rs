@@ -607,7 +607,8 @@ impl Watcher {
 
 /// # Ending a watch
 impl Watcher {
-    /// Ends this watcher after exactly the events that were published before this call, without waiting for them. It
+    /// Ends this watcher after exactly the events that were published before this call, without waiting for them. The
+    /// watch ends for good: to take the pending events and keep watching, use [`try_iter`](Self::try_iter). The watcher
     /// stops counting as registered immediately, and receives continue until they return [`EndReason::Closed`].
     ///
     /// If the watcher is cancelled or the engine fails before those events are queued, it ends with that reason instead.

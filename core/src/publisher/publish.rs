@@ -33,8 +33,9 @@ impl Publisher {
         self.sender.publish_one(change, WaitPolicy::Block)
     }
 
-    /// Publishes these changes in order as one transaction, under one revision. An empty transaction
-    /// also uses a revision. Waits for capacity like [`publish`](Self::publish).
+    /// Publishes these changes in order as one transaction, under one revision. The engine assigns that
+    /// revision: to use your store's own revisions, call [`publish_transactions`](Self::publish_transactions).
+    /// An empty transaction also uses a revision. Waits for capacity like [`publish`](Self::publish).
     ///
     /// To limit the wait, [reserve](Self::try_reserve) capacity first.
     ///
@@ -59,9 +60,10 @@ impl Publisher {
         self.publish_changes(changes, WaitPolicy::Block)
     }
 
-    /// Publishes several transactions under store-assigned revisions, and returns the last revision.
-    /// Revisions must increase and may skip numbers, and a transaction may be empty. The call counts as
-    /// one message in the ingress, but watchers see separate transactions. Waits for capacity like
+    /// Publishes several transactions under store-assigned revisions, and returns the last revision. You number
+    /// each transaction here, whereas [`publish_transaction`](Self::publish_transaction) lets the engine assign
+    /// the revision. Revisions must increase and may skip numbers, and a transaction may be empty. The call
+    /// counts as one message in the ingress, but watchers see separate transactions. Waits for capacity like
     /// [`publish`](Self::publish).
     ///
     /// ```

@@ -35,7 +35,8 @@ impl Closer {
         self.handle.close(None);
     }
 
-    /// Ends the watcher after the events published so far: see [`Watcher::drain`](crate::Watcher::drain).
+    /// Ends the watcher after the events published so far. The watch ends for good, so later events never
+    /// arrive. See [`Watcher::drain`](crate::Watcher::drain).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
