@@ -1,5 +1,5 @@
 //! A watcher on a worker thread that has other work too, and is stopped by another thread:
-//! `cargo run -p kvwatch-examples --example blocking`.
+//! `cargo run --example blocking`.
 
 use std::error::Error;
 use std::thread;
@@ -27,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for job in 1..=3 {
         publisher.publish(Change::put(format!("job/{job}"), "some input"))?;
     }
-    // The worker gets every published job, and no later one.
+    // This ends the watch. The worker still gets every published job, and no later one.
     closer.drain();
     let reason = worker.join().expect("the worker does not panic");
     println!("the worker has ended: {reason}");

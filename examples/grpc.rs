@@ -4,7 +4,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use kvwatch::{Builder, Change, Publisher, RecvError, Selector, Watcher};
+use kvwatch::{Builder, Change, Hub, Publisher, RecvError, Selector, Watcher};
 use kvwatch_etcd::Etcd;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -31,15 +31,17 @@ async fn print(mut watcher: Watcher) -> Result<()> {
     }
 }
 
+async fn serve(hub: Hub, address: String) -> Result<()> {
+    hub.wait_for_async(1).await?; // Clients cannot resume a watch at revision 0.
+    Ok(Etcd::for_hub(hub).build().serve(address).await?)
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let address = std::env::args().nth(1).ok_or("usage: grpc ADDRESS")?;
     let (publisher, hub) = Builder::new().spawn()?;
     let embedded = print(hub.watch(Selector::prefix("app/"))?);
-    let remote = async {
-        hub.wait_for_async(1).await?; // Clients cannot resume a watch at revision 0.
-        Ok(Etcd::for_hub(hub).build().serve(address).await?)
-    };
+    let remote = serve(hub, address);
     // Ctrl-C drops the publisher. Both watchers get the remaining events, and then end.
     let store = async {
         tokio::select! {

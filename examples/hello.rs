@@ -1,4 +1,4 @@
-//! Watches every key that starts with `app/`: `cargo run -p kvwatch-examples --example hello`.
+//! Watches every key that starts with `app/`: `cargo run --example hello`.
 
 use kvwatch::{Builder, Change, Selector};
 

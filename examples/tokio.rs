@@ -1,28 +1,26 @@
-//! A publisher and a watcher in tokio tasks: `cargo run -p kvwatch-examples --example tokio`.
+//! A store and a stream of its events, in tokio tasks: `cargo run --example tokio --features tokio`.
 
 use std::error::Error;
-use std::time::Duration;
 
+use futures_util::StreamExt;
+use kvwatch::tokio::WatchStream;
 use kvwatch::{Builder, Change, RecvError, Selector};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let (mut publisher, hub) = Builder::new().spawn()?;
-    let mut watcher = hub.watch(Selector::prefix("app/"))?;
+    // A watcher is a stream by itself. This adapter also uses tokio's budget and clock.
+    let mut events = WatchStream::from(hub.watch(Selector::prefix("app/"))?);
 
     let watching = tokio::spawn(async move {
-        let minute = Duration::from_secs(60);
-        loop {
-            tokio::select! {
-                // If the other branch wins, the next receive gets the event.
-                received = watcher.recv_async() => match received {
-                    Ok(event) => println!("{event:?}"),
-                    Err(RecvError::Lagged(missed)) => println!("read the store again: {missed}"),
-                    Err(RecvError::Closed(reason)) => return reason,
-                },
-                () = tokio::time::sleep(minute) => println!("nothing for a minute"),
+        while let Some(item) = events.next().await {
+            match item {
+                Ok(event) => println!("{event:?}"),
+                Err(RecvError::Lagged(missed)) => println!("read the store again: {missed}"),
+                Err(failure) => return Err(failure),
             }
         }
+        Ok(())
     });
 
     for port in 80..85 {
@@ -31,7 +29,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         // A store commits here. No await follows, so a cancelled task loses no event.
         permit.publish(Change::put("app/port", port.to_string()))?;
     }
-    drop(publisher);
-    println!("the task has ended: {}", watching.await?);
+    publisher.close_async().await?;
+    watching.await??;
+    println!("the stream has ended");
     Ok(())
 }

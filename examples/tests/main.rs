@@ -31,7 +31,7 @@ fn program(example: &str) -> PathBuf {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(example);
     assert!(
         changed(&program) > changed(&source.with_extension("rs")),
-        "{example} is not built, or old: try `cargo test -p kvwatch-examples`"
+        "{example} is not built, or old: try `cargo test -p kvwatch-examples -p kvwatch-basics --all-features`"
     );
     program
 }

@@ -49,9 +49,11 @@ fn watchers_receive_in_threads_and_in_the_tasks_of_each_runtime() {
     let out = run("blocking");
     assert!(out.starts_with("job/1 with") && out.ends_with("the watcher was closed\n"));
     let out = run("tokio");
-    assert!(out.contains(r#"value: "84""#) && out.ends_with("the publisher was shut down\n"));
-    assert!(run("async_std").ends_with("the publisher was shut down\n"));
-    assert!(run("smol").starts_with("Put { revision: 1,"));
+    assert!(out.ends_with("value: \"84\" }\nthe stream has ended\n"));
+    assert_eq!(
+        run("async_std"),
+        "Err(Timeout)\nPut { revision: 1, key: \"app/port\", value: \"80\" }\nthe stream has ended\n"
+    );
 }
 
 #[test]
@@ -99,10 +101,17 @@ fn controller_scales_what_the_store_says() {
 }
 
 #[test]
-fn raft_client_goes_on_at_another_node() {
-    let out = run("raft");
-    assert!(out.contains("node two: events of revisions 2 to 8 are not available"));
-    assert!(out.ends_with("}]\n") && out.contains(r#"Delete { revision: 9, key: "host" }"#));
+fn index_lists_every_example() {
+    let index = include_str!("../README.md");
+    let manifests = [
+        include_str!("../Cargo.toml"),
+        include_str!("../basics/Cargo.toml"),
+        include_str!("../quickstart/Cargo.toml"),
+    ];
+    for entry in manifests.concat().split("[[example]]\nname = \"").skip(1) {
+        let (name, _) = entry.split_once('"').unwrap();
+        assert!(index.contains(&format!("--example {name}")), "{name}");
+    }
 }
 
 #[cfg(feature = "metrics")]

@@ -194,7 +194,7 @@ fn docs_and_examples_use_the_primary_publish_methods() {
     assert!(uses.is_empty(), "{uses:#?}");
 }
 
-/// Without `-p`, Cargo sees only the default members, whose only program is the quickstart.
+/// Without `-p`, Cargo sees only the default members, which have only the first examples.
 #[test]
 fn cargo_lines_name_their_package() {
     let examples = ["examples", "databases"].map(|folder| programs(&repository().join(folder)));
@@ -202,8 +202,13 @@ fn cargo_lines_name_their_package() {
     for (path, text) in documents().into_iter().chain(examples.concat()) {
         for line in text.lines() {
             let has_any = |words: &[&str]| words.iter().any(|word| line.contains(word));
+            let first = ["quickstart", "hello", "blocking", "tokio", "async_std"];
+            let is_first = first
+                .iter()
+                .any(|name| line.contains(&format!("--example {name}")));
             if has_any(&["cargo run", "cargo bench"])
-                && !has_any(&[" -p ", "--manifest-path", "--example quickstart"])
+                && !is_first
+                && !has_any(&[" -p ", "--manifest-path"])
             {
                 unnamed.push(format!("{}: {line}", path.display()));
             }
