@@ -1,7 +1,7 @@
 //! Timeouts on async-std's timers. Requires the `async-std` feature.
 //!
 //! async-std is discontinued (RUSTSEC-2025-0052), and its authors recommend smol. This module is for programs
-//! that still use async-std. They need it only for [`wait_for`]: a [`Watcher`] and a
+//! that still use async-std. They need it only for timeouts: a [`Watcher`] and a
 //! [`Publisher`](crate::Publisher) have async methods that work on every executor.
 //!
 //! ```
@@ -34,7 +34,7 @@ use crate::timed::timed;
 use crate::{Batch, Event, Hub, RecvError, RecvTimeoutError, Revision, WaitError, Watcher, stream};
 
 timed! {
-    /// A stream over a watcher, with timeouts. In new code, prefer the [`Watcher`] itself, which is
+    /// A stream over a watcher, with timeouts. If you need none, use the [`Watcher`] itself, which is
     /// also a stream.
     ///
     /// Unlike a [`Watcher`], this stream does not yield while events are available. A task that

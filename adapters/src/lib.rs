@@ -43,6 +43,24 @@
 //! events. If the history no longer has its next event, the watcher receives [`RecvError::Lagged`] with
 //! the missed revisions. It can then read the store and continue.
 //!
+//! # Resuming
+//!
+//! A consumer saves its watcher's [`Bookmark`], and later resumes after it. To accept bookmarks after a restart, a store keeps its
+//! [`Lineage`](resuming::Lineage). To resume from further back than the history, it offers its own log as a [`Replay`](resuming::Replay).
+//!
+//! # tokio and async-std
+//!
+//! A [`Watcher`] is a `Stream`, and it and the [`Publisher`] have async methods. That is enough on any executor, without a feature.
+//! Two features add adapters for a runtime:
+//!
+//! | feature | adds | turn it on |
+//! | --- | --- | --- |
+//! | `tokio` | faster wakes from task to task, also for a plain `Watcher`. `kvwatch::tokio::WatchStream` uses tokio's cooperative budget, and has timeouts on its clock | whenever you use tokio. Take the adapter if one task selects from many busy watchers |
+//! | `async-std` | `kvwatch::async_std::WatchStream`, with timeouts on the clock of async-std, which is discontinued | if you want those timeouts |
+//!
+//! Both modules also have `wait_for` with a timeout, a stream of batches, and a publisher whose plain methods are async.
+//! The async-std adapter and the bare [`stream::WatchStream`] never yield to other tasks while they have events. A `Watcher` does.
+//!
 //! # Built on watchers
 //!
 //! | type | role |
@@ -64,29 +82,17 @@
 //! - [Guarantees](guide::guarantees)
 //! - [The cost of a watch](guide::cost)
 //!
-//! # Features
+//! # Other features
 //!
-//! All features are off by default, and `async` code needs none of them.
+//! All features are off by default.
 //!
 //! | feature | adds |
 //! | --- | --- |
-//! | `tokio` | faster wakes from task to task, and wrappers that use tokio's budget and clock. Turn it on if you use tokio |
 //! | `flume` | a watch that a pool of workers shares |
 //! | `metrics` | metrics for Prometheus and other exporters |
 //! | `redb` | subscription positions in a redb 4 database. For redb 5, use `kvwatch-redb` |
 //! | `serde` | serialization of changes, events and bookmarks |
 //! | `tower` | read-your-writes for HTTP clients |
-//! | `async-std` | timeouts on the clock of async-std, which is discontinued |
-//!
-//! # Older wrappers
-//!
-//! These remain supported. New code rarely needs them, because [`Watcher`] and [`Publisher`] have async methods.
-//!
-//! | wrapper | difference |
-//! | --- | --- |
-//! | [`stream::WatchStream`] | never yields to other tasks while it has events |
-//! | the streams and the publisher in `kvwatch::tokio` | use tokio's cooperative budget |
-//! | the stream and the publisher in `kvwatch::async_std` | are async under the plain method names. The stream has timeouts |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]

@@ -4,7 +4,7 @@
 //! The feature itself speeds up every program that publishes in a task: the engine then wakes other tasks directly,
 //! and not through its own thread.
 //!
-//! Most tokio programs need this module only for [`wait_for`]. The async methods of [`Watcher`] and
+//! Many tokio programs need nothing from this module. The async methods of [`Watcher`] and
 //! [`Publisher`](crate::Publisher) work on any executor and yield to other tasks, and
 //! [`tokio::time::timeout`] can limit their waits:
 //!
@@ -57,8 +57,8 @@ pub use publisher::AsyncPublisher;
 pub use {replay::Paced, turn::Turn};
 
 timed! {
-    /// A stream over a watcher that consumes tokio's budget. In new code, prefer the [`Watcher`]
-    /// itself, which is also a stream.
+    /// A stream over a watcher that consumes tokio's budget, and has timeouts on its clock. If you need neither,
+    /// use the [`Watcher`] itself, which is also a stream.
     ///
     /// ```
     /// use kvwatch::tokio::WatchStream;
