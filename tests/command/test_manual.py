@@ -11,15 +11,19 @@ from manual.runner import run_page
 
 @pytest.mark.parametrize("page", pages())
 def test_examples(page):
-    if page == "README.md" and not shutil.which("node"):
+    if page == "docs/browser/README.md" and not shutil.which("node"):
         pytest.skip("needs Node 20 or newer")  # In CI, `make js` fails without it.
     run_page(page, (ROOT / page).read_text())
 
 
-def test_index_lists_every_page():
-    index = (ROOT / "docs/README.md").read_text()
-    names = [page.removeprefix("docs/") for page in pages() if page.startswith("docs/")]
-    assert [name for name in names if f"]({name}" not in index] == ["README.md"]
+def test_indexes_list_every_page():
+    """A book's first page lists its pages, and the manual's first page lists the rest."""
+    unlisted = []
+    for page in ROOT.glob("docs/**/*.md"):
+        index = next(folder / "README.md" for folder in page.parents if folder / "README.md" != page and (folder / "README.md").exists())
+        if f"]({page.relative_to(index.parent)}" not in index.read_text():
+            unlisted.append(page)
+    assert unlisted == []
 
 
 def test_troubleshooting_quotes_messages_of_the_code():

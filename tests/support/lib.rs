@@ -105,6 +105,9 @@ mod documents {
     #[doc = include_str!("../../docs/concepts.md")]
     mod concepts {}
 
+    #[doc = include_str!("../../docs/library/cost.md")]
+    mod cost {}
+
     #[doc = include_str!("../../docs/library/writers.md")]
     mod writers {}
 

@@ -2,4 +2,5 @@
 //!
 //! See also [`Builder`](crate::Builder), [`Publisher`](crate::Publisher), [`Overflow`](crate::Overflow),
 //! [`Filter`](crate::Filter).
-#![doc = include_str!("cost.md")]
+// `kvwatch-tests` runs the programs, which need other crates.
+#![cfg_attr(not(doctest), doc = include_str!("cost.md"))]
