@@ -19,7 +19,8 @@ fn apply(runtime: &Runtime, watches: &mut Watches, index: Revision) {
 #[test]
 fn guide_shows_these_snippets() {
     let guide = include_str!("../../docs/etcd/grpc.md");
-    assert!(guide.contains(include_str!("../support/snippets/serve.rs")));
+    let serve = include_str!("../support/snippets/serve.rs");
+    assert!(guide.contains(serve) && include_str!("../../README.md").contains(serve));
     assert!(guide.contains(include_str!("../support/snippets/serve_with_tls.rs")));
     assert!(guide.contains(include_str!("../support/snippets/cluster_key.rs")));
 }
