@@ -1,5 +1,8 @@
-//! The keys of the range: how many there are, the revisions that they were created and changed at, and their
-//! values.
+//! The source's copy of its range, as of the cursor (the revision up to which it has every change).
+//!
+//! [`SourceCache`] chooses how much is kept: the number of keys, each key with its *stamp*, or the values too. A
+//! stamp is a key's `create_revision` and `mod_revision`. For example, if `a` is cached with the stamp (2, 5), and
+//! a list after a compaction shows (2, 8), the source has missed a put of `a`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -35,7 +38,7 @@ pub enum SourceCache {
     Values,
 }
 
-/// What tells two versions of a key apart.
+/// The revisions that identify a version of a key within one history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Stamp {
     pub(super) created: Revision,
@@ -51,7 +54,7 @@ impl Stamp {
     }
 }
 
-/// A hash of keys with their stamps, in any order.
+/// A hash of keys and their stamps that does not depend on their order. Audits compare it with etcd's keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Digest(u64);
 
@@ -63,7 +66,7 @@ impl Digest {
     }
 }
 
-/// The keys at the cursor. After a compaction they show what has changed since.
+/// The keys at the cursor. If they are only counted, lookups and iterators find nothing.
 #[derive(Debug)]
 pub(super) struct Cache {
     keys: Keys,
@@ -120,6 +123,7 @@ impl Cache {
     /// The revisions at which a key may have been changed last. Empty if it does not exist.
     pub(super) fn last_change(&self, key: &[u8]) -> RangeInclusive<Revision> {
         match &self.keys {
+            // Without stamps, any revision is possible.
             Keys::Counted(_) => 0..=Revision::MAX,
             Keys::Known(keys) => match keys.get(key) {
                 Some(stamp) => stamp.changed..=stamp.changed,
@@ -139,6 +143,7 @@ impl Cache {
         match (&self.keys, value) {
             (_, Some(value)) => PrevValue::Value(value.clone()),
             (Keys::Known(keys), None) if !keys.contains_key(key) => PrevValue::Absent,
+            // The key exists or may exist, but its value is not cached.
             _ => PrevValue::Unavailable,
         }
     }
@@ -180,7 +185,7 @@ impl Cache {
         self.put(kv);
     }
 
-    /// Applies the change that an event has brought, of this key.
+    /// Applies a watch event, given as etcd's `kv` and the resulting `change`.
     pub(super) fn apply(&mut self, kv: &KeyValue, change: &Change) {
         if change.value().is_some() {
             self.put(kv);
@@ -197,6 +202,7 @@ impl Cache {
 
     fn put(&mut self, kv: &KeyValue) {
         match &mut self.keys {
+            // Only a put with version 1 creates a key.
             Keys::Counted(count) => *count += u64::from(kv.version == 1),
             Keys::Known(keys) => match keys.get_mut(&kv.key) {
                 Some(stamp) => *stamp = Stamp::of(kv),
@@ -205,7 +211,7 @@ impl Cache {
         }
     }
 
-    /// Everything up to this revision was applied.
+    /// Marks the cached values as current up to `revision`.
     pub(super) fn advance(&mut self, revision: Revision) {
         if let Some(values) = &mut self.values {
             values.apply(revision, []);

@@ -1,9 +1,11 @@
-//! Copies of bytes that would keep the message in memory that they came in.
+//! Copies that release the gRPC message that a key or value arrived in.
+//!
+//! Decoded `Bytes` share their message's buffer. Keeping a 10-byte key could keep a 4 MiB response in memory.
 
 use bytes::Bytes;
 
-/// The bytes for a change. Where they are long, the history would share them, and with them the whole
-/// message that they came in; short ones it copies.
+/// Prepares bytes for a published change. The hub's history copies short bytes itself but shares long ones, so only
+/// long ones are copied here.
 pub(super) fn detached(bytes: &Bytes) -> Bytes {
     const MAX_COPIED: usize = 512;
     if bytes.len() > MAX_COPIED {
@@ -13,7 +15,7 @@ pub(super) fn detached(bytes: &Bytes) -> Bytes {
     }
 }
 
-/// A copy, however short.
+/// Copies bytes of any length, for the source to keep.
 pub(super) fn own(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }

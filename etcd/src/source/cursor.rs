@@ -1,11 +1,16 @@
-//! The cursor: the place where a source continues after a restart.
+//! The stored cursor, from which a source resumes after a restart.
+//!
+//! A revision alone is not enough, because a restored backup reuses revisions. A *position* adds facts that the
+//! next run can check, such as "in cluster 7, revision 9 had 3 keys, and the most recently written ones had this
+//! hash". A [`Cursor`] is a position plus the hub's *epoch*, the ID that ties bookmarks to a history.
 
 use kvwatch::Revision;
 
 use super::prints::KeysPrint;
 
-/// The form of the bytes.
+/// The format version, which is the first byte.
 const VERSION: u8 = 1;
+/// The number of little-endian `u64` fields after the version.
 const NUMBERS: usize = 6;
 
 /// The place where a source continues after a restart, with the proof that it is the same history: from
@@ -37,15 +42,17 @@ pub struct Cursor {
     pub(super) position: Position,
 }
 
-/// What proves that a cluster has been at a revision.
+/// A revision, with the facts that identify its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) cluster: u64,
     pub(super) revision: Revision,
-    /// The number of keys then.
+    /// The number of keys at `revision`.
     pub(super) count: u64,
-    /// The last revision that had changed a key, and the keys as it left them.
+    /// The revision from which `newest_keys` covers changes. It is usually the highest `mod_revision` of any key,
+    /// and may exceed `revision` if the source knew no such key.
     pub(super) newest: Revision,
+    /// The hash of the keys whose `mod_revision` is at least `newest`.
     pub(super) newest_keys: KeysPrint,
 }
 

@@ -1,23 +1,32 @@
-//! What a source does next, without doing it: no socket, no clock, no task.
+//! The state machine that decides a source's next request to etcd. It has no socket, clock or task.
 //!
-//! | state | waits for | then |
+//! The driver asks [`Machine::call`] for a request, sends it, and passes the response to the matching method. It
+//! then publishes the result of [`Machine::take_updates`].
+//!
+//! - The *range* is the set of keys that the source follows. A *list* reads all of them at one revision.
+//! - The *cursor* is the revision up to which the machine has every change. Only a whole transaction, a progress
+//!   notification or a list moves it. Other response headers do not, because a watch may be behind its header.
+//! - A *probe* is the linearizable read that starts each connection.
+//! - A *history* is etcd's sequence of revisions. It *diverges* if it no longer matches the published changes,
+//!   usually because a backup was restored. A *reset* then ends the hub, and the machine starts over.
+//! - The *anchor* is the last published transaction. A resumed watch must repeat it.
+//! - A *difference* is the set of changes between the cached keys and a new list.
+//!
+//! For example, the last event was at revision 7, and progress has moved the cursor to 9. After a reconnect, the
+//! watch starts at 7 rather than 10. If etcd sends the same transaction, the machine drops it and is live again. If
+//! etcd sends another transaction, the history has diverged. The probe alone cannot detect this: a restored backup
+//! keeps the cluster ID, and its revision may have passed 9.
+//!
+//! | state | waits for | usual next state |
 //! | --- | --- | --- |
-//! | connecting | a member that was probed | the first time: listing, or proving; later: opening, or verifying where no event can be compared |
-//! | proving | the keys at the cursor of an earlier run: their names, then their number and the last that were changed | listing |
-//! | listing | the next page of keys | verifying |
-//! | verifying | the number of keys at the cursor, and the last that were changed | opening after the last event; listing if the cursor was compacted |
-//! | doubting | the number of keys before a delete that the watch should have begun with | verifying; listing if that was compacted |
-//! | opening | a new watch | live |
-//! | live | responses of the watch | listing after a compaction; searching after a message that is too large; connecting when the stream breaks |
-//! | searching | the values that are too large | listing at the last of them |
-//!
-//! The *cursor* is the revision up to which everything was published. It moves only by a whole
-//! revision of the watch, by the watch's own progress, or by a list: a header proves nothing, because
-//! a member may be behind.
-//!
-//! A restored backup has the same cluster id and the same members, and may have passed the cursor by
-//! the time of the next connection. So a watch is resumed *at* the last revision that had an event, and
-//! what comes is compared with what came before.
+//! | `Connecting` | a probe | at first `Listing` or `Proving`; later `Opening`, or `Verifying` without a usable anchor |
+//! | `Proving` | the keys at the stored cursor of an earlier run | `Listing` |
+//! | `Listing` | the next page of keys | `Verifying` |
+//! | `Verifying` | the key count and the newest keys at the cursor | `Opening`; `Listing` if the cursor is compacted |
+//! | `CheckingDelete` | the key count before an anchor with a delete | `Verifying`; `Listing` if that revision is compacted |
+//! | `Opening` | a new watch | `Live` |
+//! | `Live` | watch responses | `Connecting` after a failure; `Listing` after a compaction; `Searching` after an oversized message |
+//! | `Searching` | the keys whose values exceed the message limit | `Listing` |
 
 mod anchor;
 mod left_out;
@@ -50,22 +59,24 @@ pub(super) use list::Begin;
 use list::Listing;
 use proof::Proof;
 
-/// etcd reads every revision from the start of a watch on. Further back than this, one read of the
-/// keys costs less.
+/// The most revisions that a watch starts before the cursor. etcd scans every revision from the start of a watch,
+/// so beyond this distance it is cheaper to verify the keys.
 const MAX_ANCHOR_DISTANCE: Revision = 10_000;
 
-/// What a source publishes, and what it keeps.
+/// The options that affect the machine's decisions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Config {
+    /// Converts a key of etcd into the value that watchers get.
     pub(super) encode: fn(&KeyValue) -> Bytes,
     /// Whether previous values are published.
     pub(super) prev_values: bool,
     pub(super) cache: SourceCache,
-    /// Whether another history is published as a difference, if its revision is later.
+    /// Whether to publish a diverged history as a difference rather than reset. That requires etcd's revision to be
+    /// above the cursor.
     pub(super) resyncs: bool,
 }
 
-/// What the driver does next.
+/// The request that the driver sends next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     /// Connect to a member, and probe it.
@@ -78,7 +89,7 @@ pub(super) enum Call {
     },
     /// Count the keys. Revision 0 is the newest.
     Count { revision: Revision },
-    /// Count the keys at `revision`, and read these.
+    /// Count the keys at `revision`, and read the keys in `names`.
     Verify {
         revision: Revision,
         names: Vec<Bytes>,
@@ -91,7 +102,7 @@ pub(super) enum Call {
     Search { after: Revision },
 }
 
-/// What a linearizable read says of a cluster.
+/// The cluster ID, Raft term and revision from a linearizable read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Probe {
     pub(super) cluster: u64,
@@ -109,6 +120,7 @@ impl Probe {
     }
 }
 
+/// See the table in the module docs.
 #[derive(Debug, Default)]
 enum State {
     #[default]
@@ -116,10 +128,10 @@ enum State {
     Proving(Proof),
     Listing(Listing),
     Verifying,
-    /// The watch did not begin with the last event, which was a delete.
-    Doubting {
+    /// The anchor contains a delete, and has not arrived intact. A compaction may be the reason.
+    CheckingDelete {
         anchor: Revision,
-        /// Whether later events came, and not only nothing.
+        /// True if the watch has skipped or altered the anchor, and false if the watch is only silent.
         is_missing: bool,
     },
     Opening {
@@ -127,7 +139,7 @@ enum State {
         anchor: Option<(Revision, Print)>,
     },
     Live {
-        /// The revision that the watch must begin with.
+        /// The transaction that the watch must begin with. `None` once it has arrived, or if none is expected.
         anchor: Option<(Revision, Print)>,
         /// The events of a response whose last fragment has not come.
         fragments: Vec<Event>,
@@ -151,26 +163,28 @@ pub(super) struct Machine {
     /// The cluster's revision at the last probe.
     probed: Revision,
     state: State,
-    /// The cluster's id and the highest term seen. `None` before the first probe of a life.
+    /// The cluster ID and the highest Raft term seen. `None` until the first probe after a start or reset.
     cluster: Option<(u64, u64)>,
+    /// 0 until the first list is complete.
     cursor: Revision,
-    /// The keys that were changed last. `None` after a list, which has no values: then all of them were
-    /// changed at `newest` or before.
+    /// The most recently written keys. `None` after a list, which may lack values, until `Verifying` reads them.
     recent: Option<RecentPuts>,
+    /// The highest `mod_revision` in the last list. If the keys were only counted, the list's revision plus 1.
     newest: Revision,
-    /// The last compaction that was met.
+    /// The last compaction that cancelled a watch without passing the cursor.
     compacted: Revision,
-    /// The number of keys before the last event.
+    /// The number of keys before the anchor.
     count_before: u64,
     cache: Cache,
-    /// The keys whose values do not fit into a message, and whether there are others than were
-    /// [reported](Self::take_left_out).
+    /// The keys whose values do not fit into a message.
     left_out: BTreeMap<Bytes, ValueTooLarge>,
+    /// Whether `left_out` has changed since [`Self::take_left_out`].
     left_out_changed: bool,
     prints: Prints,
     updates: Vec<Update>,
-    /// For the driver to take after the updates: why the hub must end, and where the next one starts.
+    /// Why the hub must end. The driver takes this after the updates.
     pub(super) divergence: Option<Divergence>,
+    /// The revision at which the driver starts the next hub.
     pub(super) start: Option<Revision>,
 }
 
@@ -202,7 +216,7 @@ impl Machine {
         self.cursor
     }
 
-    /// 0 before the first probe of a life.
+    /// 0 until the first probe after a start or reset.
     pub(super) fn cluster_id(&self) -> u64 {
         self.cluster.map_or(0, |cluster| cluster.0)
     }
@@ -213,27 +227,27 @@ impl Machine {
         self.cache.values().filter(|_| is_complete)
     }
 
-    /// Whether the keys at the cursor are so many, and nothing later has changed one.
+    /// Whether etcd's keys match the cache, given their `count` and their highest `mod_revision`, `newest`.
     pub(super) fn has(&self, count: u64, newest: Revision) -> bool {
         newest <= self.cursor && count == self.cache.count()
     }
 
-    /// The keys at the cursor.
+    /// A hash of the keys at the cursor, for audits.
     pub(super) fn digest(&self) -> Digest {
         self.cache.digest()
     }
 
-    /// An audit has found other keys at etcd than those that were published.
+    /// Handles an audit that has found a mismatch between etcd and the published keys.
     pub(super) fn differs(&mut self, revision: Revision) {
         self.diverge(Divergence::Differs { revision });
     }
 
-    /// The epoch of the earlier run whose history this is.
+    /// The epoch of the earlier run, if this run continues its history.
     pub(super) fn epoch(&self) -> Option<u64> {
         self.epoch
     }
 
-    /// Where a later run can go on. `None` while that is not proved.
+    /// The position from which a later run can resume. `None` unless the machine is live.
     pub(super) fn position(&self) -> Option<Position> {
         let cluster = self.cluster.filter(|_| self.is_live())?.0;
         let (newest, newest_keys) = self.recent.as_ref()?.last();
@@ -251,8 +265,8 @@ impl Machine {
         matches!(self.state, State::Live { anchor: None, .. })
     }
 
-    /// What is to be done now. Changes wait until there is a [position](Self::position) that covers them:
-    /// after a difference was read, that is when the watch is open again.
+    /// Takes the updates to publish. They are held back until a [position](Self::position) covers them, so that a
+    /// consumer can store a cursor for every event. A difference therefore waits until the watch is open again.
     pub(super) fn take_updates(&mut self) -> Vec<Update> {
         if self.is_live() || self.divergence.is_some() {
             mem::take(&mut self.updates)
@@ -261,11 +275,12 @@ impl Machine {
         }
     }
 
-    /// Whether changes wait, so that the hub is behind the cursor.
+    /// Whether updates are held back, which leaves the hub behind the cursor.
     pub(super) fn holds_changes(&self) -> bool {
         !self.updates.is_empty()
     }
 
+    /// The request that the current state needs.
     pub(super) fn call(&self) -> Call {
         match &self.state {
             State::Connecting => Call::Connect,
@@ -276,7 +291,8 @@ impl Machine {
             State::Listing(listing) => Call::List {
                 from: listing.from.clone(),
                 revision: listing.revision,
-                // A difference needs values, and so does who keeps them.
+                // Values are needed for a difference and for a cache of values. The first list has no difference,
+                // and neither has a list that skips an oversized value.
                 keys_only: (self.cursor == 0 || listing.lacks_values())
                     && self.config.cache == SourceCache::Keys,
             },
@@ -284,7 +300,7 @@ impl Machine {
                 revision: self.cursor,
                 names: self.newest_names(),
             },
-            State::Doubting { anchor, .. } => Call::Count {
+            State::CheckingDelete { anchor, .. } => Call::Count {
                 revision: anchor - 1,
             },
             State::Opening { start, .. } => Call::Open { start: *start },
@@ -293,15 +309,17 @@ impl Machine {
         }
     }
 
-    /// The connection, the stream or a call has failed.
+    /// Handles a failure of the connection, the watch or a request.
     pub(super) fn broke(&mut self) {
         self.state = State::Connecting;
         if self.cursor == 0 {
+            // No hub has started yet. The next connection may reach another history, so the proof of the stored
+            // cursor no longer counts.
             self.epoch = None;
         }
     }
 
-    /// A member was reached.
+    /// Handles the probe of a new connection.
     pub(super) fn probed(&mut self, probe: Probe) {
         self.probed = probe.revision;
         let Some((cluster, term)) = self.cluster else {
@@ -312,6 +330,8 @@ impl Machine {
             return self.diverge(Divergence::OtherCluster);
         }
         if probe.revision < self.cursor {
+            // A linearizable read is never behind, so etcd has lost published revisions. Even with `resyncs` the
+            // hub must end, because its revision cannot decrease.
             return self.reset(Divergence::WentBack {
                 revision: probe.revision,
                 published: self.cursor,
@@ -319,13 +339,14 @@ impl Machine {
         }
         self.cluster = Some((cluster, term.max(probe.term)));
         if self.cursor == 0 {
-            // The first list was cut.
+            // The connection failed before the first list was complete.
             return self.begin();
         }
+        // A lower term suggests a restored backup but does not prove it, so the keys are verified.
         self.resume(probe.term >= term);
     }
 
-    /// Replaces a watch that is in order by a new one.
+    /// Replaces a healthy watch, so that the driver can change its options.
     pub(super) fn reopen(&mut self) {
         self.resume(true);
     }
@@ -342,11 +363,12 @@ impl Machine {
                 start: anchor.0,
                 anchor: Some(anchor),
             },
+            // The anchor is untrusted or too far back, or no event has arrived since the last list.
             _ => State::Verifying,
         };
     }
 
-    /// The watch was requested.
+    /// Notes that the driver has requested the watch.
     pub(super) fn opened(&mut self) {
         if let State::Opening { anchor, .. } = self.state {
             self.go_live(anchor);
@@ -358,10 +380,10 @@ impl Machine {
         self.state = State::Live { anchor, fragments };
     }
 
-    /// A response of the watch.
+    /// Handles a response of the watch.
     ///
     /// # Errors
-    /// The reason for which etcd has cancelled the watch, unless that is a compaction.
+    /// Returns etcd's reason if it has cancelled the watch for anything but a compaction.
     pub(super) fn received(&mut self, response: WatchResponse) -> Result<(), String> {
         if response.canceled {
             let compacted = response.compact_revision.cast_unsigned();
@@ -372,11 +394,14 @@ impl Machine {
             self.watch_compacted(compacted);
             return Ok(());
         }
+        // An earlier response may have made the machine abandon this watch.
         let State::Live { fragments, .. } = &mut self.state else {
             return Ok(());
         };
         let is_progress = !response.created && !response.fragment && response.events.is_empty();
         fragments.extend(response.events);
+        // A fragment may end within a transaction, so its events wait for the last fragment. The response that
+        // confirms a new watch says nothing about its progress.
         if response.fragment || response.created {
             return Ok(());
         }
@@ -390,19 +415,21 @@ impl Machine {
         Ok(())
     }
 
-    /// Whole transactions of the watch.
+    /// Handles events that form whole transactions.
     fn transactions(&mut self, events: &[Event]) {
         for transaction in events.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
             self.transaction(revision_of(&transaction[0]), transaction);
             if !matches!(self.state, State::Live { .. }) {
+                // The transaction has put the history in doubt, so later events must not be published.
                 break;
             }
         }
     }
 
-    /// The watch has sent everything up to this revision.
+    /// Handles a progress notification: the watch has sent everything up to `revision`.
     fn progress(&mut self, revision: Revision) {
         if let Some((anchor, print)) = self.anchor() {
+            // Progress below the anchor comes from a lagging member, which may still send the anchor.
             if revision >= anchor {
                 self.anchor_is_missing(anchor, print);
             }
@@ -415,11 +442,11 @@ impl Machine {
     fn transaction(&mut self, revision: Revision, events: &[Event]) {
         let print = Print::of(events);
         if let Some((anchor, expected)) = self.anchor() {
-            // What comes before the anchor is a repeat of etcd's.
+            // etcd may repeat revisions from before the anchor. No branch matches those, so they are dropped.
             if revision > anchor {
                 self.anchor_is_missing(anchor, expected);
             } else if revision == anchor && print != expected {
-                // Its deletes may be missing.
+                // The events differ. Either the history has diverged, or a compaction has removed deletes.
                 self.anchor_is_missing(anchor, expected);
             } else if revision == anchor {
                 self.go_live(None);
@@ -427,8 +454,10 @@ impl Machine {
             return;
         }
         if revision <= self.cursor {
-            // etcd repeats itself after some of its own recoveries.
-            if self.prints.reach(revision) && self.prints.get(revision) != Some(print) {
+            // etcd repeats revisions after some of its recoveries, and a repeat is dropped. If the events differ
+            // from the published ones, or this revision had none, the history has diverged. A revision that is
+            // older than all fingerprints cannot be checked.
+            if self.prints.covers(revision) && self.prints.get(revision) != Some(print) {
                 self.diverge(Divergence::Rewritten { revision });
             }
             return;
@@ -445,7 +474,7 @@ impl Machine {
                 }
             }
             self.cache.apply(kv, &change);
-            self.has_value(&kv.key);
+            self.clear_left_out(&kv.key);
             changes.push(change);
         }
         self.prints.push(revision, print);
@@ -458,8 +487,10 @@ impl Machine {
         self.updates.push(Update::Transactions(transactions));
     }
 
+    /// Converts an event. Call this before applying the event to the cache, which supplies the previous value.
     fn change(&self, event: &Event, kv: &KeyValue) -> Change {
         let key = match self.config.cache {
+            // The cache keeps this key, so even a short key must not keep its message in memory.
             SourceCache::Values => own(&kv.key),
             SourceCache::Nothing | SourceCache::Keys => detached(&kv.key),
         };
@@ -470,14 +501,15 @@ impl Machine {
         };
         change.with_prev_value(match &event.prev_kv {
             Some(prev) => PrevValue::Value((self.config.encode)(prev)),
+            // Version 1 means that this put has created the key.
             None if kv.version == 1 => PrevValue::Absent,
             None if self.config.prev_values => self.cache.prev_value(&kv.key),
-            // After a compaction etcd sends none although there was one.
+            // The key had a value, but etcd was not asked for it or has compacted it.
             None => PrevValue::Unavailable,
         })
     }
 
-    /// The cluster's history is not the one that was published.
+    /// Handles a history that differs from the published one.
     fn diverge(&mut self, divergence: Divergence) {
         if self.config.resyncs {
             self.list_other_history(divergence);
@@ -486,10 +518,12 @@ impl Machine {
         }
     }
 
+    /// Ends the hub, and starts over at etcd's newest revision.
     fn reset(&mut self, divergence: Divergence) {
         *self = Self {
             updates: self.take_updates(),
             divergence: Some(divergence),
+            // The driver must learn that the old hub's oversized values no longer apply.
             left_out_changed: !self.left_out.is_empty(),
             ..Self::new(self.config, Begin::Now)
         };

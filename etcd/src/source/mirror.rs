@@ -1,4 +1,11 @@
-//! A mirror that goes on with the next hub after a reset.
+//! A mirror that survives resets.
+//!
+//! A *mirror* holds the current values of some keys in memory, and follows one hub. A *reset* ends that hub when
+//! etcd's history is replaced, and the source starts a new hub with another *epoch* (the ID of a history). For
+//! example, a backup takes etcd from revision 90 back to 50. Readers keep the state at 90 until the mirror has
+//! loaded the new hub's keys, and then see the state at 50.
+//!
+//! `kvwatch::source` does the switching. This module adds [`SourceMirror::sync`], and reports oversized values.
 
 use std::error::Error;
 use std::fmt;
@@ -13,7 +20,7 @@ use tonic::Status;
 use super::error::{SyncError, ValueTooLarge};
 use super::handle::SourceHandle;
 
-/// The longest time before a sync that has met another history tries again.
+/// The longest time that a sync waits for a new hub before it retries.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The current state of some keys of etcd, for any number of readers: from [`SourceHandle::mirror`]. It is
@@ -41,7 +48,7 @@ pub struct SourceMirror {
     unreadable: watch::Receiver<Option<Unreadable>>,
 }
 
-/// A read of etcd that has failed, and will fail again.
+/// A snapshot read that has failed because a value is too large. Retries fail until the key is written again.
 #[derive(Clone)]
 struct Unreadable {
     /// The read began at this time or later.
@@ -71,6 +78,8 @@ impl SourceMirror {
         loop {
             let hub = self.source.hub();
             match self.sync_hub(&hub).await {
+                // The history was replaced, so retry on the next hub. If the source publishes the new history as a
+                // difference, no new hub comes, so also retry after a pause.
                 Err(error) if error.is_reset() => tokio::select! {
                     biased;
                     next = self.mirror.source().hub_after_async(&hub) => drop(next.ok_or(error)?),
@@ -81,10 +90,12 @@ impl SourceMirror {
         }
     }
 
+    /// Syncs within the history of one hub.
     async fn sync_hub(&self, hub: &Hub) -> Result<View, SyncError> {
         let asked = Instant::now();
         let wanted = self.source.sync_hub(hub).await?;
         let mut unreadable = self.unreadable.clone();
+        // Ignore failures of reads that began before this call. The value may have been replaced since.
         let is_later = |it: &Option<Unreadable>| it.as_ref().is_some_and(|it| it.began >= asked);
         let failed = async { unreadable.wait_for(is_later).await.ok()?.clone() };
         tokio::select! {
@@ -94,9 +105,10 @@ impl SourceMirror {
         }
     }
 
-    /// Waits until the mirror of this hub has a revision.
+    /// Waits until the mirror follows `hub` and has reached the revision `wanted`.
     async fn view_of(&self, hub: &Hub, wanted: Revision) -> Result<View, SyncError> {
         let mut mirror = self.mirror();
+        // Right after a reset, the mirror still follows the old hub, whose revisions mean other changes.
         while mirror.hub().epoch() != hub.epoch() {
             let next = tokio::select! {
                 biased;
@@ -205,6 +217,7 @@ impl SourceHandle {
         let hub = self.hub();
         let (mirror, driver) = self.shared.source.mirror(selector)?;
         if mirror.mirror().is_none() {
+            // The source has no running hub: it has ended, or is in the middle of a reset.
             let reason = hub.end_reason().unwrap_or(EndReason::SourceReset);
             return Err(WatchError::Closed(reason));
         }
@@ -223,7 +236,7 @@ impl SourceHandle {
     }
 }
 
-/// The reason for which a mirror cannot be read, if it is the size of a value.
+/// The mirror's last error, if that is an oversized value.
 fn too_large(mirror: &source::SourceMirror) -> Option<ValueTooLarge> {
     let status = mirror.status().error()?.downcast::<Status>()?;
     Status::source(&status)?.downcast_ref().cloned()
@@ -244,6 +257,7 @@ impl SourceMirrorDriver {
                 let unreadable = Some(Unreadable { began, error });
                 self.unreadable.send_replace(unreadable);
             }
+            // The next read starts after the pause. `sync_hub` compares this time with its own start.
             began = Instant::now() + delay;
             source.shared.reads.pause(delay)
         };

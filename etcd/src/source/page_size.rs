@@ -1,4 +1,7 @@
-//! The number of keys in a page, so that their values fit into a message.
+//! The number of keys to request per page, so that the response fits into a message.
+//!
+//! etcd limits a page by keys, not by bytes, so the source adapts the limit. With small values, pages grow from 32
+//! keys to 128, 512 and 1,000. If a page of 1,000 keys is too large, the next request asks for 500.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -8,7 +11,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 const FIRST_PAGE: i64 = 32;
 /// The most keys in a page.
 const MAX_PAGE: i64 = 1_000;
-/// A page that is much smaller than a message is followed by one with so many times its keys.
+/// The factor by which the page size grows.
 const GROWTH: i64 = 4;
 
 /// The number of keys that fit into a page.
@@ -26,12 +29,13 @@ impl PageSize {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// A page of `keys` keys was too large.
+    /// Halves the size after a page of `keys` keys was too large.
     pub(super) fn shrink(&self, keys: i64) {
         self.0.store((keys / 2).max(1), Ordering::Relaxed);
     }
 
-    /// A full page of `keys` keys was received.
+    /// Grows the size after a full page of `keys` keys, if the larger page would fill less than half a message. Do
+    /// not pass a partial page: a few small values say nothing about later ones.
     pub(super) fn adapt(&self, keys: i64, bytes: usize, message_bytes: usize) {
         if keys < MAX_PAGE && bytes.saturating_mul(2 * GROWTH as usize) < message_bytes {
             self.0
@@ -40,7 +44,7 @@ impl PageSize {
     }
 }
 
-/// The pages of a connection. Its clones share them.
+/// A connection's page sizes for reads without values (`names`) and with them. Its clones share them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PageSizes {
     pub(super) names: Arc<PageSize>,

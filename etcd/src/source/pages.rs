@@ -1,8 +1,12 @@
 //! Reads of keys, in pages that fit into a message.
 //!
-//! Up to version 3.6, a member that is asked for sorted keys, or for those that were changed after some
-//! revision, first reads the whole range with its values. So the source counts keys, reads pages, and reads
-//! single keys by their names.
+//! A *page* is the response to one range request with a limit. A *name* is a key without its value. If a page
+//! exceeds `message_bytes`, the source halves the limit and retries. For example, a 100 MiB value shrinks the page
+//! to that single key, which still does not fit. The source then reads only the name, and reports the value as
+//! *left out*.
+//!
+//! No request sorts keys or filters them by revision, because etcd up to 3.6 would first load the whole range with
+//! its values. The source lists names, filters them itself, and reads the chosen keys one by one.
 
 use bytes::Bytes;
 use kvwatch::Revision;
@@ -19,7 +23,7 @@ use crate::keys::KeyRange;
 use crate::wire::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::wire::mvccpb::KeyValue;
 
-/// Keys that are read by name at a time.
+/// The most concurrent reads of single keys.
 const NAMED_READS: usize = 16;
 
 /// Some keys of a range.
@@ -75,7 +79,9 @@ impl Connection {
                     Page { answer, left_out }
                 }
                 Err(status) if !is_too_large(&status) => return Err(status),
-                Err(_) if limit == 1 && !keys_only => self.name(request).await?,
+                // A single value exceeds the limit. Read only its key, so that the list can get past it.
+                Err(_) if limit == 1 && !keys_only => self.key_only(request).await?,
+                // Even a key without its value is too large, and no smaller request exists.
                 Err(status) if limit == 1 => return Err(status),
                 Err(_) => {
                     size.shrink(limit);
@@ -83,6 +89,8 @@ impl Connection {
                 }
             };
             window.advance(&mut page.answer, limit);
+            // A window in the middle of the range may be empty. Skip it, because callers continue from a page's
+            // last key.
             if !page.answer.kvs.is_empty() || !page.answer.more {
                 return Ok(page);
             }
@@ -90,7 +98,7 @@ impl Connection {
     }
 
     /// Reads a page of one key without its value, which does not fit into a message.
-    async fn name(&self, page: RangeRequest) -> Result<Page, Status> {
+    async fn key_only(&self, page: RangeRequest) -> Result<Page, Status> {
         let names = RangeRequest {
             keys_only: true,
             ..page
@@ -104,11 +112,11 @@ impl Connection {
         Ok(Page { answer, left_out })
     }
 
-    /// Hands over every key of a range, at this revision, or if that is 0 at the revision of the first
-    /// page. Returns the revision.
+    /// Passes every key of `range` at `revision` to `take`, and returns the revision. If that is 0, all pages use
+    /// the revision of the first page.
     ///
     /// # Errors
-    /// The member's, or that of a [`ValueTooLarge`].
+    /// Fails if a request fails, or with a [`ValueTooLarge`] if a value does not fit into a message.
     pub(super) async fn read_all(
         &self,
         range: &KeyRange,
@@ -145,8 +153,8 @@ impl Connection {
         .await
     }
 
-    /// Counts the keys at a revision, and reads some of them. Those that do not exist are missing in the
-    /// answer. A value that does not fit into a message is empty.
+    /// Counts the keys at `revision`, and reads the keys in `names`. The response omits keys that do not exist, and
+    /// has an empty value for each value that does not fit into a message.
     pub(super) async fn verify(
         &self,
         revision: Revision,
@@ -176,7 +184,7 @@ impl Connection {
         Ok(found)
     }
 
-    /// Hands over these keys, each in a page of its own.
+    /// Reads each key in `names`, and passes its page to `take`, in no particular order.
     async fn read_named(
         &self,
         revision: Revision,
@@ -191,7 +199,7 @@ impl Connection {
                 reads.spawn(async move {
                     let request = request_for(&key, revision);
                     match connection.range(request.clone()).await {
-                        Err(status) if is_too_large(&status) => connection.name(request).await,
+                        Err(status) if is_too_large(&status) => connection.key_only(request).await,
                         read => read.map(|answer| Page {
                             answer,
                             left_out: None,

@@ -1,8 +1,11 @@
 //! Previous values that the source reads itself, in batches.
 //!
-//! etcd 3.4 opens a read transaction for each previous value that a watch sends, and copies its write buffer for
-//! each of those. Bulk writes enlarge the buffer, and the watch falls minutes behind. During bulk writes, the
-//! source therefore watches without previous values, and reads many of them in one transaction.
+//! A *previous value* is a key's value just before an event. etcd 3.4 copies its write buffer for each previous
+//! value that a watch sends. *Bulk writes*, which change many keys at once, enlarge that buffer, and the watch
+//! falls minutes behind. During bulk writes, the source therefore watches without previous values. It reads them in
+//! *batches*, each of which is one read-only transaction.
+//!
+//! For example, revision 9 overwrites 300 keys. The source reads those keys at revision 8, in three batches.
 
 use std::time::{Duration, Instant};
 
@@ -19,12 +22,12 @@ use crate::wire::mvccpb::{Event, KeyValue};
 
 /// A transaction with this many events is a bulk write.
 const BULK_TRANSACTION: usize = 32;
-/// So is a response with this many events.
+/// A response with this many events also counts as a bulk write.
 const BULK_RESPONSE: usize = 2_000;
 /// A watch that starts this many revisions back may begin with bulk writes.
 const BULK_DISTANCE: Revision = 100;
 /// After this time without bulk writes, etcd sends previous values again, which saves a round trip.
-const CALM: Duration = Duration::from_secs(10);
+const BULK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time without batches after one has failed.
 const RETRY: Duration = Duration::from_secs(30);
 /// etcd's default limit on the operations of a transaction.
@@ -34,7 +37,9 @@ const CONCURRENT_BATCHES: usize = 8;
 /// Detects bulk writes.
 #[derive(Debug, Default)]
 pub(super) struct Bulk {
+    /// When the last bulk write was seen.
     last: Option<Instant>,
+    /// When a batch last failed.
     failed: Option<Instant>,
 }
 
@@ -50,6 +55,7 @@ impl Bulk {
         }
     }
 
+    /// Checks the events of a watch response for a bulk write.
     pub(super) fn note_events(&mut self, events: &[Event], cursor: Revision) {
         // A new watch repeats the last transaction, which is no new bulk write.
         let is_known = |event: &Event| {
@@ -70,8 +76,9 @@ impl Bulk {
         self.failed = Some(Instant::now());
     }
 
+    /// Whether batches are worthwhile now: a bulk write is recent, and no batch has failed recently.
     pub(super) fn is_on(&self) -> bool {
-        self.last.is_some_and(|last| last.elapsed() < CALM)
+        self.last.is_some_and(|last| last.elapsed() < BULK_TIMEOUT)
             && self.failed.is_none_or(|failed| failed.elapsed() > RETRY)
     }
 }
@@ -87,11 +94,12 @@ fn read_before(event: &Event) -> Option<RangeRequest> {
 }
 
 impl Connection {
-    /// Adds previous values to events, as etcd would. Values that are compacted or too large stay out.
+    /// Adds previous values to events, as etcd would. Omits values that are compacted or too large.
     pub(super) async fn add_previous(&self, responses: &mut [WatchResponse]) -> Result<(), Status> {
-        let events = responses.iter_mut().flat_map(|it| &mut it.events);
+        let events = responses.iter_mut().flat_map(|reply| &mut reply.events);
         let wanted = events.filter_map(|event| Some((read_before(event)?, &mut event.prev_kv)));
         let (reads, mut places): (Vec<_>, Vec<_>) = wanted.unzip();
+        // `batches` is a stack of index ranges. Reverse it, so that the oldest events are read first.
         let starts = (0..reads.len()).step_by(BATCH).rev();
         let mut batches: Vec<_> = starts.map(|it| it..reads.len().min(it + BATCH)).collect();
         let mut running = JoinSet::new();
@@ -113,7 +121,9 @@ impl Connection {
                 }
                 (batch, Err(status)) => {
                     let is_missing = is_compacted(&status) || is_too_large(&status);
-                    // etcd's limit on operations may be lower.
+                    // One compacted or oversized value fails its whole batch. So does a limit on operations below
+                    // `BATCH`, which etcd reports as `InvalidArgument`. Retry each half. If a single value is
+                    // compacted or too large, its event keeps no previous value.
                     if batch.len() > 1 && (is_missing || status.code() == Code::InvalidArgument) {
                         let middle = batch.start.midpoint(batch.end);
                         batches.extend([middle..batch.end, batch.start..middle]);
@@ -130,7 +140,7 @@ impl Connection {
             request: Some(Request::RequestRange(read)),
         });
         let responses = self.transaction(operations.collect()).await?.responses;
-        let found = responses.into_iter().map(|it| match it.response {
+        let found = responses.into_iter().map(|op| match op.response {
             Some(Response::ResponseRange(mut range)) => range.kvs.pop(),
             _ => None,
         });

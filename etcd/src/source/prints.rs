@@ -1,4 +1,8 @@
-//! What the last revisions looked like, to recognize them when they come again.
+//! Fingerprints: hashes by which the source recognizes events and keys that it has seen before.
+//!
+//! For example, a resumed watch sends revision 7 again. If its [`Print`] equals the remembered one, the events are
+//! a harmless repeat. If not, etcd's history may have been replaced. A [`KeysPrint`] does the same for keys that
+//! the source reads.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -8,13 +12,14 @@ use rapidhash::v3::{RapidSecrets, RapidStreamHasherV3};
 
 use crate::wire::mvccpb::{Event, KeyValue, event::EventType};
 
-/// etcd repeats no more than this after its own recoveries.
-const KEPT: usize = 1_024;
+/// The number of revisions to remember. It covers the repeats that etcd sends after its own recoveries.
+const CAPACITY: usize = 1_024;
 
-/// The events of one revision, in short.
+/// The fingerprint of one revision's events. It is never stored, so the hash function may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Print {
     hash: u64,
+    /// Whether an event is a delete. A compaction at this revision may remove those.
     pub(super) has_delete: bool,
 }
 
@@ -34,8 +39,8 @@ impl Print {
     }
 }
 
-/// Some keys with their values, in any order. It outlives the process, in a
-/// [`Cursor`](super::Cursor).
+/// The fingerprint of a set of keys and values, independent of their order. It is stored in a
+/// [`Cursor`](super::Cursor), so its computation must never change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeysPrint(pub(super) u64);
 
@@ -51,10 +56,10 @@ impl KeysPrint {
     }
 }
 
-/// It never changes: cursors hold such hashes.
+/// The seed must never change, because stored cursors contain these hashes.
 static SECRETS: RapidSecrets = RapidSecrets::seed(0);
 
-/// The hash of a key with all that etcd knows of it.
+/// Hashes a key with its value and all of its metadata.
 pub(super) fn hash_key(kv: &KeyValue) -> u64 {
     let numbers = [kv.create_revision, kv.mod_revision, kv.version, kv.lease];
     let mut hasher = RapidStreamHasherV3::new(&SECRETS);
@@ -67,7 +72,7 @@ pub(super) fn hash_key(kv: &KeyValue) -> u64 {
     hasher.finish()
 }
 
-/// The prints of the last revisions that had events, in growing order.
+/// The fingerprints of the last revisions that had events, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Prints {
     last: VecDeque<(Revision, Print)>,
@@ -75,7 +80,7 @@ pub(super) struct Prints {
 
 impl Prints {
     pub(super) fn push(&mut self, revision: Revision, print: Print) {
-        if self.last.len() == KEPT {
+        if self.last.len() == CAPACITY {
             self.last.pop_front();
         }
         self.last.push_back((revision, print));
@@ -85,8 +90,8 @@ impl Prints {
         self.last.back().copied()
     }
 
-    /// Whether a published revision would be here, if it had events.
-    pub(super) fn reach(&self, revision: Revision) -> bool {
+    /// Whether the record goes back to `revision`. If so, a published revision without an entry had no events.
+    pub(super) fn covers(&self, revision: Revision) -> bool {
         let first = self.last.front();
         first.is_some_and(|first| first.0 <= revision)
     }

@@ -1,4 +1,10 @@
-//! Reads of the cluster for the users of a source.
+//! Reads of etcd on behalf of a source's users: the current revision, and snapshots for mirrors.
+//!
+//! A *snapshot* holds the keys and values that a mirror selects, at one revision. For example, a source follows
+//! `app/`, its hub is at revision 9, and a new mirror selects all keys. The mirror gets `app/` at revision 9, from
+//! the source's cache if that has values, and otherwise from etcd.
+//!
+//! The reads run on the source's tokio runtime, so callers may use any executor.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,24 +25,26 @@ use super::copies::own;
 use crate::keys::{End, KeyRange};
 use crate::wire::mvccpb::KeyValue;
 
-/// The number of snapshots that are read at a time. After a long lag thousands of mirrors may ask.
+/// The most snapshots that are read at once. After a long lag, thousands of mirrors may ask.
 const SNAPSHOTS: usize = 4;
-/// The number of times that a snapshot is begun, if compactions pass it.
+/// The most attempts at a snapshot whose revision keeps getting compacted.
 const ATTEMPTS: usize = 5;
 
-/// What reads need of a source.
+/// The state that all reads of a source share.
 pub(super) struct Reads {
     /// The source's runtime. Callers may be on any executor.
     runtime: Handle,
+    /// `None` after a failure or a reset, until a watch has proved that etcd has the hub's history.
     connection: watch::Receiver<Option<Connection>>,
-    /// The values that the source keeps, if it does.
+    /// The cached values. `None` if the source keeps none, or if they are incomplete.
     values: watch::Receiver<Option<Snapshot>>,
     range: KeyRange,
     encode: fn(&KeyValue) -> Bytes,
     snapshots: Semaphore,
-    /// The number of reads of the revision that have begun, and the result of the last.
+    /// The sequence number and the result of the last successful read of the revision.
     revision: Mutex<(u64, Revision)>,
-    begun: std::sync::atomic::AtomicU64,
+    /// The number of reads of the revision that have started.
+    started: std::sync::atomic::AtomicU64,
 }
 
 fn ended() -> Status {
@@ -59,11 +67,12 @@ impl Reads {
             encode,
             snapshots: Semaphore::new(SNAPSHOTS),
             revision: Mutex::default(),
-            begun: std::sync::atomic::AtomicU64::new(0),
+            started: std::sync::atomic::AtomicU64::new(0),
         }
     }
 
-    /// Runs what needs a runtime, until the caller waits no longer. `None` if the runtime has ended.
+    /// Runs `work` on the source's runtime, and aborts it if the caller is dropped. Returns `None` if the runtime
+    /// has shut down.
     async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -97,10 +106,12 @@ impl Reads {
 
     async fn read_revision(&self) -> Result<Revision, Status> {
         use std::sync::atomic::Ordering::SeqCst;
-        let needed = self.begun.load(SeqCst) + 1;
+        // A read that is already running may miss a write that finished before this call. Only a read with a higher
+        // sequence number will do, and another caller may finish one while this one waits for the lock.
+        let needed = self.started.load(SeqCst) + 1;
         let mut last = self.revision.lock().await;
         if last.0 < needed {
-            let this = self.begun.fetch_add(1, SeqCst) + 1;
+            let this = self.started.fetch_add(1, SeqCst) + 1;
             *last = (this, self.connection().await?.revision().await?);
         }
         Ok(last.1)
@@ -109,32 +120,32 @@ impl Reads {
     async fn snapshot(&self, request: &SnapshotRequest) -> Result<Snapshot, Status> {
         let mut values = self.values.clone();
         let has_all = |values: &Snapshot| values.revision() >= request.at_least();
-        // They follow the hub at once.
+        // The driver shares its cached values right after it publishes, so this wait is short.
         let kept = values.wait_for(|values| values.as_ref().is_none_or(has_all));
         if let Ok(Some(values)) = kept.await.as_deref() {
             return Ok(values.clone());
         }
-        // It is never closed.
+        // The semaphore is never closed, so this cannot fail.
         let _permit = self.snapshots.acquire().await;
-        // Not the newest: a backup that was restored before the hub is there would leave a mirror
-        // at a revision that never was.
+        // Read at the hub's revision rather than the newest. If the mirror were ahead of the hub when a backup is
+        // restored, it would keep changes that the hub never sees.
         let mut revision = request.at_least();
         let mut attempts = 1;
         loop {
             match self.read_pages(request.selector(), revision).await {
                 Err(status) if is_compacted(&status) && attempts < ATTEMPTS => {
-                    // A quiet range is compacted where the hub is.
+                    // In a quiet range the hub's revision may be old enough to be compacted. Use the newest.
                     revision = 0;
                     attempts += 1;
                 }
-                // By now the key may have a value that fits.
+                // A value is too large at the hub's revision, but may have been replaced since.
                 Err(status) if is_too_large(&status) && revision != 0 => revision = 0,
                 outcome => return outcome,
             }
         }
     }
 
-    /// Reads every page at this revision, or if that is 0 at the revision of the first.
+    /// Reads the selected keys at `revision`. If that is 0, all pages use the revision of the first page.
     async fn read_pages(
         &self,
         selector: &Selector,
@@ -151,7 +162,7 @@ impl Reads {
             revision = connection.read_all(&range, revision, false, take).await?;
         }
         if revision == 0 {
-            // The selector and the source have no key in common.
+            // The selector and the source have no key in common, so no page has supplied a revision.
             revision = connection.revision().await?;
         }
         let mut snapshot = Snapshot::at(revision);
@@ -169,7 +180,7 @@ fn range_of(part: SelectorPart<'_>) -> KeyRange {
         SelectorPart::Prefix(prefix) => KeyRange::prefix(own(prefix)),
         SelectorPart::Range(start, end) => KeyRange::from_wire(own(start), own(end)),
         SelectorPart::FromKey(start) => KeyRange::from_wire(own(start), &b"\0"[..]),
-        // The mirror leaves out what it does not match.
+        // For any other kind of selector, read everything. The mirror drops the keys that do not match.
         _ => KeyRange::all(),
     }
 }
@@ -177,6 +188,7 @@ fn range_of(part: SelectorPart<'_>) -> KeyRange {
 impl KeyRange {
     /// The keys that are in both ranges, if there can be any.
     fn intersection(&self, other: &Self) -> Option<Self> {
+        // `End::Key` marks a range of a single key, which the other range either contains or not.
         if self.end() == &End::Key || other.end() == &End::Key {
             let (one, rest) = if self.end() == &End::Key {
                 (self, other)
@@ -188,6 +200,7 @@ impl KeyRange {
         let end = match (self.end(), other.end()) {
             (End::Before(a), End::Before(b)) => a.min(b).clone(),
             (End::Before(end), _) | (_, End::Before(end)) => end.clone(),
+            // Neither range has an end, which etcd writes as a zero byte.
             _ => Bytes::from_static(b"\0"),
         };
         let range = Self::from_wire(self.start().max(other.start()).clone(), end);

@@ -1,5 +1,10 @@
-//! The keys that were changed last, as they are now: what an earlier state has in common with them proves
-//! that it is the same history.
+//! The most recent puts, from which the source derives its *newest keys*.
+//!
+//! The newest keys are the existing keys with the highest `mod_revision`. The source compares them with etcd's to
+//! detect a restored backup. A put is *current* until its key is overwritten or deleted.
+//!
+//! For example, after a put of `a` at revision 2 and a put of `b` at 3, the newest key is `b`. If `b` is deleted,
+//! the newest key is `a` again. That is why older puts are remembered too.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -12,15 +17,13 @@ use super::prints::{KeysPrint, hash_key};
 use crate::wire::mvccpb::KeyValue;
 
 /// The number of puts that are remembered.
-const KEPT: usize = 1_024;
+const CAPACITY: usize = 1_024;
 
-/// The last puts that hold: those that were deleted or followed by another are forgotten.
-///
-/// Every key that was changed after `floor` is here.
+/// Every current put with a revision above `floor`.
 #[derive(Debug, Default)]
 pub(super) struct RecentPuts {
     floor: Revision,
-    /// In growing order of revisions. `None` for one that no longer holds.
+    /// Ordered by revision. `None` marks a put that is no longer current, and is never the last entry.
     puts: VecDeque<(Revision, Option<Put>)>,
 }
 
@@ -31,7 +34,7 @@ struct Put {
 }
 
 impl RecentPuts {
-    /// No key was changed after `floor`.
+    /// Creates an empty record. The caller must add every current put above `floor`.
     pub(super) fn after(floor: Revision) -> Self {
         Self {
             floor,
@@ -40,14 +43,15 @@ impl RecentPuts {
     }
 
     pub(super) fn put(&mut self, kv: &KeyValue) {
-        if self.puts.len() == KEPT {
+        if self.puts.len() == CAPACITY {
             self.floor = self.puts[0].0;
-            // A revision is here as a whole, or not at all.
+            // Evict the oldest revision as a whole. The hash of only some of its keys would not match etcd's.
             while self.puts.front().is_some_and(|put| put.0 <= self.floor) {
                 self.puts.pop_front();
             }
         }
         let revision = kv.mod_revision.cast_unsigned();
+        // If one transaction has more puts than fit, its revision has become the floor. Skip the rest of it.
         if revision > self.floor {
             let put = Put {
                 key: own(&kv.key),
@@ -57,9 +61,10 @@ impl RecentPuts {
         }
     }
 
-    /// The key has another value, or none. It was changed before at one of these revisions.
+    /// Forgets the put of a key that was overwritten or deleted. `changed` bounds the revision of that put.
     pub(super) fn forget(&mut self, key: &Bytes, changed: RangeInclusive<Revision>) {
         if changed.is_empty() {
+            // The key did not exist, so it has no put to forget.
             return;
         }
         let first = self.puts.partition_point(|put| put.0 < *changed.start());
@@ -74,14 +79,15 @@ impl RecentPuts {
         }
     }
 
-    /// A revision, and the keys that were changed at it or later.
+    /// The revision of the newest keys, and their hash. If no current put is remembered, returns `floor + 1` and
+    /// the hash of no keys: no existing key has changed at that revision or later.
     pub(super) fn last(&self) -> (Revision, KeysPrint) {
         let mut print = KeysPrint::default();
         self.last_puts().for_each(|put| print.add(put.hash));
         (self.last_revision(), print)
     }
 
-    /// The names of these keys.
+    /// The names of the newest keys.
     pub(super) fn last_names(&self) -> Vec<Bytes> {
         self.last_puts().map(|put| put.key.clone()).collect()
     }
@@ -109,7 +115,7 @@ mod tests {
         }
     }
 
-    /// Whether the last put is this one. 0: there is none.
+    /// Whether the newest keys are `keys`, at `revision`.
     fn ends_with(recent: &RecentPuts, revision: Revision, keys: &[KeyValue]) -> bool {
         recent.last() == (revision, KeysPrint::of(keys))
     }
@@ -135,12 +141,12 @@ mod tests {
     #[test]
     fn a_revision_is_remembered_as_a_whole() {
         let mut recent = RecentPuts::after(0);
-        let last = KEPT as i64 + 1;
+        let last = CAPACITY as i64 + 1;
         for revision in 1..=last {
             recent.put(&kv("a", revision));
         }
         assert!(ends_with(&recent, last.cast_unsigned(), &[kv("a", last)]));
-        for _ in 0..KEPT {
+        for _ in 0..CAPACITY {
             recent.put(&kv("b", last + 1));
         }
         // There are too many of them.

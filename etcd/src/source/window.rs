@@ -1,8 +1,22 @@
 //! The part of a range that the next page is read from.
 //!
 //! For each page, etcd counts all keys of the requested range. If every request reached to the end of the range, a
-//! list would cost the square of its keys. A window ends about one page later, as estimated from the keys so far.
-//! A wrong estimate costs time, and never a key: windows follow each other without a gap.
+//! list would take quadratic time. Each request therefore covers only a *window*, which ends about one page later.
+//! A wrong estimate costs time but never a key, because windows follow each other without a gap.
+//!
+//! To estimate the end, take the window's start, add `step` to the byte at index `depth`, and drop the later bytes.
+//! A *branch* is an index at which neighbouring keys differ. If a window is empty, `depth` moves to an earlier
+//! branch, which widens the next window.
+//!
+//! For example, a page holds `k/1000` to `k/1999`, and many more keys follow:
+//!
+//! ```text
+//! k/1000 and k/1999 first differ at index 3    depth = 3
+//! the bytes there are '0' and '9'              step = 9
+//! the next window starts after k/1999          end = "k/1B", because '9' + 9 = 'B'
+//! that window is empty, so use branch 2        depth = 2, step = 2
+//! the next window starts at k/1B               end = "k/3", which covers k/2000 to k/2999
+//! ```
 
 use std::collections::BTreeSet;
 
@@ -12,7 +26,7 @@ use crate::wire::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::wire::mvccpb::KeyValue;
 
 /// Counting fewer keys than this costs etcd about as much as another request.
-const FEW: i64 = 2_000;
+const FEW_KEYS: i64 = 2_000;
 
 /// The progress of one list.
 #[derive(Debug, Default)]
@@ -26,9 +40,10 @@ pub(super) struct Window {
     step: u8,
     /// The depths at which neighbouring keys have differed, or are likely to.
     branches: BTreeSet<usize>,
+    /// The last key received.
     last: Bytes,
     /// The number of keys of the range that are still to come.
-    left: i64,
+    remaining: i64,
 }
 
 fn common_length(one: &[u8], other: &[u8]) -> usize {
@@ -42,6 +57,7 @@ fn byte_at(key: &[u8], depth: usize) -> u8 {
 impl Window {
     /// Narrows a request for the whole range to the window.
     pub(super) fn narrow(&mut self, whole: &RangeRequest) -> RangeRequest {
+        // etcd writes "no end" as a zero byte. If the range does have an end, the window must not pass it.
         let is_open = whole.range_end == b"\0"[..];
         self.end.take_if(|end| !is_open && *end >= whole.range_end);
         RangeRequest {
@@ -55,15 +71,19 @@ impl Window {
     pub(super) fn advance(&mut self, page: &mut RangeResponse, limit: i64) {
         let received = page.kvs.len() as i64;
         if self.end.is_none() {
-            self.left = page.count;
+            // The request reached to the end of the range, so etcd has counted all remaining keys.
+            self.remaining = page.count;
         }
-        self.left -= received;
+        self.remaining -= received;
+        // The last page of the range needs no further estimate.
         if page.more || self.end.is_some() {
             self.note_branches(&page.kvs);
         }
         if let (true, Some(first)) = (page.more, page.kvs.first()) {
+            // The window has more keys. Continue at the smallest key after this page.
             let start = Bytes::from([&self.last[..], &[0]].concat());
-            if page.count - received > FEW {
+            if page.count - received > FEW_KEYS {
+                // The window is much too wide. Shrink it to the span of keys that this page has covered.
                 self.depth = common_length(&first.key, &self.last);
                 let [from, to] = [&first.key, &self.last].map(|key| byte_at(key, self.depth));
                 self.step = to.saturating_sub(from).max(1);
@@ -71,25 +91,31 @@ impl Window {
             }
             self.start = Some(start);
         } else if let Some(start) = self.end.take() {
+            // The window is exhausted, but the range continues after it.
             page.more = true;
-            if received == 0 && !self.climb() {
-                self.left = 0;
+            if received == 0 && !self.widen() {
+                // The window was empty and cannot be widened. Stop estimating, and request the rest of the range,
+                // which also counts the remaining keys again.
+                self.remaining = 0;
             } else if received > 0 && received <= limit / 2 {
+                // The window filled at most half a page, so double the next one.
                 self.step = self.step.saturating_mul(2);
             }
-            if self.left > FEW {
+            // If few keys remain, `end` stays `None`, and the next request covers all of them.
+            if self.remaining > FEW_KEYS {
                 self.end = self.end_after(&start);
             }
             self.start = Some(start);
         }
     }
 
+    /// Records the indexes at which neighbouring keys differ.
     fn note_branches(&mut self, kvs: &[KeyValue]) {
         let mut last = &self.last;
         for kv in kvs {
             if !last.is_empty() {
                 let depth = common_length(last, &kv.key);
-                // A counter carries into the digit before.
+                // Keys often contain counters. The digit before will change too, as from `19` to `20`.
                 self.branches.extend([depth, depth.saturating_sub(1)]);
             }
             last = &kv.key;
@@ -97,22 +123,25 @@ impl Window {
         self.last = Bytes::copy_from_slice(last);
     }
 
-    /// Widens the windows to the rest of this branch and the next branch. Returns whether there is one.
-    fn climb(&mut self) -> bool {
+    /// Moves `depth` to the previous branch. Returns false if there is none.
+    fn widen(&mut self) -> bool {
         let above = self.branches.range(..self.depth).next_back();
         above.is_some_and(|&depth| {
+            // A step of 2 covers the rest of the current byte value and all of the next.
             (self.depth, self.step) = (depth, 2);
             true
         })
     }
 
+    /// Estimates the end of the window that begins at `start`. `None` stands for the end of the range.
     fn end_after(&mut self, start: &[u8]) -> Option<Bytes> {
         loop {
             if let Some(byte) = byte_at(start, self.depth).checked_add(self.step) {
                 let head = (0..self.depth).map(|depth| byte_at(start, depth));
                 return Some(head.chain([byte]).collect());
             }
-            self.climb().then_some(())?;
+            // The byte would exceed 0xff, so carry into an earlier branch.
+            self.widen().then_some(())?;
         }
     }
 }

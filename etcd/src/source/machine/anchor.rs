@@ -1,5 +1,13 @@
-//! The anchor: the event with which a resumed watch must begin, because it is the last that was published.
-//! What follows if it does not come.
+//! The check that a resumed watch continues the published history.
+//!
+//! The *anchor* is the last published transaction. A resumed watch starts at the anchor's revision and must repeat
+//! it. The anchor is *missing* if the watch skips it or sends other events for it. It is *late* if it has not
+//! arrived within the driver's timeout.
+//!
+//! For example, the anchor is a put at revision 7, and the watch begins with revision 8. The history has then
+//! diverged. If the anchor is a delete, there is a harmless explanation: etcd accepts a watch at the revision of
+//! its last compaction, but may have removed the deletes of that revision. The machine therefore counts the keys at
+//! revision 6. If etcd refuses that read as compacted, the machine compares a full list instead.
 
 use kvwatch::Revision;
 
@@ -8,7 +16,7 @@ use crate::source::error::Divergence;
 use crate::source::prints::Print;
 
 impl Machine {
-    /// The revision that the watch must begin with, until it has come.
+    /// The anchor that the open watch has yet to send.
     pub(super) fn anchor(&self) -> Option<(Revision, Print)> {
         match self.state {
             State::Live { anchor, .. } => anchor,
@@ -16,55 +24,63 @@ impl Machine {
         }
     }
 
-    /// A watch from the anchor on has begun behind it.
+    /// Handles a watch that has skipped the anchor, or has sent other events for its revision.
     pub(super) fn anchor_is_missing(&mut self, revision: Revision, print: Print) {
         if print.has_delete {
-            // A delete at the compacted revision is not always kept.
-            self.state = State::Doubting {
+            // A compaction at exactly this revision may have removed the delete.
+            self.state = State::CheckingDelete {
                 anchor: revision,
                 is_missing: true,
             };
         } else {
+            // A compaction at this revision keeps its puts, and a later one cancels the watch.
             self.diverge(Divergence::Rewritten { revision });
         }
     }
 
-    /// Whether the watch is open, and its first event has not come.
+    /// Whether the watch is open and has yet to send the anchor.
     pub(in crate::source) fn awaits_anchor(&self) -> bool {
         self.anchor().is_some()
     }
 
-    /// The first event has not come for a while. The member may be behind; or the event is compacted, or
-    /// was never there, and nothing has happened since.
+    /// Stops waiting for the anchor, and checks the history by reads instead.
+    ///
+    /// Silence proves nothing. The member may be behind, or the range is quiet and the anchor was compacted or
+    /// never existed in this history.
     pub(in crate::source) fn anchor_is_late(&mut self) {
         if let Some((anchor, print)) = self.anchor() {
             self.state = if print.has_delete {
+                // If a key was put and then deleted, a backup from before the put has the same keys at the cursor.
+                // Only the count before the delete tells the histories apart.
                 let is_missing = false;
-                State::Doubting { anchor, is_missing }
+                State::CheckingDelete { anchor, is_missing }
             } else {
                 State::Verifying
             };
         }
     }
 
-    /// The number of keys before the last event, if that was a delete.
+    /// Handles the number of keys just before the anchor at `revision`, which contains a delete.
     pub(super) fn counted_before(&mut self, revision: Revision, is_missing: bool, count: u64) {
         if is_missing || count != self.count_before {
-            // It is not compacted, so it would have come.
+            // The read has succeeded, so no compaction explains a missing anchor. A different count also proves
+            // another history.
             self.diverge(Divergence::Rewritten { revision });
         } else {
             self.state = State::Verifying;
         }
     }
 
-    /// etcd has refused the watch: it has compacted everything before this revision.
+    /// Handles a watch that etcd has cancelled because the revisions before `compacted` are gone.
     pub(super) fn watch_compacted(&mut self, compacted: Revision) {
         if compacted <= self.cursor {
-            // Nothing that was not published.
+            // Only published revisions are gone, so no event is lost. The keys at the cursor must prove the history
+            // in place of the anchor.
             self.compacted = compacted;
             self.state = State::Verifying;
         } else {
-            // The watch brings what comes after it.
+            // Unseen events may be gone. List at the oldest revision that etcd still has, so that the watch can
+            // deliver all later events one by one.
             self.list_at(compacted, None);
         }
     }

@@ -1,4 +1,12 @@
-//! Reading the keys of the range: before the engine starts, and after a compaction.
+//! Lists of the range, and the differences that they publish.
+//!
+//! A *list* reads all keys at one revision, page by page. The first list fills the cache and sets the hub's start
+//! revision. Later lists replace events that the watch cannot deliver, usually after a compaction. They publish the
+//! *difference* between the cache and the listed keys as one transaction.
+//!
+//! For example, the cache has `a` and `b` at cursor 7, and etcd has compacted up to 20. The list at 20 has `a`,
+//! unchanged, and `c`. The difference puts `c` and deletes `b` at revision 20. If a difference is unknown or too
+//! large, watchers get a plain lag instead.
 
 use std::cmp::Ordering;
 use std::mem;
@@ -17,7 +25,7 @@ use crate::source::prints::Prints;
 use crate::wire::etcdserverpb::{RangeResponse, ResponseHeader};
 use crate::wire::mvccpb::KeyValue;
 
-/// The most changes in a difference. It is one transaction, and the largest object in the process.
+/// The most changes in a difference. This bounds memory, because a difference is a single transaction.
 pub(super) const MAX_DIFFERENCE: usize = 100_000;
 
 /// The revision at which the engine starts.
@@ -27,31 +35,34 @@ pub(in crate::source) enum Begin {
     Now,
     /// This many revisions before the newest.
     Before(Revision),
-    /// The lowest revision that a consumer of an earlier run has kept, if the cluster proves with each
-    /// connection that it has been where that run was.
+    /// The `lowest` bookmark of an earlier run's consumers, if etcd still has the history of the `earlier` cursor.
+    /// That cursor must cover the `highest` bookmark.
     Resume {
         earlier: Cursor,
         lowest: Revision,
         highest: Revision,
     },
-    /// This one.
+    /// The given revision.
     At(Revision),
 }
 
 /// A list that is being read.
 #[derive(Debug)]
 pub(super) struct Listing {
-    /// 0 before the first page.
+    /// 0 stands for the newest revision, until the first page tells its number.
     pub(super) revision: Revision,
+    /// The key at which the next page starts. `None` before the first page.
     pub(super) from: Option<Bytes>,
     keys: Cache,
-    /// The changes since the cursor: one more than [`MAX_DIFFERENCE`] if there are more.
+    /// The puts of the difference. Collection stops at one more than [`MAX_DIFFERENCE`], which marks an overflow.
     changes: Vec<Change>,
-    /// Why the difference is to another history than the one that was published.
+    /// Set if the history is already known to have diverged.
     divergence: Option<Divergence>,
+    /// The cluster ID and Raft term of the last page.
     cluster: Option<(u64, u64)>,
-    /// The values that do not fit into a message, and whether watchers have missed one.
+    /// The values that do not fit into a message.
     left_out: Vec<ValueTooLarge>,
+    /// Whether the difference would need an oversized value.
     misses_value: bool,
 }
 
@@ -69,17 +80,18 @@ impl Listing {
         }
     }
 
-    /// Begins with values that watchers have missed because of their size.
+    /// Records the oversized values that a search has found before this list.
     pub(super) fn leave_out(&mut self, too_large: Vec<ValueTooLarge>) {
         self.misses_value = !too_large.is_empty();
         self.left_out = too_large;
     }
 
-    /// Whether there can be no difference, so that nobody needs values for one.
+    /// Whether an oversized value rules out a difference, so that the list needs no values for one.
     pub(super) fn lacks_values(&self) -> bool {
         self.misses_value
     }
 
+    /// Notes a page's header. The first page fixes the revision for all later pages.
     fn start(&mut self, header: Option<&ResponseHeader>) {
         if let Some(header) = header {
             let Probe {
@@ -96,10 +108,11 @@ impl Listing {
 }
 
 impl Machine {
-    /// The first list, or what must come before it.
+    /// Starts the first list, or the proof that must precede it when the source resumes.
     pub(super) fn begin(&mut self) {
         match self.begin {
-            // The proof covers only what is up to the cursor.
+            // A proof is possible only in the same cluster, and only if etcd has reached the stored cursor. It says
+            // nothing about bookmarks above that cursor.
             Begin::Resume {
                 earlier,
                 lowest,
@@ -107,13 +120,15 @@ impl Machine {
             } if self.cluster.map(|cluster| cluster.0) == Some(earlier.position.cluster)
                 && (highest..=self.probed).contains(&earlier.position.revision) =>
             {
-                // The proof reads the keys that the hub starts with, unless those are older or need values.
+                // The proof lists keys without values at the stored cursor. If the hub needs exactly those keys, it
+                // reuses them and saves a second list.
                 let is_start =
                     lowest == earlier.position.revision && self.config.cache == SourceCache::Keys;
                 self.state = State::Proving(Proof::of(earlier, is_start));
             }
-            Begin::Resume { .. } => self.begin_anew(),
+            Begin::Resume { .. } => self.begin_now(),
             Begin::Before(revisions) => {
+                // Fix the revision now, so that a retry starts at the same one.
                 self.begin = Begin::At(self.probed.saturating_sub(revisions));
                 self.list();
             }
@@ -121,14 +136,15 @@ impl Machine {
         }
     }
 
-    /// It cannot be proved that this is the history of the earlier run.
-    pub(super) fn begin_anew(&mut self) {
+    /// Gives up resuming, because the earlier run's history cannot be proved, and starts at the newest revision.
+    pub(super) fn begin_now(&mut self) {
         self.begin = Begin::Now;
         self.list();
     }
 
-    /// Reads the keys anew.
+    /// Starts a list at the newest revision. Only the first list can be in the past, as [`Begin`] demands.
     pub(super) fn list(&mut self) {
+        // etcd takes revision 0 for the newest, so a start in the past is at least 1.
         let revision = match self.begin {
             Begin::At(revision)
             | Begin::Resume {
@@ -139,9 +155,10 @@ impl Machine {
         self.list_at(revision, None);
     }
 
-    /// Reads the keys of another history, to publish the difference.
+    /// Lists the keys of a diverged history, to publish the difference.
     pub(super) fn list_other_history(&mut self, divergence: Divergence) {
         if self.cursor == 0 {
+            // Nothing is published yet, so there is no state to compare with.
             return self.reset(divergence);
         }
         tracing::error!(%divergence, "etcd's history was replaced");
@@ -153,18 +170,19 @@ impl Machine {
         self.state = State::Listing(Listing::new(revision, keys, divergence));
     }
 
-    /// Starts with keys that were read already.
+    /// Starts the hub with the keys that the proof has read.
     pub(super) fn start_with(&mut self, revision: Revision, keys: Cache) {
         let listing = Listing::new(revision, keys, None);
         self.finish_list(listing);
     }
 
-    /// etcd has compacted the revision that a read was for.
+    /// Handles a read that etcd has refused because its revision is compacted.
     pub(in crate::source) fn read_compacted(&mut self) {
         match self.state {
-            State::Proving(_) => return self.begin_anew(),
-            // The keys at the cursor say whether the history is the same.
-            State::Doubting { .. } => return self.list_at(self.cursor, None),
+            // The stored cursor is compacted, so nothing can prove its history.
+            State::Proving(_) => return self.begin_now(),
+            // The compaction may have removed the anchor's delete. Compare the keys at the cursor instead.
+            State::CheckingDelete { .. } => return self.list_at(self.cursor, None),
             _ => {}
         }
         if let Begin::At(revision)
@@ -172,7 +190,8 @@ impl Machine {
             lowest: revision, ..
         } = self.begin
         {
-            // Half as far back.
+            // The start is too far in the past. The error does not name the oldest revision that etcd has, so halve
+            // the distance with each attempt.
             let revisions = self.probed.saturating_sub(revision) / 2;
             self.begin = match revisions {
                 0 => Begin::Now,
@@ -182,24 +201,24 @@ impl Machine {
         self.list();
     }
 
-    /// The answer to [`Call::Count`](super::Call::Count).
+    /// Handles the response to [`Call::Count`](super::Call::Count). Without a cache, a count replaces the list.
     pub(in crate::source) fn counted(&mut self, answer: &RangeResponse) {
         let count = answer.count.cast_unsigned();
         let mut listing = match mem::take(&mut self.state) {
             State::Listing(listing) => listing,
-            State::Doubting { anchor, is_missing } => {
+            State::CheckingDelete { anchor, is_missing } => {
                 return self.counted_before(anchor, is_missing, count);
             }
             _ => return,
         };
         listing.start(answer.header.as_ref());
         listing.keys = Cache::counted(count);
-        // The names of the keys that were changed before are not known.
+        // A count names no keys, so only keys that change after it can be verified later.
         self.newest = listing.revision + 1;
         self.finish_list(listing);
     }
 
-    /// A page of the list. If it has a value that is too large, it has only that key.
+    /// Handles a page of keys. If `too_large` is set, the page holds only that key, without its value.
     pub(in crate::source) fn listed(
         &mut self,
         page: &RangeResponse,
@@ -218,9 +237,11 @@ impl Machine {
             if self.cursor > 0 && !self.is_published(kv, listing.divergence) {
                 let revision = kv.mod_revision.cast_unsigned();
                 if revision <= self.cursor && listing.divergence.is_none() {
+                    // etcd has a change at or before the cursor that the source never published.
                     return self.diverge(Divergence::Rewritten { revision });
                 }
                 listing.misses_value |= too_large.is_some();
+                // If the list will end in a plain lag anyway, more changes would only waste memory.
                 if !listing.misses_value && listing.changes.len() <= MAX_DIFFERENCE {
                     let change = Change::put(detached(&kv.key), (self.config.encode)(kv));
                     let prev = self.cache.prev_value(&kv.key);
@@ -246,12 +267,14 @@ impl Machine {
     fn is_published(&self, kv: &KeyValue, divergence: Option<Divergence>) -> bool {
         match (divergence, self.cache.values()) {
             (None, _) => self.cache.get(&kv.key) == Some(Stamp::of(kv)),
-            // Another history can have other values at the same revisions.
+            // A diverged history can have other values at the same revisions, so only values can be compared.
+            // Without cached values, every key counts as changed.
             (Some(_), Some(values)) => values.get(&kv.key) == Some(&(self.config.encode)(kv)),
             (Some(_), None) => false,
         }
     }
 
+    /// Replaces the cache with the listed keys, and starts the hub or queues the difference.
     fn finish_list(&mut self, listing: Listing) {
         let Listing {
             revision,
@@ -265,12 +288,14 @@ impl Machine {
         let before = mem::replace(&mut self.cache, keys);
         self.replace_left_out(left_out);
         if published == 0 {
+            // This is the first list, so there is no earlier state to compare with.
             self.start = Some(revision);
         } else {
             for key in before.keys().filter(|key| self.cache.get(key).is_none()) {
                 let prev = before.prev_value(key);
                 changes.push(Change::delete(key.clone()).with_prev_value(prev));
             }
+            // Within one history, a list is never behind the cursor, and a list at the cursor matches the cache.
             let divergence = listing.divergence.or(match revision.cmp(&published) {
                 Ordering::Less => Some(Divergence::WentBack {
                     revision,
@@ -280,11 +305,13 @@ impl Machine {
                 Ordering::Equal | Ordering::Greater => None,
             });
             match divergence {
-                // A difference can only be published at a later revision.
+                // The hub's revisions only grow, so a difference needs a revision above the cursor.
                 Some(divergence) if revision <= published => return self.reset(divergence),
+                // The hub adopts the new history, which may belong to another cluster.
                 Some(_) => self.cluster = listing.cluster,
                 None => {}
             }
+            // Without the old keys or one of the new values, the difference cannot be computed.
             let is_unknown = self.config.cache == SourceCache::Nothing || misses_value;
             if revision > published && (is_unknown || changes.len() > MAX_DIFFERENCE) {
                 self.updates.push(Update::Lost(revision));
@@ -297,7 +324,7 @@ impl Machine {
         if self.config.cache != SourceCache::Nothing {
             self.newest = self.cache.newest();
         }
-        // What was seen before is compacted.
+        // The list has skipped events, so the remembered ones no longer describe the state at the cursor.
         self.prints = Prints::default();
         self.recent = None;
         self.state = State::Verifying;
