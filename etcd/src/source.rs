@@ -51,6 +51,8 @@
 //!   avoid that, the source reads keys in pages that fit into one message, and fetches the newest changes by name.
 //! - Reads that check for a stalled watch use at most 5 % of the time.
 
+// To read the code, start with `machine`, which decides what to do next. `session` performs its requests to etcd,
+// and `driver` publishes the results. `freshness` and `proofs` establish how far the hub may be behind.
 pub(crate) mod addresses;
 mod answers;
 mod audit;

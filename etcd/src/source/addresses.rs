@@ -1,4 +1,8 @@
-//! The name of a member: how messages show it, and the addresses behind it.
+//! The endpoint of a member: how messages show it, and the addresses behind it.
+//!
+//! An *endpoint* is a URL from the user, and an *address* is an IP address and port that its host resolves to. For
+//! example, `http://etcd:2379` may resolve to three addresses. The source starts an attempt for each, 250 ms apart, and
+//! uses the first that responds.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,21 +18,26 @@ use tonic::codegen::http::Uri;
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// An endpoint for messages. `***` replaces everything but its scheme, host and port.
+///
+/// The endpoint may be an invalid URL. If the host cannot be told from a secret, it is hidden too.
 pub(crate) fn without_secrets(endpoint: &str) -> String {
     let is_scheme = |text: &str| text.chars().all(char::is_alphabetic);
     let scheme = endpoint.split_once("://").filter(|it| is_scheme(it.0));
     let (scheme, rest) = endpoint.split_at(scheme.map_or(0, |it| it.0.len() + "://".len()));
     let (user, rest) = match rest.rsplit_once('@') {
-        // The `@` may be in a password, or in a parameter.
+        // In `root:p/ss@a` the host follows the `@`, but in `a?password=p@ss` a secret does. Both sides are hidden.
         Some((user, _)) if user.contains(['/', '?', '#']) => return format!("{scheme}***"),
         Some((_, rest)) => ("***@", rest),
         None => ("", rest),
     };
     let (address, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    // In `[::1]`, the last colon belongs to the IPv6 address.
     let is_port = |text: &str| text.parse::<u16>().is_ok() || address.ends_with(']');
     match (address.rsplit_once(':'), tail) {
+        // In `root:pass`, the text after the colon is no port, and may be a password.
         (Some((_, port)), _) if !is_port(port) => format!("{scheme}***"),
         (_, "" | "/") => format!("{scheme}{user}{address}{tail}"),
+        // A path, query or fragment may hold a secret, so only its first character is shown.
         _ => format!("{scheme}{user}{address}{}***", &tail[..1]),
     }
 }
@@ -46,8 +55,9 @@ pub(crate) async fn resolve(url: &Uri, limit: Duration) -> io::Result<Vec<Socket
     Ok(addresses.collect())
 }
 
-/// Returns the first attempt that succeeds, or the last error. Each has all of `limit`, so that a dead machine
-/// does not hide the others of its name.
+/// Returns the first attempt that succeeds, or the last error.
+///
+/// Each attempt gets the whole `limit`, so that a dead address does not use up the time of the others.
 pub(crate) async fn connect_to_any<T, F>(
     addresses: Vec<SocketAddr>,
     limit: Duration,
@@ -59,7 +69,7 @@ where
 {
     let mut addresses = addresses.into_iter();
     let mut outcome = Err("the member's name has no address".into());
-    // Late attempts end with this function.
+    // Dropping the set aborts the attempts that are still running.
     let mut attempts = JoinSet::new();
     loop {
         if let Some(address) = addresses.next() {
@@ -68,7 +78,9 @@ where
         }
         match timeout(HEAD_START, attempts.join_next()).await {
             Ok(Some(attempt)) => outcome = attempt?,
+            // Every address has failed.
             Ok(None) => return outcome,
+            // The running attempts are slow. They continue while the next address is tried.
             Err(_) => {}
         }
         if outcome.is_ok() {

@@ -1,11 +1,16 @@
-//! What the answers of a member mean: its version, and the words of its refusals.
+//! The meaning of a member's version and of its errors.
+//!
+//! A *refusal* is an error that the same request would get again, such as "permission denied". A refusal is *final* if
+//! it ends the source. For example, "etcdserver: key is not provided" is final. "etcdserver: authentication failed" is
+//! not, because an operator can correct the user's password at etcd.
 
 use tonic::{Code, Status};
 
-/// What a member can do, by its version. A member that does not tell its version can do nothing of it.
+/// What a member can do, according to its version. All flags are false if the version is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Abilities {
-    /// Answers requests for progress, and only after its events.
+    /// Answers progress requests reliably. Before 3.4.31 and 3.5.13, the response may overtake events or never
+    /// arrive.
     pub(crate) answers_progress: bool,
     /// Keeps the deletes of the revision at which it was compacted.
     #[cfg_attr(
@@ -22,6 +27,7 @@ impl Abilities {
         let mut numbers = version.split(['.', '-', '+']).map(str::parse::<u32>);
         let mut next = || numbers.next().and_then(Result::ok).unwrap_or(0);
         let version = [next(), next(), next()];
+        // A fix is in 3.4 and 3.5 from these patch releases on, and in every later series.
         let has = |in_3_4: u32, in_3_5: u32| match version {
             [3, 4, patch] => patch >= in_3_4,
             [3, 5, patch] => patch >= in_3_5,
@@ -47,15 +53,17 @@ pub(super) fn is_refusal(status: &Status) -> bool {
     )
 }
 
-/// Whether these are the words of etcd, or of a server that is built on this crate.
+/// Whether the error comes from etcd, or from a server that is built on this crate.
 fn is_from_etcd(status: &Status) -> bool {
     ["etcdserver: ", "kvwatch: "]
         .iter()
         .any(|name| status.message().contains(name))
 }
 
-/// Turns a refusal by something else than etcd into UNAVAILABLE. It says nothing of the cluster: an ingress
-/// may have lost its route, or another program has taken over the address.
+/// Turns a refusal that does not come from etcd into `UNAVAILABLE`, so that the source retries.
+///
+/// Such a refusal says nothing about the cluster: an ingress may have lost its route, or another program may have
+/// taken over the address.
 pub(crate) fn from_etcd(status: Status) -> Status {
     if !is_refusal(&status) || is_from_etcd(&status) {
         return status;
@@ -66,12 +74,13 @@ pub(crate) fn from_etcd(status: Status) -> Status {
     ))
 }
 
-/// Whether etcd refuses the watch itself, so that another attempt has no point.
+/// Whether etcd refuses the watch itself, so that a retry cannot succeed.
 pub(super) fn is_final(status: &Status) -> bool {
     is_from_etcd(status)
         && match status.code() {
             Code::Unimplemented => true,
-            // Passwords and tokens can become right again, and authentication be switched off.
+            // etcd also uses this code for a wrong password or a missing token. Those are not final: an operator
+            // can correct the password, or switch authentication off.
             Code::InvalidArgument => !status.message().contains("auth") && !lacks_user(status),
             _ => false,
         }
@@ -83,7 +92,7 @@ pub(super) fn may_be_old_token(status: &Status) -> bool {
         status.code(),
         Code::Unauthenticated | Code::PermissionDenied
     ) || status.message().contains("revision of auth store is old")
-        // There was no token, because authentication was off.
+        // Authentication was switched on after the login, so the connection has no token yet.
         || lacks_user(status)
 }
 
@@ -97,10 +106,12 @@ pub(crate) fn is_compacted(status: &Status) -> bool {
     status.code() == Code::OutOfRange && status.message().contains("compacted")
 }
 
-/// Whether an answer was larger than a message: than this client takes, or than gRPC sends.
+/// Whether a response exceeded the message size limit of this client or of the server.
 pub(super) fn is_too_large(status: &Status) -> bool {
     match status.code() {
+        // tonic reports this client's limit with the code that etcd uses for a compacted revision.
         Code::OutOfRange => !is_compacted(status),
+        // The server reports its limit with the code that it also uses for a full database.
         Code::ResourceExhausted => status.message().contains("larger than max"),
         _ => false,
     }

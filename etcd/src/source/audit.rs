@@ -1,4 +1,8 @@
-//! Comparing the keys that a source has published with those of etcd, now and then.
+//! Periodic audits, which detect diverged members and lost events.
+//!
+//! An *audit* lists the range at the source's revision, without values, and compares a *digest* (a hash) of those keys
+//! with the digest of the keys that the source has published. For example, if the watch has lost the delete of `app/a`,
+//! only the source still has that key, and the digests differ. The source treats that like a restored backup.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -20,7 +24,7 @@ type Comparison = Pin<Box<dyn Future<Output = Result<bool, Status>> + Send>>;
 pub(super) struct Audits {
     interval: Duration,
     next: Instant,
-    /// The one that is under way, with its revision.
+    /// The running audit, with its revision.
     comparison: Option<(Revision, Comparison)>,
 }
 
@@ -28,14 +32,14 @@ impl Audits {
     pub(super) fn every(interval: Duration) -> Self {
         Self {
             interval,
-            next: next(interval),
+            next: next_audit(interval),
             comparison: None,
         }
     }
 
-    /// Returns once the keys at a revision, which it returns, were found to differ.
+    /// Runs audits until one finds a difference, and returns the revision of that audit.
     ///
-    /// Cancel safe: an audit that is under way goes on with the next call.
+    /// Cancel safe: the next call continues a running audit.
     pub(super) async fn difference(
         &mut self,
         machine: &Machine,
@@ -58,17 +62,19 @@ impl Audits {
             };
             let (revision, outcome) = (*revision, comparison.await);
             self.comparison = None;
-            self.next = next(self.interval);
+            self.next = next_audit(self.interval);
             match outcome {
                 Ok(false) => return revision,
                 Ok(true) => tracing::debug!(revision, "the keys are those of etcd"),
+                // A read that fails, for example after a compaction, shows no difference. The next audit tries
+                // again.
                 Err(error) => tracing::debug!(revision, %error, "the keys could not be compared"),
             }
         }
     }
 }
 
-/// The sources of many processes do not ask together.
-fn next(interval: Duration) -> Instant {
+/// The time of the next audit. It varies by 10 %, so that the sources of many processes do not read together.
+fn next_audit(interval: Duration) -> Instant {
     Instant::now() + interval.mul_f64(0.9 + 0.2 * fastrand::f64())
 }

@@ -1,4 +1,4 @@
-//! A source for programs without a runtime.
+//! A source for programs without an async runtime. Its driver brings a single-threaded tokio runtime.
 
 use std::fmt;
 
@@ -32,7 +32,7 @@ use super::options::EtcdSource;
 /// ```
 #[must_use = "a source follows etcd only while its driver runs"]
 pub struct BlockingDriver {
-    // Dropped first: its connections end in the runtime.
+    // The driver is dropped first, because its connections need the runtime to close.
     driver: SourceDriver,
     runtime: Runtime,
 }

@@ -1,4 +1,8 @@
-//! A connection to a member, and the calls on it.
+//! A connection to one member, and the requests on it.
+//!
+//! Each request has a timeout. If the source has a user, each also carries the *token* that etcd returned at the login.
+//! For example, if etcd refuses a read because the token has expired, the connection logs in again and repeats the read
+//! once. Clones share the channel and the token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +38,7 @@ pub(super) struct Connection {
     token: Arc<Mutex<Option<MetadataValue<Ascii>>>>,
     range: KeyRange,
     call_timeout: Duration,
-    /// The largest message that is taken.
+    /// The size limit for a received message.
     pub(super) message_bytes: usize,
     pub(super) page_sizes: PageSizes,
     pub(super) abilities: Abilities,
@@ -73,14 +77,15 @@ impl Connection {
     }
 
     fn add_metadata(&self, metadata: &mut MetadataMap) {
-        // A member without a leader then says so, and is not silent.
+        // With this header, a member that has lost its leader fails the request or the watch instead of staying
+        // silent.
         metadata.insert("hasleader", MetadataValue::from_static("true"));
         if let Some(token) = &*self.token.lock() {
             metadata.insert("token", token.clone());
         }
     }
 
-    /// Makes a call, and once more with a new token if the old one is refused: tokens run out.
+    /// Sends a request. If the token may have expired, logs in again and retries once.
     async fn call<M: Clone, T, F>(
         &self,
         message: M,
@@ -89,17 +94,20 @@ impl Connection {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = match self.in_time(call(self.request(message.clone()))).await {
+        let answer = match self.with_timeout(call(self.request(message.clone()))).await {
             Err(status) if self.user.is_some() && may_be_old_token(&status) => {
                 self.log_in().await?;
-                self.in_time(call(self.request(message))).await
+                self.with_timeout(call(self.request(message))).await
             }
             answer => answer,
         };
         answer.map(Response::into_inner)
     }
 
-    async fn in_time<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    async fn with_timeout<T>(
+        &self,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
         let late = |_| Status::deadline_exceeded("the member did not answer in time");
         timeout(self.call_timeout, call).await.map_err(late)?
     }
@@ -114,11 +122,12 @@ impl Connection {
             password: password.clone(),
         };
         let mut auth = AuthClient::new(self.channel.clone());
-        let token = match self.in_time(auth.authenticate(request)).await {
+        let token = match self.with_timeout(auth.authenticate(request)).await {
             Ok(answer) => {
                 let token = answer.into_inner().token.parse();
                 Some(token.map_err(|_| Status::internal("the token is no text"))?)
             }
+            // The source has a user, but authentication is off. Requests then need no token.
             Err(status) if status.message().contains("authentication is not enabled") => None,
             Err(status) => return Err(status),
         };
@@ -150,7 +159,7 @@ impl Connection {
         .await
     }
 
-    /// Reads the version of this member, and where the cluster is.
+    /// Sets `abilities` from the member's version, and reads the cluster's ID, term and revision.
     pub(super) async fn probe(&mut self) -> Result<Probe, Status> {
         let maintenance = MaintenanceClient::new(self.channel.clone());
         let status = self.call(StatusRequest {}, |request| {
@@ -159,7 +168,8 @@ impl Connection {
         });
         self.abilities = match status.await {
             Ok(status) => Abilities::of(&status.version),
-            // Some versions tell it only to the root role.
+            // Some releases, such as 3.6.0, show their version only to the root role. The source then assumes an
+            // old server, which is safe with every version.
             Err(status) if is_refusal(&status) => Abilities::default(),
             Err(status) => return Err(status),
         };
@@ -171,9 +181,9 @@ impl Connection {
         Ok(self.position().await?.revision)
     }
 
-    /// A linearizable read of the cluster, its term and its revision.
+    /// Reads the cluster's ID, term and revision linearizably.
     async fn position(&self) -> Result<Probe, Status> {
-        // One key, because etcd counts them one by one.
+        // Only the header matters. The request names a single key, because etcd visits every key that it counts.
         let count = RangeRequest {
             key: self.range.to_wire().0,
             count_only: true,
@@ -184,7 +194,7 @@ impl Connection {
         Ok(Probe::of(&header))
     }
 
-    /// Puts the fence. Its event is behind everything that the watch has to send.
+    /// Writes the fence, a key in the range. Once its event arrives, the watch has sent every earlier change.
     pub(super) async fn put_fence(&self, key: &Bytes) -> Result<(), Status> {
         let kv = KvClient::new(self.channel.clone());
         let put = PutRequest {
@@ -198,6 +208,7 @@ impl Connection {
         answer.await.map(drop)
     }
 
+    /// Opens a watch of the range, from revision `start` inclusive.
     pub(super) async fn open(
         &self,
         start: Revision,
@@ -220,6 +231,6 @@ impl Connection {
             self.add_metadata(requests.metadata_mut());
             async move { client.watch(requests).await }
         });
-        self.in_time(opening).await
+        self.with_timeout(opening).await
     }
 }

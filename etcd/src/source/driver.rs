@@ -1,4 +1,8 @@
-//! The driver, which carries out the requests of the state machine.
+//! The driver: the loop that keeps a source's hub up to date.
+//!
+//! Each round takes one step of the [`Session`], which talks to etcd. Its *machine* turns the result into updates, and
+//! the driver applies those to the [`Sink`], which publishes them to the hub. For example, when a put arrives, the driver
+//! saves the new cursor, updates the status, publishes the event, and then reports how fresh the hub is.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -110,7 +114,7 @@ impl SourceDriver {
         let sink = Sink::new(publisher.map_err(ConnectError::Build)?).reader(reader);
         let shared = Arc::new(Shared {
             status: watch::Sender::new(SourceStatus::new(session.machine.cluster_id())),
-            is_mute: watch::Sender::new(false),
+            lacks_progress: watch::Sender::new(false),
             silence: session.options.silence,
             source: sink.source(),
             reads,
@@ -149,22 +153,23 @@ impl SourceDriver {
 
     async fn follow(&mut self) -> SourceEnd {
         loop {
-            self.report_mute();
+            self.report_lack_of_progress();
             let outcome = self.session.step(self.sink.publisher()).await;
-            // Before its events are published: a program that has one finds a cursor that covers it, and a
-            // status that is at least as new.
-            self.keep_cursor();
+            // The cursor and the status are updated before the events are published. A program that receives an
+            // event then finds a cursor that covers it, and a status that is at least as new.
+            self.save_cursor();
             self.report_metrics();
             self.report_left_out();
             if outcome.is_ok() {
                 self.report_live();
             }
-            // What came before an error counts.
-            if let Err(end) = self.carry_out().await {
+            // A step that fails may have received valid events first, so updates are applied in any case.
+            if let Err(end) = self.apply_updates().await {
                 return end;
             }
             self.session.share_values();
             match outcome {
+                // The source is still connecting or listing, so it has no freshness to report.
                 Ok(()) if self.session.live_since.is_none() || !self.session.machine.is_live() => {}
                 Ok(()) => self.session.report(&mut self.sink),
                 Err(StepError::Engine(reason)) => return SourceEnd::Engine(reason),
@@ -178,8 +183,9 @@ impl SourceDriver {
         }
     }
 
-    /// Hands the sink what the machine has decided.
-    async fn carry_out(&mut self) -> Result<(), SourceEnd> {
+    /// Applies the machine's updates to the sink. If etcd's history was replaced, ends the hub, and starts a new
+    /// hub once the machine has read the new keys.
+    async fn apply_updates(&mut self) -> Result<(), SourceEnd> {
         for update in self.session.machine.take_updates() {
             if let Update::Resync(revision, _) | Update::Lost(revision) = update {
                 let heals = matches!(update, Update::Resync(..));
@@ -217,7 +223,8 @@ impl SourceDriver {
         })
     }
 
-    fn keep_cursor(&self) {
+    /// Stores the cursor in the sink, where [`SourceHandle::cursor`] reads it.
+    fn save_cursor(&self) {
         let Some(position) = self.session.machine.position() else {
             return;
         };
@@ -235,7 +242,7 @@ impl SourceDriver {
         self.sink.prove(Bytes::copy_from_slice(&cursor.to_bytes()));
     }
 
-    /// Nobody is woken for metrics.
+    /// Updates the counters in the status. They change with every event, so this wakes no waiting task.
     fn report_metrics(&self) {
         let (fresh_as_of, received) = (self.session.fresh_as_of, self.session.received);
         self.shared.status.send_if_modified(|status| {
@@ -246,13 +253,14 @@ impl SourceDriver {
         });
     }
 
-    fn report_mute(&self) {
-        let is_mute = self.session.is_mute();
-        if *self.shared.is_mute.borrow() != is_mute {
-            self.shared.is_mute.send_replace(is_mute);
+    fn report_lack_of_progress(&self) {
+        let lacks_progress = self.session.lacks_progress();
+        if *self.shared.lacks_progress.borrow() != lacks_progress {
+            self.shared.lacks_progress.send_replace(lacks_progress);
         }
     }
 
+    /// Lists the values that exceed `message_bytes` in the status, and logs each new entry.
     fn report_left_out(&mut self) {
         let Some(left_out) = self.session.machine.take_left_out() else {
             return;
@@ -265,6 +273,7 @@ impl SourceDriver {
         });
     }
 
+    /// Marks the source as live, once per connection or new history.
     fn report_live(&mut self) {
         if !self.session.machine.is_live() || self.session.live_since.is_some() {
             return;
@@ -284,9 +293,10 @@ impl SourceDriver {
         self.session.was_live = true;
     }
 
+    /// Shows a failure in the status. Repeated failures keep the start time of the outage.
     fn report_away(&mut self, status: &Status) {
         let error = format!("{:?}: {}", status.code(), status.message());
-        // The session chooses the delay, as `EtcdSource::backoff` describes it.
+        // The sink's suggested delay is unused, because the session applies `EtcdSource::backoff` itself.
         let _delay = match status.code() {
             Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => {
                 self.sink.refused(error.clone())

@@ -1,4 +1,7 @@
-//! The errors and ends of a source.
+//! The errors of a source, and the reasons for which it ends.
+//!
+//! A *divergence* means that etcd's history no longer matches the published events. For example, the source has
+//! published revision 45, and a restored backup takes etcd back to 40.
 
 use std::fmt;
 use std::sync::Arc;
@@ -90,7 +93,7 @@ impl ConnectError {
 fn endpoint_remedy(endpoint: &str) -> &'static str {
     let url = endpoint.parse::<Uri>().ok().filter(|url| url.path() == "/");
     match url.as_ref().and_then(Uri::scheme_str) {
-        // Otherwise these are members.
+        // The URL is well formed, so it was refused because its scheme does not match the TLS option.
         Some("https") => "needs certificates: set them with `tls`, or name the member as http://",
         Some("http") => "is not encrypted, and certificates are set: name the member as https://",
         _ => {

@@ -1,4 +1,16 @@
-//! How fresh the hub is: etcd is asked for its revision every so often, also while events come.
+//! The timing of probes, and the backoff for watches that stall repeatedly.
+//!
+//! A *probe* is a linearizable read of etcd's revision. The source sends probes periodically, even while events
+//! arrive. They have two uses:
+//!
+//! - Every probe can prove how fresh the hub is. If a probe starts at 12:00:00 and returns 45, a hub that has reached 45
+//!   lacks no change from before 12:00:00. [`proofs`](super::proofs) tracks this.
+//! - One probe per `silence` is also a *stall check*: `session/stall.rs` uses it to detect a watch that is open, but no
+//!   longer delivers changes.
+//!
+//! `silence` and `stale_after` are options of the source. For example, with a `silence` of 10 s and a `stale_after` of
+//! 5 s, a probe starts every second, and every tenth probe is a stall check. Without `stale_after`, a probe starts every
+//! 10 s, and each is a stall check.
 
 use std::pin::Pin;
 use std::time::{Duration, Instant};
@@ -10,31 +22,34 @@ use tonic::Status;
 
 use super::connection::Connection;
 
-/// The shortest time that a member is given for its answer.
+/// The shortest timeout of a probe, so that a very short `silence` does not fail healthy members.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The number of probes per `stale_after`. With several, one slow probe does not make the source stale.
 const PROBES_PER_BOUND: u32 = 5;
+/// Keeps a tiny `stale_after` from flooding etcd with probes.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
-/// A suspend starts a probe within this time.
-const CLOCK_CHECK: Duration = Duration::from_secs(1);
+/// The longest sleep between two checks for a jump of the clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often in a row a watch is found silent before it counts as deaf.
+/// The number of silent stall checks that must pass before the source suspects a stall.
 ///
-/// etcd can need minutes for one response, because it reads the previous value of each key by itself, and
-/// begins again for a new watch. So the number grows fourfold while the source gets no further.
+/// A slow watch looks like a stalled watch. etcd can need minutes for one response, because it reads the previous
+/// value of each key separately, and it starts over for a new watch. With a fixed limit, the source would reopen
+/// the watch forever. Each stall at the same cursor therefore quadruples the limit: 1, 4, 16, 64 checks.
 #[derive(Default)]
-pub(super) struct Patience {
-    /// Where the watch is.
+pub(super) struct StallBackoff {
+    /// The source's revision at the last silent check. Both counts start over when it changes.
     cursor: Revision,
-    /// The number of watches that were given up there.
-    given_up: u32,
-    /// How often the watch was found silent there.
+    /// The number of watches that were abandoned as stalled at this cursor.
+    stalls: u32,
+    /// The number of checks that found the current watch silent at this cursor.
     silences: u32,
 }
 
-impl Patience {
-    /// Notes that the watch was silent once more. Returns whether it may be deaf.
-    pub(super) fn ends(&mut self, cursor: Revision) -> bool {
+impl StallBackoff {
+    /// Counts a check that found the watch silent. Returns whether the limit is reached.
+    pub(super) fn note_silence(&mut self, cursor: Revision) -> bool {
         if self.cursor != cursor {
             *self = Self {
                 cursor,
@@ -42,106 +57,116 @@ impl Patience {
             };
         }
         self.silences = self.silences.saturating_add(1);
-        self.silences >= 4_u32.saturating_pow(self.given_up)
+        self.silences >= 4_u32.saturating_pow(self.stalls)
     }
 
-    /// The watch is given up.
-    pub(super) fn give_up(&mut self) {
-        self.given_up += 1;
+    /// Quadruples the limit, because the source abandons a stalled watch.
+    pub(super) fn note_stall(&mut self) {
+        self.stalls += 1;
     }
 
-    /// Another watch was opened.
-    pub(super) fn begin(&mut self) {
+    /// Gives a new watch the whole limit.
+    pub(super) fn note_new_watch(&mut self) {
         self.silences = 0;
     }
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Revision, Status>> + Send>>;
+type PendingProbe = Pin<Box<dyn Future<Output = Result<Revision, Status>> + Send>>;
 
-/// Where etcd was at a moment, by a linearizable read.
+/// The result of a probe: `revision` covers every change that etcd had committed before `at`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sighting {
-    pub(super) asked: Instant,
+pub(super) struct Observation {
+    pub(super) at: Instant,
     pub(super) revision: Revision,
 }
 
-/// The start of a request for etcd's revision.
+/// The start of a probe. A probe proves nothing about changes that etcd commits after its start.
 #[derive(Clone, Copy)]
-pub(super) struct Asked {
+pub(super) struct ProbeStart {
     pub(super) at: Instant,
+    /// The same moment as `at`, in the form that the sink takes as a proof.
     pub(super) noted: Freshness,
-    /// Whether the response also decides if the watch is deaf. That is due once per silence.
-    pub(super) is_comparison: bool,
+    /// Whether this probe is also a stall check.
+    pub(super) is_stall_check: bool,
 }
 
-/// Asks for etcd's revision, once per interval.
-pub(super) struct Sightings {
+/// Sends probes on schedule, one at a time.
+pub(super) struct Prober {
+    /// The time between two probes.
     interval: Duration,
+    /// The time between two stall checks.
     silence: Duration,
-    compared: Instant,
-    last: Asked,
-    /// Set while the last request is under way.
-    answer: Option<Answer>,
+    /// When the last stall check started.
+    last_check: Instant,
+    /// The start of the last probe.
+    last: ProbeStart,
+    /// The request of the last probe, until it completes.
+    pending: Option<PendingProbe>,
 }
 
-impl Sightings {
+impl Prober {
     pub(super) fn new(silence: Duration, stale_after: Option<Duration>) -> Self {
         let interval = stale_after.map_or(silence, |bound| bound / PROBES_PER_BOUND);
         let at = Instant::now();
         Self {
             interval: interval.max(MIN_INTERVAL).min(silence),
             silence,
-            compared: at,
-            last: Asked {
+            last_check: at,
+            last: ProbeStart {
                 at,
                 noted: Freshness::now(),
-                is_comparison: false,
+                is_stall_check: false,
             },
-            answer: None,
+            pending: None,
         }
     }
 
-    /// Waits for the next response. Cancel safe: a request that is under way continues with the next call.
+    /// Sends the next probe when it is due, and returns its start and its response.
+    ///
+    /// Cancel safe: the next call continues a pending probe.
     pub(super) async fn next(
         &mut self,
         connection: &Connection,
-    ) -> (Asked, Result<Revision, Status>) {
+    ) -> (ProbeStart, Result<Revision, Status>) {
         loop {
-            if let Some(answer) = &mut self.answer {
-                let answer = answer.await;
-                self.answer = None;
-                return (self.last, answer);
+            if let Some(pending) = &mut self.pending {
+                let response = pending.await;
+                self.pending = None;
+                return (self.last, response);
             }
             let now = Instant::now();
-            let due = (self.last.at + self.interval).min(self.compared + self.silence);
+            // A stall check starts on time even if `interval` does not divide `silence`.
+            let due = (self.last.at + self.interval).min(self.last_check + self.silence);
+            // `Instant` may stand still while the machine is suspended. If the wall clock has jumped ahead of it,
+            // the last proof may be hours old, so the next probe starts at once.
             if now < due && !self.last.noted.has_clock_jumped() {
-                sleep_until(due.min(now + CLOCK_CHECK).into()).await;
+                sleep_until(due.min(now + CLOCK_CHECK_INTERVAL).into()).await;
             } else {
-                self.ask(connection.clone(), now);
+                self.start_probe(connection.clone(), now);
             }
         }
     }
 
-    /// Abandons the request to a member that the source has left.
+    /// Drops the pending probe, because the source has left its member.
     pub(super) fn cancel(&mut self) {
-        self.answer = None;
+        self.pending = None;
     }
 
-    fn ask(&mut self, connection: Connection, at: Instant) {
-        let is_comparison = at - self.compared >= self.silence;
-        if is_comparison {
-            self.compared = at;
+    fn start_probe(&mut self, connection: Connection, at: Instant) {
+        let is_stall_check = at - self.last_check >= self.silence;
+        if is_stall_check {
+            self.last_check = at;
         }
-        self.last = Asked {
+        self.last = ProbeStart {
             at,
             noted: Freshness::now(),
-            is_comparison,
+            is_stall_check,
         };
-        // A member that does not answer is left as early as one whose watch is silent.
+        // The timeout is `silence`, so that the source leaves a frozen member as early as a stalled watch.
         let limit = self.silence.max(MIN_TIMEOUT);
         let in_time = timeout(limit, async move { connection.revision().await });
         let late = |_| Status::deadline_exceeded("the member does not say where it is");
-        self.answer = Some(Box::pin(async move { in_time.await.map_err(late)? }));
+        self.pending = Some(Box::pin(async move { in_time.await.map_err(late)? }));
     }
 }
 
@@ -150,18 +175,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_has_more_time_after_one_was_given_up_where_it_stands() {
-        let mut patience = Patience::default();
-        let silences = |patience: &mut Patience, cursor| {
-            let silences = (1..).find(|_| patience.ends(cursor));
-            patience.give_up();
-            patience.begin();
+    fn repeated_stalls_at_one_cursor_wait_longer() {
+        let mut backoff = StallBackoff::default();
+        let silences = |backoff: &mut StallBackoff, cursor| {
+            let silences = (1..).find(|_| backoff.note_silence(cursor));
+            backoff.note_stall();
+            backoff.note_new_watch();
             silences.unwrap()
         };
         assert_eq!(
-            [7; 4].map(|cursor| silences(&mut patience, cursor)),
+            [7; 4].map(|cursor| silences(&mut backoff, cursor)),
             [1, 4, 16, 64]
         );
-        assert_eq!(silences(&mut patience, 8), 1);
+        assert_eq!(silences(&mut backoff, 8), 1);
     }
 }

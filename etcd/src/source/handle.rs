@@ -1,4 +1,7 @@
 //! The handle of a source, and its status.
+//!
+//! The driver writes its state to [`Shared`], and each *handle* reads it from there. For example, when a member fails,
+//! the driver sets the state to `Away`, and [`SourceHandle::status_changed`] returns.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -116,9 +119,9 @@ impl SourceStatus {
 
 pub(super) struct Shared {
     pub(super) status: watch::Sender<SourceStatus>,
-    /// Whether the watch is open at a member that does not say where it is, and there is no fence.
-    pub(super) is_mute: watch::Sender<bool>,
-    /// The time in which such a watch sends what it has.
+    /// Whether the watch is open, but the member does not answer progress requests and there is no fence.
+    pub(super) lacks_progress: watch::Sender<bool>,
+    /// How long `sync` waits for such a watch before it fails.
     pub(super) silence: Duration,
     pub(super) source: Source,
     pub(super) reads: Arc<Reads>,
@@ -225,6 +228,7 @@ impl SourceHandle {
     /// ```
     pub async fn hub_changed(&mut self) -> Hub {
         self.shared.source.hub_after_async(&self.known).await;
+        // The wait also returns when the source ends. No new hub can follow then.
         if self.hub().epoch() == self.known.epoch() {
             pending::<()>().await;
         }
@@ -274,27 +278,31 @@ impl SourceHandle {
         let revision = self.shared.reads.revision().await;
         let wanted = revision.map_err(|status| SyncError::Etcd(Box::new(status)))?;
         if self.hub().epoch() != hub.epoch() || wanted < published {
-            // The revision is one of the new history. The old hub may have passed it, with other events.
+            // etcd's history was replaced: the hub is new, or etcd went back and the driver has not noticed yet.
+            // The old hub may have passed `wanted` with other events, so waiting for it would prove nothing.
             let reason = EndReason::SourceReset;
             return Err(SyncError::Hub(WaitError::Closed { wanted, reason }));
         }
         tokio::select! {
             biased;
             reached = hub.wait_for_async(wanted) => reached.map_err(SyncError::Hub)?,
-            () = self.is_mute() => return Err(SyncError::NoProgress { wanted }),
+            () = self.progress_timeout() => return Err(SyncError::NoProgress { wanted }),
         };
         Ok(wanted)
     }
 
-    /// Waits until the watch had time to send what it has, at a member that does not say where it is.
-    async fn is_mute(&self) {
-        let mut is_mute = self.shared.is_mute.subscribe();
+    /// Returns once the watch has lacked progress responses for a whole `silence`.
+    ///
+    /// If the wanted revision changed only keys outside the range, such a watch may not reach it for minutes. The
+    /// delay leaves time for events that are still on their way.
+    async fn progress_timeout(&self) {
+        let mut lacks_progress = self.shared.lacks_progress.subscribe();
         loop {
             // The sender lives as long as this handle.
-            let _ = is_mute.wait_for(|is_mute| *is_mute).await;
+            let _ = lacks_progress.wait_for(|lacks| *lacks).await;
             tokio::select! {
                 biased;
-                _ = is_mute.wait_for(|is_mute| !is_mute) => {}
+                _ = lacks_progress.wait_for(|lacks| !lacks) => {}
                 () = self.shared.reads.pause(self.shared.silence) => return,
             }
         }

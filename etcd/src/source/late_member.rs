@@ -1,12 +1,15 @@
-//! A member for tests, whose frames arrive for requests that the client has forgotten. A real member does that when
-//! it responds to cancelled requests after a long pause.
+//! A fake member for tests, which sends late responses.
+//!
+//! A response is *late* if the client has already forgotten its request. A real member sends such responses when it
+//! answers cancelled requests after a long pause. This member repeats old responses: for example, a request on HTTP/2
+//! stream 7 gets a response on the finished stream 3, and then its own.
 
 use std::io;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-/// More than h2 tolerates by default.
+/// Enough requests to cause more late responses than h2 tolerates by default.
 pub(crate) const CALLS: usize = 1_100;
 
 /// Serves one connection. Each request gets an empty response, and an earlier request gets its response again.
@@ -27,6 +30,7 @@ pub(crate) async fn serve(listener: TcpListener) -> io::Result<()> {
         let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
         socket.read_exact(&mut payload).await?;
         if kind == HEADERS {
+            // A client's streams have odd numbers, so this is two requests back. The first two have no such stream.
             let late = stream.checked_sub(4).map(response).unwrap_or_default();
             socket.write_all(&[late, response(stream)].concat()).await?;
         }

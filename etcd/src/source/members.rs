@@ -1,4 +1,8 @@
-//! The members of a cluster, in the order in which they are tried.
+//! The members of a cluster, and how the source connects to them.
+//!
+//! A *member* is one etcd server, and its *endpoint* is the URL that the user gave for it. The source shuffles the
+//! members once, so that many sources spread over the cluster, and moves to the next after each failure. For example,
+//! with the order B, A, C, it connects to A when B fails, and returns to B after C.
 
 use std::error::Error;
 use std::io;
@@ -31,13 +35,16 @@ const CONNECTION_WINDOW: u32 = i32::MAX as u32;
 
 /// The members, in the order in which they are tried.
 pub(super) struct Members {
+    /// Each member's name for messages, and its endpoint.
     endpoints: Vec<(String, Endpoint)>,
-    next: usize,
+    current: usize,
 }
 
-/// The URL of a member. Without a scheme it gets the one that fits, as for etcd's own clients.
+/// The URL of a member. An endpoint without a scheme gets `https` with TLS and `http` without, as in etcd's own
+/// clients.
 ///
-/// `http://` is refused beside certificates: passwords and values would be sent in plain text.
+/// Fails for a path, or for a scheme that does not match `has_tls`. With `http://` despite TLS, passwords and
+/// values would be sent in plain text.
 pub(crate) fn endpoint_url(endpoint: &str, has_tls: bool) -> Result<Uri, ConnectError> {
     let scheme = if has_tls { "https" } else { "http" };
     let url = match endpoint.contains("://") {
@@ -89,7 +96,8 @@ async fn open(
         let endpoint = endpoint.clone();
         async move {
             let channel = endpoint.connect_with_connector(ToAddress(address)).await?;
-            // A machine accepts connections for a frozen server. Any response will do, even a refusal.
+            // The kernel accepts connections even for a frozen server. If there are other addresses to try, this
+            // one must respond to a request. A refusal counts too: only a transport error has a `source`.
             if has_choice
                 && let mut client = MaintenanceClient::new(channel.clone())
                 && let Err(status) = client.status(StatusRequest {}).await
@@ -103,7 +111,7 @@ async fn open(
     connect_to_any(addresses, limit, attempt).await
 }
 
-/// The status for a failed connection. It names the first cause, because tonic only says "transport error".
+/// The status for a failed connection. It names the root cause, because tonic only says "transport error".
 fn unreachable(error: StdError) -> Status {
     let mut cause: &dyn Error = &*error;
     while let Some(earlier) = cause.source() {
@@ -124,7 +132,8 @@ impl Members {
                 .keep_alive_timeout(KEEPALIVE)
                 .keep_alive_while_idle(true)
                 .initial_connection_window_size(CONNECTION_WINDOW)
-                // h2 counts very late responses to cancelled reads as errors.
+                // After a long pause, a member responds to reads that were cancelled. h2 counts those responses as
+                // errors, and with a limit would close a working connection.
                 .http2_max_local_error_reset_streams(None);
             Ok((without_secrets(text), endpoint))
         };
@@ -137,26 +146,29 @@ impl Members {
             return Err(ConnectError::NoEndpoint);
         }
         fastrand::shuffle(&mut endpoints);
-        Ok(Self { endpoints, next: 0 })
+        Ok(Self {
+            endpoints,
+            current: 0,
+        })
     }
 
     pub(super) fn len(&self) -> usize {
         self.endpoints.len()
     }
 
-    /// The member to be used next.
+    /// The name of the current member, without secrets.
     pub(super) fn name(&self) -> &str {
-        &self.endpoints[self.next].0
+        &self.endpoints[self.current].0
     }
 
-    /// The number of the member after it.
-    fn following(&self) -> usize {
-        (self.next + 1) % self.endpoints.len()
+    /// The index of the member after the current member.
+    fn next_index(&self) -> usize {
+        (self.current + 1) % self.endpoints.len()
     }
 
-    /// Goes on to the next member.
+    /// Makes the next member the current member.
     pub(super) fn advance(&mut self) {
-        self.next = self.following();
+        self.current = self.next_index();
     }
 
     pub(super) async fn connect(
@@ -164,16 +176,16 @@ impl Members {
         options: &EtcdSource,
         range: &KeyRange,
     ) -> Result<Connection, Status> {
-        self.connect_to(self.next, options, range).await
+        self.connect_to(self.current, options, range).await
     }
 
-    /// Connects to another member than the one that is used, if there is one.
+    /// Opens a second connection, to the next member. With a single endpoint, that is the current member again.
     pub(super) async fn connect_to_other(
         &self,
         options: &EtcdSource,
         range: &KeyRange,
     ) -> Result<Connection, Status> {
-        self.connect_to(self.following(), options, range).await
+        self.connect_to(self.next_index(), options, range).await
     }
 
     async fn connect_to(

@@ -1,4 +1,7 @@
-//! A watch at a member of etcd, alone on its stream.
+//! A watch at a member of etcd, alone on its gRPC stream.
+//!
+//! The first request on the stream creates the watch. Each later request is a *progress request*, which asks etcd for an
+//! empty response with the revision that the watch has reached.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -22,7 +25,7 @@ pub(crate) struct OpenWatch {
 pub(crate) struct Requests(mpsc::Receiver<WatchRequest>);
 
 impl OpenWatch {
-    /// Opens a stream by `call`, with this request for a watch.
+    /// Opens a stream with `call`, and sends `create` as its first request.
     pub(crate) async fn open<F>(
         create: WatchCreateRequest,
         call: impl FnOnce(Request<Requests>) -> F,
@@ -31,7 +34,7 @@ impl OpenWatch {
         F: Future<Output = Result<Response<Streaming<WatchResponse>>, Status>>,
     {
         let (requests, receiver) = mpsc::channel(2);
-        // There is room: nothing was sent before.
+        // The channel is new, so it has capacity.
         let _ = requests.try_send(WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         });
@@ -59,7 +62,7 @@ impl OpenWatch {
 
     pub(crate) fn request_progress(&self) {
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-        // A full queue holds such a request already.
+        // If the queue is full, it already holds a progress request, and one is enough.
         let _ = self.requests.try_send(WatchRequest {
             request_union: Some(request),
         });

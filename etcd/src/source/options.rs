@@ -1,4 +1,4 @@
-//! What to watch, and where.
+//! The options of a source: which cluster and keys it watches, and how.
 
 use std::fmt;
 use std::io;
@@ -109,7 +109,8 @@ impl EtcdSource {
     /// ```
     pub fn range(self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         let (start, end) = (start.into(), end.into());
-        // On the wire an empty end means one key, and a zero byte no end.
+        // On the wire, an empty end means a single key, and a zero byte means no end. An empty range could turn
+        // into one of those, so it is dropped here, and `connect` fails with `NoRange`.
         let is_empty = end.is_empty() || end <= start;
         let mut source = self.within(KeyRange::from_wire(start, end));
         source.range = source.range.filter(|_| !is_empty);
@@ -460,7 +461,8 @@ impl EtcdSource {
     pub fn resume(mut self, cursor: Cursor, bookmarks: impl IntoIterator<Item = Bookmark>) -> Self {
         let (mut lowest, mut highest) = (cursor.position.revision, 0);
         for bookmark in bookmarks {
-            // The hub refuses those of other epochs.
+            // A bookmark of another epoch belongs to another history. The hub refuses it, so it must not move the
+            // start.
             if bookmark.epoch == cursor.epoch {
                 lowest = lowest.min(bookmark.revision);
                 highest = highest.max(bookmark.revision);

@@ -1,6 +1,18 @@
-//! The connection to etcd, as far as the machine has asked for it.
+//! The I/O of a source: its connection to etcd, its watch and its timers.
+//!
+//! The [`Machine`] decides what to do next, without any I/O. In each *step*, the *session* performs one [`Call`] of the
+//! machine, and hands it the result. For example, a new source connects, lists its keys, opens a watch, and then
+//! receives one response per step. After a failure, the session connects to the next member.
+//!
+//! - The *cursor* is the revision up to which the source has every change.
+//! - A *history* is etcd's sequence of revisions. Restoring a backup replaces it.
+//! - The *anchor* is the last published event. A resumed watch must repeat it, to show that the history is the same.
+//! - A *probe* reads etcd's revision, to [prove freshness](super::proofs) and to [detect a stalled watch](stall).
+//! - A *progress request* asks etcd which revision the watch has reached. It moves the cursor while the range is quiet.
+//! - The *fence* is a key in the range that the source writes if etcd cannot answer progress requests. The event of
+//!   that write moves the cursor instead.
 
-mod deaf;
+mod stall;
 
 use std::future::{pending, poll_fn};
 use std::mem;
@@ -18,7 +30,7 @@ use super::answers::{from_etcd, is_compacted, is_final, is_too_large};
 use super::audit::Audits;
 use super::connection::Connection;
 use super::error::ConnectError;
-use super::freshness::{Asked, Patience, Sighting, Sightings};
+use super::freshness::{Observation, ProbeStart, Prober, StallBackoff};
 use super::machine::{Call, Machine};
 use super::members::Members;
 use super::open_watch::OpenWatch;
@@ -30,20 +42,21 @@ use super::window::Window;
 use crate::keys::KeyRange;
 use crate::wire::etcdserverpb::WatchResponse;
 
-/// A watch that was live for this long starts the waits anew.
-const HEALTHY: Duration = Duration::from_secs(30);
-/// The time for the first event of a resumed watch. Then the source reads what the event would prove.
+/// A watch that stays live for longer than this resets the backoff between connections.
+const HEALTHY_AFTER: Duration = Duration::from_secs(30);
+/// How long a resumed watch may take to repeat the anchor. After that, the source checks the history with reads.
 const ANCHOR_TIMEOUT: Duration = Duration::from_secs(2);
-/// A member that has not answered a request for progress in this time drops them, as `etcd grpc-proxy` does.
+/// A progress request counts as unanswered after this time. `etcd grpc-proxy` never answers.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Progress is requested this often while a revision is waited for.
+/// The time between progress requests while a caller or a probe waits for a revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// And this often while the fence cannot be written.
+/// The delay after a failed write of the fence.
 const FENCE_RETRY: Duration = Duration::from_secs(2);
-/// And this often otherwise: where nothing changes in the range, a compaction would pass the cursor.
+/// The time between progress requests while nobody waits. Without them, the cursor of a quiet range would stand
+/// still, and a compaction would pass it.
 const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_mins(5);
-/// The bytes of responses whose previous values are read together.
-const GATHERED_BYTES: usize = 1024 * 1024;
+/// A batch of responses whose previous values are read together ends at this size.
+const BATCH_BYTES: usize = 1024 * 1024;
 
 pub(super) struct Session {
     pub(super) options: EtcdSource,
@@ -51,48 +64,52 @@ pub(super) struct Session {
     pub(super) members: Members,
     pub(super) machine: Machine,
     connection: Option<Connection>,
-    /// For reads of the source's users: the connection, while it is known that the cluster has the
-    /// history of the hub, and the values that are kept.
+    /// The connection for reads by the source's users. `None` until etcd is known to have the hub's history.
     connections: watch::Sender<Option<Connection>>,
+    /// The cached values for those reads, if the source caches values.
     values: watch::Sender<Option<Snapshot>>,
-    /// Where the list that the machine reads continues.
+    /// Where the current listing of the range continues.
     window: Window,
     watch: Option<OpenWatch>,
+    /// When the watch was opened.
     opened: tokio::time::Instant,
-    /// Whether a response of a watch was larger than a message. Only then does the source ask for fragments,
-    /// which cost etcd the square of their events.
+    /// Whether a response of a watch has exceeded `message_bytes`. Only then does the source ask etcd to split
+    /// responses into fragments, because etcd's cost for that is quadratic in the number of events.
     needs_fragments: bool,
     bulk: Bulk,
     /// Whether the source reads the previous values of this watch itself.
     reads_previous: bool,
-    /// Whether the last response has changed that choice. Silence does not: etcd may be preparing a large response.
+    /// Whether `reads_previous` must change, which takes a new watch. Only a response sets this flag: during
+    /// silence, etcd may be preparing a large response, and a new watch would discard that work.
     must_reopen: bool,
     /// The number of failures since the watch was healthy.
     pub(super) failures: u32,
+    /// When the watch became live. `None` after a failure, or after the history was replaced.
     pub(super) live_since: Option<Instant>,
     /// Whether the watch was live before.
     pub(super) was_live: bool,
-    sightings: Sightings,
-    /// The first sighting that the watch has not reached.
-    ahead: Option<Sighting>,
+    prober: Prober,
+    /// The revision that the [stall checks](stall) expect the watch to reach.
+    target: Option<Observation>,
     proofs: Proofs,
-    patience: Patience,
-    /// When the watch has sent something, and when etcd was seen.
-    heard: Instant,
-    seen: Instant,
-    /// When etcd had nothing that was not published.
+    stall_backoff: StallBackoff,
+    /// When the watch last sent a response.
+    last_response: Instant,
+    /// When the last stall check started.
+    last_check: Instant,
+    /// The last moment at which the source is known to have had every change of etcd.
     pub(super) fresh_as_of: Option<Instant>,
     /// The number of events received, and the bytes of their keys and values.
     pub(super) received: (u64, u64),
     audits: Option<Audits>,
     /// When progress may be requested again.
     next_request: tokio::time::Instant,
-    /// When progress was requested first, since the watch has sent something.
-    unanswered: Option<Instant>,
+    /// When the first progress request since the last response of the watch was sent.
+    unanswered_since: Option<Instant>,
     /// When progress was requested last.
-    requested: Option<Instant>,
-    /// When the keys may be compared with another member's again.
-    next_comparison: Instant,
+    last_request: Option<Instant>,
+    /// When a stall check may read another member's keys again.
+    next_survey: Instant,
 }
 
 /// The reason for which a step has failed.
@@ -108,15 +125,15 @@ impl From<Status> for StepError {
 }
 
 /// What ended the wait for a response.
-enum Waited<T> {
+enum Wakeup<T> {
     Received(Result<T, Status>),
-    /// A revision is waited for that the watch has not reached.
+    /// A progress request is due.
     Wanted,
     /// An audit has found a difference at this revision.
     Differs(Revision),
-    /// Where etcd was when it was asked.
-    Sighted(Asked, Result<Revision, Status>),
-    /// The first event of a resumed watch has not come.
+    /// A probe has returned etcd's revision, or has failed.
+    Probed(ProbeStart, Result<Revision, Status>),
+    /// A resumed watch has not repeated the anchor in time.
     AnchorLate,
 }
 
@@ -125,7 +142,7 @@ impl Session {
         Self {
             machine: Machine::new(options.config(), options.begin),
             audits: options.audit.map(Audits::every),
-            sightings: Sightings::new(options.silence, options.stale_after),
+            prober: Prober::new(options.silence, options.stale_after),
             options,
             range,
             members,
@@ -142,17 +159,17 @@ impl Session {
             failures: 0,
             live_since: None,
             was_live: false,
-            ahead: None,
+            target: None,
             proofs: Proofs::default(),
-            patience: Patience::default(),
-            heard: Instant::now(),
-            seen: Instant::now(),
+            stall_backoff: StallBackoff::default(),
+            last_response: Instant::now(),
+            last_check: Instant::now(),
             fresh_as_of: None,
             received: (0, 0),
             next_request: tokio::time::Instant::now(),
-            unanswered: None,
-            requested: None,
-            next_comparison: Instant::now(),
+            unanswered_since: None,
+            last_request: None,
+            next_survey: Instant::now(),
         }
     }
 
@@ -165,16 +182,17 @@ impl Session {
         )
     }
 
-    /// Whether the watch is open, and does not say where it is.
-    pub(super) fn is_mute(&self) -> bool {
+    /// Whether the watch is open, but only writes by others can move its cursor: the member does not answer
+    /// progress requests, and there is no fence.
+    pub(super) fn lacks_progress(&self) -> bool {
         let can_ask = |connection: &Connection| connection.abilities.answers_progress;
         let answers = self.connection.as_ref().is_some_and(can_ask) && !self.is_unanswered();
         self.machine.is_live() && self.options.fence.is_none() && !answers
     }
 
-    /// Whether the watch was asked where it is, and has sent nothing for a while.
+    /// Whether the watch has sent nothing for [`PROGRESS_TIMEOUT`] after a progress request.
     fn is_unanswered(&self) -> bool {
-        self.unanswered
+        self.unanswered_since
             .is_some_and(|asked| asked.elapsed() >= PROGRESS_TIMEOUT)
     }
 
@@ -195,7 +213,7 @@ impl Session {
         self.withhold_connection();
     }
 
-    /// Shows the values at the cursor to readers, once the hub is there.
+    /// Shares the cached values with readers, unless they contain changes that the hub does not have yet.
     pub(super) fn share_values(&self) {
         if self.machine.holds_changes() {
             return;
@@ -207,9 +225,11 @@ impl Session {
         }
     }
 
+    /// Starts the engine of a new hub at etcd's `revision`.
     pub(super) fn start_engine(&self, revision: Revision) -> Result<Publisher, BuildError> {
         let epoch = self.machine.epoch();
-        // Before any change an etcd is at revision 1. A watch from there misses nothing.
+        // A new etcd is at revision 1 before any change. Its hub starts at 0 and publishes an empty revision 1, so
+        // that a watch from revision 1 is not refused as compacted.
         let is_new = revision == 1;
         let builder = (self.options.builder)()
             .start_revision(if is_new { 0 } else { revision })
@@ -222,7 +242,9 @@ impl Session {
         Ok(publisher)
     }
 
-    /// Reads which keys there are, from the first member that answers. Returns the revision.
+    /// Lists the range before the first hub starts, and returns the revision at which that hub starts.
+    ///
+    /// Fails once each member has failed, or as soon as etcd refuses for good.
     pub(super) async fn read_keys(&mut self) -> Result<Revision, ConnectError> {
         let mut left = self.members.len();
         loop {
@@ -235,17 +257,23 @@ impl Session {
                     return Err(ConnectError::Failed { endpoint, status });
                 }
             }
-            // No hub has seen the history that it ends.
+            // If the history is replaced this early, there is no hub to reset.
             self.machine.divergence = None;
             if let Some(revision) = self.machine.start.take() {
-                // The hub begins with what was read here.
+                // The hub starts from this listing, so the connection has the hub's history.
                 self.share_connection();
                 return Ok(revision);
             }
         }
     }
 
-    /// Does the next thing that the machine asks for.
+    /// Performs the machine's next call, and hands it the result. `publisher` is `None` while there is no hub.
+    ///
+    /// - If the call needs a connection and there is none, the machine starts over by connecting.
+    /// - If etcd has compacted the revision of a read, the step succeeds. The member works, and the machine chooses
+    ///   another read.
+    /// - A new watch that starts far back may meet bulk writes, so its distance helps to decide who reads the
+    ///   [previous values](super::previous).
     pub(super) async fn step(
         &mut self,
         publisher: Option<&mut Publisher>,
@@ -292,8 +320,8 @@ impl Session {
                 let opened = connection.open(start, prev_kv, self.needs_fragments);
                 self.watch = Some(opened.await?);
                 self.opened = tokio::time::Instant::now();
-                self.unanswered = None;
-                self.patience.begin();
+                self.unanswered_since = None;
+                self.stall_backoff.note_new_watch();
                 self.machine.opened();
                 Ok(())
             }
@@ -311,11 +339,15 @@ impl Session {
         Ok(())
     }
 
+    /// Connects to the current member, and reads its version and etcd's revision.
+    ///
+    /// After a failure, it first waits for a random part of the backoff, so that many sources do not return
+    /// together.
     async fn connect(&mut self) -> Result<(), Status> {
         self.watch = None;
         self.connection = None;
-        self.sightings.cancel();
-        self.unanswered = None;
+        self.prober.cancel();
+        self.unanswered_since = None;
         if self.failures > 0 {
             let longest = self.options.backoff.delay(self.failures);
             sleep(longest.mul_f64(fastrand::f64())).await;
@@ -329,6 +361,7 @@ impl Session {
         Ok(())
     }
 
+    /// Waits for the next [`Wakeup`] of an open watch, and handles it.
     async fn receive(&mut self, publisher: Option<&mut Publisher>) -> Result<(), StepError> {
         let (Some(watch), Some(connection), Some(publisher)) =
             (&mut self.watch, &self.connection, publisher)
@@ -338,13 +371,14 @@ impl Session {
         };
         let (cursor, not_before) = (self.machine.cursor(), self.next_request);
         let can_ask = connection.abilities.answers_progress || self.options.fence.is_some();
-        // etcd ignores a progress request while the watch catches up, so a probe repeats it.
-        let is_probing = connection.abilities.answers_progress && self.proofs.needs_progress();
-        let pause = if is_probing {
+        // etcd ignores a progress request while the watch catches up, so a waiting probe repeats it.
+        let proof_waits = connection.abilities.answers_progress && self.proofs.needs_progress();
+        let pause = if proof_waits {
             PROGRESS_INTERVAL
         } else {
             IDLE_PROGRESS_INTERVAL
         };
+        // A request is due after `pause`, or at `not_before` if a caller waits for a later revision.
         let wanted = async {
             let wanted = poll_fn(|cx| publisher.poll_wanted(cx, cursor));
             match timeout_at(not_before + pause, wanted).await {
@@ -364,30 +398,32 @@ impl Session {
                 None => pending().await,
             }
         };
-        let waited = tokio::select! {
+        let wakeup = tokio::select! {
             biased;
-            // First, so that a watch that never pauses gets its proofs.
-            (asked, revision) = self.sightings.next(connection) => Waited::Sighted(asked, revision),
-            response = watch.receive() => Waited::Received(response),
+            // Probes come first, so that a watch that never pauses cannot starve them.
+            (probe, revision) = self.prober.next(connection) => Wakeup::Probed(probe, revision),
+            response = watch.receive() => Wakeup::Received(response),
             wanted = wanted, if can_ask => {
                 wanted.map_err(StepError::Engine)?;
-                Waited::Wanted
+                Wakeup::Wanted
             }
-            revision = difference => Waited::Differs(revision),
+            revision = difference => Wakeup::Differs(revision),
             () = sleep_until(self.opened + ANCHOR_TIMEOUT), if self.machine.awaits_anchor() => {
-                Waited::AnchorLate
+                Wakeup::AnchorLate
             }
         };
-        match waited {
-            Waited::Received(response) => self.take(response).await?,
-            Waited::Wanted => self.request_progress().await,
-            Waited::Differs(revision) => self.machine.differs(revision),
-            Waited::Sighted(asked, revision) => self.sighted(asked, revision).await?,
-            Waited::AnchorLate => self.machine.anchor_is_late(),
+        match wakeup {
+            Wakeup::Received(response) => self.handle_response(response).await?,
+            Wakeup::Wanted => self.request_progress().await,
+            Wakeup::Differs(revision) => self.machine.differs(revision),
+            Wakeup::Probed(probe, revision) => self.handle_probe(probe, revision).await?,
+            Wakeup::AnchorLate => self.machine.anchor_is_late(),
         }
         Ok(())
     }
 
+    /// Whether the source should read previous values itself, because etcd 3.4 sends them slowly during bulk
+    /// writes.
     fn should_read_previous(&self) -> bool {
         let prefers_batches = |connection: &Connection| connection.abilities.prefers_batches;
         self.options.asks_for_prev_values()
@@ -395,49 +431,57 @@ impl Session {
             && self.bulk.is_on()
     }
 
-    /// Takes a response of the watch.
-    async fn take(&mut self, first: Result<WatchResponse, Status>) -> Result<(), Status> {
+    /// Handles a response of the watch. If the source reads previous values itself, it adds them first.
+    async fn handle_response(
+        &mut self,
+        first: Result<WatchResponse, Status>,
+    ) -> Result<(), Status> {
         let (true, Some(watch), Some(connection)) =
             (self.reads_previous, &mut self.watch, &self.connection)
         else {
-            return self.take_complete(first);
+            return self.apply_response(first);
         };
         // Responses that have arrived share the round trips for their previous values.
         let (mut responses, mut bytes, mut next) = (Vec::new(), 0, Some(first));
         while let Some(Ok(response)) = next.take_if(|next| next.is_ok()) {
             bytes += response.encoded_len();
             responses.push(response);
-            if bytes < GATHERED_BYTES {
+            if bytes < BATCH_BYTES {
                 next = watch.try_receive().await;
             }
         }
+        // A full etcd refuses these reads, but serves watches. The next watch asks etcd for the values.
         if let Err(error) = connection.add_previous(&mut responses).await {
             self.bulk.note_failure();
             let reason = format!("previous values could not be read: {}", error.message());
             return Err(Status::unavailable(reason));
         }
         for response in responses.into_iter().map(Ok).chain(next) {
+            // If a response ends the watch, for example by a compaction, the rest of the batch is dropped.
             if self.machine.call() == Call::Receive {
-                self.take_complete(response)?;
+                self.apply_response(response)?;
             }
         }
         Ok(())
     }
 
-    fn take_complete(&mut self, response: Result<WatchResponse, Status>) -> Result<(), Status> {
-        self.heard = Instant::now();
-        // A periodic notification, long after a request, is no response to it.
+    /// Hands the machine a response that needs no further previous values.
+    fn apply_response(&mut self, response: Result<WatchResponse, Status>) -> Result<(), Status> {
+        self.last_response = Instant::now();
+        // etcd also sends progress periodically. Long after a request, that does not count as an answer.
         let was_asked = self
-            .requested
+            .last_request
             .is_some_and(|at| at.elapsed() < PROGRESS_TIMEOUT);
-        self.unanswered = None;
+        self.unanswered_since = None;
         let response = match response {
             Err(status) if is_too_large(&status) => {
+                // Even a fragment exceeds `message_bytes`, so the machine looks for the values to skip.
                 if mem::replace(&mut self.needs_fragments, true) {
                     self.watch = None;
                     self.machine.message_too_large();
                     return Ok(());
                 }
+                // This is the first oversized response. The source reconnects, and asks for fragments.
                 return Err(status);
             }
             response => response?,
@@ -454,17 +498,19 @@ impl Session {
         received.map_err(|reason| cancelled(&reason))
     }
 
-    /// Lets etcd tell this watch where it is, if it can.
+    /// Moves the cursor of a quiet watch, with a progress request or else by writing the fence.
     async fn request_progress(&mut self) {
         let mut interval = PROGRESS_INTERVAL;
         if let (Some(watch), Some(connection)) = (&self.watch, &mut self.connection) {
-            self.requested = Some(Instant::now());
-            let asked = *self.unanswered.get_or_insert_with(Instant::now);
+            self.last_request = Some(Instant::now());
+            let asked = *self.unanswered_since.get_or_insert_with(Instant::now);
             let answers = &mut connection.abilities.answers_progress;
+            // `etcd grpc-proxy` reports a version that answers, but drops the requests. After the timeout, this
+            // connection uses the fence. Without a fence, it can only keep asking.
             *answers &= self.options.fence.is_none() || asked.elapsed() < PROGRESS_TIMEOUT;
             match &self.options.fence {
                 _ if *answers => watch.request_progress(),
-                // The watch may be in order: the cluster may have no room, or no leader for a moment.
+                // A write fails if etcd is full or briefly has no leader. The watch may still work, so it stays.
                 Some(fence) => {
                     if let Err(error) = connection.put_fence(fence).await {
                         tracing::warn!(%error, "the fence was not written");
@@ -485,16 +531,17 @@ impl Session {
         self.proofs.report(sink, &self.options, answers_progress);
     }
 
-    /// Prepares for the next connection. Returns etcd's reason if there is no point in one.
+    /// Records a failure, and moves on to the next member. Returns etcd's reason if a retry cannot succeed.
     pub(super) fn failed(&mut self, status: &Status) -> Option<String> {
         let endpoint = self.members.name();
         tracing::warn!(endpoint, code = ?status.code(), error = status.message(), "etcd is away");
         let was_healthy = self
             .live_since
             .take()
-            .is_some_and(|since| since.elapsed() > HEALTHY);
+            .is_some_and(|since| since.elapsed() > HEALTHY_AFTER);
+        // A member that fails soon after each connection must not reset the backoff.
         self.failures = if was_healthy { 1 } else { self.failures + 1 };
-        self.ahead = None;
+        self.target = None;
         self.withhold_connection();
         self.members.advance();
         self.machine.broke();
