@@ -22,7 +22,8 @@ fn guide_shows_these_snippets() {
     let serve = include_str!("../support/snippets/serve.rs");
     assert!(guide.contains(serve) && include_str!("../../README.md").contains(serve));
     assert!(guide.contains(include_str!("../support/snippets/serve_with_tls.rs")));
-    assert!(guide.contains(include_str!("../support/snippets/cluster_key.rs")));
+    let reference = include_str!("../../docs/etcd/reference/api.md");
+    assert!(reference.contains(include_str!("../support/snippets/cluster_key.rs")));
 }
 
 mod plain {
