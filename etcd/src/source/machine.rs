@@ -9,7 +9,9 @@
 //! - A *probe* is the linearizable read that starts each connection.
 //! - A *history* is etcd's sequence of revisions. It *diverges* if it no longer matches the published changes,
 //!   usually because a backup was restored. A *reset* then ends the hub, and the machine starts over.
-//! - The *anchor* is the last published transaction. A resumed watch must repeat it.
+//! - The *anchor* is the last published transaction. A resumed watch must repeat it. The machine compares their hashes,
+//!   which are called [prints](super::prints).
+//! - An *epoch* names one history in the hub's bookmarks.
 //! - A *difference* is the set of changes between the cached keys and a new list.
 //!
 //! For example, the last event was at revision 7, and progress has moved the cursor to 9. After a reconnect, the
@@ -467,6 +469,7 @@ impl Machine {
         for event in events {
             let Some(kv) = &event.kv else { continue };
             let change = self.change(event, kv);
+            // After a reconnect, `Verifying` compares the newest keys with etcd's, so drop the key's earlier write.
             if let Some(recent) = &mut self.recent {
                 recent.forget(&kv.key, self.cache.last_change(&kv.key));
                 if change.value().is_some() {

@@ -100,6 +100,7 @@ pub fn record(source: &SourceHandle, name: &'static str) {
     let is_open = matches!(status.state, SourceState::Live { .. });
     let is_live = is_open && !source.source().status().is_behind();
     gauge!(LIVE, "source" => name).set(f64::from(u8::from(is_live)));
+    // A source on an old etcd gives no proof. Its age then counts from the last time that it was known to be current.
     let age = source.source().freshness().map(|proof| proof.age());
     if let Some(age) = age.or(status.fresh_as_of.map(|time| time.elapsed())) {
         gauge!(STALENESS, "source" => name).set(age.as_secs_f64());

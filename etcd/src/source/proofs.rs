@@ -1,4 +1,4 @@
-//! The proofs of freshness that the source reports to its sink.
+//! The proofs of freshness that the source reports to its [`Sink`], which owns the hub's publisher and status.
 //!
 //! A [probe](super::freshness) reads etcd's revision. It becomes a *proof* once the watch has reached that revision: the
 //! hub then lacks no change from before the probe started. The hub's *age* is the time since that start.
@@ -105,7 +105,8 @@ impl Proofs {
         if sees_every_revision || answers_progress && self.progress != Progress::Dropped {
             return Some(options.silence);
         }
-        // One stall check writes the fence, and the next only finds its target reached. A proof takes both.
+        // Without progress responses, only the fence's event moves the watch. One stall check writes the fence, and the
+        // next check sees that the watch has arrived. A proof therefore takes two checks.
         options
             .fence
             .as_ref()

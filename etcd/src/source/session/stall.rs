@@ -87,7 +87,9 @@ impl Session {
             let may_survey = !is_new_target && was_silent && self.next_survey <= Instant::now();
             // If a watch has stalled at this cursor before, etcd may only be slow. The backoff then waits for more
             // silent checks.
-            if !may_survey || !self.stall_backoff.note_silence(self.machine.cursor()) {
+            let is_survey_due =
+                may_survey && self.stall_backoff.note_silence(self.machine.cursor());
+            if !is_survey_due {
                 self.request_progress().await;
                 return Ok(());
             }
