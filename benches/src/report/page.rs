@@ -73,7 +73,7 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
     let hardware = machine.lines().next().unwrap_or_default();
     format!(
         "{}\n`make bench` measures these medians, on {hardware}\n\
-         *Direct* is a map of tokio channels, to which the writer sends by itself. *Broadcast* is tokio's, and *Arc* means that it shares its events.\n\
+         *Direct* is a map of tokio channels, to which the writer sends by itself. *Broadcast* is tokio's channel, and *bus* is a crate for broadcasts.\n\
          The *router* is d-engine's design: a task forwards events to a channel per watcher.\n\
          On a runtime that is never idle, [give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          [Benchmarks](docs/{FILE}) has more rows.\n",
