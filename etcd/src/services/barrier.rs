@@ -1,12 +1,21 @@
 //! The wait that makes a read on a node of a cluster linearizable.
 //!
-//! Each request owns its barrier, and drops it when it ends. No request can get the result of a barrier that began before
-//! it arrived, or wait behind one that is stuck.
+//! A *barrier* is one call of the user's function, which usually costs a round of Raft. A read needs a barrier that begins
+//! after the read has arrived. Only a few barriers run at once, and all reads that wait for a free slot share the next one.
+//!
+//! For example, 100 reads arrive together. The first four each begin a barrier. When one of those ends, the other 96 share
+//! the fifth. A barrier belongs to its reads: any of them polls it, and it is dropped with the last.
 
+use std::error::Error;
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::{Shared, WeakShared};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::codegen::{BoxFuture, StdError};
@@ -20,14 +29,35 @@ const TIMED_OUT: &str = "etcdserver: request timed out";
 const FAILED: &str =
     "kvwatch: this node cannot confirm that it is current: try again, or use another endpoint";
 
+/// The number of barriers that run at once. With more than one, a stuck barrier does not block later reads.
+const MAX_RUNNING: usize = 4;
+
+/// The wait for a free slot, and then the barrier.
+type Round = BoxFuture<(), Arc<dyn Error + Send + Sync>>;
+
 pub(crate) struct Barrier {
-    pub(super) begin: Box<dyn Fn() -> BoxFuture<(), StdError> + Send + Sync>,
-    pub(super) timeout: Duration,
+    begin: Box<dyn Fn() -> BoxFuture<(), StdError> + Send + Sync>,
+    timeout: Duration,
+    slots: Semaphore,
+    /// The round whose barrier has not begun, which new reads may still join.
+    next: Mutex<Option<WeakShared<Round>>>,
 }
 
 impl Barrier {
+    pub(super) fn new(
+        timeout: Duration,
+        begin: impl Fn() -> BoxFuture<(), StdError> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            begin: Box::new(begin),
+            timeout,
+            slots: Semaphore::new(MAX_RUNNING),
+            next: Mutex::new(None),
+        }
+    }
+
     /// Waits until the node has everything that was committed before this call.
-    pub(super) async fn wait(&self, leader: &Leader) -> Result<(), Status> {
+    pub(super) async fn wait(self: &Arc<Self>, leader: &Leader) -> Result<(), Status> {
         leader.require()?;
         // A caller in the same process may use another executor.
         if Handle::try_current().is_err() {
@@ -35,7 +65,7 @@ impl Barrier {
         }
         let outcome = tokio::select! {
             biased;
-            outcome = timeout(self.timeout, (self.begin)()) => outcome,
+            outcome = timeout(self.timeout, self.join_next()) => outcome,
             () = leader.until(false) => return Err(RequestError::NoLeader.into()),
         };
         match outcome {
@@ -43,6 +73,24 @@ impl Barrier {
             Ok(Err(error)) => Err(refuse(FAILED, error)),
             Err(elapsed) => Err(refuse(TIMED_OUT, elapsed)),
         }
+    }
+
+    /// Returns a round whose barrier begins after this call.
+    fn join_next(self: &Arc<Self>) -> Shared<Round> {
+        let mut next = self.next.lock();
+        if let Some(round) = next.as_ref().and_then(WeakShared::upgrade) {
+            return round;
+        }
+        let barrier = Arc::clone(self);
+        let round: Round = Box::pin(async move {
+            let _slot = barrier.slots.acquire().await;
+            // Close the round before its barrier begins. A read that joined later could miss a commit.
+            *barrier.next.lock() = None;
+            (barrier.begin)().await.map_err(Arc::from)
+        });
+        let round = round.shared();
+        *next = round.downgrade();
+        round
     }
 }
 

@@ -204,7 +204,7 @@ impl<S: Store> EtcdBuilder<S> {
     /// The future of `barrier` must resolve once this node has applied and published everything that the cluster committed
     /// before the call. With Raft, ask the leader for its read index, and wait until the hub has reached it.
     ///
-    /// | request | calls `barrier` |
+    /// | request | waits for a barrier |
     /// | --- | --- |
     /// | `Range`, `RangeStream` | once, unless it is `serializable` |
     /// | a transaction that only reads | once, unless it has ranges, and all are `serializable` |
@@ -217,7 +217,8 @@ impl<S: Store> EtcdBuilder<S> {
     /// [loses its leader](Etcd::set_has_leader). The future's error goes to the log. Choose a timeout that leaves clients time to
     /// try another node: `etcdctl` gives up after 5 s.
     ///
-    /// Concurrent requests call `barrier` concurrently. Its future is dropped when the request ends, so it must be cancel safe.
+    /// Up to four barriers run at once. Further requests wait, and share the next one, so under load `timeout` must cover two
+    /// barriers in a row. The future is dropped when its last request ends, so it must be cancel safe.
     ///
     /// ```
     /// use std::time::Duration;
@@ -243,10 +244,7 @@ impl<S: Store> EtcdBuilder<S> {
     where
         F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send + 'static,
     {
-        self.barrier = Some(Barrier {
-            begin: Box::new(move || Box::pin(barrier())),
-            timeout,
-        });
+        self.barrier = Some(Barrier::new(timeout, move || Box::pin(barrier())));
         self
     }
 

@@ -3,8 +3,11 @@
 use std::io;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, join_all};
+use futures::{FutureExt as _, poll};
 use kvwatch::mirror::Snapshot;
 use kvwatch::{Builder, Change, Mirror, Selector};
+use kvwatch_etcd::wire::etcdserverpb::kv_server::Kv as _;
 use kvwatch_etcd::wire::etcdserverpb::request_op::Request;
 use kvwatch_etcd::wire::etcdserverpb::{
     AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse,
@@ -222,4 +225,114 @@ async fn late_barrier_is_unavailable() {
     let refusal = spawn_read(&node).await.unwrap().unwrap_err();
     assert_eq!(refusal.code(), Code::Unavailable);
     assert_eq!(refusal.message(), "etcdserver: request timed out");
+}
+
+type Read = BoxFuture<'static, Result<Response<RangeResponse>, Status>>;
+
+/// Starts a read without a connection, so that it has arrived when this returns.
+async fn arrive(node: &Node) -> Read {
+    let etcd = node.etcd.clone();
+    let read = async move { etcd.range(tonic::Request::new(range(false))).await };
+    let mut read = tokio::task::unconstrained(read).boxed();
+    assert!(poll!(&mut read).is_pending());
+    read
+}
+
+/// Starts reads until one has to wait. Returns the others, each with its barrier.
+async fn fill_slots(node: &Node, barriers: &Barriers) -> Vec<(Read, oneshot::Sender<()>)> {
+    let mut running = Vec::new();
+    loop {
+        let read = arrive(node).await;
+        let Ok(barrier) = barriers.0.try_recv() else {
+            return running;
+        };
+        running.push((read, barrier));
+        assert!(running.len() < 10, "each read begins a barrier");
+    }
+}
+
+#[tokio::test]
+async fn waiting_reads_share_one_barrier() {
+    let (node, barriers) = start(HANG, None).await;
+    let mut reads = Vec::new();
+    for _ in 0..100 {
+        reads.push(arrive(&node).await);
+    }
+    let all = async { assert!(join_all(reads).await.iter().all(Result::is_ok)) };
+    assert_eq!(barriers.count(all).await, 5);
+}
+
+#[tokio::test]
+async fn read_uses_no_earlier_barrier() {
+    let (mut node, barriers) = start(HANG, None).await;
+    let mut running = fill_slots(&node, &barriers).await;
+    let mut early = arrive(&node).await;
+    running.pop();
+    assert!(poll!(&mut early).is_pending());
+    let shared = barriers.next().await;
+
+    let mut late = arrive(&node).await;
+    shared.send(()).unwrap();
+    early.await.unwrap();
+    assert!(poll!(&mut late).is_pending());
+    node.publisher.publish(Change::put("k", "new")).unwrap();
+    barriers.next().await.send(()).unwrap();
+    assert_eq!(late.await.unwrap().get_ref().kvs[0].value, "new");
+}
+
+#[tokio::test]
+async fn reads_pass_while_a_slot_is_free() {
+    let (node, barriers) = start(HANG, None).await;
+    let mut stuck = fill_slots(&node, &barriers).await;
+    stuck.pop();
+    let reads = join_all((0..20).map(|_| spawn_read(&node)));
+    let all = async { assert!(reads.await.into_iter().all(|read| read.unwrap().is_ok())) };
+    barriers.count(all).await;
+}
+
+#[tokio::test]
+async fn barrier_lives_as_long_as_a_reader() {
+    let (node, barriers) = start(HANG, None).await;
+    let mut running = fill_slots(&node, &barriers).await;
+    for is_abandoned in [false, true] {
+        let mut starter = arrive(&node).await;
+        let other = arrive(&node).await;
+        running.pop();
+        assert!(poll!(&mut starter).is_pending());
+        let shared = barriers.next().await;
+        drop(starter);
+        assert!(!shared.is_closed());
+        if is_abandoned {
+            drop(other);
+            assert!(shared.is_closed());
+        } else {
+            shared.send(()).unwrap();
+            other.await.unwrap();
+            running.extend(fill_slots(&node, &barriers).await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn wait_for_a_slot_has_the_timeout() {
+    let limit = Duration::from_secs(3600);
+    let (node, barriers) = start(limit, None).await;
+    let _stuck = fill_slots(&node, &barriers).await;
+    let clock = kvwatch_tests::etcd::PausedClock::new();
+    let waiting = arrive(&node).await;
+    clock.advance(limit + Duration::from_secs(1)).await;
+    let refusal = timeout(Duration::ZERO, waiting).await.unwrap().unwrap_err();
+    assert_eq!(refusal.message(), "etcdserver: request timed out");
+}
+
+#[tokio::test]
+async fn lost_leader_ends_the_wait_for_a_slot() {
+    let (node, barriers) = start(Duration::MAX, None).await;
+    let _stuck = fill_slots(&node, &barriers).await;
+    let waiting = arrive(&node).await;
+    node.etcd.set_has_leader(false);
+    assert_eq!(
+        waiting.await.unwrap_err().message(),
+        "etcdserver: no leader"
+    );
 }
