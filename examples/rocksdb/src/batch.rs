@@ -105,14 +105,19 @@ impl<'a> Batch<'a> {
             Some(value) => self.writes.put(key, value),
             None => self.writes.delete(key),
         }
-        if !record.keeps_prev_values() {
+        let written = self.written.insert(key, value);
+        if value.is_some() && !record.keeps_prev_values() {
             return Ok(record.push(key, value, PrevValue::Unavailable)?);
         }
-        let old = match self.written.insert(key, value) {
+        let old = match written {
             Some(old) => old.map(<[u8]>::to_vec),
             None if self.deleted.iter().any(|range| range.contains(&key)) => None,
             None => self.rocks.0.get(key).map_err(CommitError::Database)?,
         };
+        // As in etcd, a delete of a missing key is no event.
+        if value.is_none() && old.is_none() {
+            return Ok(());
+        }
         let prev = old.as_deref().map_or(PrevValue::Absent, PrevValue::Value);
         Ok(record.push(key, value, prev)?)
     }

@@ -1,4 +1,4 @@
-//! Range deletes, which the suite of all sources does not make.
+//! Range deletes and deletes of missing keys, which the suite of all sources does not make.
 
 use kvwatch::{Change, PrevValue, RecvError, WatchOptions};
 use kvwatch_log::Options;
@@ -23,4 +23,21 @@ fn range_delete_concerns_only_its_watchers() {
     let expected = Change::put("c", "2").with_prev_value(PrevValue::Value("1".into()));
     assert_eq!(outside.recv().unwrap().to_change(), expected);
     assert_eq!(store.0.database().read_all().unwrap().1.len(), 2);
+}
+
+#[test]
+fn delete_of_a_missing_key_is_no_event() {
+    for keeps_prev_values in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options::new().replicated(7).prev_values(keeps_prev_values);
+        let (store, hub) = Store::open(directory.path(), options).unwrap();
+        let mut watcher = hub.watch("k").unwrap();
+        let put = || vec![Command::Change(Change::put("k", "v"))];
+        let delete = || vec![Command::Change(Change::delete("k"))];
+        let chunk = [(1, delete()), (2, put()), (3, delete()), (4, delete())];
+        store.apply(&chunk).unwrap();
+        assert_eq!(hub.revision(), 4);
+        let revisions = watcher.try_iter().map(|event| event.unwrap().revision());
+        assert_eq!(Vec::from_iter(revisions), [2, 3]);
+    }
 }
