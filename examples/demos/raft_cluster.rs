@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod grpc;
 pub mod log;
 pub mod network;
+pub mod servers;
 pub mod state_machine;
 
 use std::io::Write;
@@ -24,7 +25,7 @@ use tokio::runtime::Runtime;
 
 use crate::AnyError;
 use cluster::{Cluster, Node};
-use grpc::Servers;
+use servers::Servers;
 
 const NODES: u64 = 3;
 /// The identity of the cluster's history, equal on every node: bookmarks are valid on all of them.

@@ -252,3 +252,71 @@ async fn stop_waits_for_a_slow_watcher() {
     assert_eq!(received, written.cast_signed());
     stopping.await.unwrap().unwrap();
 }
+
+fn from_now_on(key: &'static str) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key: key.into(),
+        ..WatchCreateRequest::default()
+    }
+}
+
+/// Restarts a follower that has missed a write and is still cut off. Returns it, and the missed revision.
+async fn restart_behind(served: &mut Served) -> (u64, Revision) {
+    let follower = served.cluster.leader().await % 3 + 1;
+    served.cluster.network.cut_off(follower);
+    let missed = served.put("k").await;
+    let Served { cluster, servers } = served;
+    servers.restart(cluster, follower).await.unwrap();
+    (follower, missed)
+}
+
+#[tokio::test]
+async fn restarted_node_serves_once_it_has_caught_up() {
+    let mut served = Served::start().await;
+    let (follower, missed) = restart_behind(&mut served).await;
+    let address = served.address(follower);
+    let watching = async {
+        let client = Client::connect(&address).await;
+        let mut stream = client.watch_with(from_now_on("k")).await.unwrap();
+        stream.next().await.unwrap().header.unwrap().revision
+    };
+    let mending = async {
+        // These writes leave a node that serves too early the time to respond.
+        for _ in 0..50 {
+            served.put("other").await;
+        }
+        served.cluster.network.mend(follower);
+    };
+    let (start, ()) = tokio::join!(watching, mending);
+    assert!(start >= missed.cast_signed(), "{start} is before {missed}");
+
+    // A later watch needs no leader.
+    served.cluster.network.cut_off(follower);
+    let client = Client::connect(&address).await;
+    let mut stream = client.watch_with(from_now_on("k")).await.unwrap();
+    assert!(stream.next().await.unwrap().created);
+    served.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn node_stops_before_it_has_caught_up() {
+    let mut served = Served::start().await;
+    restart_behind(&mut served).await;
+    let stopping = served.servers.stop(served.cluster);
+    timeout(HANG, stopping).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn delete_of_a_missing_key_is_no_event() {
+    let served = Served::start().await;
+    let hub = served.cluster.node(1).hub.clone();
+    let mut watcher = hub.watch("missing").unwrap();
+    let delete = vec![Change::delete("missing")];
+    let index = served.cluster.write(delete).await.unwrap();
+    timeout(HANG, hub.wait_for_async(index))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(watcher.try_recv(), Err(kvwatch::TryRecvError::Empty));
+    served.cluster.stop().await.unwrap();
+}

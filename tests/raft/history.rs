@@ -41,12 +41,13 @@ impl History {
                 EntryPayload::Normal(changes) => changes.clone(),
                 _ => Vec::new(),
             };
-            let changes = changes.into_iter().map(|change| {
+            let changes = changes.into_iter().filter_map(|change| {
                 let old = match change.value() {
                     Some(value) => state.insert(change.key().clone(), value.clone()),
                     None => state.remove(change.key()),
                 };
-                with_prev(change, old)
+                let is_event = change.value().is_some() || old.is_some();
+                is_event.then(|| with_prev(change, old))
             });
             transactions.push((index, changes.collect()));
             states.push(state.clone());

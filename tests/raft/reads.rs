@@ -184,6 +184,7 @@ async fn serializable_reads_are_not_linearizable() {
 #[tokio::test]
 async fn read_index_covers_commits_that_a_restart_forgot() {
     let mut served = Served::start().await;
+    served.cluster.network.set_delay(Duration::ZERO);
     let mut written = 0;
     for _ in 0..1500 {
         written = served.put("k").await;
@@ -207,5 +208,29 @@ async fn read_index_covers_commits_that_a_restart_forgot() {
             .await;
     }
     assert!(index.unwrap() >= written);
+    served.cluster.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_readers_see_the_last_write() {
+    let served = Served::start().await;
+    let follower = served.cluster.leader().await % 3 + 1;
+    let client = Client::connect(&served.address(follower)).await;
+    for key in ["a", "b", "c"] {
+        served.put(key).await;
+        let request = RangeRequest {
+            key: key.into(),
+            ..RangeRequest::default()
+        };
+        // A busy machine may cause an election, which refuses reads.
+        let read = async || match client.kv().range(request.clone()).await {
+            Ok(response) => {
+                assert_eq!(response.get_ref().kvs.len(), 1, "the read is stale");
+                true
+            }
+            Err(_) => false,
+        };
+        join_all((0..100).map(|_| until("a read is served", read))).await;
+    }
     served.cluster.stop().await.unwrap();
 }

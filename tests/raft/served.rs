@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvwatch::{Builder, Change, Revision};
 use kvwatch_examples::raft_cluster::cluster::Cluster;
-use kvwatch_examples::raft_cluster::grpc::Servers;
+use kvwatch_examples::raft_cluster::servers::Servers;
 use kvwatch_tests::HANG;
 use kvwatch_tests::etcd::Etcdctl;
 use openraft::{ChangeMembers, Config};
@@ -23,6 +23,7 @@ impl Served {
 
     pub(crate) async fn with(config: Config, engine: fn() -> Builder) -> Self {
         let cluster = Cluster::start(3, config, engine).await.unwrap();
+        cluster.network.set_delay(Duration::from_millis(1));
         let servers = Servers::start(&cluster).unwrap();
         let served = Self { cluster, servers };
         let written = served.put("start").await;

@@ -1,18 +1,15 @@
 //! etcd's API on each node, for clients in any language.
 
-use std::collections::BTreeMap;
 use std::future::pending;
-use std::net::TcpListener;
 use std::time::Duration;
 
-use kvwatch::{Hub, Mirror, Selector};
+use kvwatch::{Hub, Mirror};
 use kvwatch_etcd::wire::etcdserverpb::Member;
 use kvwatch_etcd::{Etcd, HubStore, Identity};
 use openraft::{Raft, RaftMetrics};
-use tokio::task::JoinHandle;
+use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::Cluster;
 use super::network::Network;
 use super::state_machine::TypeConfig;
 use crate::AnyError;
@@ -25,22 +22,36 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves one node until its state machine ends. The mirror has all of its keys.
-async fn serve(
+pub(super) async fn serve(
     raft: Raft<TypeConfig>,
     network: Network,
     mirror: Mirror,
-    listener: tokio::net::TcpListener,
+    listener: TcpListener,
 ) -> Result<(), AnyError> {
     let hub = mirror.hub();
-    // Clients cannot resume a watch at revision 0. If the hub ends first, `serve_on` returns at once, and reports a failure.
-    _ = hub.wait_for_async(1).await;
     let mut identity = Identity::default();
     identity.member_id = raft.metrics().borrow().id;
     let barrier = {
         let raft = raft.clone();
         let network = network.clone();
+        let hub = hub.clone();
         move || catch_up(raft.clone(), network.clone(), hub.clone())
     };
+    // As in etcd, a node serves once it has caught up. Otherwise a watch "from now on" would get old entries.
+    let caught_up = async {
+        // A barrier can hang if its leader is replaced. Each retry has more time, so that a slow node gets through.
+        let mut limit = READ_TIMEOUT;
+        while timeout(limit, barrier()).await.is_err() {
+            limit *= 2;
+        }
+        // Clients cannot resume a watch at revision 0, which a new cluster may still be at.
+        _ = hub.wait_for_async(1).await;
+    };
+    // If the hub ends first, `serve_on` returns at once, and reports a failure.
+    tokio::select! {
+        () = caught_up => {}
+        _ = hub.ended() => {}
+    }
     let etcd = Etcd::for_mirror(mirror)
         .identity(identity)
         .progress_interval(PROGRESS_INTERVAL)
@@ -131,92 +142,4 @@ fn is_in_contact(metrics: &RaftMetrics<u64, ()>, election_timeout: Duration) -> 
         return silence.is_some_and(|silence| silence < election_timeout);
     }
     metrics.current_leader.is_some()
-}
-
-/// The servers of a cluster.
-#[derive(Debug)]
-pub struct Servers {
-    /// They stay open, so that a node keeps its port across a restart.
-    listeners: BTreeMap<u64, TcpListener>,
-    tasks: BTreeMap<u64, JoinHandle<Result<(), AnyError>>>,
-}
-
-impl Servers {
-    /// Serves each node on a free port.
-    ///
-    /// # Errors
-    /// If it cannot listen.
-    pub fn start(cluster: &Cluster) -> Result<Self, AnyError> {
-        let mut servers = Self {
-            listeners: BTreeMap::new(),
-            tasks: BTreeMap::new(),
-        };
-        for (id, _) in cluster.nodes() {
-            servers.listen(cluster, id)?;
-        }
-        for (id, _) in cluster.nodes() {
-            servers.spawn(cluster, id)?;
-        }
-        Ok(servers)
-    }
-
-    /// Starts a further node and its server. It joins when the leader adds it.
-    ///
-    /// # Errors
-    /// If either cannot be started.
-    pub async fn add(&mut self, cluster: &mut Cluster, id: u64) -> Result<(), AnyError> {
-        cluster.start_empty_node(id).await?;
-        self.listen(cluster, id)?;
-        self.spawn(cluster, id)
-    }
-
-    fn listen(&mut self, cluster: &Cluster, id: u64) -> Result<(), AnyError> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        listener.set_nonblocking(true)?;
-        let url = format!("http://{}", listener.local_addr()?);
-        cluster.network.set_client_url(id, url);
-        self.listeners.insert(id, listener);
-        Ok(())
-    }
-
-    fn spawn(&mut self, cluster: &Cluster, id: u64) -> Result<(), AnyError> {
-        let node = cluster.node(id);
-        let listener = self.listeners[&id].try_clone()?.try_into()?;
-        let mirror = node.mirror(Selector::all())?;
-        let serving = serve(node.raft.clone(), cluster.network.clone(), mirror, listener);
-        self.tasks.insert(id, tokio::spawn(serving));
-        Ok(())
-    }
-
-    /// The addresses, as `etcdctl --endpoints` takes them.
-    #[must_use]
-    pub fn endpoints(&self) -> String {
-        let addresses = self.listeners.values().flat_map(TcpListener::local_addr);
-        Vec::from_iter(addresses.map(|address| address.to_string())).join(",")
-    }
-
-    /// Stops all nodes, and waits until their clients have read their last events, or the grace period is over.
-    ///
-    /// # Errors
-    /// If a node or a server has failed.
-    pub async fn stop(self, cluster: Cluster) -> Result<(), AnyError> {
-        drop(self.listeners);
-        cluster.stop().await?;
-        for task in self.tasks.into_values() {
-            task.await??;
-        }
-        Ok(())
-    }
-
-    /// Restarts a node and its server.
-    ///
-    /// # Errors
-    /// If either has failed.
-    pub async fn restart(&mut self, cluster: &mut Cluster, id: u64) -> Result<(), AnyError> {
-        cluster.restart(id).await?;
-        if let Some(task) = self.tasks.remove(&id) {
-            task.await??;
-        }
-        self.spawn(cluster, id)
-    }
 }

@@ -1,4 +1,4 @@
-//! A network within the process. Its links can be cut.
+//! A network within the process. Its links can be cut or slowed down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -36,6 +36,7 @@ struct Links {
     nodes: BTreeMap<u64, Raft<TypeConfig>>,
     cut_off: BTreeSet<u64>,
     client_urls: BTreeMap<u64, String>,
+    delay: Duration,
 }
 
 impl Network {
@@ -57,6 +58,11 @@ impl Network {
     /// Mends every link of this node.
     pub fn mend(&self, id: u64) {
         self.links.lock().cut_off.remove(&id);
+    }
+
+    /// Delays each call between two nodes, as a real network does.
+    pub fn set_delay(&self, delay: Duration) {
+        self.links.lock().delay = delay;
     }
 
     /// Whether the links of this node are cut.
@@ -82,7 +88,7 @@ impl Network {
     /// If the link is cut, or no majority confirms that this node still leads.
     pub async fn read_index(&self, from: u64, leader: u64) -> Result<Revision, AnyError> {
         let link = Port::new(self, from).new_client(leader, &()).await;
-        let index = read_index(&link.target()?).await;
+        let index = read_index(&link.call().await?).await;
         link.target()?;
         index
     }
@@ -144,6 +150,15 @@ impl Link {
             .ok_or_else(|| Unreachable::new(&io::Error::from(io::ErrorKind::NotConnected)))
     }
 
+    /// Carries a request to the node at the other end.
+    async fn call(&self) -> Result<Raft<TypeConfig>, Unreachable> {
+        let delay = self.network.links.lock().delay;
+        if self.from != self.to && !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        self.target()
+    }
+
     /// Brings an answer back, unless the link has been cut since the call.
     #[expect(clippy::result_large_err, reason = "the error is openraft's")]
     fn answer<T, E: Error>(&self, answer: Result<T, E>) -> Result<T, RPCError<u64, (), E>> {
@@ -158,7 +173,7 @@ impl RaftNetwork<TypeConfig> for Link {
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, (), RaftError<u64>>> {
-        let answer = self.target()?.append_entries(request).await;
+        let answer = self.call().await?.append_entries(request).await;
         self.answer(answer)
     }
 
@@ -167,7 +182,7 @@ impl RaftNetwork<TypeConfig> for Link {
         request: VoteRequest<u64>,
         _: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, (), RaftError<u64>>> {
-        let answer = self.target()?.vote(request).await;
+        let answer = self.call().await?.vote(request).await;
         self.answer(answer)
     }
 
@@ -178,7 +193,11 @@ impl RaftNetwork<TypeConfig> for Link {
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let answer = self.target()?.install_full_snapshot(vote, snapshot).await;
+        let answer = self
+            .call()
+            .await?
+            .install_full_snapshot(vote, snapshot)
+            .await;
         self.target()?;
         answer.map_err(|error| RemoteError::new(self.to, error).into())
     }

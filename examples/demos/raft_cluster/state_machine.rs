@@ -53,17 +53,18 @@ impl State {
             }
             EntryPayload::Normal(changes) => {
                 let changes = changes.into_iter();
-                changes.map(|change| self.change(change)).collect()
+                changes.filter_map(|change| self.change(change)).collect()
             }
         }
     }
 
-    fn change(&mut self, change: Change) -> Change {
+    /// Returns `None` for a delete of a missing key. As in etcd, that is no event.
+    fn change(&mut self, change: Change) -> Option<Change> {
         let old = match change.value() {
             Some(value) => self.data.insert(change.key().clone(), value.clone()),
-            None => self.data.remove(change.key()),
+            None => Some(self.data.remove(change.key())?),
         };
-        change.with_prev_value(old.map_or(PrevValue::Absent, PrevValue::Value))
+        Some(change.with_prev_value(old.map_or(PrevValue::Absent, PrevValue::Value)))
     }
 
     /// The changes that turn this state into `new`.
