@@ -178,6 +178,25 @@ class ColumnsTest(SlotTest):
         self.assertIn("`body:=body`", self.refusal("--columns=events=body"))
         self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "ada"}])
 
+    def test_new_column_gets_no_value_of_its_namesake(self):
+        for nth, (columns, value) in enumerate([("secret:=", {}), ("secret:=secret", {"secret": "hidden"})]):
+            self.execute(f"INSERT INTO events(id, secret) VALUES({nth}, 'hidden')")
+            self.execute(f"ALTER TABLE events RENAME secret TO old{nth}; ALTER TABLE events ADD secret text")
+            self.execute(f"INSERT INTO events(id, secret) VALUES({nth + 10}, 'new')")
+            self.assertIn("must stay hidden", self.refusal("--columns=events=secret"))
+            self.assertEqual(self.rows(columns), [{"id": nth, **value}, {"id": nth + 10, "secret": "new"}])
+
+    def test_backfill_before_the_rename_shows_no_secret(self):
+        """The advice of postgres-slots.md: commit the backfill, catch up, and rename later."""
+        self.execute("ALTER TABLE events ADD masked text; GRANT SELECT(masked) ON events TO reader")
+        self.after_insert("UPDATE events SET masked = 'x'")
+        lines = self.drain(url=self.reader)
+        self.execute("ALTER TABLE events DROP secret; ALTER TABLE events RENAME masked TO secret")
+        self.execute("UPDATE events SET body = 'bob'")
+        lines += self.drain(url=self.reader)
+        self.assertNotIn("hidden", str(lines))
+        self.assertEqual(lines[-1]["row"], {"id": 1, "body": "bob", "secret": "x"})
+
     def test_chosen_columns_may_swap_names(self):
         self.after_insert("ALTER TABLE events RENAME body TO x; ALTER TABLE events RENAME secret TO body; ALTER TABLE events RENAME x TO secret")
         self.assertEqual(self.rows("body,secret"), [{"id": 1, "body": "ada", "secret": "hidden"}])

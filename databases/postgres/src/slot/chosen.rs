@@ -1,7 +1,15 @@
-//! The columns that the user has chosen, and their places in a change from before or after a migration.
+//! The columns of `--columns`, and their places in a change from before or after a migration.
 //!
-//! A change that lacks the name of a chosen column passes only if the caller or the catalog tells why. A drop and an add
-//! may be a rename, and a guess would confirm the change without its value.
+//! A change in the stream has only the names that its columns had when it was committed.
+//!
+//! - A *chosen column* is one of today's columns that the user has named.
+//! - Its *namesake* is the change's column of the same name, which may be another column.
+//! - Its *pair* is the change's column that [certainly is](Identity) the chosen one, whatever its name.
+//! - A *former name* is the user's word that the column had this name: `NEW:=OLD`. `NEW:=` says that the column is new.
+//!
+//! For example, a change has `id, body`. Then `body` is renamed to `text`, and the user chooses `text`. The change has no
+//! namesake, but `body` is its pair, so its value passes as `text`. After a drop and an add, there is no pair either. That may
+//! still be a rename, and a guess would confirm the change without its value, so the consumer stops until the user says `text:=body`.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +23,7 @@ use crate::connection::wire::Connection;
 use crate::error::Error;
 use crate::plan::Plan;
 
-/// The caller's word on the past of a chosen column.
+/// A name that a chosen column has had, according to the user.
 #[derive(Clone, Debug)]
 pub(super) struct FormerName {
     pub(super) table: Name,
@@ -25,8 +33,8 @@ pub(super) struct FormerName {
 }
 
 pub(super) struct ChosenTable {
-    /// The table and its partitions, which the slot may have had by themselves. These outlast a new name, and the name
-    /// outlasts a new table.
+    /// The table and its partitions, which the slot may have had by themselves. The OIDs find the table after a
+    /// rename. The name finds it after it is recreated.
     pub(super) oids: Vec<u32>,
     pub(super) name: Name,
     pub(super) columns: Columns,
@@ -35,7 +43,7 @@ pub(super) struct ChosenTable {
 
 pub(super) struct ChosenColumn {
     pub(super) name: String,
-    /// The table's oid and the column's number at the consumer's start, which outlast a new name.
+    /// The table's oid and the column's number at the consumer's start. They find the column after a rename.
     pub(super) table: u32,
     pub(super) number: u16,
     pub(super) former_names: Vec<Option<String>>,
@@ -55,6 +63,7 @@ pub(super) enum Place {
     Dropped,
     /// The change has several of its names, and its position does not decide.
     Contested,
+    /// Neither the catalog nor the user tells what has happened to it.
     Unknown,
 }
 
@@ -67,8 +76,10 @@ impl ChosenColumn {
         names: &[&str],
         identities: &[Identity<'_>],
     ) -> Place {
-        let by_number = access.column_at(self.table, self.number);
-        let column = access.column(&self.name).or(by_number);
+        // These differ if a migration has run since the consumer's start. The name then wins, because tools change a
+        // type by giving a column's name to its successor.
+        let original = access.column_at(self.table, self.number);
+        let column = access.column(&self.name).or(original);
         let if_readable =
             |position: usize| match identities[position].is_readable(names[position], access) {
                 Some(true) => Place::At(position),
@@ -76,59 +87,72 @@ impl ChosenColumn {
                 _ => Place::Hidden,
             };
         let former_names = self.valid_former_names(access);
-        let paired = column.and_then(|column| {
+        let pair = column.and_then(|column| {
             identities
                 .iter()
                 .position(|identity| identity.is_certainly(column))
         });
         let namesake = names.iter().position(|name| *name == self.name);
+        // The positions of the former names that this change has.
         let given = BTreeSet::from_iter(
             former_names
                 .iter()
                 .flatten()
                 .filter_map(|name| find_former(access, names, name)),
         );
-        let agreed = paired.filter(|position| paired == namesake || given.contains(position));
+
+        // The pair has the chosen name or a former one. Failing that, `text:=text` asks for the namesake.
+        let agreed = pair.filter(|position| pair == namesake || given.contains(position));
         if let Some(position) = agreed.or(namesake.filter(|position| given.contains(position))) {
             return if_readable(position);
         }
+        // The change has a former name, as after Prisma's drop and add.
         if let Some(&position) = given.first() {
-            // Any of these names may have been another column's at that time.
-            let is_reused = paired.is_some() && access.has_column(names[position]);
+            // The pair is elsewhere, and the table has the former name again, so that name may mean another column.
+            let is_reused = pair.is_some() && access.has_column(names[position]);
+            // With two candidates, either name may have belonged to another column at that time.
             if given.len() > 1 || namesake.is_some() || is_reused {
                 return Place::Contested;
             }
+            // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns.
             return if access.hides_nothing() {
                 Place::At(position)
             } else {
                 Place::Hidden
             };
         }
+        // The namesake passes, unless it certainly is another column, as after `RENAME ssn TO old_ssn` and `ADD ssn`.
         if let Some(position) = namesake {
             // A running consumer follows a name that moves on to another column.
-            let has_moved_on = by_number.is_none_or(|own| own.name != self.name);
+            let has_moved_on = original.is_none_or(|own| own.name != self.name);
             if has_moved_on || !is_foreign(&identities[position], names, chosen) {
                 return if_readable(position);
             }
         }
+        // The column was dropped while the consumer ran.
         let Some(column) = column else {
             return Place::Dropped;
         };
-        match paired {
-            // The change has both columns, and only the caller knows which one was in use.
+        match pair {
+            // The change has both columns, and only the user knows which one was in use.
             Some(_) if namesake.is_some() => Place::Unknown,
+            // A plain rename.
             Some(position) => if_readable(position),
+            // The user says that the column is new, or it follows all columns of the change.
             None if former_names.contains(&None) || access.was_added_after(column, names) => {
-                // The new column may only have taken the name of the one that a running consumer follows.
+                // If the consumer's column was renamed while it ran, the change has the value under the new name.
+                // Without such a rename, this search would find the namesake, whose value may be a secret.
+                let renamed = original.filter(|own| own.name != self.name);
                 let followed =
-                    by_number.and_then(|own| names.iter().position(|name| *name == own.name));
+                    renamed.and_then(|own| names.iter().position(|name| *name == own.name));
                 followed.map_or(Place::New, if_readable)
             }
+            // A drop and an add without a former name, or a new column beside a drop or a rename.
             None => Place::Unknown,
         }
     }
 
-    /// The caller knew nothing of a migration after the consumer's start.
+    /// Returns no former names if the column was renamed or dropped after the consumer's start. The user could not know of that.
     fn valid_former_names(&self, access: &Access) -> &[Option<String>] {
         let column = access
             .column_at(self.table, self.number)
@@ -149,7 +173,7 @@ fn is_foreign(identity: &Identity<'_>, names: &[&str], chosen: &[ChosenColumn]) 
     !names.contains(&&*other.name) || chosen.iter().all(|one| one.name != other.name)
 }
 
-/// The catalog cannot spell a name that is gone, so its case does not count.
+/// Finds a former name in a change. If the table has lost that name, the catalog cannot tell its spelling, so any letter case matches.
 fn find_former(access: &Access, names: &[&str], wanted: &str) -> Option<usize> {
     let is_similar = |name: &&str| name.eq_ignore_ascii_case(wanted) && !access.has_column(name);
     names
