@@ -38,6 +38,16 @@ class HelpTest(CommandTest):
             self.assertIn(text, self.help("serve", "--help"))
             self.assertNotIn(text, self.help("serve", "-h"))
 
+    def test_short_help_of_run_leads_to_a_durable_job(self):
+        short, long = self.help("run", "-h"), self.help("run", "--help")
+        modes = re.search(r"\nMode:\n((?:  .*\n)+)", short)[1]
+        self.assertEqual(re.findall(r"(?m)^ +(--[\w-]+)", modes), ["--position", "--slot", "--whole-state", "--incremental"])
+        for text in ["kvwatch install", "--position job.json", "65", "75"]:
+            self.assertIn(text, short)
+        for flag in ["--commits", "--incomplete-rows", "--settle", "--max-delay", "--max-backlog", "--max-size", "--stale-after"]:
+            self.assertIn(flag, long)
+            self.assertNotIn(flag, short)
+
     def test_the_reference_lists_each_flag(self):
         offered = collections.defaultdict(set)
         for command in self.commands()[1:]:
@@ -80,7 +90,7 @@ class HelpTest(CommandTest):
         process = self.start("bash", "-c", f"exec {line} --listen {free_port()}" if is_server else f"exec {line}", env=env)
         if is_server:
             self.assertIn("listening", process.line())
-        elif "sync.sh" in line:
+        elif "sync.sh" in line and "--position" not in line:
             self.assertEqual(process.line(), "ran\n")
         elif "open.jsonl" in line:
             output = self.directory / "open.jsonl"

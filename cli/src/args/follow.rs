@@ -21,24 +21,25 @@ pub(crate) struct Follow {
     #[arg(long, help_heading = help::OUTPUT)]
     pub(crate) state: bool,
     /// Keep the position in this file, and resume from it
-    #[arg(long, value_name = "FILE", help_heading = help::OUTPUT)]
+    #[arg(long, value_name = "FILE", help_heading = help::MODE)]
     pub(crate) position: Option<PathBuf>,
     /// Consume this slot of PostgreSQL: each change comes at least once
     ///
     /// `kvwatch install --slot` creates it. Changes that were passed on are gone for other consumers of the slot, also
     /// after `tail`.
-    #[arg(long, value_name = "NAME", help_heading = help::OUTPUT)]
+    #[arg(long, value_name = "NAME", help_heading = help::MODE)]
     pub(crate) slot: Option<String>,
     /// Add the previous value to each change, where the source has it
     #[arg(long, help_heading = help::OUTPUT)]
     pub(crate) prev: bool,
     /// End each transaction with a `commit` line
-    #[arg(long, help_heading = help::OUTPUT)]
+    #[arg(long, help_heading = help::OUTPUT, hide_short_help = true)]
     pub(crate) commits: bool,
     /// Pass on a SQLite file's changes right after ADD COLUMN, without the new column
     ///
     /// By default, a reset replaces them until the triggers are repaired. With a state, the flag has no effect.
-    #[arg(long, conflicts_with_all = ["key_columns", "conditions", "columns"], help_heading = help::OUTPUT)]
+    #[arg(long, conflicts_with_all = ["key_columns", "conditions", "columns"])]
+    #[arg(help_heading = help::OUTPUT, hide_short_help = true)]
     pub(crate) incomplete_rows: bool,
     /// Report only warnings and errors
     #[arg(long, short, help_heading = help::OUTPUT)]
@@ -62,12 +63,12 @@ pub(crate) struct Run {
     ///
     /// No run starts if they are unchanged.
     #[arg(long, conflicts_with_all = ["prev", "commits", "max_backlog", "max_rows", "dead_letters"])]
-    #[arg(help_heading = help::RUNS)]
+    #[arg(help_heading = help::MODE)]
     pub(crate) whole_state: bool,
     /// After a restart or a gap, pass only the rows that differ
     ///
     /// It keeps a hash of each row beside --position, and loads the first state in several runs.
-    #[arg(long, requires = "position", conflicts_with = "whole_state", help_heading = help::RUNS)]
+    #[arg(long, requires = "position", conflicts_with = "whole_state", help_heading = help::MODE)]
     pub(crate) incremental: bool,
     /// Pass at most this many rows per run
     ///
@@ -75,10 +76,9 @@ pub(crate) struct Run {
     #[arg(long, value_name = "COUNT", value_parser = count::parse::<NonZeroUsize>)]
     #[arg(help_heading = help::RUNS)]
     pub(crate) max_rows: Option<NonZeroUsize>,
-    /// Append each row that the command refuses to this file, and go on
+    /// Append rows that the command refuses with status 65 to this file, and go on. Status 75 means "try later"
     ///
-    /// The command exits with status 65 if it refuses a row, and with 75 for "try later". Smaller runs find the row, so its
-    /// transaction comes in parts.
+    /// Smaller runs find the row, so its transaction comes in parts.
     #[arg(long, value_name = "FILE", help_heading = help::RUNS)]
     pub(crate) dead_letters: Option<PathBuf>,
     /// Catch up, and exit with the command's status
@@ -86,12 +86,13 @@ pub(crate) struct Run {
     pub(crate) once: bool,
     /// Start the command after this long without a change
     #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = duration::parse)]
-    #[arg(help_heading = help::RUNS)]
+    #[arg(help_heading = help::RUNS, hide_short_help = true)]
     pub(crate) settle: Duration,
     /// Start it at the latest this long after a change
     ///
     /// Default: 2s, or twice --settle if that is longer.
-    #[arg(long, value_name = "TIME", value_parser = duration::parse, help_heading = help::RUNS)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    #[arg(help_heading = help::RUNS, hide_short_help = true)]
     max_delay: Option<Duration>,
     /// End a run that takes longer than this, and try again
     ///
@@ -103,7 +104,7 @@ pub(crate) struct Run {
     ///
     /// A reset replaces a larger backlog.
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size::parse, conflicts_with = "slot")]
-    #[arg(help_heading = help::RUNS)]
+    #[arg(help_heading = help::RUNS, hide_short_help = true)]
     pub(crate) max_backlog: usize,
     /// Serve /livez, /readyz and /metrics at this address
     ///

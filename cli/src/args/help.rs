@@ -7,7 +7,8 @@ pub(super) const TEMPLATE: &str =
 
 pub(super) const ROWS: &str = "Rows and keys";
 pub(super) const SOURCE: &str = "Source";
-pub(super) const OUTPUT: &str = "Lines and position";
+pub(super) const OUTPUT: &str = "Lines";
+pub(super) const MODE: &str = "Mode";
 pub(super) const RUNS: &str = "Runs";
 pub(super) const SERVER: &str = "Server";
 pub(super) const USERS: &str = "Users";
@@ -29,7 +30,9 @@ Examples:
 pub(super) const RUN: &str = "\
 Examples:
   kvwatch run app.db --table todos -- ./sync.sh
-  kvwatch run app.db --table todos --where done=0 --whole-state -- sh -c 'cat > open.jsonl'";
+  kvwatch run app.db --table todos --where done=0 --whole-state -- sh -c 'cat > open.jsonl'
+  kvwatch install app.db --table todos  # record each change, also while `run` is stopped
+  kvwatch run app.db --table todos --position job.json -- ./sync.sh";
 
 pub(super) const SERVE: &str = "\
 Examples:

@@ -59,13 +59,14 @@ pub(crate) struct Keys {
     ///
     /// A row counts its key and JSON, plus 200 bytes on PostgreSQL or 128 on SQLite without triggers. The process may
     /// need more memory. Default: 1GiB, and 32MiB while PostgreSQL is polled.
-    #[arg(long, value_name = "SIZE", value_parser = size::parse, help_heading = help::SOURCE)]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    #[arg(help_heading = help::SOURCE, hide_short_help = true)]
     pub(crate) max_size: Option<usize>,
     /// Report the source as stale when it may lack a change that is this old
     ///
     /// Default: 10s plus the source's usual cycle.
     #[arg(long, value_name = "TIME", value_parser = duration::parse_positive)]
-    #[arg(help_heading = help::SOURCE)]
+    #[arg(help_heading = help::SOURCE, hide_short_help = true)]
     pub(crate) stale_after: Option<Duration>,
     /// Wait for the source instead of failing at the start
     ///
