@@ -8,6 +8,7 @@ use std::num::NonZeroUsize;
 use std::ops::{DerefMut, Range};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use kvwatch_postgres::{Consumer, Error as PostgresError, SlotEvent};
 use tokio::time::{sleep, sleep_until, timeout_at};
 
@@ -21,7 +22,7 @@ use super::work::{Feed, Portion, Rest, Work, WorkError};
 use crate::args::Run;
 use crate::error::Error;
 use crate::follow::{Lines, LoadReporter, SlotSource};
-use crate::terminal::{notify, say};
+use crate::terminal::{Escaped, notify, say};
 
 /// A batch takes no further transaction once it has this size.
 const USUAL_BYTES: u64 = 16 << 20;
@@ -148,6 +149,8 @@ pub(super) struct Collector<'a> {
     committed: Offset,
     /// A change that has not fit into the last run.
     held: Option<SlotEvent>,
+    /// The last key of the load's open page, which names the page's table.
+    page_key: Option<Bytes>,
     has_caught_up: bool,
     progress: LoadReporter,
     schedule: Schedule,
@@ -166,6 +169,7 @@ impl<'a> Collector<'a> {
             rows: 0,
             committed: Offset::default(),
             held: None,
+            page_key: None,
             has_caught_up: false,
             progress: LoadReporter::new(false),
             schedule: Schedule::new(args),
@@ -278,7 +282,18 @@ impl<'a> Collector<'a> {
     fn write(&mut self, event: &SlotEvent) -> Result<(), Break> {
         match event {
             SlotEvent::Reset { .. } => notify("loading the existing rows"),
-            SlotEvent::Ready { .. } => notify("the load has read its last page"),
+            SlotEvent::State { key, .. } => self.page_key = Some(key.clone()),
+            SlotEvent::Commit { .. } => self.page_key = None,
+            SlotEvent::Ready { .. } => {
+                let key = self.page_key.as_deref();
+                match key.and_then(|key| key.split(|byte| *byte == b'/').next()) {
+                    Some(table) => notify(format_args!(
+                        "the load has read its last page, of table {}",
+                        Escaped(table)
+                    )),
+                    None => notify("the load has read its last page, which is empty"),
+                }
+            }
             _ => {}
         }
         self.lines.slot_event(event).map_err(Break::Failed)
