@@ -26,7 +26,7 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 pub(crate) use self::lines::Lines;
-pub(crate) use self::machine::AT_START;
+pub(crate) use self::machine::{AT_START, UNFINISHED};
 use self::machine::{End, Hub, Machine, Mark, Step};
 pub(crate) use self::plan::Plan;
 use self::position::{Checkpoint, Progress};

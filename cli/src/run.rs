@@ -166,7 +166,11 @@ async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Resul
     let follower_ended = Notify::new();
     let feed = Followed::new(work, args.once, &follower_ended, last_start);
     let runner = Runner::new(args, feed, keeper, launcher, probe, limit)?;
-    let inlet = RefCell::new(Inlet { work, probe });
+    let inlet = RefCell::new(Inlet {
+        work,
+        probe,
+        counts_resets: !args.incremental && !args.whole_state,
+    });
     let plan = Plan::for_run(args);
     let mut running = pin!(runner.run());
     tokio::select! {

@@ -50,6 +50,17 @@ class Probed:
 
 
 class AllModes(Probed):
+    def test_start_and_retry_count_no_reset(self):
+        (self.directory / "fail").touch()
+        for _ in range(2):
+            self.listen()
+            self.job.says("watching")
+            self.insert("secret")
+            eventually(lambda: self.metrics()["consecutive_failures"] >= 2)
+            self.assertEqual(self.metrics()["resets_total"], 0)
+            self.job.kill()
+            self.clear()
+
     def test_failure_lasts_until_its_rows_pass(self):
         self.listen()
         self.expect_idle()
@@ -85,6 +96,24 @@ class SqliteTest(Probed, CommandTest):
         super().setUp()
         self.kvwatch("install", self.file, "--table=settings")
         self.flags = [self.file, self.mode, f"--position={self.directory}/job"]
+
+    def clear(self):
+        self.sql("DELETE FROM settings")
+
+    def rebuild(self):
+        """Replaces the table as Django does, which drops its triggers, and then writes on."""
+        with self.connect() as db:
+            db.executescript("""BEGIN IMMEDIATE; CREATE TABLE new(name TEXT PRIMARY KEY, value); DROP TABLE settings;
+                ALTER TABLE new RENAME TO settings; INSERT INTO settings VALUES('lost', 'rebuilt'); COMMIT""")
+
+    def test_rebuilt_table_counts_unless_the_mode_repairs_it(self):
+        self.listen()
+        self.job.says("watching")
+        self.expect_idle(resets_total=0)
+        self.rebuild()
+        eventually(lambda: "rebuilt" in (self.directory / "log").read_text())
+        self.expect_idle()
+        self.assertEqual(self.metrics()["resets_total"] > 0, self.mode == "--state")
 
     def insert(self, *values):
         self.sql("INSERT INTO settings SELECT 'secret' || key, value FROM json_each(?)", json.dumps(values))
@@ -140,6 +169,11 @@ class PlainTest(WithDeadLetters, SqliteTest):
             alerts = [{"exp_labels": {"job": "kvwatch-run"}}] * len(stall)
             checks = [{"eval_time": time, "alertname": "KvwatchJobStuck", "exp_alerts": due} for time, due in [("2m", []), ("12m", alerts)]]
             tests.append({"interval": "1m", "input_series": series, "alert_rule_test": checks})
+        for name, counter in [("KvwatchChangesMissed", "resets"), ("KvwatchDeadLetters", "dead_letters")]:
+            for values, count in [("0x20", 0), ("0 0 1x18", 1), ("_ _ 1x18", 1), ("3 3 1x18", 1)]:
+                series = [{"series": f'kvwatch_run_{counter}_total{{job="kvwatch-run"}}', "values": values}]
+                check = {"eval_time": "3m", "alertname": name, "exp_alerts": [{"exp_labels": {"job": "kvwatch-run"}}] * count}
+                tests.append({"interval": "1m", "input_series": series, "alert_rule_test": [check]})
         (self.directory / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": tests}))
         subprocess.run(["promtool", "test", "rules", "test.yml"], cwd=self.directory, check=True)
 
@@ -149,6 +183,9 @@ class SlotModeTest(WithDeadLetters, SlotTest):
         super().setUp()
         self.install()
         self.flags = [self.url, "--slot=mail"]
+
+    def clear(self):
+        self.execute("DELETE FROM events")
 
     def insert(self, *values):
         self.execute("INSERT INTO events VALUES " + ",".join(map(str, enumerate(values))))
@@ -196,4 +233,4 @@ class SlotModeTest(WithDeadLetters, SlotTest):
         self.expect("503 disconnected")
         self.remove("hang")
         eventually(lambda: "slot_load_rows" not in self.metrics())
-        self.expect_idle()
+        self.expect_idle(resets_total=0)

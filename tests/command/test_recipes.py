@@ -3,12 +3,14 @@
 import contextlib
 import functools
 import http.server
+import itertools
 import json
 import os
 import re
 import shutil
 import sys
 import threading
+import urllib.request
 from pathlib import Path
 
 from manual.pages import ROOT, Block, parse
@@ -20,6 +22,7 @@ BLOCKS = [step for step in parse(PAGE) if isinstance(step, Block)]
 # A float cannot tell this number from the next.
 LARGE = 2**53
 WEBHOOK = "refused.jsonl -- ./webhook "
+COPY = "--position copy.json"
 CRON = "--quiet -- ./webhook "
 REPLAY = "replay.py refused.jsonl"
 
@@ -27,7 +30,7 @@ REPLAY = "replay.py refused.jsonl"
 def printed(containing):
     """Returns the page's only command that contains this text."""
     (command,) = {line.removeprefix("$ ") for block in BLOCKS for line in block.text.splitlines() if containing in line}
-    return command
+    return command.replace("127.0.0.1:9464", "127.0.0.1:0")
 
 
 def save(name, text):
@@ -62,7 +65,7 @@ def without_repeats(source, lines):
 
 
 class RecipeTest(CommandTest):
-    """A directory with the page's files, and `shop.db` with triggers on `orders`."""
+    """A directory with the page's files, and a plain `shop.db` with the table `orders`."""
 
     def setUp(self):
         super().setUp()
@@ -72,7 +75,13 @@ class RecipeTest(CommandTest):
             if "file" in block.marks:
                 save(block.marks["file"], re.sub(r"/etc/nginx|/srv|/usr/local/bin", str(self.directory), block.text))
         self.create("shop.db", "orders(id INTEGER PRIMARY KEY, item, count)")
-        self.finish(printed("install shop.db --table orders"))
+
+    def recipe(self, containing):
+        """Runs the commands that precede this one in its block, and returns it."""
+        (block,) = [block.text for block in BLOCKS if containing in block.text]
+        for line in itertools.takewhile(lambda line: containing not in line, block.splitlines()):
+            self.finish(line)
+        return printed(containing)
 
     def create(self, file, table):
         self.file = self.directory / file
@@ -174,7 +183,7 @@ class ConfigurationTest(RecipeTest):
 class ChangesTest(RecipeTest):
     def test_passwords_stay_out_of_the_log(self):
         self.sql("CREATE TABLE users(id INTEGER PRIMARY KEY, name, email, password)")
-        self.finish(printed("--columns name,email"))
+        self.finish(self.recipe("--columns name,email"))
         tail = "kvwatch tail shop.db --table users --prev --position users.json --once"
         self.finish(tail)
         self.sql("INSERT INTO users VALUES(1, 'ann', 'a@', 'secret'), (2, 'bob', 'b@', 'secret')")
@@ -190,7 +199,7 @@ class ChangesTest(RecipeTest):
         self.assertNotIn("secret", log + self.finish(tail))
 
     def test_prev_identifies_updates_that_change_nothing(self):
-        command = printed("python3 kinds.py")
+        command = self.recipe("python3 kinds.py")
         self.follow(command).kill()
         history = [
             ("insert", f"INSERT INTO orders VALUES(1, 'tea', {LARGE})"),
@@ -207,7 +216,7 @@ class ChangesTest(RecipeTest):
         self.assertEqual([run.line() for _ in history], [f"{kind} orders/1\n" for kind, _ in history])
 
     def test_totals_survive_updates_repeats_and_a_restore(self):
-        command = printed("python3 worker.py")
+        command = self.recipe("python3 worker.py")
 
         def check():
             self.catch_up(command)
@@ -254,7 +263,7 @@ class ChangesTest(RecipeTest):
         self.assertEqual(copy_from(decode(self.finish(command))), self.sql("SELECT * FROM posts"))
 
 
-class WebhookTest(RecipeTest):
+class ServiceTest(RecipeTest):
     """`self.respond` chooses the status of each request. `self.accepted` has the requests that got 200."""
 
     def setUp(self):
@@ -282,7 +291,6 @@ class WebhookTest(RecipeTest):
         self.addCleanup(server.shutdown)
         self.env["WEBHOOK_URL"] = f"http://127.0.0.1:{server.server_port}"
         self.letters = Path("refused.jsonl")
-        self.catch_up(printed(WEBHOOK))
 
     def received(self):
         return [line for request in self.accepted for line in request]
@@ -314,6 +322,70 @@ class WebhookTest(RecipeTest):
         self.catch_up(printed(WEBHOOK).replace(" -- ", f" {flags} -- "))
         self.accepted.clear()
         return decode(self.letters.read_text())
+
+
+class PlainDatabaseTest(ServiceTest):
+    """Each recipe by itself, as a reader meets it."""
+
+    def assert_resumes(self, containing):
+        command = self.recipe(containing).replace(" --once ", " ")
+        self.catch_up(command)
+        self.order("tea", "jam")
+        self.sql("DELETE FROM orders WHERE id = 1")
+        self.catch_up(command)
+        self.assertEqual([line["type"] for line in self.received()], ["put", "put", "delete"])
+
+    def test_events_resume(self):
+        self.assert_resumes(WEBHOOK)
+
+    def test_cron_resumes(self):
+        self.assert_resumes(CRON)
+
+    def test_json_document_resumes(self):
+        self.parsers = {"application/json": json.loads}
+        self.assert_resumes("-- ./webhook-json")
+
+    def rebuild(self):
+        with self.connect() as db:
+            db.executescript("""BEGIN IMMEDIATE; CREATE TABLE new(id INTEGER PRIMARY KEY, item, count); INSERT INTO new SELECT * FROM orders;
+                DROP TABLE orders; ALTER TABLE new RENAME TO orders; INSERT INTO orders(item) VALUES('unseen'); COMMIT""")
+
+    def test_rebuilt_table_shows_in_the_metrics(self):
+        command = self.recipe(WEBHOOK)
+        self.catch_up(command)
+        for is_running in [False, True]:
+            if not is_running:
+                self.rebuild()
+            run = self.shell(command)
+            address = run.says(r"listening on (http://127.0.0.1:\d+)")[1]
+
+            def resets(address=address):
+                with urllib.request.urlopen(f"{address}/metrics") as response:
+                    return int(re.search(r"(?m)^kvwatch_run_resets_total (\d+)", response.read().decode())[1])
+
+            run.says("watching")
+            if is_running:
+                self.assertEqual(resets(), 0)
+                self.rebuild()
+            eventually(lambda: resets() > 0)
+            run.terminate()
+            self.catch_up(command)
+
+    def test_copy_survives_a_kill_and_a_rebuilt_table(self):
+        self.order("old", "gone")
+        command = self.recipe(COPY)
+        self.kill_during_request(command)
+        self.sql("DELETE FROM orders WHERE item = 'gone'")
+        self.follow(command)
+        self.rebuild()
+        self.sql("UPDATE orders SET count = 2")
+        eventually(lambda: copy_from(self.received()) == self.sql("SELECT * FROM orders"))
+
+
+class WebhookTest(ServiceTest):
+    def setUp(self):
+        super().setUp()
+        self.catch_up(self.recipe(WEBHOOK))
 
     def test_webhook_survives_a_kill_and_an_outage(self):
         self.order("tea", "jam")

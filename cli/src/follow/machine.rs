@@ -21,7 +21,10 @@ use kvwatch::{Bookmark, LagReason, Revision, WatchError};
 
 use super::position::Unfinished;
 
+/// The reason for the reset of a start without a position.
 pub(crate) const AT_START: &str = "the start";
+/// The reason for a reset that an earlier start has not finished.
+pub(crate) const UNFINISHED: &str = "the last state is incomplete";
 
 /// The ways in which the commands follow differently.
 #[derive(Clone, Copy)]
@@ -155,7 +158,7 @@ impl Machine {
             reset: Some(reason),
         };
         if mark.unfinished == Some(Unfinished::State) {
-            let reason = "the last state is incomplete".to_owned();
+            let reason = UNFINISHED.to_owned();
             if self.policy.wants_state {
                 return self.restart_if_readable(reason);
             }

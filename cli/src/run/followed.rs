@@ -13,7 +13,7 @@ use tokio::time::timeout_at;
 use super::probe::{Link, Probe};
 use super::work::{Feed, Work};
 use crate::error::Error;
-use crate::follow::{Gap, Intake, Midway, Output};
+use crate::follow::{AT_START, Gap, Intake, Midway, Output, UNFINISHED};
 use crate::source::Origin;
 
 pub(super) trait FollowedWork: Work + Output {
@@ -85,6 +85,8 @@ impl Feed for Followed<'_> {
 pub(super) struct Inlet<'a> {
     pub(super) work: &'a RefCell<dyn FollowedWork>,
     pub(super) probe: &'a Probe,
+    /// Whether the command expects each change. `--whole-state` and `--incremental` repair a gap by themselves.
+    pub(super) counts_resets: bool,
 }
 
 impl Inlet<'_> {
@@ -93,6 +95,13 @@ impl Inlet<'_> {
         let added = add(&mut *work);
         self.probe.note_waiting(work.rows());
         added
+    }
+
+    /// Counts a reset that replaces changes. A first start has missed none, and a repeated reset was counted before.
+    fn count_reset(&self, reason: &str) {
+        if self.counts_resets && ![AT_START, UNFINISHED].contains(&reason) {
+            self.probe.note_reset();
+        }
     }
 }
 
@@ -107,10 +116,12 @@ impl Output for Inlet<'_> {
     }
 
     fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
+        self.count_reset(reason);
         self.add(|work| work.reset(reason, gap))
     }
 
     fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {
+        self.count_reset(reason);
         self.add(|work| work.state(reason, view, origin))
     }
 

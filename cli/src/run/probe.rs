@@ -71,6 +71,7 @@ struct Facts {
     failed_rows: usize,
     failures: u64,
     dead_letters: u64,
+    resets: u64,
 }
 
 impl Probe {
@@ -130,6 +131,11 @@ impl Probe {
         }
         drop(tally);
         self.note_waiting(left);
+    }
+
+    /// Notes a reset that replaces changes.
+    pub(super) fn note_reset(&self) {
+        self.0.lock().facts.resets += 1;
     }
 
     pub(super) fn note_failure(&self) {

@@ -113,6 +113,7 @@ async fn metrics(State(probe): State<Probe>) -> impl IntoResponse {
         ("run_oldest_row_age_seconds", age, "The time since the oldest of them was received"),
         ("run_consecutive_failures", facts.failures, "Failed runs since the last success"),
         ("run_dead_letters_total", facts.dead_letters, "Rows that were set aside"),
+        ("run_resets_total", facts.resets, "Resets that have replaced changes"),
     ];
     if let Link::Slot(monitor) = &facts.link {
         rows.push((
