@@ -54,6 +54,7 @@ use self::backlog::Backlog;
 use self::followed::{Followed, FollowedWork, Inlet};
 use self::incremental::{Existing, Incremental};
 use self::launcher::{End, Launcher};
+use self::planner::Mode;
 use self::probe::{Link, Probe};
 use self::runner::Runner;
 use self::slot::SlotFeed;
@@ -126,27 +127,24 @@ async fn rebuild(args: &Run, probe: &Probe, stop: Stop) -> Result<End, WorkError
 }
 
 async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Result<End, WorkError> {
+    // A command that waits for `commit` may keep the earlier parts of a transaction only during one start.
+    let splits = !args.follow.commits;
+    let (mode, effect) = match args.follow.slot {
+        Some(_) => (Mode::SLOT, Effect::Handled),
+        None if args.incremental => (Mode::INCREMENTAL, Effect::InLedger),
+        None if args.whole_state => (Mode::WHOLE_STATE, Effect::Never),
+        None if args.may_end_midway() => (Mode::PLAIN, Effect::InParts { splits }),
+        None => (Mode::PLAIN, Effect::Handled),
+    };
     if let Some(name) = &args.follow.slot {
         let feed = SlotFeed::new(args, name, probe)?;
         // The slot itself is the position.
-        let keeper = RefCell::new(Keeper::open(None, Effect::Handled)?);
+        let keeper = RefCell::new(Keeper::open(None, effect)?);
         let launcher = Launcher::new(args, None, stop)?;
-        return Runner::new(args, feed, &keeper, launcher, probe, usize::MAX)?
+        return Runner::new(args, mode, feed, &keeper, launcher, probe, usize::MAX)?
             .run()
             .await;
     }
-    let effect = if args.incremental {
-        Effect::InLedger
-    } else if args.whole_state {
-        Effect::Never
-    } else if args.may_end_midway() {
-        // A command that waits for `commit` may keep the earlier parts of a transaction only during one start.
-        Effect::InParts {
-            splits: !args.follow.commits,
-        }
-    } else {
-        Effect::Handled
-    };
     let mut keeper = Keeper::open(args.follow.position.clone(), effect)?;
     let position = keeper.path().map(Path::to_owned);
     let launcher = Launcher::new(args, position.clone(), stop.clone())?;
@@ -165,13 +163,13 @@ async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Resul
     let has_follower_failed = launcher.has_follower_failed.clone();
     let follower_ended = Notify::new();
     let feed = Followed::new(work, args.once, &follower_ended, last_start);
-    let runner = Runner::new(args, feed, keeper, launcher, probe, limit)?;
+    let runner = Runner::new(args, mode, feed, keeper, launcher, probe, limit)?;
     let inlet = RefCell::new(Inlet {
         work,
         probe,
-        counts_resets: !args.incremental && !args.whole_state,
+        counts_resets: !matches!(effect, Effect::InLedger | Effect::Never),
     });
-    let plan = Plan::for_run(args);
+    let plan = Plan::for_run(args, effect);
     let mut running = pin!(runner.run());
     tokio::select! {
         biased;

@@ -1,6 +1,7 @@
 //! The flags of `tail` and `run`, resolved into one value.
 
 use super::machine::{End, Policy};
+use super::position::Effect;
 use crate::args::{Follow, Keys, Run, Tail};
 use crate::database::migrating;
 use crate::source::{Consumer, DuringMigration, Position, Start};
@@ -36,14 +37,14 @@ impl Plan {
         }
     }
 
-    pub(crate) fn for_run(run: &Run) -> Self {
+    pub(crate) fn for_run(run: &Run, effect: Effect) -> Self {
         let policy = Policy {
-            wants_state: run.follow.state || run.whole_state || run.incremental,
+            wants_state: run.follow.state || matches!(effect, Effect::InLedger | Effect::Never),
             resets_at_start: run.follow.position.is_none(),
             end: if run.once { End::CaughtUp } else { End::Never },
         };
         Self {
-            adapts_to_keys: run.incremental,
+            adapts_to_keys: matches!(effect, Effect::InLedger),
             ..Self::new(
                 &run.follow,
                 policy,

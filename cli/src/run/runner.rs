@@ -36,18 +36,13 @@ impl<'a, F: Feed> Runner<'a, F> {
     /// The first run gets up to `limit` rows.
     pub(super) fn new(
         args: &'a Run,
+        mode: Mode,
         feed: F,
         keeper: &'a RefCell<Keeper>,
         launcher: Launcher<'a>,
         probe: &'a Probe,
         limit: usize,
     ) -> Result<Self, Error> {
-        let mode = match args.follow.slot {
-            Some(_) => Mode::SLOT,
-            None if args.incremental => Mode::INCREMENTAL,
-            None if args.whole_state => Mode::WHOLE_STATE,
-            None => Mode::PLAIN,
-        };
         let dead_letters = DeadLetters::open(args)?;
         let mode = mode.with_flags(args.max_rows.map(usize::from), dead_letters.is_some());
         let mut planner = Planner::new(mode, limit);
