@@ -248,15 +248,37 @@ fn commit_that_the_store_lacks_causes_no_lag() {
     assert!(watcher.iter().all(|item| item.is_ok()));
 }
 
-/// Follows until the first save, and then stops as if killed.
-fn first_save(store: &Store, (mut cache, watcher): (Cache, Watcher)) -> (Rows, Bookmark) {
-    let mut saved = None;
+/// Follows until the save after the first item, and then stops as if killed.
+fn save_one_item(store: &Store, (mut cache, watcher): (Cache, Watcher)) -> (Rows, Bookmark) {
+    let mut saves = Vec::new();
     let save = |rows: &Rows, bookmark| {
-        saved = Some((rows.clone(), bookmark));
-        Err("killed".into())
+        saves.push((rows.clone(), bookmark));
+        if saves.len() == 2 {
+            return Err("killed".into());
+        }
+        Ok(())
     };
     cache.follow(store, watcher, save).unwrap_err();
-    saved.unwrap()
+    saves.pop().unwrap()
+}
+
+#[test]
+fn each_read_is_saved_at_its_own_revision() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, fails) = failing_store(&directory);
+    let (mut cache, watcher) = Cache::start(&store, keys()).unwrap();
+    fails.store(true, Ordering::Relaxed);
+    store.write(&[("app/a", Some("2"))]).unwrap_err();
+    store.close().unwrap();
+
+    let mut saved = Vec::new();
+    let save = |_: &Rows, bookmark: Bookmark| {
+        saved.push(bookmark.revision);
+        Ok(())
+    };
+    cache.follow(&store, watcher, save).unwrap();
+    // The lag covers revision 2, which the read lacks, but a reopened store may have.
+    assert!(saved.len() > 1 && saved.iter().all(|revision| *revision == 1));
 }
 
 #[test]
@@ -268,7 +290,7 @@ fn saved_copy_has_whole_transactions() {
         let [old, new] = [round, round + 1].map(|nth| format!("app/{nth}"));
         let writes = [(&*old, None), (&new, Some("")), ("app/last", Some(&new))];
         store.write(&writes).unwrap();
-        let (saved, bookmark) = first_save(&store, copy);
+        let (saved, bookmark) = save_one_item(&store, copy);
         assert_eq!(saved, rows(&store.read(&keys()).unwrap().into_view()));
         copy = Cache::resume(&store, keys(), saved, bookmark).unwrap();
         assert_eq!(copy.1.start_revision(), round + 2);
@@ -292,7 +314,7 @@ fn copy_saved_after_a_lag_never_goes_back() {
         cache.handle(&store, watcher.recv()).unwrap();
     }
     // The lag has caused a read, and the watcher is still far behind it.
-    let (saved, bookmark) = first_save(&store, (cache, watcher));
+    let (saved, bookmark) = save_one_item(&store, (cache, watcher));
 
     let (mut cache, mut watcher) = Cache::resume(&store, keys(), saved, bookmark).unwrap();
     for item in watcher.try_iter() {
@@ -311,7 +333,7 @@ fn saved_copy_survives_restarts_and_restores() {
     let store = open();
     let copy = Cache::start(&store, keys()).unwrap();
     store.write(&[("app/a", Some("1"))]).unwrap();
-    let (mut saved, bookmark) = first_save(&store, copy);
+    let (mut saved, bookmark) = save_one_item(&store, copy);
     drop(store);
 
     // This row shows whether the copy was resumed or read again.

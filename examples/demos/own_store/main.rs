@@ -107,7 +107,7 @@ pub(crate) type Rows = BTreeMap<Bytes, Bytes>;
 pub(crate) struct Cache {
     keys: Selector,
     pub(crate) rows: Rows,
-    /// The revision of the last read. The rows already contain every event up to it.
+    /// The rows already contain every event up to this revision, such as that of their read.
     read_at: Revision,
 }
 
@@ -164,15 +164,16 @@ impl Cache {
         mut save: impl FnMut(&Rows, Bookmark) -> Result<()>,
     ) -> Result<()> {
         loop {
+            // After a read, the rows are ahead of the watcher. Save their position, or older events would set them back.
+            let mut bookmark = watcher.bookmark();
+            bookmark.revision = self.read_at;
+            save(&self.rows, bookmark)?;
             match watcher.recv_batch() {
                 Ok(batch) => {
                     for event in batch.iter() {
                         self.apply(&event.to_event());
                     }
-                    let mut bookmark = watcher.bookmark();
-                    // After a read, the rows are ahead of the watcher. Older events would set them back.
-                    bookmark.revision = bookmark.revision.max(self.read_at);
-                    save(&self.rows, bookmark)?;
+                    self.read_at = self.read_at.max(watcher.bookmark().revision);
                 }
                 Err(RecvError::Closed(reason)) if reason.is_normal() => return Ok(()),
                 Err(error) => self.handle(store, Err(error))?,
@@ -273,10 +274,8 @@ fn main() -> Result<()> {
         cache.handle(&store, item)?;
     }
     println!("the cache has {:?}", cache.rows);
-    copy.follow(&store, resumed, |rows, _bookmark| {
-        println!("the resumed copy has {rows:?}");
-        Ok(())
-    })?;
+    copy.follow(&store, resumed, |_rows, _bookmark| Ok(()))?; // A real consumer writes a file.
+    println!("the resumed copy has {:?}", copy.rows);
     mirror_thread.join().expect("the mirror does not panic");
     Ok(())
 }
