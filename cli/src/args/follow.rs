@@ -118,6 +118,9 @@ pub(crate) struct Run {
 
 impl Run {
     /// Whether a start may end between the runs of one backlog, so that the position file should keep their progress.
+    ///
+    /// Without `--once`, the process keeps that progress in memory. With `--state`, the next start repeats the whole
+    /// transaction and any search, because a state may replace the lines to which they refer.
     pub(crate) fn may_end_midway(&self) -> bool {
         let divides_runs = self.max_rows.is_some() || self.dead_letters.is_some();
         self.once && divides_runs && !self.follow.state
@@ -128,7 +131,7 @@ impl Run {
         self.max_delay.unwrap_or(MAX_DELAY.max(self.settle * 2))
     }
 
-    /// The same for the reset of a start, which is no change that could settle.
+    /// The value of `--max-delay` for the reset of a start. Its default ignores `--settle`, because no change must settle.
     pub(crate) fn max_start_delay(&self) -> Duration {
         self.max_delay.unwrap_or(MAX_DELAY)
     }

@@ -1,6 +1,34 @@
 //! The one writer of the position file. No stored position is ever ahead of the lines that have taken effect.
 //!
-//! The follower reports each [`Checkpoint`] that its output has received. `run` also reports the start and the success of each run.
+//! # Terms
+//!
+//! - The *output* consumes the lines: the standard output of `tail`, or the command of `run`.
+//! - A *start* is one process of kvwatch. A *run* is one execution of the command.
+//! - The follower reports a [`Checkpoint`] once the output has *received* all lines up to it.
+//! - A checkpoint is *confirmed* once those lines have taken [`Effect`], for example because their run has succeeded.
+//! - The *position* is the stored bookmark. The next start *replays* the changes after it.
+//! - A *gap* is a place where changes are missing. The output gets a `reset` line there.
+//! - A reset is *due* until it has taken effect, even if the replay does not meet its gap again.
+//!
+//! # Example
+//!
+//! The position is 4, and `run` receives revisions 5 and 6. [`Keeper::begin_run`] stores "position 4, begun up to 6".
+//! If the command succeeds, [`Keeper::confirm`] stores "position 6". If `run` is killed first, the next start replays
+//! 5 and 6. If a restore has removed them meanwhile, "begun up to 6" reveals that, and the command gets a reset.
+//!
+//! # The five forms of a due reset
+//!
+//! | form | lives in | meaning |
+//! | --- | --- | --- |
+//! | 1. a waiting `reset` line | the backlog of `run` | This start still has to pass the reset on. A kill loses the line. |
+//! | 2. [`Repeat::Reset`] | a call of `begin_run` | A replay may miss the reset, so the next start must begin with one. The position stays. |
+//! | 3. [`Repeat::FirstReset`] | a call of `begin_run` | The run begins with the reset, so the next start must too. The position moves past the gap. |
+//! | 4. [`Midway::owes_reset`] | the backlog, the keeper and the file | A run had the reset behind some changes, and may have handled half of it. |
+//! | 5. [`Unfinished::State`] | a checkpoint, and the file as `torn` | The next start begins with a reset, or with a state if it wants one. |
+//!
+//! Before each run, the backlog derives forms 2 to 4 from form 1. The keeper stores forms 2 and 3 as form 5. It also
+//! stores form 4 as form 5, except with [`Effect::InParts`], where the reset can keep its place among the changes.
+//! The follower sets form 5 itself, for example before it writes a state. At the next start, form 4 or 5 becomes form 1.
 
 mod file;
 mod midway;
@@ -19,6 +47,7 @@ use crate::terminal::say;
 
 /// A progress, with the keys for which it holds.
 #[derive(Clone)]
+/// The output's progress, with the keys for which it holds.
 pub(crate) struct Checkpoint {
     pub(super) progress: Progress,
     pub(super) keys: Selector,
@@ -31,9 +60,9 @@ pub(crate) enum Effect {
     Synced(fn() -> io::Result<()>),
     /// When their run has succeeded. A full disk postpones the next run.
     Handled,
-    /// Like `Handled`, and the file keeps the [`Midway`].
+    /// Like `Handled`, and the file keeps a [`Midway`], because `--once` may end between the runs of one backlog.
     InParts {
-        /// Whether the parts of a transaction may go to different starts.
+        /// Whether the parts of a transaction may go to different starts. If not, only [`Midway::owes_reset`] is kept.
         splits: bool,
     },
     /// Like `Handled`, and the file keeps the stamp of a ledger.
@@ -46,6 +75,7 @@ pub(crate) enum Effect {
 /// What the next start must repeat if a run does not succeed.
 #[derive(Clone)]
 pub(crate) enum Repeat {
+    /// The changes after the position.
     Changes,
     /// A reset, even if the replay from the stored position has no gap.
     Reset,
@@ -54,12 +84,15 @@ pub(crate) enum Repeat {
     FirstReset(Option<Revision>),
     /// The difference from the ledger that has this stamp.
     Difference(String),
+    /// Nothing that the file needs to record.
     Nothing,
 }
 
+/// The owner of the position file, which decides when a checkpoint may be stored.
 pub(crate) struct Keeper {
     file: Option<PositionFile>,
     effect: Effect,
+    /// The checkpoint after the last line that the output has received.
     received: Option<Checkpoint>,
     /// A checkpoint that has taken effect, and that a full disk has kept out of the file.
     unstored: Option<Checkpoint>,
@@ -79,7 +112,8 @@ impl Keeper {
         if let Some(Extra::Midway(midway)) = keeper.extra() {
             match effect {
                 Effect::InParts { .. } => keeper.note_midway(midway.clone()),
-                // Other outputs cannot keep the reset in its place, and get it first.
+                // `run --once` has left a due reset, and `tail` or another mode now opens the file. That output cannot
+                // keep the reset in its place among the changes, so it gets the reset first.
                 _ if midway.owes_reset => keeper.require_state(),
                 _ => {}
             }
@@ -108,7 +142,9 @@ impl Keeper {
     pub(crate) fn note_midway(&mut self, midway: Midway) {
         self.midway = match self.effect {
             Effect::InParts { splits: true } => midway,
-            // A search's small size would apply to the repeated parts too, so that they might never fit into a start.
+            // With `--commits`, the next start repeats the whole transaction, so the search is not stored either. Its
+            // small size would apply to the repeated parts too, and they might never fit into one start. The remaining
+            // effects store no `Midway`, but `store` still needs to know of a due reset.
             _ => Midway {
                 owes_reset: midway.owes_reset,
                 ..Midway::default()
@@ -140,14 +176,20 @@ impl Keeper {
 
     /// Refuses keys whose earlier changes the output has never had.
     pub(super) fn check_keys(&self, keys: &Selector) -> Result<(), Error> {
-        self.resumed().map_or(Ok(()), |file| file.check_keys(keys))
+        self.resumable_file()
+            .map_or(Ok(()), |file| file.check_keys(keys))
     }
 
-    /// Whether the earlier lines have other keys. Those of an earlier start count only if they `may_differ`.
+    /// Whether the earlier lines have other keys. The lines of an earlier start count only if their keys `may_differ`.
     pub(super) fn has_other_keys(&self, keys: &Selector, may_differ: bool) -> bool {
         match &self.received {
             Some(received) => received.keys != *keys,
-            None => may_differ && self.resumed().is_some_and(|file| file.has_other_keys(keys)),
+            None => {
+                may_differ
+                    && self
+                        .resumable_file()
+                        .is_some_and(|file| file.has_other_keys(keys))
+            }
         }
     }
 
@@ -159,11 +201,16 @@ impl Keeper {
     ) -> Result<(), Error> {
         let is_first = self.received.replace(checkpoint.clone()).is_none();
         match self.effect {
+            // `tail` has written the lines already, and `store` syncs them.
             Effect::Synced(_) => self.store(checkpoint, None),
+            // `--whole-state` never resumes. It stores its first checkpoint because only an existing file can be locked
+            // against a second `run`.
             Effect::Never if is_first => self.store(checkpoint, None),
             Effect::Never => Ok(()),
+            // Lines still wait for the command. If the position passed them, a kill would lose them.
             _ if has_waiting => Ok(()),
-            // Each run marks its own lines as unfinished.
+            // The follower announces a state, but the ledger's command has not had any of its lines. Each run marks its
+            // own lines as unfinished, so nothing needs to be stored yet.
             Effect::InLedger if checkpoint.progress.unfinished.is_some() => Ok(()),
             Effect::Handled | Effect::InParts { .. } | Effect::InLedger => self.confirm(checkpoint),
         }
@@ -172,6 +219,7 @@ impl Keeper {
     /// Stores that a run may pass on any received line, so that a later start detects a restore.
     pub(crate) fn begin_run(&mut self, repeat: Repeat) -> Result<(), Error> {
         let Some(mut begun) = self.received() else {
+            // A slot has no follower and no checkpoints, because the server keeps its position.
             return Ok(());
         };
         let Progress {
@@ -179,16 +227,21 @@ impl Keeper {
             unfinished,
         } = &mut begun.progress;
         let end = position.bookmark;
+        // The run has not succeeded yet, so the position stays. Only a first start has no earlier position.
         position.bookmark = self.confirmed().unwrap_or(end);
         let stamp;
         (*unfinished, stamp) = match repeat {
+            // If the follower has marked the checkpoint as unfinished, its mark stays, because it may be a due reset.
             Repeat::Changes => (unfinished.or(Some(Unfinished::Changes(end))), None),
             Repeat::Reset => (Some(Unfinished::State), None),
             Repeat::FirstReset(revision) => {
+                // No change waits before these resets, so moving past their gaps skips no line. A replay from the old
+                // position could meet the gaps again, and replace the later changes too.
                 position.bookmark = end;
                 position.bookmark.revision = revision.unwrap_or(end.revision);
                 (Some(Unfinished::State), None)
             }
+            // A replay cannot complete half of a difference. The next start compares a state with the ledger again.
             Repeat::Difference(stamp) => (Some(Unfinished::State), Some(stamp)),
             Repeat::Nothing => return Ok(()),
         };
@@ -202,13 +255,15 @@ impl Keeper {
             Effect::InLedger => self.stamp().map(str::to_owned),
             Effect::Synced(_) | Effect::Handled | Effect::InParts { .. } | Effect::Never => None,
         };
-        let has_older = self
+        let has_older_position = self
             .file
             .as_ref()
             .and_then(PositionFile::progress)
             .is_some();
         match self.store(checkpoint.clone(), stamp) {
-            Err(Error::Unavailable(reason)) if has_older => {
+            // The disk is full, but the file has an older position, which is safe. Only the first failure is reported,
+            // because each later checkpoint would repeat the message.
+            Err(Error::Unavailable(reason)) if has_older_position => {
                 if self.unstored.replace(checkpoint).is_none() {
                     say(reason);
                 }
@@ -227,7 +282,7 @@ impl Keeper {
             position,
             unfinished,
         } = &mut checkpoint.progress;
-        // A failed run may have had the later lines.
+        // An earlier, failed run may have had the later lines. The next start must notice if a restore undoes them.
         unfinished.get_or_insert(Unfinished::Changes(position.bookmark));
         position.bookmark.revision = revision;
         self.confirm(checkpoint)
@@ -241,6 +296,7 @@ impl Keeper {
 
     /// Removes a [`Midway`] that no run has removed, because its lines did not come again. No line may wait.
     pub(crate) fn end_midway(&mut self) -> Result<(), Error> {
+        // Without a `Midway`, the last run or the follower has confirmed the checkpoint already.
         if mem::take(&mut self.midway) == Midway::default() {
             return Ok(());
         }
@@ -255,17 +311,21 @@ impl Keeper {
     ) -> Result<(), Error> {
         let mut extra = stamp.map(Extra::Stamp);
         match self.effect {
+            // `--whole-state` passes on no changes, so a later start in another mode must begin with a reset.
             Effect::Never => progress.unfinished = Some(Unfinished::State),
+            // An empty `Midway` is left out, so that the file keeps the format that older releases read.
             Effect::InParts { .. } if self.midway != Midway::default() => {
                 extra = Some(Extra::Midway(self.midway.clone()));
             }
-            // Without a `Midway` in the file, the next start begins with the reset.
+            // A run had a reset behind some changes, and this mode stores no `Midway`. The replay may not meet the gap
+            // again, so the next start must begin with the reset.
             _ if self.midway.owes_reset => progress.unfinished = Some(Unfinished::State),
             _ => {}
         }
         if let Some(file) = &mut self.file
             && !file.has(&progress, &keys, extra.as_ref())
         {
+            // The lines must be durable first. Otherwise a power failure could leave the position ahead of them.
             if let Effect::Synced(sync) = self.effect {
                 sync().map_err(Error::output)?;
             }
@@ -286,11 +346,11 @@ impl Keeper {
     }
 
     fn stored(&self) -> Option<&Progress> {
-        self.resumed()?.progress()
+        self.resumable_file()?.progress()
     }
 
-    /// The file, if its position counts.
-    fn resumed(&self) -> Option<&PositionFile> {
+    /// The file, unless the mode is `--whole-state`, which ignores the stored position.
+    fn resumable_file(&self) -> Option<&PositionFile> {
         self.file
             .as_ref()
             .filter(|_| !matches!(self.effect, Effect::Never))

@@ -1,13 +1,28 @@
 //! The lines that the command has not yet handled.
 //!
-//! After a restart, a replay from the stored position brings them again. It may miss the cause of a reset, so the
-//! position also tells which reset is due:
+//! # Terms
 //!
-//! | at the start of a run | the next start gets |
-//! | --- | --- |
-//! | a [`Gap::BeforeHub`] or a state waits behind a change | a reset first. No position before it is valid, so none is stored |
-//! | the run starts with resets | a reset first, and the lines behind their gaps |
-//! | a run has had a later reset, and may have handled half of it | a reset first, or with a [`Midway`] in its place |
+//! - The *backlog* is one buffer of lines. The follower appends to it, and each run takes a [`Part`] from its front.
+//! - A line is *handled* once its run has succeeded, or it has become a dead letter.
+//! - A *group* is a transaction, a state, or a `reset` alone. The position can pass only whole groups.
+//! - The *prefix* is the handled part of the first group.
+//! - A *break* is a state, or a reset for a [`Gap::BeforeHub`], as after a restore. A replay from an earlier position
+//!   may not bring it again, so the position must not move to a line before it.
+//!
+//! The backlog is only in memory. After a restart, a replay from the position brings its changes again, but may miss
+//! the cause of a reset. `follow/position.rs` defines those terms, and lists the five forms of a due reset.
+//!
+//! # Example
+//!
+//! The position is 4, and the backlog is `put 5, reset, put 9`. With `--max-rows 1`, there are three runs:
+//!
+//! | run | if `run` is killed during it, the next start gets | after its success, the position is |
+//! | --- | --- | --- |
+//! | `put 5` | the replay after 4 | 5 |
+//! | `reset` | a reset, and the replay after 8 | 8 |
+//! | `put 9` | the replay after 8 | 9 |
+//!
+//! If the reset is a break, a kill during the first run gives a reset too, and its success leaves the position at 4.
 
 use std::hash::Hasher as _;
 use std::mem;
@@ -39,6 +54,7 @@ pub(super) fn report_reset(reason: &str) {
 
 /// The lines that have left the first transaction.
 #[derive(Default)]
+/// The size and hash of the handled lines of the first group.
 struct Prefix {
     bytes: usize,
     hasher: SipHasher13,
@@ -50,7 +66,7 @@ impl Prefix {
         self.hasher.write(lines);
     }
 
-    fn describe(&self) -> Option<Handled> {
+    fn digest(&self) -> Option<Handled> {
         (self.bytes > 0).then(|| Handled {
             bytes: self.bytes,
             hash: format!("{:032x}", self.hasher.finish128().as_u128()),
@@ -60,18 +76,21 @@ impl Prefix {
 
 pub(super) struct Backlog {
     lines: Lines<Vec<u8>>,
-    /// The size of the handled lines at the start of the buffer. All other offsets count from there.
-    handled: usize,
+    /// The offset of the first waiting line in the buffer. All other offsets count from there.
+    start: usize,
     /// The number of waiting lines, except for those of type `commit`.
     rows: usize,
-    ending: Lines<Vec<u8>>,
+    /// Writes the `commit` line that ends a run within a group.
+    partial_commit: Lines<Vec<u8>>,
+    /// Whether an overflow has dropped the lines since the runner last asked.
     is_replaced: bool,
+    /// The value of `--max-backlog`.
     max_bytes: usize,
     /// The size of the last state among the lines. It does not count, because a reset would bring it again.
     state_bytes: usize,
     /// The offset at which the last reset or state ends, or 0.
     reset_end: usize,
-    /// The offset before which no position is valid, because a state or a [`Gap::BeforeHub`] ends there. Otherwise 0.
+    /// The offset at which the last break ends, or 0.
     break_end: usize,
     prefix: Prefix,
     /// See [`Midway::owes_reset`].
@@ -84,9 +103,9 @@ pub(super) struct Backlog {
 impl Backlog {
     pub(super) fn new(args: &Run) -> Self {
         Self {
-            handled: 0,
+            start: 0,
             rows: 0,
-            ending: Lines::new(Vec::new(), false, &args.follow),
+            partial_commit: Lines::new(Vec::new(), false, &args.follow),
             is_replaced: false,
             lines: Lines::new(Vec::new(), false, &args.follow),
             max_bytes: args.max_backlog,
@@ -101,15 +120,15 @@ impl Backlog {
     }
 
     fn lines(&self) -> &[u8] {
-        &self.lines.out[self.handled..]
+        &self.lines.out[self.start..]
     }
 
     /// Removes the first lines. It frees their memory once they are half of the buffer, which bounds the copying.
     fn remove(&mut self, bytes: usize) {
-        self.handled += bytes;
-        if self.handled >= self.lines().len() {
-            self.lines.out = self.lines.out.split_off(self.handled);
-            self.handled = 0;
+        self.start += bytes;
+        if self.start >= self.lines().len() {
+            self.lines.out = self.lines.out.split_off(self.start);
+            self.start = 0;
         }
         self.reset_end = self.reset_end.saturating_sub(bytes);
         self.break_end = self.break_end.saturating_sub(bytes);
@@ -119,7 +138,7 @@ impl Backlog {
     /// Drops all lines if those that count exceed the limit. A reset must follow then.
     ///
     /// Older lines could stay, but their runs would delay the reset and the newer lines, which then overflow in turn.
-    fn drop_if_above_limit(&mut self, uncounted: usize) -> bool {
+    fn drop_on_overflow(&mut self, uncounted: usize) -> bool {
         let is_above = self.lines().len().saturating_sub(uncounted) > self.max_bytes;
         if is_above {
             self.remove(self.lines().len());
@@ -130,7 +149,8 @@ impl Backlog {
         is_above
     }
 
-    /// Whether the last line is a reset that the command does not have at the moment.
+    /// Whether the last line is a reset that the command does not have at the moment. A running command may have
+    /// reloaded before the new gap, so its reset cannot cover that gap.
     fn can_merge_reset(&self) -> bool {
         let running = self.running.unwrap_or_default().bytes as usize;
         self.reset_end == self.lines().len() && self.reset_end > running
@@ -142,24 +162,30 @@ impl Backlog {
         let leading_resets = lines.take_while(|line| revision(line).is_none());
         let resets_end: usize = leading_resets.map(<[u8]>::len).sum();
         if self.break_end > resets_end {
+            // A break waits behind a change, or is a state. A replay may not bring it again.
             return Repeat::Reset;
         }
         if resets_end == 0 {
+            // The run starts with a change. If it also gets a later reset, `begin` notes that in `owes_reset`.
             return Repeat::Changes;
         }
+        // The run starts with resets, which cover everything before the next change.
         let next = revision(&self.lines()[resets_end..]);
         Repeat::FirstReset(next.map(|next| next - 1))
     }
 
     /// Removes the first lines if an earlier start has handled exactly these, and others follow.
-    fn skip(&mut self, handled: &Handled) {
+    fn skip_handled(&mut self, handled: &Handled) {
+        // The stored size may not fit the replay, as after the user adds `--prev`. It must end at the end of a line.
+        // Another line must follow, because only a run that ends the group moves the position.
         let Some((lines @ [.., b'\n'], [_, ..])) = self.lines().split_at_checked(handled.bytes)
         else {
             return;
         };
         let mut prefix = Prefix::default();
         prefix.extend(lines);
-        if prefix.describe().as_ref() == Some(handled) {
+        // Different lines can have the same size. Skipping them would lose rows, so the whole transaction repeats.
+        if prefix.digest().as_ref() == Some(handled) {
             self.rows -= lines.split_inclusive(|byte| *byte == b'\n').count();
             self.remove(handled.bytes);
             self.prefix = prefix;
@@ -167,7 +193,7 @@ impl Backlog {
     }
 
     fn prepend_reset(&mut self) -> Result<(), Error> {
-        debug_assert!(self.handled == 0 && self.reset_end == 0);
+        debug_assert!(self.start == 0 && self.reset_end == 0);
         let changes = mem::take(&mut self.lines.out);
         self.reset("an earlier run has not finished its reset", Gap::InHistory)?;
         self.lines.out.extend(changes);
@@ -191,6 +217,7 @@ impl Work for Backlog {
     }
 
     fn rows(&self) -> usize {
+        // A `commit` waits alone if its row became a dead letter. It still needs a run, so it counts as a row.
         self.rows.max((!self.lines().is_empty()).into())
     }
 
@@ -200,17 +227,20 @@ impl Work for Backlog {
 
     fn midway(&self) -> Midway {
         Midway {
-            handled: self.prefix.describe().filter(|_| self.break_end == 0),
+            // While a break waits, the replay may have another history, in which the prefix means nothing.
+            handled: self.prefix.digest().filter(|_| self.break_end == 0),
             search: None,
             owes_reset: self.owes_reset,
         }
     }
 
     fn begin(&mut self, run: NextRun, _: Option<&str>) -> Result<Portion, WorkError> {
-        let waiting = Content::from_memory(&self.lines.out[self.handled..]);
-        let (part, portion) = Part::cut(&waiting, run, &mut self.ending)?;
+        let waiting = Content::from_memory(&self.lines.out[self.start..]);
+        let (part, portion) = Part::cut(&waiting, run, &mut self.partial_commit)?;
         self.running = Some(part);
         let repeat = self.repeat();
+        // The run gets a reset behind a change, which `Repeat::Changes` does not record. If the command fails halfway
+        // through its reload, it needs the reset again, even if the replay has no gap.
         self.owes_reset |= part.has_reset && matches!(repeat, Repeat::Changes);
         Ok(Portion { repeat, ..portion })
     }
@@ -229,9 +259,12 @@ impl Work for Backlog {
             .take()
             .and_then(|part| part.leaving(portion, effect))
         else {
+            // The run has failed, so all its lines wait for the next run.
             return Ok(Rest::Remainder(None));
         };
         let is_last = portion.extent.has_all_rows;
+        // An overflow has dropped the lines during the run, so there is nothing to remove. The checkpoint from the
+        // start of the run is confirmed only if the run had all lines up to it.
         if portion.extent.is_outdated {
             return Ok(if is_last {
                 Rest::Nothing
@@ -240,8 +273,9 @@ impl Work for Backlog {
             });
         }
         let bytes = handled.bytes as usize;
+        // A run that ends within a group cannot move the position. The prefix records its progress instead.
         if handled.groups == 0 {
-            self.prefix.extend(&self.lines.out[self.handled..][..bytes]);
+            self.prefix.extend(&self.lines.out[self.start..][..bytes]);
         } else {
             self.prefix = Prefix::default();
         }
@@ -251,6 +285,8 @@ impl Work for Backlog {
         if is_last && handled.groups > 0 {
             return Ok(Rest::Nothing);
         }
+        // If a break still waits, the handled revisions may belong to the history before a restore. The position stays,
+        // because the keeper would combine them with the new history.
         let position = handled.resumes_after().filter(|_| self.break_end == 0);
         Ok(Rest::Remainder(position))
     }
@@ -258,17 +294,18 @@ impl Work for Backlog {
 
 impl FollowedWork for Backlog {
     fn due(&self) -> Option<Instant> {
-        // Dropped lines leave nothing until their reset arrives.
+        // After an overflow, the backlog is empty until its reset arrives. A run would have no input.
         self.schedule.due().filter(|_| !self.lines().is_empty())
     }
 
     fn resume(&mut self, midway: &Midway) -> Result<(), Error> {
         self.owes_reset = midway.owes_reset;
         if self.owes_reset && self.reset_end == 0 {
-            // The replay has not met the gap again. Behind the changes, the reset could wait for ever.
+            // An earlier run has not finished its reset, and the replay has not met the gap again. The reset goes
+            // first, because the command may fail on the changes until it has reloaded.
             self.prepend_reset()?;
         } else if let Some(handled) = &midway.handled {
-            self.skip(handled);
+            self.skip_handled(handled);
         }
         Ok(())
     }
@@ -280,8 +317,9 @@ impl Output for Backlog {
     }
 
     fn reset(&mut self, reason: &str, gap: Gap) -> Result<(), Error> {
+        // Two resets in a row need only one reload, so they share the first line and its reason.
         if !self.can_merge_reset() {
-            self.drop_if_above_limit(self.state_bytes);
+            self.drop_on_overflow(self.state_bytes);
             self.lines.reset(reason)?;
             self.rows += 1;
         }
@@ -290,10 +328,13 @@ impl Output for Backlog {
     }
 
     fn state(&mut self, reason: &str, view: &View, origin: &Origin) -> Result<(), Error> {
-        self.drop_if_above_limit(0);
+        // An older state counts here, because the new state replaces it. Otherwise states could pile up without a
+        // limit.
+        self.drop_on_overflow(0);
         let start = self.lines().len();
         self.lines.state(reason, view, origin.has_rows)?;
         self.state_bytes = self.lines().len() - start;
+        // The `reset` and the `ready` count as rows too.
         self.rows += view.len() + 2;
         self.note_reset(reason, true);
         Ok(())
@@ -304,7 +345,7 @@ impl Output for Backlog {
         for transaction in batch.transactions() {
             self.lines.transaction(&transaction, origin.has_rows)?;
             self.rows += transaction.iter().count();
-            if self.drop_if_above_limit(self.state_bytes) {
+            if self.drop_on_overflow(self.state_bytes) {
                 return Ok(Intake::Dropped(TOO_LARGE));
             }
         }
@@ -334,7 +375,7 @@ mod tests {
         let mut prefix = Prefix::default();
         prefix.extend(&backlog.lines()[..bytes]);
         let midway = Midway {
-            handled: prefix.describe(),
+            handled: prefix.digest(),
             ..Midway::default()
         };
         backlog.resume(&midway).unwrap();

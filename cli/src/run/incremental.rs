@@ -427,6 +427,7 @@ fn open_ledger(
     } else {
         AT_START
     };
+    // The speed of the command is unknown, so the first load starts with runs of the usual size, which then grow.
     Ok((Ledger::create(path, USUAL_ROWS)?, reason))
 }
 

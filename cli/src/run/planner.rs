@@ -106,7 +106,9 @@ impl Planner {
         }
     }
 
-    /// Returns the search that a later start should continue. After a success, that start may try a full run again.
+    /// Returns the search that a later start should continue. Under a rate limit, each start of `--once` may get only
+    /// one run, so a search that began anew would never end. A success ends the stored search: the command may have
+    /// been fixed, and a small size would then slow down each later start.
     pub(super) fn current_search(&self) -> Option<Search> {
         matches!(self.state, State::Searching { .. }).then_some(Search {
             rows: self.limit(),
@@ -114,6 +116,7 @@ impl Planner {
         })
     }
 
+    /// Continues the search of an earlier start, at the size that it had reached.
     pub(super) fn resume_search(&mut self, search: Search) {
         self.search(search.rows);
         if search.splits {
@@ -173,6 +176,7 @@ impl Planner {
                 self.leave(extent);
                 Effect::Done.into()
             }
+            // Status 75 says that the input is not the cause, so the size of the runs stays.
             Verdict::Failed(Cause::TryLater) => Effect::Wait.into(),
             Verdict::Failed(cause) if self.mode.has_parts && !extent.is_outdated => {
                 self.fail(extent, cause, waiting)
@@ -265,7 +269,10 @@ impl Planner {
         self.isolates_marks |= must_isolate;
         let may_cut = extent.starts_in_state || self.split != Split::No;
         if extent.groups > 1 || (may_cut && extent.rows > 1) || must_isolate {
+            // The input has several rows, and any of them may be the cause. Each step is a failed run, and a quarter
+            // needs half as many steps as a half. Successes double the size again.
             self.search(extent.rows.min(self.limit.rows()).div_ceil(4));
+            // A command that refuses a row is working, so a pause would only delay the search.
             if self.is_refusal(cause) {
                 decision.pause = Pause::None;
             }
@@ -397,6 +404,8 @@ impl Planner {
             return false;
         }
         let is_lasting = count > OUTAGE_FAILURES;
+        // If a run fails right after the limit has grown, the receiver may have a limit on sizes. Returning to the last
+        // size that worked makes progress without a search.
         let has_undone = self.limit.undo_raise(is_lasting);
         is_lasting && !has_undone
     }

@@ -213,7 +213,7 @@ impl<'a, F: Feed> Runner<'a, F> {
 
     fn fail(&mut self, failure: Failure, pause: Pause) -> Option<End> {
         self.probe.note_failure();
-        // `--once` goes on only towards a dead letter.
+        // `--once` ends at a failure, unless the next run searches for a dead letter and needs no pause.
         if self.args.once && (self.args.dead_letters.is_none() || pause != Pause::None) {
             self.warn_of_repeated_parts();
             return Some(End::Failed(failure));

@@ -133,6 +133,8 @@ impl PositionFile {
             )));
         }
         let (stored, extra) = match bytes.trim_ascii() {
+            // A missing file means a first start. An empty file has lost its position, and starting at the present
+            // would silently skip changes.
             [] if !target.exists() => (None, None),
             [] => return Err(failed(EMPTY)),
             bytes => {
@@ -168,7 +170,7 @@ impl PositionFile {
         self.extra.as_ref()
     }
 
-    /// Changes only the progress in memory.
+    /// Makes a reset due for this start. The file does not change, and still has the cause if this start is killed.
     pub(super) fn require_state(&mut self) {
         if let Some((progress, _)) = &mut self.stored {
             progress.unfinished = Some(Unfinished::State);
@@ -187,7 +189,7 @@ impl PositionFile {
 
     pub(super) fn check_keys(&self, selector: &Selector) -> Result<(), Error> {
         match &self.stored {
-            Some((_, known)) if !describe(selector).iter().all(|it| covers(known, it)) => {
+            Some((_, known)) if !describe(selector).iter().all(|part| covers(known, part)) => {
                 Err(format!(
                     "--position {} belongs to other keys ({}): name a new file to start at the present. To get its \
                      unread changes first, use --table or --prefix for those of its keys that still exist",
@@ -236,7 +238,8 @@ impl PositionFile {
             file.as_file().sync_all()?;
             let held = lock(file.as_file())?;
             let persisted = match self.held {
-                // Another command may have started without the file too.
+                // The file was missing at the start, so there was nothing to lock. Another command may have created it
+                // since, and must not be overwritten.
                 None if cfg!(unix) => file.persist_noclobber(&self.path),
                 _ => file.persist(&self.path),
             };
@@ -248,7 +251,8 @@ impl PositionFile {
         };
         let file = sharing::retry(&self.path, replace).map_err(|error| self.explain(&error))?;
         self.held = cfg!(unix).then_some(file);
-        // Without the first position, a restart would begin later. An old one only repeats lines.
+        // A power failure can undo the rename until the directory is synced. Losing the first position would skip
+        // lines, and losing an `unfinished` mark could hide a due reset. Any other loss only repeats lines.
         if cfg!(unix) && (self.stored.is_none() || unfinished.is_some()) {
             File::open(directory(&self.path))
                 .and_then(|directory| directory.sync_all())
@@ -301,7 +305,7 @@ fn read(path: &Path) -> io::Result<(Option<LockFile>, Vec<u8>)> {
         opened => opened?,
     };
     let held = lock(&file)?;
-    // Its holder has just replaced it, and holds the new one.
+    // Another command has replaced the file between `open` and `lock`, and holds the lock on the new file.
     #[cfg(unix)]
     if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 0 {
         return Err(io::Error::other(IN_USE));

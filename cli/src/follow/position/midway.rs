@@ -1,6 +1,11 @@
 //! The progress of `run --once` beyond its position.
 //!
 //! Under a rate limit, a start may get only one run. With these facts, the next start still makes progress.
+//!
+//! For example, a transaction has 500 rows, and `--max-rows` is 100. The first run succeeds, and the second is rate
+//! limited. The position cannot pass half a transaction, so [`Handled`] lets the next start skip the first 100 rows.
+//! If the command refuses the second run instead, and `--dead-letters` is set, smaller runs look for the refused row.
+//! [`Search`] lets the next start continue at their size.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +18,8 @@ pub(crate) struct Midway {
     pub(crate) search: Option<Search>,
     /// Whether a run has had a reset behind the position, and no run with a reset has succeeded since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Whether a run has had a reset behind some changes, and no run with a reset has succeeded since. This is form 4
+    /// of [a due reset](super).
     pub(crate) owes_reset: bool,
 }
 
@@ -28,6 +35,8 @@ pub(crate) struct Handled {
 /// The size of the runs between a refusal and the next success.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+/// The size of the runs between a refusal and the next success. Without it, a start that gets only one request would
+/// send the same full run each time, and never reach the refused row.
 pub(crate) struct Search {
     pub(crate) rows: usize,
     /// Whether the size also divides the first transaction.

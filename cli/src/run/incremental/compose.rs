@@ -10,6 +10,8 @@ use crate::run::backlog::report_reset;
 use crate::run::planner::Cut;
 
 /// A run takes no further row or transaction once its input has this size.
+///
+/// The input is composed in memory, and a limit on rows alone would not bound it if the rows are large.
 const MAX_BYTES: usize = 16 << 20;
 
 impl Incremental {
@@ -104,6 +106,7 @@ impl Incremental {
             if let Some(limit) = first_limit.filter(|_| rows.start == 0) {
                 self.write_rows(rows.clone().take(limit), MAX_BYTES, attempt)?;
             } else {
+                // The transaction stays whole at any size, because some constraints hold only at its commit.
                 self.write_rows(rows.clone(), usize::MAX, attempt)?;
             }
             if attempt.updates.len() < rows.end {

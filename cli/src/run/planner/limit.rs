@@ -33,9 +33,11 @@ impl Limit {
     /// Notes a success with this many rows.
     pub(super) fn raise(&mut self, rows: usize, is_slow: bool) {
         let grown = if is_slow {
+            // The run took over half of `--timeout`, so twice the rows would probably exceed it.
             rows + rows.div_ceil(16)
         } else {
-            // Outages lower the limit too, so even small runs raise it.
+            // Doubling soon spreads the cost of starting the command over many rows. Outages lower the limit too, so
+            // even small runs raise it, up to the usual size.
             (rows * 2).max(self.rows.saturating_mul(2).min(USUAL_ROWS))
         };
         self.earlier = self.rows;
@@ -58,6 +60,9 @@ impl Limit {
 }
 
 /// The limit after a run with these rows has failed for an unknown reason, such as a kill.
+///
+/// The run may have been too large for the command's memory or time. Without a lower limit, each start of `--once`
+/// would repeat it. A small run counts as a usual one, so that a single failure does not lead to runs of one row.
 pub(super) fn cautious(limit: usize, rows: usize) -> usize {
     limit.min(rows.max(USUAL_ROWS)).div_ceil(4)
 }

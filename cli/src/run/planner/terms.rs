@@ -5,6 +5,8 @@
 use super::limit;
 
 /// The largest run with a ledger, unless `--max-rows` replaces it.
+///
+/// The ledger records progress only after a run, so this bounds the rows that a failure repeats.
 const LARGEST_WITH_LEDGER: usize = 100_000;
 
 #[derive(Clone, Copy, Debug)]
