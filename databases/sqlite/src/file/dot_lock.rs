@@ -43,6 +43,8 @@ pub(crate) fn failure(code: i32, text: &str) -> rusqlite::Error {
 
 /// Fails with `SQLITE_BUSY` while another program holds the directory.
 pub(crate) fn check(database: &Path) -> rusqlite::Result<()> {
+    // Only a writable directory belongs to another program. Ours has no write permission, and a plain file is no such lock.
+    // A directory that has this name for another purpose looks the same as a lock, so it makes us wait too.
     let is_held = |path: &PathBuf| {
         fs::metadata(path).is_ok_and(|it| it.is_dir() && !it.permissions().readonly())
     };
@@ -106,7 +108,9 @@ impl DotLock {
         let is_new = match fs::DirBuilder::new().mode(0o555).create(path) {
             Ok(()) => true,
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            // An application may use this name for a plain lock file. Nobody can create the directory then, so no lock is needed.
             Err(_) if !fs::symlink_metadata(path)?.is_dir() => return Ok(None),
+            // The directory exists. If it is read-only and its `flock` is free, a killed kvwatch has left it, so take it over.
             Err(_) => false,
         };
         let directory = LockFile::from(fs::File::open(path)?);
@@ -122,6 +126,7 @@ impl DotLock {
         }))
     }
 
+    /// Takes no directory, because recognizing a leftover one relies on Unix modes and `flock`. [`check`] still applies.
     #[cfg(not(unix))]
     fn claim(_: &Path) -> io::Result<Option<Self>> {
         Ok(None)

@@ -90,6 +90,8 @@ mod unix {
         if let Some(file) = kept.get(&inode(&found)) {
             return Ok(Arc::clone(file));
         }
+        // A process that reads very many files must not run out of descriptors. Beyond its share, a file's counters stay
+        // unread, so the driver repeats its reads, as for a `-wal` without `-shm`.
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         if !found.is_file() || kept.len() as u64 >= limit / SHARE_OF_DESCRIPTORS {
             return Err(ErrorKind::Unsupported.into());

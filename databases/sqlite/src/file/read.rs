@@ -68,6 +68,8 @@ impl Reading {
 
     /// Fails with `SQLITE_BUSY`, and ends the transaction, if it may have read pages that were not committed.
     pub(crate) fn check(&self, connection: &Connection) -> rusqlite::Result<()> {
+        // A program that locks by directory does not wait for our read lock. If the file has changed during the read, the
+        // read may have seen half of that program's transaction, so discard it.
         let checked = self.0.as_ref().map_or(Ok(()), Stamp::check_unchanged);
         if checked.is_err() {
             // SQLite would keep those pages, because a rollback does not count as a change of the file.

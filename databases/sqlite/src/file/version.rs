@@ -64,6 +64,7 @@ impl Version {
     pub(crate) fn evidence(&self) -> Evidence {
         if self.stamp.has_wal() {
             return match self.index_field(FRAMES) {
+                // A `-wal` has no readable `-shm`, as in exclusive mode. No counter shows its commits, so the reads must repeat.
                 None => Evidence::Nothing,
                 // Each first connection starts with this header, whatever was committed before.
                 Some(0) => Evidence::Time,
@@ -79,7 +80,8 @@ impl Version {
 
     /// Whether a connection that opens now may rebuild the index from the frames of the WAL.
     ///
-    /// Only the first connection does so. Later ones trust an intact index, even if a writer has died.
+    /// Only the first connection does so. Later ones trust an intact index, even if a writer has died. While another
+    /// process has a connection, the driver can skip the search of the WAL, which costs a read per uncommitted page.
     pub(crate) fn may_recover(&self) -> bool {
         !self.stamp.is_wal_empty()
             && !headers::is_locked_by_another_process(

@@ -13,7 +13,8 @@ const CHECKSUM_BYTES: u64 = 8;
 /// Whether a commit may follow the frames that the index has.
 ///
 /// Its writer is still syncing it, or has died. In that case no file changes, but the next connection recovers it.
-/// The search takes one read per uncommitted frame.
+/// The search takes a few reads if the last transaction has committed, even after a large rollback. Otherwise it takes one
+/// read per uncommitted frame, as for a paused import in the driver's own process.
 pub(crate) fn may_commit_after(wal: &Path, frames: u32) -> bool {
     find_commit(wal, frames).unwrap_or_else(|error| error.kind() != ErrorKind::UnexpectedEof)
 }

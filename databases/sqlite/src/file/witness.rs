@@ -60,7 +60,8 @@ impl Witness {
         path: &Path,
         clock: &File,
     ) -> Option<Self> {
-        // A later checkpoint of this commit would look like another commit.
+        // A later checkpoint of this commit would look like another commit. If a reader blocks this checkpoint for too
+        // long, and another one runs during the migration, followers get a lag although nobody has committed.
         let is_copied = || checkpoint(writer, "PASSIVE") == Ok(true);
         let is_checkpointed = !has_wal(writer) || wait_for(FOR_READERS, is_copied);
         let observe = || {

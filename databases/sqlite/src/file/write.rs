@@ -31,6 +31,8 @@ pub(crate) fn write<T>(
     let Some(path) = location(connection) else {
         return Ok(run(connection));
     };
+    // A writable connection has a WAL or already holds the directory, and rolls back no live journal. A program that locks by
+    // directory can use a WAL only in exclusive mode, and then holds the directory until it exits. Only check for it.
     if !is_read_only(connection) {
         while_locked(patience, || dot_lock::check(path))?;
         return Ok(run(connection));

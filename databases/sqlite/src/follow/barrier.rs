@@ -13,7 +13,7 @@
 use rusqlite::Connection;
 
 use crate::capture::state;
-use crate::history::doubts::Doubts;
+use crate::history::doubts::DoubtfulRanges;
 
 /// The first and the last version of the schema between which only idle migrations have changed it.
 const IDLE: &str = "idle migrations";
@@ -65,7 +65,7 @@ impl Barrier {
     }
 
     /// The rows that replays must report as missing.
-    pub(crate) fn doubts(&self) -> Doubts {
-        Doubts::pending(0, self.skipped, None, Vec::new())
+    pub(crate) fn doubts(&self) -> DoubtfulRanges {
+        DoubtfulRanges::pending(0, self.skipped, None, Vec::new())
     }
 }

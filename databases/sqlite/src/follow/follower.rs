@@ -14,7 +14,7 @@ use crate::error::{Doing as _, Error};
 use crate::file::{self, Identity, Place, dot_lock, migration_lock};
 use crate::follow::barrier::Barrier;
 use crate::follow::stamps::{Stamps, Turn};
-use crate::history::doubts::{self, Doubts, Migrated, Tolerance};
+use crate::history::doubts::{self, DoubtPolicy, DoubtfulRanges, Migrated};
 use crate::history::ends::{Begun, End};
 use crate::history::log::{Limits, LogReader, Read};
 use crate::history::replay::LogReplay;
@@ -31,7 +31,7 @@ const LIMITS: Limits<'static> = Limits {
     bytes: 1 << 20,
     selector: None,
     prev_values: true,
-    tolerance: Tolerance::NONE,
+    policy: DoubtPolicy::WITHHOLD_ALL,
     pending: None,
 };
 /// The ends of revisions are synced after this time without a new one, and once per second while there are new ones.
@@ -100,7 +100,7 @@ impl Follower {
     ) -> Self {
         let seq = hub.revision().cast_signed();
         let published = End { seq, mark };
-        replay.reach(published, None);
+        replay.set_published(published, None);
         let mut follower = Self {
             wal: wal_of(&log, &place),
             checkpoint: None,
@@ -131,7 +131,8 @@ impl Follower {
     /// Puts a [`Barrier`] at the start, whose transaction has left this version of the schema.
     pub(crate) fn add_barrier(&mut self, schema: i64) {
         let barrier = Barrier::after(self.published.seq, Some(schema));
-        self.replay.reach(self.published, Some(barrier.doubts()));
+        self.replay
+            .set_published(self.published, Some(barrier.doubts()));
         self.barrier = Some(barrier);
     }
 
@@ -389,6 +390,8 @@ impl Follower {
         until: Option<Instant>,
     ) -> Result<(), Error> {
         let now = Instant::now();
+        // The log mixes all tables, so changes of other tables wait behind the doubtful rows. Each skip delivers them together,
+        // but gives the migrated table's consumers another lag. Wait longer if this program has such consumers.
         let limit = if self.barrier.is_some() || self.repairer.needs_any(&doubtful) {
             HOLD_NEEDED
         } else {
@@ -407,12 +410,17 @@ impl Follower {
         if !self.repairer.needs_any(&changed) {
             return Ok(());
         }
-        let pending = Doubts::pending(self.proven, last, Some(doubtful), widened);
+        let pending = DoubtfulRanges::pending(self.proven, last, Some(doubtful), widened);
         self.skip(sink, last, Some(pending))
     }
 
     /// Publishes a lag in place of all unread rows. `last` is the last row of the checked snapshot.
-    fn skip(&mut self, sink: &mut Sink, last: i64, pending: Option<Doubts>) -> Result<(), Error> {
+    fn skip(
+        &mut self,
+        sink: &mut Sink,
+        last: i64,
+        pending: Option<DoubtfulRanges>,
+    ) -> Result<(), Error> {
         if let Some(barrier) = &mut self.barrier {
             // The barrier stays closed if publishing fails.
             *barrier = Barrier::after(last, None);
@@ -430,7 +438,7 @@ impl Follower {
         sink: &mut Sink,
         seq: i64,
         update: Update,
-        pending: Option<Doubts>,
+        pending: Option<DoubtfulRanges>,
     ) -> Result<(), Error> {
         let doing = "read the log";
         let mark = state::mark(&self.log.connection, seq).doing(doing)?;
@@ -441,7 +449,7 @@ impl Follower {
             mark: mark.unwrap_or_default(),
         };
         let pending = self.barrier.as_ref().map(Barrier::doubts).or(pending);
-        self.replay.reach(published, pending);
+        self.replay.set_published(published, pending);
         let was_lagging = mem::replace(&mut self.is_lagging, matches!(update, Update::Lost(_)));
         if self.is_lagging && !was_lagging {
             tracing::warn!(

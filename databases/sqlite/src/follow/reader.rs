@@ -18,7 +18,7 @@ use crate::capture::{choices, dropped, references};
 use crate::error::{Doing as _, Error, LostTable};
 use crate::file::{self, Reading};
 use crate::follow::latest::Latest;
-use crate::history::doubts::Doubts;
+use crate::history::doubts::DoubtfulRanges;
 use crate::history::ends::{Begun, Ends};
 use crate::history::log::Shape;
 use crate::row::key::{may_match, tables};
@@ -146,7 +146,7 @@ impl TableReader {
                 let connection = file::connect(path)?;
                 let since =
                     install::watched_since(&connection, table).doing("read the watched tables")?;
-                let doubts = Doubts::load(&connection).doing("read the log")?;
+                let doubts = DoubtfulRanges::load(&connection).doing("read the log")?;
                 let since = since.max(doubts.last_of(table).unwrap_or(0));
                 let watched = watched(&connection)?.into_iter();
                 (

@@ -17,7 +17,7 @@ use crate::capture::state::{self, FORMAT, Health, Position};
 use crate::error::{Doing as _, Error};
 use crate::file::{self, Followers, Place};
 use crate::follow::follower::Follower;
-use crate::history::doubts::{self, Backlog, Doubts, Migrated, Tolerance};
+use crate::history::doubts::{self, Backlog, DoubtPolicy, DoubtfulRanges, Migrated};
 use crate::history::ends::Ends;
 use crate::history::epochs;
 use crate::history::log::LogReader;
@@ -90,7 +90,7 @@ pub(crate) fn start(
             }
             let (known, triggers) = open_log(log, &ends, request, is_alone)?;
             let evidence = epochs::evidence(log, &ends).doing(doing)?;
-            let mut doubts = Doubts::load(log).doing(doing)?;
+            let mut doubts = DoubtfulRanges::load(log).doing(doing)?;
             let settings = apply(log, &known, request, &triggers)?;
             state::seal(log).doing(doing)?;
             doubts::forget_undone_check(log, &ends).doing(doing)?;
@@ -99,7 +99,7 @@ pub(crate) fn start(
             }
             doubts.store(log).doing(doing)?;
             let last = Position::read(log).doing(doing)?.last;
-            replay.tolerance = Tolerance {
+            replay.policy = DoubtPolicy {
                 start: last,
                 backlog: request.backlog,
                 incomplete_rows: request.incomplete_rows,

@@ -1,20 +1,28 @@
-//! The parts of the log that outdated triggers have written.
+//! The ranges of the log that outdated triggers may have written.
 //!
-//! A migration leaves no row in the log, and triggers keep logging under the old names. Only a later check of the schema
-//! proves that a row means what it says. A row without that proof reaches no watcher:
+//! - A *check* compares the triggers with the schema. If it passes, it clears the rows that were logged since the last check.
+//! - A *repair* replaces outdated triggers.
+//! - A row is *doubtful* if it lies between the last passed check and a repair. A migration leaves no row in the log,
+//!   so any of these rows may have been logged after it, under the old names.
+//! - A *doubt* is a range of doubtful rows, with the tables that it affects. The *record* is the stored list of doubts.
+//! - A table is *widened* if it has only gained columns. Its doubtful rows are correct but *incomplete*: they lack those columns.
 //!
-//! 1. A follower publishes only rows that it has read in one snapshot with such a check. It may skip the others, and
-//!    then hands its replays a [pending](Doubts::pending) doubt.
-//! 2. A transaction that replaces the triggers [adds](Doubts::add) the rows since the last check to the record, and
-//!    [vouches](Doubts::store) that the record is complete.
-//! 3. Earlier releases replace the triggers too, and record nothing. All rows between the last vouching and their last
-//!    gap are in doubt.
-//! 4. Followers and replays read the log through one function, which reports doubtful rows as missing. The only
-//!    exceptions are the [`Backlog`] from before a driver's start, which no mirror reads, and the incomplete rows that a program
-//!    without mirrors may ask for.
+//! For example, a check passes at row 10. A migration then renames `t.owner` to `author`, and adds a new `owner`. The old
+//! triggers still log the author as `owner`. The repair appends a gap as row 15, and records the doubt `(10, 15, ["t"])`.
+//! A watcher of `t` gets a lag in place of rows 11 to 15. A watcher of another table gets its changes, and then a lag at the gap.
 //!
-//! The record is in the database, so it is restored with the rows. The last check is noted beside it, where followers
-//! may write. If that note is late or lost, the doubt only begins earlier.
+//! Four rules keep doubtful rows from watchers:
+//!
+//! 1. A follower publishes only rows that it has read in the same snapshot as a passed check. It may skip other rows, and
+//!    then gives its replays a [pending](DoubtfulRanges::pending) doubt.
+//! 2. A repair [adds](DoubtfulRanges::add) the rows since the last check to the record, and [stores](DoubtfulRanges::store) the record as
+//!    complete, in the transaction that replaces the triggers.
+//! 3. Earlier releases repair triggers without recording a doubt. [`DoubtfulRanges::load`] detects that, and infers the doubt.
+//! 4. Followers and replays read the log through one function, which reports doubtful rows as missing. [`DoubtPolicy`] holds the
+//!    only exceptions: the backlog from before a driver's start, which no mirror reads, and incomplete rows on request.
+//!
+//! The record is in the database, so a restore brings it back together with the rows. The last check is in the side file,
+//! because a running follower avoids writing to the database. If that entry is late or lost, a doubt only starts earlier.
 
 use std::collections::BTreeMap;
 
@@ -27,10 +35,11 @@ use crate::history::ends::{End, Ends};
 use crate::row::key::may_match;
 
 const DOUBTS: &str = "doubts";
-/// A separate row, because earlier releases must still be able to parse the doubts.
+/// The widened tables have their own row in `kvwatch_state`, because earlier releases must still be able to parse the doubts.
 const WIDENED: &str = "widened";
 /// The number of the installed catalog, and the last row of the log, when the record was last complete.
-const VOUCHED: &str = "vouched";
+const COMPLETE_AT: &str = "vouched";
+/// The number and the mark of the last checked row. This entry is in the side file.
 const CHECKED: &str = "checked";
 /// The oldest doubts beyond this number are merged.
 const MAX_DOUBTS: usize = 256;
@@ -58,26 +67,27 @@ pub(crate) enum Backlog {
     All,
 }
 
-/// The doubtful rows that a driver's reads deliver.
+/// Which doubtful rows a driver's replays deliver instead of a lag.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tolerance {
+pub(crate) struct DoubtPolicy {
     /// The last row of the log at the driver's start.
     pub(crate) start: i64,
-    /// It applies up to that row.
+    /// The policy for revisions up to `start`.
     pub(crate) backlog: Backlog,
     /// Whether the later rows of tables that have only gained columns are delivered.
     pub(crate) incomplete_rows: bool,
 }
 
-impl Tolerance {
-    pub(crate) const NONE: Self = Self {
+impl DoubtPolicy {
+    /// Withholds every doubtful row.
+    pub(crate) const WITHHOLD_ALL: Self = Self {
         start: 0,
         backlog: Backlog::Withheld,
         incomplete_rows: false,
     };
 
-    /// What applies to the revision that ends with this row.
-    pub(crate) fn at(self, last: i64) -> Backlog {
+    /// Returns the doubtful rows to deliver from the revision that ends at row `last`.
+    pub(crate) fn for_revision(self, last: i64) -> Backlog {
         if last <= self.start {
             self.backlog
         } else if self.incomplete_rows {
@@ -88,27 +98,30 @@ impl Tolerance {
     }
 }
 
-/// The last checked row, the last doubtful row, and the tables. `None` stands for any table.
+/// One doubt as it is stored: the last checked row, the last doubtful row, and the tables. `None` stands for any table.
 type Record = (i64, i64, Option<Vec<String>>);
 
 /// The doubts about a log, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Doubts {
+pub(crate) struct DoubtfulRanges {
     records: Vec<Record>,
-    /// The tables of a record that have only gained columns, by the record's last row.
+    /// The widened tables of each doubt, by the doubt's last row.
     widened: BTreeMap<i64, Vec<String>>,
 }
 
-impl Doubts {
-    /// Reads the record, and completes it with the repairs of earlier releases.
+impl DoubtfulRanges {
+    /// Reads the record, and adds a doubt for any repairs that an earlier release has made since.
     pub(crate) fn load(log: &Connection) -> rusqlite::Result<Self> {
         let mut doubts = Self {
             records: state::get_json(log, DOUBTS)?.unwrap_or_default(),
             widened: state::get_json(log, WIDENED)?.unwrap_or_default(),
         };
-        if !is_vouched(log)? {
-            let (_, vouched) = state::get_json::<(i64, i64)>(log, VOUCHED)?.unwrap_or_default();
-            let after = vouched.max(Position::read(log)?.floor);
+        // An earlier release has installed the triggers last. Its repairs left gaps, but did not record the migrated
+        // tables. All tables are in doubt from the row at which the record was last complete to the last gap.
+        if !is_record_complete(log)? {
+            let (_, complete_at) =
+                state::get_json::<(i64, i64)>(log, COMPLETE_AT)?.unwrap_or_default();
+            let after = complete_at.max(Position::read(log)?.floor);
             let sql =
                 "SELECT seq FROM kvwatch_log WHERE seq > ?1 AND tag = ?2 ORDER BY seq DESC LIMIT 1";
             if let Some(gap) = query(log, sql, [after, GAP], |row| row.get(0))?.pop() {
@@ -139,6 +152,8 @@ impl Doubts {
         migrated: Migrated,
     ) -> rusqlite::Result<()> {
         let Position { floor, last } = Position::read(log)?;
+        // If the side file was deleted, or a restore has undone the checked row, no check counts. The doubt then covers
+        // the whole log.
         let checked = last_checked(log, ends)?.unwrap_or(floor);
         match migrated {
             Migrated::Any => self.push((checked, last, None)),
@@ -146,6 +161,8 @@ impl Doubts {
                 self.push((checked, last, Some(tables)));
                 self.widened.insert(last, widened);
             }
+            // After a scratch table was created and dropped, for example, the logged rows are still correct. The repair's
+            // gap reports any changes that are missing.
             Migrated::Unwatched => {}
         }
         Ok(())
@@ -154,17 +171,24 @@ impl Doubts {
     /// Stores the record as complete. A transaction loads it before it replaces the triggers, and stores it afterwards.
     pub(crate) fn store(mut self, log: &Connection) -> rusqlite::Result<()> {
         let Position { floor, last } = Position::read(log)?;
+        // No reader can reach a range that the retention has trimmed, so its doubt can go.
         self.records.retain(|(_, upto, _)| *upto > floor);
         let is_recorded = |last: &i64| self.records.iter().any(|(_, upto, _)| upto == last);
         self.widened
             .retain(|last, tables| !tables.is_empty() && is_recorded(last));
         state::set_json(log, DOUBTS, &self.records)?;
         state::set_json(log, WIDENED, &self.widened)?;
-        state::set_json(log, VOUCHED, &(state::get::<i64>(log, "installed")?, last))
+        state::set_json(
+            log,
+            COMPLETE_AT,
+            &(state::get::<i64>(log, "installed")?, last),
+        )
     }
 
     fn push(&mut self, record: Record) {
         self.records.push(record);
+        // Many migrations within the retention would make the record grow without bound. Dropping a doubt would deliver
+        // its rows, so merge the oldest two into one doubt about all tables.
         if self.records.len() > MAX_DOUBTS {
             let (oldest, ..) = self.records.remove(0);
             let (after, _, tables) = &mut self.records[0];
@@ -184,20 +208,23 @@ impl Doubts {
         last.map(|(_, upto, _)| *upto)
     }
 
-    /// The last row of the doubts that overlap the rows `first..=last`, and concern any of these keys.
+    /// Returns the last row of the newest doubt that withholds any of the rows `first..=last` from a watcher of `keys`.
+    /// `None` means that the rows may be delivered.
     ///
-    /// It does not matter which tables the rows belong to. A watcher of several tables must learn of a dropped one
-    /// before it gets later changes of the others.
-    pub(crate) fn end(
+    /// It does not matter which tables the rows belong to. If `a` was dropped, a watcher of `a` and `b` must get its lag
+    /// before it gets later changes of `b`.
+    pub(crate) fn withheld_until(
         &self,
         first: i64,
         last: i64,
         keys: Option<&Selector>,
         backlog: Backlog,
     ) -> Option<i64> {
+        // The program has set `doubtful_backlog(true)`, and accepts old names. The repair's gap still causes a lag.
         if backlog == Backlog::All {
             return None;
         }
+        // After `ADD COLUMN`, the old triggers still log the other columns correctly.
         let is_delivered = |upto: &i64, table: &String| {
             let widened = self.widened.get(upto);
             backlog == Backlog::Widened && widened.is_some_and(|tables| tables.contains(table))
@@ -206,6 +233,7 @@ impl Doubts {
             (Some(tables), Some(keys)) => tables
                 .iter()
                 .any(|table| may_match(keys, table) && !is_delivered(upto, table)),
+            // Either the doubt covers all tables, or the reader is the follower, which publishes all keys.
             _ => true,
         };
         let recent = self.records.iter().rev();
@@ -216,14 +244,17 @@ impl Doubts {
     }
 }
 
-/// Whether this release has installed or confirmed the triggers last. Every release gives its catalog a new number.
-pub(crate) fn is_vouched(log: &Connection) -> rusqlite::Result<bool> {
-    let vouched = state::get_json::<(i64, i64)>(log, VOUCHED)?;
+/// Whether the record covers the last installation of the triggers.
+///
+/// Every installation gives the catalog a new number, but only a release that records doubts copies that number in
+/// [`DoubtfulRanges::store`]. If the numbers differ, an earlier release has installed the triggers since.
+pub(crate) fn is_record_complete(log: &Connection) -> rusqlite::Result<bool> {
+    let complete_at = state::get_json::<(i64, i64)>(log, COMPLETE_AT)?;
     let installed = state::get(log, "installed")?;
-    Ok(vouched.is_some_and(|(number, _)| Some(number) == installed))
+    Ok(complete_at.is_some_and(|(number, _)| Some(number) == installed))
 }
 
-/// The last row that is beyond doubt, if the log has it. After a restore, another row may have its number.
+/// Returns the last checked row, if the log still has it. The mark must match, because a restore may reuse the number.
 fn last_checked(log: &Connection, ends: &Ends) -> rusqlite::Result<Option<i64>> {
     Ok(match state::get_json(ends.connection(), CHECKED)? {
         Some((seq, mark)) if state::mark(log, seq)? == Some(mark) => Some(seq),
@@ -231,10 +262,11 @@ fn last_checked(log: &Connection, ends: &Ends) -> rusqlite::Result<Option<i64>> 
     })
 }
 
-/// Notes the last row of a committed snapshot in which the schema was sound, unless a later one is noted.
+/// Records that a check has passed in a committed snapshot whose last row is `last`.
 pub(crate) fn note_checked(ends: &Ends, last: End) -> rusqlite::Result<()> {
     ends.write(
         || match state::get_json::<(i64, i64)>(ends.connection(), CHECKED)? {
+            // Another follower has already checked at least this far.
             Some((seq, _)) if seq >= last.seq => Ok(()),
             _ => state::set_json(ends.connection(), CHECKED, &(last.seq, last.mark)),
         },
@@ -256,13 +288,14 @@ mod tests {
 
     #[test]
     fn merging_forgets_no_doubt() {
-        let mut doubts = Doubts::default();
+        let mut doubts = DoubtfulRanges::default();
         for nth in 0..300 {
             doubts.push((10 * nth, 10 * nth + 5, Some(vec![format!("t{nth}")])));
         }
         assert_eq!(doubts.records.len(), MAX_DOUBTS);
-        let end =
-            |first, last, keys: Option<&Selector>| doubts.end(first, last, keys, Backlog::Widened);
+        let end = |first, last, keys: Option<&Selector>| {
+            doubts.withheld_until(first, last, keys, Backlog::Widened)
+        };
         for nth in 0..300 {
             let keys = table(&format!("t{nth}"));
             for row in [10 * nth + 1, 10 * nth + 5] {

@@ -1,17 +1,21 @@
 //! The side file: a small database beside the watched one, with the ends of revisions.
 //!
-//! A revision ends where a follower has polled, and all followers must agree on that. Noting it in the watched
-//! database would be a write, after which SQLite refuses to let any open transaction go from reading to writing.
+//! An *end* is the last row of a revision. A revision ends where a follower has polled, and all followers must agree on
+//! that. A *span* is a list of consecutive revisions. For example, follower A polls at row 3, and follower B at row 5. The
+//! side file then has the ends 3 and 5. B reads a span with both, and publishes the same revision 3 as A.
+//!
+//! The ends are not in the watched database, because after a write there, SQLite refuses to let any open transaction of the
+//! application go from reading to writing.
 //!
 //! The file has its own table `kvwatch_state`:
 //!
 //! | row | meaning |
 //! | --- | --- |
-//! | `epoch`, `lineage` | what the last start wrote into the log. A restore of the log leaves this copy |
+//! | `epoch`, `lineage` | a copy of the values that the last start wrote into the log. It survives a restore of the log |
 //! | `floor` | the highest floor seen since that start. Ends below it may be missing or wrong |
 //! | `synced` | a random value, because only a commit with a change syncs |
 //! | `installed`, `catalog` | the [schema that was checked last](crate::capture::catalog) |
-//! | `checked` | the last row of the log that is [beyond doubt](crate::history::doubts), with its mark |
+//! | `checked` | the last row of the log that a [check](crate::history::doubts) has cleared, with its mark |
 //! | `unconfirmed`, `survived` | only in files of earlier releases: another floor, and the limit that a failed start has left |
 
 use std::path::Path;
@@ -27,7 +31,7 @@ use crate::file::{self, PATIENCE};
 const MAX_ENDS: usize = 1_024;
 const ENDING: &str = "-kvwatch-ends";
 
-/// Whoever has the write lock decides where the next revision ends. `mark` is that of the last row.
+/// Whoever has the write lock decides where the next revision ends. `mark` is the mark of the revision's last row.
 const CREATE: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; \
     CREATE TABLE IF NOT EXISTS revisions(revision INTEGER PRIMARY KEY, mark); \
     CREATE TABLE IF NOT EXISTS kvwatch_state(name TEXT PRIMARY KEY, value) WITHOUT ROWID; \
@@ -49,7 +53,7 @@ impl End {
     /// Whether the log has this row, or has removed it as old.
     pub(crate) fn is_in(self, log: &Connection) -> rusqlite::Result<bool> {
         let Self { seq, mark } = self;
-        // The floor comes last: outside a transaction, a writer may remove the row at any time.
+        // Read the floor last: outside a transaction, a writer may remove the row at any time.
         Ok(seq == 0 || state::mark(log, seq)? == Some(mark) || seq < Position::read(log)?.floor)
     }
 }
@@ -60,13 +64,13 @@ pub(crate) struct Ends {
     connection: Connection,
 }
 
-/// Revisions that follow each other.
+/// Consecutive revisions.
 #[derive(Debug)]
 pub(crate) struct Span {
-    /// The end of the revision before them, or 0.
+    /// The end of the revision before the span, or 0.
     pub(crate) after: i64,
     pub(crate) ends: Vec<i64>,
-    /// No other revision ends up to here.
+    /// `ends` has every end after `after`, up to this row.
     pub(crate) upto: i64,
 }
 
@@ -76,7 +80,7 @@ pub(crate) enum Begun {
     At(Position, Span),
     /// Tables of the log were dropped or emptied.
     Missing,
-    /// The log lacks a revision that was ended: it was replaced.
+    /// The log has lost rows that the side file knows of, as after a restore, or has another format.
     Diverged,
 }
 
@@ -120,17 +124,19 @@ impl Ends {
     /// revisions from `from` on.
     pub(crate) fn begin(&self, log: &Connection, from: i64) -> rusqlite::Result<Begun> {
         let begin = || {
-            // This takes the snapshot. Others must have ended their revisions before it.
+            // Take the snapshot while the side file is locked. Otherwise another follower could record an end beyond the
+            // snapshot, which would look like a restore.
             state::schema_version(log)?;
             match Health::glance(log)? {
                 Health::Intact => {}
                 Health::Missing => return Ok(Begun::Missing),
                 Health::OtherFormat(_) => return Ok(Begun::Diverged),
             }
-            if !self.fit(log)? {
+            if !self.matches_log(log)? {
                 return Ok(Begun::Diverged);
             }
             let position = Position::read(log)?;
+            // Writers have trimmed the log. Record the floor, so that the restore of a backup with a lower one is detected.
             if self.floor()? < position.floor {
                 state::set(&self.connection, "floor", position.floor)?;
             }
@@ -138,12 +144,12 @@ impl Ends {
             Ok(Begun::At(position, self.span(from, position.last)?))
         };
         file::run_cached(log, "BEGIN")?;
-        // Each try releases the ends, because a start that has locked the log may need them.
+        // Each attempt unlocks the side file, because a starting follower that has locked the log may be waiting for it.
         file::retry(log, PATIENCE, || self.write(begin))
     }
 
-    /// Ends revisions after the last one, within a [`write`](Self::write): where the log says so, and at `last`. The log
-    /// does not tell where other transactions end.
+    /// Records new ends, within a [`write`](Self::write): at each row whose `ends` column is set, and at `last`. The log
+    /// does not show where other transactions end.
     pub(crate) fn extend(&self, log: &Connection, floor: i64, last: i64) -> rusqlite::Result<()> {
         let first = floor.max(self.last_end()?.seq + 1);
         let sql = "SELECT seq, mark FROM kvwatch_log WHERE seq BETWEEN ?1 AND ?2 AND (ends NOTNULL OR seq = ?2)";
@@ -155,13 +161,15 @@ impl Ends {
         Ok(())
     }
 
-    /// The first revisions in `from..=to`. Read them before the log, so that none is older than its floor.
+    /// Returns the first revisions in `from..=to`. Call it before reading the log's floor: if [`sync`](Self::sync) has
+    /// removed any of these ends, that floor then shows it.
     pub(crate) fn span(&self, from: i64, to: i64) -> rusqlite::Result<Span> {
         // SQLite compiles a statement again at each run if its limit is a bare parameter.
         let sql = "SELECT revision FROM revisions WHERE revision <= ?2 AND revision >= \
                    (SELECT ifnull(max(revision), 0) FROM revisions WHERE revision < ?1) ORDER BY revision LIMIT ?3 + 0";
         let values = (from, to, MAX_ENDS as i64);
         let mut ends: Vec<i64> = query(&self.connection, sql, values, |row| row.get(0))?;
+        // If the query has reached its limit, further ends may follow, so the span stops at its last end.
         let upto = ends.get(MAX_ENDS - 1).copied().unwrap_or(to);
         let after = match ends.first() {
             Some(first) if *first < from => ends.remove(0),
@@ -170,7 +178,7 @@ impl Ends {
         Ok(Span { after, ends, upto })
     }
 
-    /// The end of the revision that has this row. If that is still open, the row itself.
+    /// Returns the end of the revision that contains row `seq`, or `seq` itself if that revision has not ended yet.
     pub(crate) fn at_or_after(&self, seq: i64) -> rusqlite::Result<i64> {
         let sql = "SELECT ifnull(min(revision), ?1) FROM revisions WHERE revision >= ?1 AND ?1 > 0";
         value(&self.connection, sql, [seq])
@@ -190,8 +198,10 @@ impl Ends {
 
     /// The last end that the log still has, or 0.
     pub(crate) fn last_in(&self, log: &Connection) -> rusqlite::Result<i64> {
+        // A failed start of an earlier release may have left this limit. Ends above it do not count.
         let limit = state::get(&self.connection, "survived")?.unwrap_or(i64::MAX);
         let mut end = self.at_or_before(limit.min(Position::read(log)?.last))?;
+        // After a restore, new rows reuse the numbers of lost ones. Step back to an end whose mark still matches.
         while !end.is_in(log)? {
             end = self.at_or_before(end.seq - 1)?;
         }
@@ -199,7 +209,7 @@ impl Ends {
     }
 
     /// Whether the log has lost nothing that this file knows of.
-    pub(crate) fn fit(&self, log: &Connection) -> rusqlite::Result<bool> {
+    pub(crate) fn matches_log(&self, log: &Connection) -> rusqlite::Result<bool> {
         Ok(self.last_end()?.is_in(log)? && self.floor()? <= Position::read(log)?.floor)
     }
 
@@ -214,7 +224,7 @@ impl Ends {
         let connection = &self.connection;
         connection.execute_batch("PRAGMA synchronous = FULL")?;
         let synced = self.write(|| {
-            // The caller's floor may be from before a restore.
+            // The caller's floor may be from before a restore. Using it would remove ends that the restored log needs.
             let floor = floor.min(self.floor()?);
             self.execute("DELETE FROM revisions WHERE revision < ?1", [floor])?;
             self.execute("REPLACE INTO kvwatch_state VALUES('synced', random())", [])
@@ -223,14 +233,14 @@ impl Ends {
         synced
     }
 
-    /// Forgets the ends after this one and the doubts about them, within a [`write`](Self::write).
+    /// Removes the ends after `last`, and the limits that earlier releases have left, within a [`write`](Self::write).
     pub(crate) fn truncate(&self, last: i64) -> rusqlite::Result<()> {
         state::unset(&self.connection, "unconfirmed")?;
         state::unset(&self.connection, "survived")?;
         self.execute("DELETE FROM revisions WHERE revision > ?1", [last])
     }
 
-    /// The only epoch that may continue. The log cannot tell: a backup has an earlier one.
+    /// Returns the only epoch that a start may join. The log's own entry is not enough, because a restore brings back an old epoch.
     pub(crate) fn epoch(&self) -> rusqlite::Result<Option<i64>> {
         state::get(&self.connection, "epoch")
     }

@@ -1,4 +1,11 @@
-//! The recovery at a start: it reads the evidence, [decides](decide), and then writes.
+//! The recovery at a follower's start: it reads the evidence, [decides](decide), and then writes.
+//!
+//! The *open* epoch is the one in which followers run. The *lineage* lists the epochs, each with its last valid revision.
+//! The *evidence* is what the database and the side file record about both.
+//!
+//! For example, a follower publishes revisions 5 and 9 in epoch 1, and a backup from revision 5 is then restored. The next
+//! start begins epoch 2, and cuts epoch 1 at revision 5. The bookmark `1-5` resumes. `1-9` is refused, even once the log
+//! has a new row 9.
 //!
 //! All of it runs within the write transaction of the start. The side file commits first, in one transaction. If the
 //! start fails before that, the evidence is unchanged. If it fails later, the files name different epochs, so followers
@@ -50,6 +57,8 @@ pub(crate) fn continue_log(
             .spawn()
     };
     let Some(recovery) = decide(evidence) else {
+        // Other followers run and nothing is lost, so join their epoch. The lineage ends with that epoch,
+        // and the engine needs only the entries before it.
         let History { epoch, lineage, .. } = &evidence.log;
         let earlier = &lineage[..lineage.len().saturating_sub(1)];
         return Ok(spawn(engine.epoch(epoch.unwrap_or_default()), earlier)?);

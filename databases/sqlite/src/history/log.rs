@@ -1,4 +1,13 @@
-//! Reading the log: from rows to changes.
+//! The reader that turns rows of the log into changes.
+//!
+//! A row's *tag* encodes its operation and its [`Shape`]. An *image* is the table's row before or after the change. A *piece*
+//! is the part of a long read that runs under one read lock.
+//!
+//! For example, `UPDATE t SET v = 2 WHERE id = 1` logs a row with the images `(1, 2)` and `(1, 1)`. The reader returns a put
+//! of `t/1`, with the old image as its previous value.
+//!
+//! A revision is delivered whole or not at all. If it is doubtful, too large, or lacks a row, the read returns the revisions
+//! before it. The next read starts at that revision, and returns [`Read::Missing`], which watchers get as a lag.
 
 mod shape;
 
@@ -18,7 +27,7 @@ use crate::capture::schema::query;
 use crate::capture::state::{self, BEGUN, FINISHED, GAP, log_for};
 use crate::capture::triggers::{DELETE, INSERT, KEY_ONLY, MOVE, SHAPE};
 use crate::file::{self, Reading};
-use crate::history::doubts::{Backlog, Doubts, Tolerance};
+use crate::history::doubts::{Backlog, DoubtPolicy, DoubtfulRanges};
 use crate::history::ends::{Ends, Span};
 use crate::history::previous;
 
@@ -29,22 +38,29 @@ const PIECE: (u64, u64) = (4_096, 4 << 20);
 /// A replay of rare keys ends its step after so many rows, so that other watchers get their turn.
 const STEP_ROWS: i64 = 16 * 1024;
 
-/// What one read of the log may take.
+/// The limits and filters of one read.
 pub(crate) struct Limits<'a> {
     pub(crate) events: usize,
     pub(crate) bytes: usize,
     /// Changes of other keys are left out.
     pub(crate) selector: Option<&'a Selector>,
     pub(crate) prev_values: bool,
-    pub(crate) tolerance: Tolerance,
-    /// Doubts beside those that the log has recorded.
-    pub(crate) pending: Option<&'a Doubts>,
+    pub(crate) policy: DoubtPolicy,
+    /// Doubts that no repair has recorded yet.
+    pub(crate) pending: Option<&'a DoubtfulRanges>,
 }
 
 impl Limits<'_> {
     /// The last row of the doubts that withhold the revision with the rows `first..=last`.
-    fn doubt(&self, recorded: &Doubts, first: i64, last: i64, backlog: Backlog) -> Option<i64> {
-        let end = |doubts: &Doubts| doubts.end(first, last, self.selector, backlog);
+    fn doubt(
+        &self,
+        recorded: &DoubtfulRanges,
+        first: i64,
+        last: i64,
+        backlog: Backlog,
+    ) -> Option<i64> {
+        let end =
+            |doubts: &DoubtfulRanges| doubts.withheld_until(first, last, self.selector, backlog);
         end(recorded).or_else(|| end(self.pending?))
     }
 }
@@ -70,11 +86,11 @@ pub(crate) struct LogReader {
     pub(crate) connection: Connection,
     pub(crate) ends: Ends,
     turns: Turns,
-    /// The version of the schema for which the next fields hold. A rebuilt log has others.
+    /// The schema version for which the fields below are cached. A repair or a rebuild of the log changes them.
     schema: Option<i64>,
     select: String,
     shapes: HashMap<i64, Shape>,
-    doubts: Doubts,
+    doubts: DoubtfulRanges,
     /// The most rows and bytes of one revision.
     largest: (u64, u64),
 }
@@ -88,7 +104,7 @@ impl LogReader {
             schema: None,
             select: String::new(),
             shapes: HashMap::new(),
-            doubts: Doubts::default(),
+            doubts: DoubtfulRanges::default(),
             largest: (0, 0),
         }
     }
@@ -105,6 +121,14 @@ impl LogReader {
         reading.check(&self.connection).and(read)
     }
 
+    /// Reads revisions until it reaches a limit, or a revision that it cannot deliver:
+    ///
+    /// - A doubtful revision may have wrong names. One `Missing` covers the whole doubt, so that a watcher gets one lag.
+    /// - A revision with a gap or a deleted row would be incomplete.
+    /// - A revision above `largest` would take too much memory.
+    ///
+    /// If `upto == span.after`, that revision is the first, and the result is `Missing`. Otherwise the earlier revisions
+    /// are returned first, so that the lag does not replace them.
     fn read_pieces(
         &mut self,
         span: &Span,
@@ -113,7 +137,7 @@ impl LogReader {
         reading: &mut Reading,
     ) -> rusqlite::Result<Read> {
         if span.after < floor {
-            // The rest of a transaction that has lost its beginning is missing too.
+            // The retention has trimmed the first rows. If the floor lies within a revision, the rest of it is missing too.
             return Ok(Read::Missing(self.ends.at_or_after(floor)?));
         }
         self.refresh()?;
@@ -130,9 +154,9 @@ impl LogReader {
         let (mut piece, mut turn) = ((0, 0), None);
         for &end in &span.ends {
             let doubt = |backlog| limits.doubt(&self.doubts, upto + 1, end, backlog);
-            let is_incomplete = end > limits.tolerance.start && doubt(Backlog::Withheld).is_some();
+            let is_incomplete = end > limits.policy.start && doubt(Backlog::Withheld).is_some();
             decoder.changed_keys = is_incomplete.then(HashSet::new);
-            match doubt(limits.tolerance.at(end)) {
+            match doubt(limits.policy.for_revision(end)) {
                 Some(last) if upto == span.after => return Ok(Read::Missing(last.max(end))),
                 Some(_) => return Ok(Read::Changes(transactions, upto)),
                 None => {}
@@ -192,7 +216,7 @@ impl LogReader {
                 "SELECT seq, tag, size, {columns} FROM kvwatch_log WHERE seq > ?1 ORDER BY seq"
             );
             self.shapes.clear();
-            self.doubts = Doubts::load(&self.connection)?;
+            self.doubts = DoubtfulRanges::load(&self.connection)?;
             self.largest = retention::largest_revision(&self.connection)?;
             self.schema = schema;
         }
@@ -209,6 +233,7 @@ fn let_writers_in<'a>(
     turns: &'a Mutex<()>,
     turn: &mut Option<MutexGuard<'a, ()>>,
 ) -> rusqlite::Result<bool> {
+    // With a WAL, a reader blocks no writer, so the read keeps its snapshot.
     if file::has_wal(log) {
         return Ok(true);
     }
@@ -240,8 +265,10 @@ struct Decoder<'a> {
     shapes: &'a mut HashMap<i64, Shape>,
     limits: &'a Limits<'a>,
     changes: Vec<Change>,
-    /// Only a revision with incomplete rows has them. These rows show nothing of a new column's backfill, which would only
-    /// crowd out real changes. The lag stands for it.
+    /// The keys that have changed so far. It is set only for a revision with incomplete rows, from after the driver's start.
+    ///
+    /// There, the backfill of a new column logs updates whose two images are equal. They would crowd out real changes, so
+    /// the decoder drops them. The lag at the repair covers them.
     changed_keys: Option<HashSet<Bytes>>,
 }
 
@@ -249,9 +276,11 @@ impl Decoder<'_> {
     /// Adds the changes of a row. `false` for a gap, and if the shape or the values of the row were removed.
     fn decode(&mut self, seq: i64, row: &Row<'_>) -> rusqlite::Result<bool> {
         let decoded = match row.get::<_, i64>(1)? {
+            // A row that is still `BEGUN` has announced a change that never reached its triggers, so it counts as a gap.
             GAP | BEGUN => return Ok(false),
             FINISHED => return Ok(true),
             tag @ 1.. => self.decode_values(seq, tag, row),
+            // A negative tag means that the values did not fit into the log, and are in a `kvwatch_wide_N` table.
             negated => {
                 let (id, width): (i64, u16) = (row.get(START)?, row.get(START + 1)?);
                 // If somebody has emptied the wide table, another change may have the id now.
@@ -283,13 +312,15 @@ impl Decoder<'_> {
         };
         let is_same = old_key.as_ref() == Some(&key);
         if let Some(changed) = &mut self.changed_keys {
-            // An update with equal values may undo what its own trigger has written.
+            // Drop an update with equal images, unless its key has already changed in this revision. In that case,
+            // the update may undo what an application's trigger has written.
             if is_same && !changed.contains(&key) && read(START)? == read(old)? {
                 return Ok(());
             }
             changed.insert(key.clone());
         }
-        // The deletion of the old key has come without its values.
+        // An update has changed the key. If the previous change deletes the old key, it lacks the old values, so replace
+        // it with a deletion that has them.
         let is_old = |it: &mut Change| it.value().is_none() && Some(it.key()) == old_key.as_ref();
         let has_moved = !is_same && (operation == MOVE || self.changes.pop_if(is_old).is_some());
         if let Some(old_key) = old_key.filter(|it| has_moved && matches(it)) {
@@ -365,7 +396,7 @@ mod tests {
                 bytes: 1,
                 selector: None,
                 prev_values: false,
-                tolerance: super::Tolerance::NONE,
+                policy: super::DoubtPolicy::WITHHOLD_ALL,
                 pending: None,
             };
             _ = log.connection.rollback_hook(Some(between));

@@ -1,4 +1,10 @@
 //! Positions of subscriptions in a SQLite database, or beside a watched one.
+//!
+//! A *position* is the bookmark at which a subscription resumes. It is stored *inside* the database, in `kvwatch_positions`,
+//! or *beside* it, in the side file. A *partial* position records progress within a revision.
+//!
+//! For example, a new subscription to a watched database stores revision 3 inside. It then acknowledges revision 8, which
+//! is stored beside. A restart resumes after 8. A copy of the database without the side file resumes after 3, and repeats changes.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -163,7 +169,7 @@ fn read(connection: &Connection) -> rusqlite::Result<ByName> {
 
 /// Stores a position in the database, with this conflict clause.
 fn insert(log: &Connection, or: &str, name: &str, position: Bookmark) -> rusqlite::Result<()> {
-    // First, because SQLite does not wait for the write lock in a transaction that has read.
+    // Start with a write that changes nothing, because SQLite does not wait for the write lock once a transaction has read.
     if unless_dropped(log.execute("DELETE FROM kvwatch_positions WHERE 0", []))?.is_none() {
         log.execute_batch(CREATE)?;
     }
@@ -188,18 +194,20 @@ fn round_down(log: &Connection, mut position: Bookmark) -> rusqlite::Result<Book
     let Some(path) = file::location(log).filter(|path| is_watched(path)) else {
         return Ok(position);
     };
+    // The log is gone, or the position is not in its lineage, as for a subscription to another hub. Its ends do not apply.
     if Health::glance(log)? != Health::Intact || !state::is_kept(log, position)? {
         return Ok(position);
     }
     let (ends, revision) = (Ends::open(path)?, position.revision.cast_signed());
     let end = ends.at_or_before(revision)?;
-    if ends.fit(log)? && end.is_in(log)? {
-        // Ends below the floor are forgotten, but a hub's history may have their revisions. No start looks there.
+    if ends.matches_log(log)? && end.is_in(log)? {
+        // The side file forgets ends below the floor, but a hub may still have those revisions in memory. A position
+        // below the floor needs no rounding, because a start never takes it for an end.
         let trimmed = revision.min(Position::read(log)?.floor - 1);
         position.revision = end.seq.max(trimmed).unsigned_abs();
     } else {
-        // A restore has undone earlier effects, and other rows may get the revision's numbers. Every hub refuses
-        // this epoch.
+        // A restore has undone the consumer's earlier writes, and new rows may reuse the revision's numbers. Invert
+        // the epoch, so that every hub refuses the position.
         position.epoch = !position.epoch;
     }
     Ok(position)
@@ -224,7 +232,8 @@ fn latest(mut inside: ByName, ends: &Ends) -> rusqlite::Result<ByName> {
     for (name, position, replaces) in beside {
         let position = position.parse::<Bookmark>();
         let position = position.map_err(|error| FromSqlError::Other(error.into()))?;
-        // If both have moved since a subscription was opened, they have moved forward.
+        // The side file wins if the position inside has not changed since. If a consumer uses both `ack` and `store_in`,
+        // both positions move forward, so the higher revision of the same epoch wins.
         let is_later = inside.get(&name).is_none_or(|inside| {
             replaces.parse() == Ok(*inside)
                 || position.epoch == inside.epoch && position.revision > inside.revision
@@ -263,6 +272,7 @@ impl Positions for SqlitePositions {
 
     fn store(&mut self, name: &str, position: Bookmark) -> rusqlite::Result<()> {
         let mut replaces = self.loaded.get(name).copied().flatten();
+        // A new subscription also stores its first position inside, for copies that lack the side file.
         if let (None, Store::Beside(_)) = (replaces, self.connected()?) {
             replaces = write(&connect(&self.path)?, |log| first(log, name, position))?;
             self.loaded.insert(name.to_owned(), replaces);
@@ -281,6 +291,7 @@ impl Positions for SqlitePositions {
     fn store_partial(&mut self, name: &str, partial: &str) -> rusqlite::Result<()> {
         let sql = "REPLACE INTO partial_positions VALUES(?1, ?2)";
         match self.connected()? {
+            // Only a watched database has a side file. Without it, a restart repeats the unfinished revision.
             Store::Inside(_) => Ok(()),
             Store::Beside(ends) => ends.write(|| ends.execute(sql, [name, partial])),
         }

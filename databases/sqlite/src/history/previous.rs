@@ -1,7 +1,10 @@
-//! Previous values that agree with the events before them.
+//! The correction of previous values, so that they agree with the events before them.
 //!
-//! A trigger or a foreign key may change a row in the middle of another change of it. The inner change is then logged
-//! first, and neither old row is what a watcher has seen last.
+//! A trigger or a foreign key may make an *inner* change to a row while an *outer* change of that row is under way. The inner
+//! change is then logged first, and neither logged old row is the row that a watcher has seen last.
+//!
+//! For example, an update changes `a` to `b`, and its trigger changes `b` to `c`. The log has `b -> c`, and then `a -> c`.
+//! Watchers get `unavailable -> c`, and then `c -> c`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,27 +23,31 @@ pub(crate) fn reconcile(logged: Vec<Change>) -> Vec<Change> {
     for mut change in logged {
         let next = changes.len();
         let (first, last) = seen.entry(change.key().clone()).or_insert((next, next));
+        // The first change of a key has nothing to be compared with.
         let Some(before) = changes.get(*last) else {
             changes.push(change);
             continue;
         };
         let is_out_of_order = match (before.value(), change.prev_value()) {
             (None, prev) if change.value().is_none() => {
-                // A note came first, and may be older than the row that was deleted.
+                // The row's deletion was logged twice, so drop the second one. The first came from a note that a trigger took
+                // before a `REPLACE`, and may have older values. If it is the key's only change, it takes the newer values.
                 if first == last {
                     set(&mut changes[*last], prev.clone());
                 }
                 continue;
             }
+            // The logged old row differs from the last event, so an inner change came first. Use that event's value.
             (before, PrevValue::Value(old)) if before != Some(old) => {
                 let prev = before.cloned().map_or(PrevValue::Absent, PrevValue::Value);
                 set(&mut change, prev);
                 true
             }
             (_, PrevValue::Value(_)) => false,
-            // An insert that finds its own row logged.
+            // This is an insert. If the last event already has its value, an inner change was logged before it.
             (before, _) => before == change.value(),
         };
+        // The key's first change may be the inner one, whose old row no watcher has seen.
         if is_out_of_order {
             set(&mut changes[*first], PrevValue::Unavailable);
         }
@@ -50,7 +57,7 @@ pub(crate) fn reconcile(logged: Vec<Change>) -> Vec<Change> {
     changes
 }
 
-/// This check takes a fraction of the memory that the corrections do.
+/// Whether any key changes twice. This check needs far less memory than the corrections, which most revisions can skip.
 fn repeats_a_key(changes: &[Change]) -> bool {
     let mut keys = HashSet::with_capacity(changes.len());
     changes.iter().any(|change| !keys.insert(change.key()))

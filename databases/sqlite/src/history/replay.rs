@@ -1,4 +1,8 @@
 //! The log as a source for watchers that start in the past or fell far behind.
+//!
+//! A *replay* reads published revisions from the log again, for one watcher and on a separate connection. For example, the
+//! hub starts at revision 90, and a watcher resumes after revision 40. Replays deliver its changes up to revision 90. If
+//! the log has trimmed them, or they are doubtful, the replay fails with [`ReplayError::Compacted`].
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,11 +13,11 @@ use parking_lot::Mutex;
 use crate::capture::state::Position;
 use crate::error::{Doing as _, Error};
 use crate::file;
-use crate::history::doubts::{Doubts, Tolerance};
+use crate::history::doubts::{DoubtPolicy, DoubtfulRanges};
 use crate::history::ends::{End, Ends};
 use crate::history::log::{Limits, LogReader, Read, Turns};
 
-/// Connections that are kept for the next reads.
+/// The most idle connections that are kept for later reads.
 const IDLE: usize = 4;
 
 #[derive(Clone, Debug)]
@@ -24,9 +28,9 @@ pub(crate) struct LogReplay {
     /// The end of the last published revision. A log without that row was restored.
     published: Arc<Mutex<End>>,
     /// See [`Limits::pending`].
-    pending: Arc<Mutex<Option<Doubts>>>,
+    pending: Arc<Mutex<Option<DoubtfulRanges>>>,
     pub(crate) turns: Turns,
-    pub(crate) tolerance: Tolerance,
+    pub(crate) policy: DoubtPolicy,
 }
 
 impl LogReplay {
@@ -37,12 +41,12 @@ impl LogReplay {
             published: Arc::default(),
             pending: Arc::default(),
             turns: Turns::default(),
-            tolerance: Tolerance::NONE,
+            policy: DoubtPolicy::WITHHOLD_ALL,
         }
     }
 
     /// Notes a revision and its mark, with the unrecorded doubts up to it, before watchers can ask for it.
-    pub(crate) fn reach(&self, end: End, pending: Option<Doubts>) {
+    pub(crate) fn set_published(&self, end: End, pending: Option<DoubtfulRanges>) {
         *self.pending.lock() = pending;
         *self.published.lock() = end;
     }
@@ -84,19 +88,19 @@ impl Replay for LogReplay {
             let floor = Position::read(&reader.connection)?.floor;
             reader.ends.at_or_after(floor)
         });
-        // Without an answer, the read decides.
+        // If the file cannot be read now, report no revision as trimmed. The replay itself finds out later.
         removed.map_or(1, |removed| removed.unsigned_abs() + 1)
     }
 
     fn read(&self, request: ReplayRequest<'_>) -> Result<Replayed, ReplayError> {
-        // This comes before the snapshot: a doubt that is no longer pending is recorded there.
+        // Copy the pending doubts before taking the snapshot. If a repair has cleared one by now, the snapshot has its record.
         let pending = self.pending.lock().clone();
         let limits = Limits {
             events: request.max_events,
             bytes: request.max_bytes,
             selector: Some(request.selector),
             prev_values: request.prev_values,
-            tolerance: self.tolerance,
+            policy: self.policy,
             pending: pending.as_ref(),
         };
         let (from, to) = (request.from.cast_signed(), request.to.cast_signed());
@@ -105,6 +109,7 @@ impl Replay for LogReplay {
             let span = reader.ends.span(from, to)?;
             file::begin_read(&reader.connection)?;
             let position = Position::read(&reader.connection)?;
+            // A backup was restored, and the follower has not noticed yet. The rows may differ from the published ones.
             if !published.is_in(&reader.connection)? {
                 return Ok(Read::Missing(to));
             }
@@ -121,6 +126,7 @@ impl Replay for LogReplay {
                 let oldest = upto.unsigned_abs().max(request.from) + 1;
                 Err(ReplayError::Compacted { oldest })
             }
+            // A temporary error, such as a lack of descriptors, loses no revision, so the hub may retry.
             Err(error) if is_passing => Err(ReplayError::Unavailable(error.into())),
             Err(error) => Err(ReplayError::Failed(error.into())),
         }

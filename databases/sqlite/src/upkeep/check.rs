@@ -101,6 +101,9 @@ pub(crate) fn migrated(connection: &Connection, ends: &Ends) -> Result<Option<Mi
     if !outdated.is_empty() {
         return Ok(Some(Migrated::Any));
     }
+    // Statements have run, but every watched table has its old definition, as after adding a column and dropping it. Nothing
+    // shows which table they touched, so watchers get the rows and then a lag. Rows from in between lack the added column, or
+    // have NULL for a last column that was dropped and added again.
     Ok((!is_explained).then_some(Migrated::Unwatched))
 }
 
@@ -142,6 +145,8 @@ fn widened(
     if fit_despite(connection, checked, &widened, added_columns).doing(doing)? {
         compare = Compare::Columns;
     }
+    // The table stays in doubt if its triggers would differ even without the new columns. Causes are a rename, a dropped column
+    // or a unique index, and can be a new column that is called `rowid`, `_rowid_` or `oid`, or that cascades into its own table.
     let outdated = outdated_among(connection, settings, &found, compare)?;
     widened.retain(|table| !choices::contains(&outdated, table));
     Ok(widened)
@@ -163,7 +168,7 @@ fn fit_despite(
     widened: &[String],
     added_columns: usize,
 ) -> rusqlite::Result<bool> {
-    if doubts::is_vouched(connection)? {
+    if doubts::is_record_complete(connection)? {
         return Ok(false);
     }
     let now = Catalog::read(connection)?;

@@ -16,7 +16,7 @@ use crate::capture::triggers::{self, INSERT, SHAPE, image};
 use crate::capture::{dropped, retention};
 use crate::error::{Doing as _, Error};
 use crate::file::migration_lock;
-use crate::history::doubts::{self, Doubts, Migrated};
+use crate::history::doubts::{self, DoubtfulRanges, Migrated};
 use crate::history::ends::{End, Ends};
 use crate::history::log::Shape;
 use crate::history::positions;
@@ -37,7 +37,7 @@ pub(crate) fn install(connection: &Connection, settings: &Settings) -> Result<()
 /// Ends a suspension without a gap. The triggers must have been sound before it, and nobody may have committed since.
 pub(crate) fn resume_untouched(connection: &Connection) -> Result<(), Error> {
     let doing = "install the triggers again";
-    let doubts = Doubts::load(connection).doing(doing)?;
+    let doubts = DoubtfulRanges::load(connection).doing(doing)?;
     replace_objects(connection, &Settings::load(connection).doing(doing)?, false)?;
     doubts.store(connection).doing(doing)
 }
@@ -108,7 +108,7 @@ pub(crate) fn repair(connection: &Connection, ends: &Ends) -> Result<(), Error> 
     let Some(migrated) = migrated(connection, ends)? else {
         return Ok(());
     };
-    let mut doubts = Doubts::load(connection).doing(doing)?;
+    let mut doubts = DoubtfulRanges::load(connection).doing(doing)?;
     install(connection, &Settings::load(connection).doing(doing)?)?;
     add_gap(connection).doing(doing)?;
     doubts.add(connection, ends, migrated).doing(doing)?;

@@ -17,7 +17,7 @@ use crate::capture::settings::Settings;
 use crate::capture::state::{self, Health};
 use crate::error::{Doing as _, Error, LostTable};
 use crate::file::{self, migration_lock};
-use crate::history::doubts::{Doubts, Migrated};
+use crate::history::doubts::{DoubtfulRanges, Migrated};
 use crate::history::ends::Ends;
 use crate::upkeep::{check, install};
 
@@ -191,6 +191,7 @@ impl Repairer {
         }
         // A missing log is urgent, so its wait restarts only within one delay.
         let renewable = if due == Due::Log { 1 } else { RENEWABLE };
+        // Each step of a migration restarts the waits. That stops after a minute by default, or endless migrations would prevent the repair.
         if now - self.outdated <= self.delay.saturating_mul(renewable) {
             self.changed = now;
         }
@@ -255,7 +256,7 @@ impl Repairer {
                 state::set(log, "epoch", self.epoch).doing(doing)?;
                 state::set(log, "lineage", &self.lineage).doing(doing)?;
                 install::install(log, &settings)?;
-                Doubts::default().store(log).doing(doing)
+                DoubtfulRanges::default().store(log).doing(doing)
             }
         }
     }

@@ -1,8 +1,12 @@
 //! The decision of a start: which bookmarks of earlier followers still hold.
 //!
-//! A restore or a power cut takes rows from the log, and new rows get their numbers. A bookmark must then be refused,
-//! because its consumer would skip the new rows. It holds only as far as the lineage in the log allows, and only with
-//! one of these proofs:
+//! A bookmark *holds* if the log still has the rows that its consumer has seen. A *position* is a subscription's stored
+//! bookmark. The *cut* of an epoch is its last revision that holds.
+//!
+//! For example, a restore takes the log from row 9 back to row 5, and the application writes new rows 6 to 9. A bookmark
+//! at revision 9 must be refused, because its consumer would skip the new rows. A power cut can have the same effect.
+//!
+//! A bookmark holds only as far as the lineage in the log allows, and only with one of these proofs:
 //!
 //! | proof up to | why it holds |
 //! | --- | --- |
@@ -57,32 +61,37 @@ pub(crate) struct Recovery {
     pub(crate) floor: Revision,
     /// The side file drops its ends after this one.
     pub(crate) last_end: Revision,
-    /// It then gets these, so that consumers with a position there see no change twice.
+    /// The ends that the side file gains, so that a consumer with a position at one of them sees no change twice.
     pub(crate) new_ends: BTreeSet<Revision>,
 }
 
 /// Returns `None` if the start joins the open epoch: other followers run in it, and nothing of it is lost.
 pub(crate) fn decide(evidence: &Evidence) -> Option<Recovery> {
     let Evidence { log, side, .. } = evidence;
-    let is_stale = log.floor < side.floor;
-    if log.epoch.is_some() && log.epoch == side.epoch && evidence.has_last_end && !is_stale {
+    // The floor never falls by itself. If it has, a restore or a power cut has undone a trim.
+    let floor_went_back = log.floor < side.floor;
+    if log.epoch.is_some() && log.epoch == side.epoch && evidence.has_last_end && !floor_went_back {
         return None;
     }
+    // A position proves nothing if it belongs to another log, lies beyond the cut of its epoch, or names a row that
+    // the log does not have.
     let positions = evidence.positions.iter();
     let positions = positions.filter(|it| Some(it.revision) <= cut(log, it.epoch));
     let mut ends: BTreeSet<_> = positions.map(|it| it.revision).collect();
     ends.retain(|end| (log.floor..=evidence.last_row).contains(end));
     let proven = evidence.migrated.max(log.floor.saturating_sub(1));
     let proven = ends.last().map_or(proven, |end| proven.max(*end));
-    let (last_end, floor) = match is_stale {
-        // Without their ends, revisions would merge. The log keeps only the rows that a position needs.
+    let (last_end, floor) = match floor_went_back {
+        // The side file may lack the ends below its own floor, so the restored revisions would merge. Drop all ends, and
+        // raise the floor so that the log keeps only the rows that a position needs.
         true => (0, ends.first().copied().unwrap_or(evidence.last_row)),
         false => (evidence.shared_end, log.floor),
     };
     let mut lineage = log.lineage.clone();
     for kept in &mut lineage {
-        let vouched = cut(side, kept.epoch).unwrap_or(0).min(last_end);
-        kept.revision = kept.revision.min(proven.max(vouched));
+        // The side file proves nothing about an epoch that it does not know, as after it was deleted.
+        let proven_by_side = cut(side, kept.epoch).unwrap_or(0).min(last_end);
+        kept.revision = kept.revision.min(proven.max(proven_by_side));
     }
     Some(Recovery {
         lineage,
@@ -93,7 +102,7 @@ pub(crate) fn decide(evidence: &Evidence) -> Option<Recovery> {
     })
 }
 
-/// The last revision that is left of an epoch.
+/// Returns the last valid revision of an epoch, or `None` if the lineage lacks the epoch.
 fn cut(history: &History, epoch: u64) -> Option<Revision> {
     let kept = history.lineage.iter().find(|kept| kept.epoch == epoch);
     kept.map(|kept| kept.revision)

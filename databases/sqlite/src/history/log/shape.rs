@@ -1,4 +1,10 @@
-//! The columns with which a row was logged, and its key and value.
+//! The columns with which a row was logged, and the encoding of its key and value.
+//!
+//! A *shape* is a table's name, logged columns and key at one time. An *image* is one table row in that shape. A shape is
+//! *narrowed* if the user has chosen columns since its rows were logged.
+//!
+//! For example, the shape `users(id, name, password)` encodes the image `(1, 'ann', 'x')` under the key `users/1`. After
+//! `install --columns name`, a replay of that row gives only `{"id":1,"name":"ann"}`.
 
 use bytes::Bytes;
 use kvwatch::mirror::pack;
@@ -11,10 +17,10 @@ use crate::capture::schema::{Table, value};
 use crate::row::key::{print_column, table_prefix};
 use crate::row::value::RowWriter;
 
-/// The columns of a table at some time. Log rows name theirs, so they stay readable after a migration.
+/// The columns of a table at some time. Each log row names its shape, so it stays readable after a migration.
 #[derive(Debug)]
 pub(crate) struct Shape {
-    /// What the keys of the table begin with.
+    /// The common prefix of the table's keys.
     prefix: Vec<u8>,
     writer: RowWriter,
     columns: usize,
@@ -131,6 +137,7 @@ impl Shape {
     pub(super) fn logged(&self, row: &Row<'_>, start: usize, seq: i64) -> rusqlite::Result<Bytes> {
         let value = |nth: usize| row.get_ref(start + nth);
         let written = match self.narrowed.as_ref().filter(|it| seq <= it.upto) {
+            // The row was logged before the choice, so it may hold a column that is now hidden.
             Some(left) => left.writer.write(|nth| value(left.columns[nth])),
             None => self.writer.write(value),
         };
@@ -158,6 +165,7 @@ impl Shape {
             has_null |= value == ValueRef::Null;
             print_column(value, &mut key);
         }
+        // SQLite lets several rows have NULL in the same primary key. The rowid keeps their keys distinct.
         if has_null && self.has_rowid {
             key.push(b',');
             print_column(cell(self.columns)?, &mut key);
