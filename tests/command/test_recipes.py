@@ -466,6 +466,27 @@ class WebhookTest(ServiceTest):
         self.assertEqual(len(self.accepted), 12)
         self.assert_copied()
 
+    def test_tail_saves_the_rows_behind_a_crash(self):
+        shutil.copy("webhook", "post")
+        save("webhook", '#!/bin/sh\ncat > input\ngrep -q bad input && exit 1\nexec ./post "$@" < input\n')
+        self.order("tea", "bad", "jam")
+        self.sql("UPDATE orders SET item = 'good' WHERE item = 'bad'")
+        self.finish(printed(CRON), status=1)
+        self.assertEqual(self.letters.read_text(), "")
+
+        self.finish(re.search(r"`(kvwatch tail [^`]* > saved\.jsonl)`", PAGE)[1])
+        # The job is unblocked, but it has skipped the good rows too.
+        self.finish(printed(CRON))
+        self.assertEqual(self.received(), [])
+
+        saved = Path("saved.jsonl").read_text().splitlines(keepends=True)
+        self.assertEqual([line["row"]["item"] for line in decode("".join(saved))], ["tea", "bad", "jam", "good"])
+        Path("saved.jsonl").write_text("".join(line for line in saved if "bad" not in line))
+        self.finish('./webhook "$WEBHOOK_URL" < saved.jsonl')
+        self.order("rum")
+        self.finish(printed(CRON))
+        self.assert_copied()
+
     def test_json_document_has_every_change(self):
         self.parsers = {"application/json": json.loads}
         self.order("gone", LARGE + 1, 'a\n"b"\\n %s é', "bad")
