@@ -58,7 +58,7 @@
 //! - A row number is used twice only after a restore or a power cut, which take the positions in the database back too. A
 //!   random mark in each row exposes that to the boundaries and bookmarks outside. Any other `DELETE` raises the log's floor.
 //!   If the triggers were gone meanwhile, the repair's gap row comes after every position in the database. The boundaries
-//!   vouch for no backup with a lower floor.
+//!   do not apply to a backup with a lower floor.
 //! - Followers compare `schema_version` with the schema changes that they can see, and treat any surplus as a possible
 //!   loss. A repair replaces the triggers and appends a gap row, which watchers receive as a lag.
 //! - A table's logged rows count only once a check has proven that it has kept its names. Its watchers get a lag in place
