@@ -179,12 +179,15 @@ class ColumnsTest(SlotTest):
         self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "ada"}])
 
     def test_new_column_gets_no_value_of_its_namesake(self):
-        for nth, (columns, value) in enumerate([("secret:=", {}), ("secret:=secret", {"secret": "hidden"})]):
-            self.execute(f"INSERT INTO events(id, secret) VALUES({nth}, 'hidden')")
-            self.execute(f"ALTER TABLE events RENAME secret TO old{nth}; ALTER TABLE events ADD secret text")
-            self.execute(f"INSERT INTO events(id, secret) VALUES({nth + 10}, 'new')")
-            self.assertIn("must stay hidden", self.refusal("--columns=events=secret"))
-            self.assertEqual(self.rows(columns), [{"id": nth, **value}, {"id": nth + 10, "secret": "new"}])
+        # The unchanged `secret` follows `body`, so the position of `body` is certain.
+        self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text")
+        self.execute("INSERT INTO events(id, body) VALUES(2, 'new')")
+        self.assertIn("must stay hidden", self.refusal("--columns=events=body"))
+        self.assertEqual(self.rows("body:="), [{"id": 1}, {"id": 2, "body": "new"}])
+
+    def test_own_name_passes_the_namesake(self):
+        self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text")
+        self.assertEqual(self.rows("body:=body"), [{"id": 1, "body": "ada"}])
 
     def test_backfill_before_the_rename_shows_no_secret(self):
         """The advice of postgres-slots.md: commit the backfill, catch up, and rename later."""

@@ -45,9 +45,8 @@ pub(crate) use self::midway::{Handled, Midway, Search};
 use crate::error::Error;
 use crate::terminal::say;
 
-/// A progress, with the keys for which it holds.
-#[derive(Clone)]
 /// The output's progress, with the keys for which it holds.
+#[derive(Clone)]
 pub(crate) struct Checkpoint {
     pub(super) progress: Progress,
     pub(super) keys: Selector,

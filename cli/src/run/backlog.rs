@@ -52,9 +52,8 @@ pub(super) fn report_reset(reason: &str) {
     report(format_args!("the command gets a reset: {reason}"));
 }
 
-/// The lines that have left the first transaction.
-#[derive(Default)]
 /// The size and hash of the handled lines of the first group.
+#[derive(Default)]
 struct Prefix {
     bytes: usize,
     hasher: SipHasher13,

@@ -97,7 +97,7 @@ impl Inlet<'_> {
         added
     }
 
-    /// Counts a reset that replaces changes. A first start has missed none, and a repeated reset was counted before.
+    /// Counts a reset that replaces changes. A first start has missed none, and an unfinished reset is only a retry.
     fn count_reset(&self, reason: &str) {
         if self.counts_resets && ![AT_START, UNFINISHED].contains(&reason) {
             self.probe.note_reset();

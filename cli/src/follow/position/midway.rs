@@ -16,10 +16,9 @@ pub(crate) struct Midway {
     pub(crate) handled: Option<Handled>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) search: Option<Search>,
-    /// Whether a run has had a reset behind the position, and no run with a reset has succeeded since.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     /// Whether a run has had a reset behind some changes, and no run with a reset has succeeded since. This is form 4
     /// of [a due reset](super).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) owes_reset: bool,
 }
 
@@ -32,11 +31,10 @@ pub(crate) struct Handled {
     pub(crate) hash: String,
 }
 
-/// The size of the runs between a refusal and the next success.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
 /// The size of the runs between a refusal and the next success. Without it, a start that gets only one request would
 /// send the same full run each time, and never reach the refused row.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Search {
     pub(crate) rows: usize,
     /// Whether the size also divides the first transaction.

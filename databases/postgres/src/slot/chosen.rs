@@ -122,6 +122,7 @@ impl ChosenColumn {
             };
         }
         // The namesake passes, unless it certainly is another column, as after `RENAME ssn TO old_ssn` and `ADD ssn`.
+        // Without that certainty, it may be today's column, and leaving it out would lose a value.
         if let Some(position) = namesake {
             // A running consumer follows a name that moves on to another column.
             let has_moved_on = original.is_none_or(|own| own.name != self.name);
