@@ -239,7 +239,7 @@ impl Draft<'_> {
         if self.current.is_some() {
             for revision in drafted.revisions() {
                 if revision <= self.committed {
-                    sender.note_unpublished([revision].into_iter());
+                    sender.note_committed([revision]);
                 } else {
                     sender.note_in_doubt(revision);
                 }

@@ -29,7 +29,10 @@ impl Publisher {
     /// ```
     #[doc(hidden)]
     pub fn note_unpublished(&mut self, revisions: impl IntoIterator<Item = Revision>) {
-        self.sender.note_unpublished(revisions.into_iter());
+        // Released programs call this and then expect a normal end, so it must not claim a commit.
+        for revision in revisions {
+            self.sender.note_in_doubt(revision);
+        }
     }
 
     /// Lets the shutdown end with [`EndReason::ShutDown`] even after a cancelled or refused publish. Sources need this.

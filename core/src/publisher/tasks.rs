@@ -259,7 +259,7 @@ impl<C, E: IntoIterator<Item = (Revision, C)>> Drop for Unpublished<'_, C, E> {
         let note = || {
             // Dropping the changes may panic, so note the revision first.
             for (revision, _changes) in entries {
-                self.publisher.note_unpublished([revision]);
+                self.publisher.sender.note_committed([revision]);
             }
         };
         // The iterator may run the store's code. A second panic during unwinding would abort the process.

@@ -69,7 +69,7 @@ impl Sender {
         let revision = match self.reserve_for(&chunk, wait) {
             Ok(revision) => revision,
             Err(kind) => {
-                self.note_unpublished(chunk.revisions());
+                self.note_committed(chunk.revisions());
                 return Err(PublishError::new(kind, chunk));
             }
         };
@@ -89,7 +89,7 @@ impl Sender {
         lost_keys: Selector,
     ) -> Result<Revision, PublishErrorKind> {
         let reserved = self.reserve_for(&chunk, WaitPolicy::Block);
-        let revision = reserved.inspect_err(|_| self.note_unpublished(chunk.revisions()))?;
+        let revision = reserved.inspect_err(|_| self.note_committed(chunk.revisions()))?;
         self.report_passed_over(&chunk);
         let empty = Lagged {
             first: revision,
@@ -136,7 +136,7 @@ impl Sender {
         let checked = self.check_passed_over(chunk);
         let sent = checked.and_then(|()| self.send_chunk(chunk, wait));
         if sent.is_err() {
-            self.note_unpublished(chunk.revisions());
+            self.note_committed(chunk.revisions());
         }
         sent
     }
@@ -149,14 +149,14 @@ impl Sender {
     ) -> Chunk {
         let mut chunk = self.empty_chunk();
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| chunk.extend(entries))) {
-            self.note_unpublished(chunk.revisions());
+            self.note_committed(chunk.revisions());
             resume_unwind(panic);
         }
         chunk
     }
 
     /// Notes committed revisions whose publish was refused or cancelled.
-    pub(crate) fn note_unpublished(&mut self, revisions: impl Iterator<Item = Revision>) {
+    pub(crate) fn note_committed(&mut self, revisions: impl IntoIterator<Item = Revision>) {
         for revision in revisions {
             if self.note_in_doubt(revision) {
                 self.committed = self.committed.max(revision);
