@@ -10,8 +10,8 @@ use futures::executor::block_on;
 use futures::{FutureExt, StreamExt, stream};
 use kvwatch::mirror::{Mirror, MirrorDriver, Snapshot, SnapshotReader, SnapshotRequest};
 use kvwatch::{
-    Bookmark, Change, Hub, Lineage, Lossy, Publisher, Replay, ReplayError, ReplayRequest, Replayed,
-    Revision, Selector, Writer,
+    Bookmark, Change, EndReason, Hub, Lineage, Lossy, Publisher, Replay, ReplayError,
+    ReplayRequest, Replayed, Revision, Selector, Writer,
 };
 use kvwatch_tests::{HANG, put};
 use parking_lot::Mutex;
@@ -74,6 +74,9 @@ pub(crate) struct Plain<const IS_ASYNC: bool> {
     own: Vec<Revision>,
     /// The revisions that the running process has not published one by one.
     unpublished: BTreeSet<Revision>,
+    /// The last revision whose publish was refused or cancelled, or reported as lost.
+    refused: Revision,
+    shutdown_reason: EndReason,
     /// The state before commits that only a resync will publish.
     before_jump: Option<State>,
     rng: Rng,
@@ -109,6 +112,7 @@ impl<const IS_ASYNC: bool> Plain<IS_ASYNC> {
             self.own.push(revision);
         } else if !publish(publisher, way, (revision, changes)) {
             self.unpublished.insert(revision);
+            self.refused = revision;
         }
     }
 
@@ -212,6 +216,8 @@ impl<const IS_ASYNC: bool> Store for Plain<IS_ASYNC> {
             writer: Writer::new(),
             own: Vec::new(),
             unpublished: BTreeSet::new(),
+            refused: 0,
+            shutdown_reason: EndReason::ShutDown,
             before_jump: None,
             rng,
         }
@@ -233,6 +239,11 @@ impl<const IS_ASYNC: bool> Store for Plain<IS_ASYNC> {
 
     fn stop(&mut self, _: usize) {
         let mut publisher = self.publisher.take().expect("it runs");
+        self.shutdown_reason = if std::mem::take(&mut self.refused) > publisher.revision() {
+            EndReason::Unpublished
+        } else {
+            EndReason::ShutDown
+        };
         match (self.rng.u8(..4), IS_ASYNC) {
             (0, _) => return drop(publisher),
             (1, false) => return publisher.reset(HANG).unwrap(),
@@ -242,6 +253,10 @@ impl<const IS_ASYNC: bool> Store for Plain<IS_ASYNC> {
             (_, true) => block_on(publisher.close_async()).unwrap(),
         }
         assert_closed(&mut publisher, self.rng.u8(..6));
+    }
+
+    fn shutdown_reason(&self) -> EndReason {
+        self.shutdown_reason
     }
 
     fn commit(&mut self, changes: &[Change], _: bool) {

@@ -66,7 +66,7 @@ impl Process {
             let (name, end) = (&watch.trace.name, watch.trace.end());
             let is_right = match end {
                 Some(EndReason::SourceReset) => true,
-                end => end == Some(EndReason::ShutDown) && !is_restored,
+                end => end == Some(source.shutdown_reason()) && !is_restored,
             };
             assert!(is_right, "watcher {name} ends with {end:?}");
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use futures::stream;
 use kvwatch::source::Source;
-use kvwatch::{Bookmark, Change, Hub, Mirror, Revision, Selector, Writer};
+use kvwatch::{Bookmark, Change, EndReason, Hub, Mirror, Revision, Selector, Writer};
 
 use crate::options::Options;
 use crate::replica::{Receiver, Update, from_mirror, from_stream};
@@ -67,6 +67,11 @@ pub(crate) trait Store {
 
     /// Shuts a process down gracefully.
     fn stop(&mut self, process: usize);
+
+    /// The end of the watchers at the last stop, unless that was a reset.
+    fn shutdown_reason(&self) -> EndReason {
+        EndReason::ShutDown
+    }
 
     /// Commits one transaction. The changes carry their previous values, and delete only keys that exist.
     fn commit(&mut self, changes: &[Change], is_durable: bool);
