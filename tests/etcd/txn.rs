@@ -220,7 +220,8 @@ async fn a_refused_transaction_writes_nothing() {
 #[tokio::test]
 async fn a_transaction_that_reads_for_too_long_is_refused_before_it_writes() {
     let mut limits = Limits::default();
-    limits.txn_read_time = Duration::from_millis(10);
+    // A fast machine finishes these transactions within 10 ms.
+    limits.txn_read_time = Duration::from_micros(100);
     let local = Local::start(1000, |builder| builder.limits(limits)).await;
     let client = local.client().await;
     // These have no limit.
