@@ -93,13 +93,7 @@ impl ChosenColumn {
                 .position(|identity| identity.is_certainly(column))
         });
         let namesake = names.iter().position(|name| *name == self.name);
-        // The positions of the former names that this change has.
-        let given = BTreeSet::from_iter(
-            former_names
-                .iter()
-                .flatten()
-                .filter_map(|name| find_former(access, names, name)),
-        );
+        let given = former_positions(access, names, former_names);
 
         // The pair has the chosen name or a former one. Failing that, `text:=text` asks for the namesake.
         let agreed = pair.filter(|position| pair == namesake || given.contains(position));
@@ -108,18 +102,8 @@ impl ChosenColumn {
         }
         // The change has a former name, as after Prisma's drop and add.
         if let Some(&position) = given.first() {
-            // The pair is elsewhere, and the table has the former name again, so that name may mean another column.
-            let is_reused = pair.is_some() && access.has_column(names[position]);
-            // With two candidates, either name may have belonged to another column at that time.
-            if given.len() > 1 || namesake.is_some() || is_reused {
-                return Place::Contested;
-            }
-            // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns.
-            return if access.hides_nothing() {
-                Place::At(position)
-            } else {
-                Place::Hidden
-            };
+            let has_rival = given.len() > 1 || namesake.is_some();
+            return by_former_name(access, names, position, has_rival, pair.is_some());
         }
         // The namesake passes, unless it certainly is another column, as after `RENAME ssn TO old_ssn` and `ADD ssn`.
         // Without that certainty, it may be today's column, and leaving it out would lose a value.
@@ -163,6 +147,40 @@ impl ChosenColumn {
         } else {
             &[]
         }
+    }
+}
+
+/// The positions of the former names that a change has.
+fn former_positions(
+    access: &Access,
+    names: &[&str],
+    former_names: &[Option<String>],
+) -> BTreeSet<usize> {
+    let former_names = former_names.iter().flatten();
+    former_names
+        .filter_map(|name| find_former(access, names, name))
+        .collect()
+}
+
+/// Decides whether the value of the former name at `position` may pass. A *rival* is the namesake, or a second former name.
+fn by_former_name(
+    access: &Access,
+    names: &[&str],
+    position: usize,
+    has_rival: bool,
+    has_pair: bool,
+) -> Place {
+    // The pair is elsewhere, and the table has the former name again, so that name may mean another column.
+    let is_reused = has_pair && access.has_column(names[position]);
+    // With a rival, either name may have belonged to another column at that time.
+    if has_rival || is_reused {
+        return Place::Contested;
+    }
+    // The catalog no longer has the rights to a dropped column, so the role must be able to read all columns.
+    if access.hides_nothing() {
+        Place::At(position)
+    } else {
+        Place::Hidden
     }
 }
 
