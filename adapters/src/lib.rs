@@ -46,7 +46,7 @@
 //! # Resuming
 //!
 //! A consumer saves its watcher's [`Bookmark`], and later resumes after it. To accept bookmarks after a restart, a store keeps its
-//! [`Lineage`](resuming::Lineage). To resume from further back than the history, it offers its own log as a [`Replay`](resuming::Replay).
+//! [`resuming::Lineage`]. To resume from further back than the history, it offers its own log as a [`resuming::Replay`].
 //!
 //! # tokio and async-std
 //!
