@@ -195,7 +195,13 @@ impl<S: Store> History<S> {
     }
 
     fn burst(&mut self) {
-        let transactions = Vec::from_iter((0..self.rng.u8(2..=6)).map(|_| self.transaction()));
+        let mut transactions = Vec::from_iter((0..self.rng.u8(2..=6)).map(|_| self.transaction()));
+        // Their order is open, and stores differ in whether a second delete of a key is an event.
+        let mut deleted = std::collections::BTreeSet::new();
+        for changes in &mut transactions {
+            changes
+                .retain(|change| change.value().is_some() || deleted.insert(change.key().clone()));
+        }
         let revisions = self.source.burst(&transactions);
         let mut commits = Vec::from_iter(revisions.into_iter().zip(transactions));
         commits.sort_by_key(|(revision, _)| *revision);
