@@ -1,7 +1,7 @@
 //! The wait that makes a read on a node of a cluster linearizable.
 //!
 //! A *barrier* is one call of the user's function, which usually costs a round of Raft. A read needs a barrier that begins
-//! after the read has arrived. Only a few barriers run at once, and all reads that wait for a free slot share the next one.
+//! after the read has arrived. A few barriers may begin at once, and all reads that wait for a free slot share the next one.
 //!
 //! For example, 100 reads arrive together. The first four each begin a barrier. When one of those ends, the other 96 share
 //! the fifth. A barrier belongs to its reads: any of them polls it, and it is dropped with the last.
@@ -29,8 +29,10 @@ const TIMED_OUT: &str = "etcdserver: request timed out";
 const FAILED: &str =
     "kvwatch: this node cannot confirm that it is current: try again, or use another endpoint";
 
-/// The number of barriers that run at once. With more than one, a stuck barrier does not block later reads.
-const MAX_RUNNING: usize = 4;
+/// The number of barriers that begin without a wait. With more than one, a stuck barrier does not delay later reads.
+const SLOTS: usize = 4;
+/// A round waits for a slot for this fraction of the timeout. That also limits the barriers without a slot to as many.
+const SLOT_WAITS_PER_TIMEOUT: u32 = 16;
 
 /// The wait for a free slot, and then the barrier.
 type Round = BoxFuture<(), Arc<dyn Error + Send + Sync>>;
@@ -51,7 +53,7 @@ impl Barrier {
         Self {
             begin: Box::new(begin),
             timeout,
-            slots: Semaphore::new(MAX_RUNNING),
+            slots: Semaphore::new(SLOTS),
             next: Mutex::new(None),
         }
     }
@@ -83,7 +85,10 @@ impl Barrier {
         }
         let barrier = Arc::clone(self);
         let round: Round = Box::pin(async move {
-            let _slot = barrier.slots.acquire().await;
+            // The slots may stay taken, because the link is slow or their calls were lost in an outage. Waiting on would use up
+            // the reads' timeout, so the barrier then begins without a slot.
+            let longest_wait = barrier.timeout / SLOT_WAITS_PER_TIMEOUT;
+            let _slot = timeout(longest_wait, barrier.slots.acquire()).await;
             // Close the round before its barrier begins. A read that joined later could miss a commit.
             *barrier.next.lock() = None;
             (barrier.begin)().await.map_err(Arc::from)

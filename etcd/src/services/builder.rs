@@ -217,8 +217,8 @@ impl<S: Store> EtcdBuilder<S> {
     /// [loses its leader](Etcd::set_has_leader). The future's error goes to the log. Choose a timeout that leaves clients time to
     /// try another node: `etcdctl` gives up after 5 s.
     ///
-    /// Up to four barriers run at once. Further requests wait, and share the next one, so under load `timeout` must cover two
-    /// barriers in a row. The future is dropped when its last request ends, so it must be cancel safe.
+    /// While four barriers run, further requests share the next one. It begins when one of the four ends, or after a sixteenth of
+    /// `timeout`. The future is dropped when its last request ends, so it must be cancel safe.
     ///
     /// ```
     /// use std::time::Duration;

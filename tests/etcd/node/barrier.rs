@@ -326,6 +326,26 @@ async fn wait_for_a_slot_has_the_timeout() {
 }
 
 #[tokio::test]
+async fn stuck_slots_cost_little_of_the_timeout() {
+    let limit = Duration::from_secs(3600);
+    let (node, barriers) = start(limit, None).await;
+    let _stuck = fill_slots(&node, &barriers).await;
+    let clock = kvwatch_tests::etcd::PausedClock::new();
+    let mut first = arrive(&node).await;
+    let second = arrive(&node).await;
+    clock.advance(limit / 10).await;
+    assert!(poll!(&mut first).is_pending());
+    let shared = barriers.0.try_recv().expect("a barrier has begun");
+
+    // The bound still holds for later reads.
+    let _later = arrive(&node).await;
+    assert!(barriers.0.is_empty());
+    shared.send(()).unwrap();
+    first.await.unwrap();
+    second.await.unwrap();
+}
+
+#[tokio::test]
 async fn lost_leader_ends_the_wait_for_a_slot() {
     let (node, barriers) = start(Duration::MAX, None).await;
     let _stuck = fill_slots(&node, &barriers).await;
