@@ -45,7 +45,7 @@ pub enum SourceState {
     Away {
         /// When this began.
         since: Instant,
-        /// The number of errors in a row. A watch that was open for 30 seconds or less does not end the row.
+        /// The number of consecutive errors. It restarts once a watch has stayed open for more than 30 seconds.
         attempts: u32,
         /// The last error.
         error: String,
@@ -81,7 +81,7 @@ pub struct SourceStatus {
     pub resyncs: u64,
     /// How often a hub ended because etcd's history was replaced.
     pub resets: u64,
-    /// The events received from etcd. A change of this figure, or one below, wakes nobody.
+    /// The events received from etcd. A change of this field, `received_bytes` or `fresh_as_of` wakes no waiter.
     pub received_events: u64,
     /// The bytes of their keys and values.
     pub received_bytes: u64,
@@ -119,7 +119,8 @@ impl SourceStatus {
 
 pub(super) struct Shared {
     pub(super) status: watch::Sender<SourceStatus>,
-    /// Whether the watch is open, but the member does not answer progress requests and there is no fence.
+    /// Whether nothing can advance a quiet watch: the member ignores requests for the watch's revision, and the source has no
+    /// *fence*, which is a key that it writes to force an event.
     pub(super) lacks_progress: watch::Sender<bool>,
     /// How long `sync` waits for such a watch before it fails.
     pub(super) silence: Duration,
@@ -147,7 +148,7 @@ impl SourceHandle {
 
     /// This source as a [`Source`], for code that works with every kind of store.
     ///
-    /// Its [proof](Source::proof) holds the bytes of the [cursor](Self::cursor). The errors in its status are a
+    /// Its [proof](Source::proof), which consumers store, is the encoded [cursor](Self::cursor). The errors in its status are a
     /// `String` during an outage or a refusal, and a [`SourceEnd`] at the end. Those of its reader are a
     /// [`tonic::Status`].
     ///
@@ -249,8 +250,8 @@ impl SourceHandle {
     ///
     /// While etcd is away, or the driver does not run, it waits: there is no time limit.
     ///
-    /// It costs etcd one read of no key, which callers share. Quiet ranges of old clusters, and of
-    /// `etcd grpc-proxy`, need a [`fence`](super::EtcdSource::fence). Without one, this fails there with
+    /// Concurrent callers share one read of etcd's revision. On an old cluster or behind `etcd grpc-proxy`, a range
+    /// without writes needs a [`fence`](super::EtcdSource::fence). Without one, this fails there with
     /// [`NoProgress`](SyncError::NoProgress) after [10 seconds](super::EtcdSource::silence).
     ///
     /// Cancel safe: it only reads and waits.

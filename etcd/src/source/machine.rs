@@ -5,7 +5,8 @@
 //!
 //! - The *range* is the set of keys that the source follows. A *list* reads all of them at one revision.
 //! - The *cursor* is the revision up to which the machine has every change. Only a whole transaction, a progress
-//!   notification or a list moves it. Other response headers do not, because a watch may be behind its header.
+//!   notification or a list moves it. Other response headers do not, because a watch may be behind its header. The public
+//!   `Cursor`, which a consumer stores, adds the prints that prove this revision's history.
 //! - A *probe* is the linearizable read that starts each connection.
 //! - A *history* is etcd's sequence of revisions. It *diverges* if it no longer matches the published changes,
 //!   usually because a backup was restored. A *reset* then ends the hub, and the machine starts over.
@@ -31,11 +32,11 @@
 //! | `Searching` | the keys whose values exceed the message limit | `Listing` |
 
 mod anchor;
+#[cfg(test)]
+mod harness;
 mod left_out;
 mod list;
 mod proof;
-#[cfg(test)]
-mod run;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -171,11 +172,12 @@ pub(super) struct Machine {
     cursor: Revision,
     /// The most recently written keys. `None` after a list, which may lack values, until `Verifying` reads them.
     recent: Option<RecentPuts>,
-    /// The highest `mod_revision` in the last list. If the keys were only counted, the list's revision plus 1.
+    /// The highest `mod_revision` in the last list. If the keys were only counted, the list's revision plus 1: a count
+    /// names no keys, so only later changes can be verified.
     newest: Revision,
-    /// The last compaction that cancelled a watch without passing the cursor.
+    /// The last compaction that cancelled a watch without passing the cursor. The next watch must not start below it.
     compacted: Revision,
-    /// The number of keys before the anchor.
+    /// The number of keys before the anchor, which `CheckingDelete` compares with etcd's count.
     count_before: u64,
     cache: Cache,
     /// The keys whose values do not fit into a message.
@@ -230,7 +232,7 @@ impl Machine {
     }
 
     /// Whether etcd's keys match the cache, given their `count` and their highest `mod_revision`, `newest`.
-    pub(super) fn has(&self, count: u64, newest: Revision) -> bool {
+    pub(super) fn matches_cache(&self, count: u64, newest: Revision) -> bool {
         newest <= self.cursor && count == self.cache.count()
     }
 
@@ -469,7 +471,7 @@ impl Machine {
         for event in events {
             let Some(kv) = &event.kv else { continue };
             let change = self.change(event, kv);
-            // After a reconnect, `Verifying` compares the newest keys with etcd's, so drop the key's earlier write.
+            // `recent` must hold only current puts, because `Verifying` compares them with etcd's keys after a reconnect.
             if let Some(recent) = &mut self.recent {
                 recent.forget(&kv.key, self.cache.last_change(&kv.key));
                 if change.value().is_some() {
@@ -524,6 +526,7 @@ impl Machine {
     /// Ends the hub, and starts over at etcd's newest revision.
     fn reset(&mut self, divergence: Divergence) {
         *self = Self {
+            // Updates that are still held back end with the old hub, whose consumers must read everything again.
             updates: self.take_updates(),
             divergence: Some(divergence),
             // The driver must learn that the old hub's oversized values no longer apply.

@@ -29,6 +29,8 @@ use crate::wire::mvccpb::KeyValue;
 const SNAPSHOTS: usize = 4;
 /// The most attempts at a snapshot whose revision keeps getting compacted.
 const ATTEMPTS: usize = 5;
+/// In a request to etcd, this revision means the newest one.
+const NEWEST: Revision = 0;
 
 /// The state that all reads of a source share.
 pub(super) struct Reads {
@@ -128,30 +130,32 @@ impl Reads {
         // The semaphore is never closed, so this cannot fail.
         let _permit = self.snapshots.acquire().await;
         // Read at the hub's revision rather than the newest. If the mirror were ahead of the hub when a backup is
-        // restored, it would keep changes that the hub never sees.
+        // restored, it would keep changes that the hub never sees. The two fallbacks below take that risk, because
+        // the mirror would otherwise get no snapshot at all.
         let mut revision = request.at_least();
         let mut attempts = 1;
         loop {
             match self.read_pages(request.selector(), revision).await {
                 Err(status) if is_compacted(&status) && attempts < ATTEMPTS => {
                     // In a quiet range the hub's revision may be old enough to be compacted. Use the newest.
-                    revision = 0;
+                    revision = NEWEST;
                     attempts += 1;
                 }
                 // A value is too large at the hub's revision, but may have been replaced since.
-                Err(status) if is_too_large(&status) && revision != 0 => revision = 0,
+                Err(status) if is_too_large(&status) && revision != NEWEST => revision = NEWEST,
                 outcome => return outcome,
             }
         }
     }
 
-    /// Reads the selected keys at `revision`. If that is 0, all pages use the revision of the first page.
+    /// Reads the selected keys at `revision`. If that is [`NEWEST`], all pages use the revision of the first page.
     async fn read_pages(
         &self,
         selector: &Selector,
         mut revision: Revision,
     ) -> Result<Snapshot, Status> {
         let connection = self.connection().await?;
+        let keys_only = false;
         let mut entries = Vec::new();
         for part in selector.parts() {
             let Some(range) = range_of(part).intersection(&self.range) else {
@@ -159,9 +163,11 @@ impl Reads {
             };
             let take =
                 |kv: KeyValue| entries.push((own(&kv.key), (self.encode)(&kv), kv.mod_revision));
-            revision = connection.read_all(&range, revision, false, take).await?;
+            revision = connection
+                .read_all(&range, revision, keys_only, take)
+                .await?;
         }
-        if revision == 0 {
+        if revision == NEWEST {
             // The selector and the source have no key in common, so no page has supplied a revision.
             revision = connection.revision().await?;
         }
@@ -174,12 +180,12 @@ impl Reads {
 }
 
 fn range_of(part: SelectorPart<'_>) -> KeyRange {
-    let own = Bytes::copy_from_slice;
+    let copy = Bytes::copy_from_slice;
     match part {
-        SelectorPart::Exact(key) => KeyRange::one(own(key)),
-        SelectorPart::Prefix(prefix) => KeyRange::prefix(own(prefix)),
-        SelectorPart::Range(start, end) => KeyRange::from_wire(own(start), own(end)),
-        SelectorPart::FromKey(start) => KeyRange::from_wire(own(start), &b"\0"[..]),
+        SelectorPart::Exact(key) => KeyRange::one(copy(key)),
+        SelectorPart::Prefix(prefix) => KeyRange::prefix(copy(prefix)),
+        SelectorPart::Range(start, end) => KeyRange::from_wire(copy(start), copy(end)),
+        SelectorPart::FromKey(start) => KeyRange::from_wire(copy(start), &b"\0"[..]),
         // For any other kind of selector, read everything. The mirror drops the keys that do not match.
         _ => KeyRange::all(),
     }
@@ -244,8 +250,8 @@ impl SnapshotReader for SourceReader {
     ) -> impl Future<Output = Result<Snapshot, Status>> + Send {
         let reads = Arc::clone(&self.reads);
         async move {
-            let own = Arc::clone(&reads);
-            let snapshot = reads.run(async move { own.snapshot(&request).await });
+            let task_reads = Arc::clone(&reads);
+            let snapshot = reads.run(async move { task_reads.snapshot(&request).await });
             snapshot.await.unwrap_or_else(|| Err(ended()))
         }
     }

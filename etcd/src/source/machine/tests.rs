@@ -3,8 +3,8 @@
 use kvwatch::Revision;
 use kvwatch::source::Update;
 
+use super::harness::{DEFAULT_CONFIG, Run};
 use super::list::MAX_DIFFERENCE;
-use super::run::{Run, USUAL};
 use super::upstream::Upstream;
 use super::{Begin, Call, Config, Machine};
 use crate::source::{Cursor, Divergence, SourceCache};
@@ -18,7 +18,7 @@ fn with_any_cache(seed: u64) -> Run {
     let config = Config {
         cache,
         prev_values: cache == SourceCache::Values,
-        ..USUAL
+        ..DEFAULT_CONFIG
     };
     Run::with(config, seed)
 }
@@ -31,7 +31,7 @@ fn reliable_every_published_state_was_etcds_through_cuts_and_compactions() {
         for _ in 0..150 {
             match run.rng.u8(0..32) {
                 0..=11 => run.write(),
-                12 => run.cut(),
+                12 => run.disconnect(),
                 13 => run.compact(),
                 // A new leader.
                 14 => run.upstream.term += 1,
@@ -53,7 +53,7 @@ fn reliable_every_published_state_was_etcds_through_cuts_and_compactions() {
 #[test]
 fn reliable_a_restored_backup_is_detected_before_its_events_are_published() {
     for seed in 0..3_000 {
-        let mut run = Run::after_twenty_writes(USUAL, seed);
+        let mut run = Run::after_twenty_writes(DEFAULT_CONFIG, seed);
         let backup = run.upstream.clone();
         // The last events that the source knows are not in the backup.
         run.upstream.write([("k/new", Some(1))]);
@@ -63,7 +63,7 @@ fn reliable_a_restored_backup_is_detected_before_its_events_are_published() {
         }
         run.settle();
         run.upstream = backup;
-        run.cut();
+        run.disconnect();
         // The new history may be behind what was published, or have passed it, and leave the range alone.
         for value in 0..run.rng.u8(0..8) {
             let is_outside = run.rng.bool();
@@ -83,14 +83,14 @@ fn reliable_another_history_is_published_as_a_difference_where_it_is_later() {
         let config = Config {
             cache,
             resyncs: true,
-            ..USUAL
+            ..DEFAULT_CONFIG
         };
         let mut run = Run::after_twenty_writes(config, seed);
         let backup = run.upstream.clone();
         run.upstream.write([("k/a", Some(1))]);
         run.settle();
         run.upstream = backup;
-        run.cut();
+        run.disconnect();
         // A restored backup may belong to a new cluster.
         run.upstream.cluster += run.rng.u64(0..2);
         let later = run.rng.u8(0..6);
@@ -118,7 +118,7 @@ fn reliable_goes_on_after_values_that_are_too_large() {
         for _ in 0..150 {
             match run.rng.u8(0..32) {
                 0..=7 => run.write(),
-                8 => run.cut(),
+                8 => run.disconnect(),
                 9 => run.compact(),
                 _ => run.step(),
             }
@@ -144,7 +144,7 @@ fn away() -> Run {
     run.upstream.write([]);
     run.settle();
     assert_eq!(run.machine.cursor(), 3);
-    run.cut();
+    run.disconnect();
     run
 }
 
@@ -239,7 +239,7 @@ fn a_term_that_went_back_is_verified_and_no_proof() {
 fn resumable_a_backfill_begins_in_the_past_as_far_as_etcd_has_it() {
     for (compacted, start) in [(1, 11), (11, 11), (12, 16), (18, 19), (20, 20)] {
         let mut run = Run::new(0);
-        run.machine = Machine::new(USUAL, Begin::Before(10));
+        run.machine = Machine::new(DEFAULT_CONFIG, Begin::Before(10));
         for value in 0..20 {
             run.upstream.write([("k/a", Some(value))]);
         }
@@ -265,14 +265,14 @@ fn restart(run: &mut Run, after: Revision) {
         lowest: after,
         highest: after,
     };
-    run.machine = Machine::new(USUAL, begin);
+    run.machine = Machine::new(DEFAULT_CONFIG, begin);
     (run.watch, run.published) = (None, None);
 }
 
 #[test]
 fn resumable_a_restart_goes_on_exactly_where_the_last_consumer_is() {
     for seed in 0..1_000 {
-        let mut run = Run::after_twenty_writes(USUAL, seed);
+        let mut run = Run::after_twenty_writes(DEFAULT_CONFIG, seed);
         let now = run.machine.cursor();
         let after = run.rng.u64(now - 5..=now);
         restart(&mut run, after);
@@ -281,7 +281,7 @@ fn resumable_a_restart_goes_on_exactly_where_the_last_consumer_is() {
         }
         while run.published.is_none() {
             if run.rng.u8(..8) == 0 {
-                run.cut();
+                run.disconnect();
             }
             run.step();
         }
@@ -367,9 +367,9 @@ fn only_the_anchor_compacted_loses_nothing() {
 #[test]
 fn a_compaction_that_passed_nothing_unseen_is_no_lag() {
     let mut run = away();
-    run.late = 0;
+    run.anchor_timeout_eighths = 0;
     run.settle();
-    run.cut();
+    run.disconnect();
     // Outside of the range.
     run.upstream.write([]);
     run.upstream.compact(4);
@@ -379,11 +379,11 @@ fn a_compaction_that_passed_nothing_unseen_is_no_lag() {
     // The last event was a delete, with a put beside it or alone, and is compacted.
     for beside in [None, Some(("k/c", Some(1)))] {
         let mut run = away();
-        run.late = 0;
+        run.anchor_timeout_eighths = 0;
         run.upstream
             .write([("k/a", None)].into_iter().chain(beside));
         run.settle();
-        run.cut();
+        run.disconnect();
         run.upstream.write([("k/b", Some(1))]);
         run.upstream.write([("k/b", Some(2))]);
         run.upstream.compact(4);
@@ -425,7 +425,7 @@ fn atomic_a_revision_cut_between_fragments_is_published_whole_or_not_at_all() {
     let events = run.upstream.events(4).to_vec();
     run.machine.received(part(&events[..2], true)).unwrap();
     assert!(run.machine.take_updates().is_empty());
-    run.cut();
+    run.disconnect();
     run.settle();
     assert_eq!((run.machine.cursor(), run.resets.len()), (4, 0));
     run.upstream.write(keys);

@@ -112,7 +112,7 @@ impl Session {
                 self.target = None;
                 return Ok(());
             };
-            if !self.machine.has(count, newest) {
+            if !self.machine.matches_cache(count, newest) {
                 self.stall_backoff.note_stall();
                 return Err(Status::unavailable(
                     "the watch is silent, and another member has later changes",

@@ -1,4 +1,7 @@
-//! A machine at a scripted etcd: every state that it publishes is compared with etcd's.
+//! The test harness that drives a [`Machine`] against a fake etcd, the [`Upstream`].
+//!
+//! A test changes the fake etcd, for example with `write` or `compact`, and calls `step` to answer the machine's next request.
+//! The harness applies each published update to a map, and asserts that the map equals etcd's keys at that revision.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +16,16 @@ use crate::source::{Divergence, SourceCache, ValueTooLarge};
 use crate::wire::etcdserverpb::RangeResponse;
 use crate::wire::mvccpb::KeyValue;
 
-/// A machine, the state that its updates make, and the watch that it reads.
+/// One seeded run of a test: the machine, the fake etcd, and the keys that the machine has published.
 pub(super) struct Run {
     pub(super) machine: Machine,
     pub(super) upstream: Upstream,
     pub(super) watch: Option<Watch>,
     pub(super) rng: Rng,
-    /// Whether some values do not fit into a message: those of [`LARGE`].
+    /// Whether messages have a size limit, which the value [`LARGE`] exceeds.
     pub(super) has_limit: bool,
-    /// How often a watch is late with its first event, in eighths.
-    pub(super) late: u8,
+    /// The chance out of 8, at each receive, that the wait for the anchor times out.
+    pub(super) anchor_timeout_eighths: u8,
     /// The state and its revision, between a start and a reset.
     pub(super) published: Option<(Revision, BTreeMap<Bytes, Bytes>)>,
     pub(super) resets: Vec<Divergence>,
@@ -47,8 +50,8 @@ fn too_large(kv: &KeyValue) -> ValueTooLarge {
     }
 }
 
-/// A source as most are.
-pub(super) const USUAL: Config = Config {
+/// The default options of a source.
+pub(super) const DEFAULT_CONFIG: Config = Config {
     encode: |kv| kv.value.clone(),
     prev_values: false,
     cache: SourceCache::Keys,
@@ -57,7 +60,7 @@ pub(super) const USUAL: Config = Config {
 
 impl Run {
     pub(super) fn new(seed: u64) -> Self {
-        Self::with(USUAL, seed)
+        Self::with(DEFAULT_CONFIG, seed)
     }
 
     pub(super) fn with(config: Config, seed: u64) -> Self {
@@ -67,7 +70,7 @@ impl Run {
             watch: None,
             rng: Rng::with_seed(seed),
             has_limit: false,
-            late: 1,
+            anchor_timeout_eighths: 1,
             published: None,
             resets: Vec::new(),
             resyncs: 0,
@@ -85,6 +88,7 @@ impl Run {
         run
     }
 
+    /// Commits a transaction of up to three random puts and deletes.
     pub(super) fn write(&mut self) {
         const KEYS: [&str; 5] = ["k/a", "k/b", "k/c", "k/d", "k/e"];
         let count = self.rng.usize(0..4);
@@ -96,14 +100,15 @@ impl Run {
             } else {
                 self.rng.u8(..LARGE)
             };
+            // `None` deletes the key.
             let value = self.rng.bool().then_some(value);
             changes.insert(KEYS[self.rng.usize(..KEYS.len())], value);
         }
         self.upstream.write(changes);
     }
 
-    /// The stream, and every call, fails.
-    pub(super) fn cut(&mut self) {
+    /// Breaks the connection, with its watch and any request.
+    pub(super) fn disconnect(&mut self) {
         self.watch = None;
         self.machine.broke();
     }
@@ -114,6 +119,7 @@ impl Run {
         self.upstream.compact(revision);
     }
 
+    /// Answers the machine's next request, and checks the resulting updates. A read gives `None` if its revision is compacted.
     pub(super) fn step(&mut self) {
         match self.machine.call() {
             Call::Connect => self.machine.probed(self.upstream.probe()),
@@ -123,7 +129,9 @@ impl Run {
                 keys_only,
             } => match self.upstream.list(from, revision) {
                 Some(mut page) => {
-                    let too_large = (!keys_only).then(|| self.cut_page(&mut page)).flatten();
+                    let too_large = (!keys_only)
+                        .then(|| self.truncate_at_large_value(&mut page))
+                        .flatten();
                     self.machine.listed(&page, too_large);
                 }
                 None => self.machine.read_compacted(),
@@ -141,6 +149,7 @@ impl Run {
             },
             Call::Verify { revision, names } => match self.upstream.verify(revision, &names) {
                 Some(mut answer) => {
+                    // An oversized value cannot be sent, so its key comes without it.
                     let is_large = |kv: &&mut KeyValue| self.is_large(kv);
                     let large = answer.kvs.iter_mut().filter(is_large);
                     large.for_each(|kv| kv.value.clear());
@@ -152,7 +161,10 @@ impl Run {
                 self.watch = Some(self.upstream.open(start, &mut self.rng));
                 self.machine.opened();
             }
-            Call::Receive if self.machine.awaits_anchor() && self.rng.u8(..8) < self.late => {
+            Call::Receive
+                if self.machine.awaits_anchor()
+                    && self.rng.u8(..8) < self.anchor_timeout_eighths =>
+            {
                 self.machine.anchor_is_late();
             }
             Call::Receive => match &mut self.watch {
@@ -166,18 +178,18 @@ impl Run {
                         self.machine.received(response).expect("no other cancel");
                     }
                 }
-                None => self.cut(),
+                None => self.disconnect(),
             },
         }
-        self.carry_out();
+        self.apply_and_check_updates();
     }
 
     fn is_large(&self, kv: &KeyValue) -> bool {
         self.has_limit && kv.value == [LARGE][..]
     }
 
-    /// Ends a page before a large value. If that is the first, the page has only its key.
-    fn cut_page(&self, page: &mut RangeResponse) -> Option<ValueTooLarge> {
+    /// Ends a page before a large value. If that value comes first, the page has only its key, so that the list still advances.
+    fn truncate_at_large_value(&self, page: &mut RangeResponse) -> Option<ValueTooLarge> {
         let large = page.kvs.iter().position(|kv| self.is_large(kv))?;
         let length = large.max(1);
         page.more |= page.kvs.len() > length;
@@ -195,8 +207,8 @@ impl Run {
         keys.filter(|kv| self.is_large(kv)).map(too_large).collect()
     }
 
-    /// Each update must lead to a state that etcd had at that revision.
-    fn carry_out(&mut self) {
+    /// Does the driver's job: publishes the updates, and then handles a reset and a start.
+    fn apply_and_check_updates(&mut self) {
         for update in self.machine.take_updates() {
             match update {
                 Update::Transactions(all) => all.into_iter().for_each(|it| self.apply(it.0, it.1)),
@@ -211,7 +223,7 @@ impl Run {
                 }
                 other => panic!("{other:?} is the driver's"),
             }
-            // A program that has an event finds a position that covers it.
+            // A consumer must be able to store a position for every published event, unless a reset has just discarded it.
             let position = self.machine.position().map(|position| position.revision);
             let published = self.published.as_ref().map(|it| it.0);
             assert!(self.machine.divergence.is_some() || position >= published);
@@ -221,11 +233,15 @@ impl Run {
             self.resets.push(divergence);
         }
         if let Some(revision) = self.machine.start.take() {
-            assert!(self.published.is_none(), "one life at a time");
+            assert!(
+                self.published.is_none(),
+                "a hub has started before the reset of the previous one"
+            );
             self.published = Some((revision, values(self.upstream.keys(revision))));
         }
     }
 
+    /// Applies one transaction, which must lead to the keys that etcd had at its revision.
     fn apply(&mut self, revision: Revision, changes: Vec<Change>) {
         let (last, state) = self.published.as_mut().expect("it was started");
         assert!(revision > *last, "{revision} after {last}");
@@ -246,6 +262,7 @@ impl Run {
         *last = revision;
         let was = values(self.upstream.keys(revision));
         assert_eq!(*state, was, "at revision {revision}");
+        // The machine's cache is already at the last revision of the batch, so only that one can be compared.
         if self.machine.cursor() == revision
             && let Some(kept) = self.machine.values()
         {
@@ -256,7 +273,7 @@ impl Run {
         }
     }
 
-    /// Steps without faults until the state is etcd's.
+    /// Steps until the machine is live and has published etcd's newest revision.
     pub(super) fn settle(&mut self) {
         for _ in 0..1_000 {
             self.step();
