@@ -128,12 +128,12 @@ async fn rebuild(args: &Run, probe: &Probe, stop: Stop) -> Result<End, WorkError
 
 async fn start(args: &Run, probe: &Probe, ledger: Existing, stop: Stop) -> Result<End, WorkError> {
     // A command that waits for `commit` may keep the earlier parts of a transaction only during one start.
-    let splits = !args.follow.commits;
+    let spans_starts = !args.follow.commits;
     let (mode, effect) = match args.follow.slot {
         Some(_) => (Mode::SLOT, Effect::Handled),
         None if args.incremental => (Mode::INCREMENTAL, Effect::InLedger),
         None if args.whole_state => (Mode::WHOLE_STATE, Effect::Never),
-        None if args.may_end_midway() => (Mode::PLAIN, Effect::InParts { splits }),
+        None if args.may_end_midway() => (Mode::PLAIN, Effect::InParts { spans_starts }),
         None => (Mode::PLAIN, Effect::Handled),
     };
     if let Some(name) = &args.follow.slot {

@@ -20,15 +20,16 @@
 //!
 //! | form | lives in | meaning |
 //! | --- | --- | --- |
-//! | 1. a waiting `reset` line | the backlog of `run` | This start still has to pass the reset on. A kill loses the line. |
-//! | 2. [`Repeat::Reset`] | a call of `begin_run` | A replay may miss the reset, so the next start must begin with one. The position stays. |
-//! | 3. [`Repeat::FirstReset`] | a call of `begin_run` | The run begins with the reset, so the next start must too. The position moves past the gap. |
-//! | 4. [`Midway::owes_reset`] | the backlog, the keeper and the file | A run had the reset behind some changes, and may have handled half of it. |
-//! | 5. [`Unfinished::State`] | a checkpoint, and the file as `torn` | The next start begins with a reset, or with a state if it wants one. |
+//! | a waiting `reset` line | the backlog of `run` | This start still has to pass the reset on. A kill loses the line. |
+//! | [`Repeat::Reset`] | a call of `begin_run` | A replay may miss the reset, so the next start must begin with one. The position stays. |
+//! | [`Repeat::FirstReset`] | a call of `begin_run` | The run begins with the reset, so the next start must too. The position moves past the gap. |
+//! | [`Midway::owes_reset`] | the backlog, the keeper and the file | A run had the reset behind some changes, and may have handled half of it. |
+//! | [`Unfinished::State`] | a checkpoint, and the file as `torn` | The next start begins with a reset, or with a state if it wants one. |
 //!
-//! Before each run, the backlog derives forms 2 to 4 from form 1. The keeper stores forms 2 and 3 as form 5. It also
-//! stores form 4 as form 5, except with [`Effect::InParts`], where the reset can keep its place among the changes.
-//! The follower sets form 5 itself, for example before it writes a state. At the next start, form 4 or 5 becomes form 1.
+//! Before each run, the backlog turns its waiting `reset` line into a `Repeat` or into `owes_reset`. The keeper stores each of
+//! these as `Unfinished::State`. Only with [`Effect::InParts`] does it store `owes_reset` itself, so that the reset keeps its place
+//! among the changes. The follower also sets `Unfinished::State`, for example before it writes a state. At the next start, either
+//! stored form becomes a waiting `reset` line again.
 
 mod file;
 mod midway;
@@ -62,7 +63,7 @@ pub(crate) enum Effect {
     /// Like `Handled`, and the file keeps a [`Midway`], because `--once` may end between the runs of one backlog.
     InParts {
         /// Whether the parts of a transaction may go to different starts. If not, only [`Midway::owes_reset`] is kept.
-        splits: bool,
+        spans_starts: bool,
     },
     /// Like `Handled`, and the file keeps the stamp of a ledger.
     InLedger,
@@ -140,10 +141,10 @@ impl Keeper {
     /// Sets the progress beyond each position that is stored from now on.
     pub(crate) fn note_midway(&mut self, midway: Midway) {
         self.midway = match self.effect {
-            Effect::InParts { splits: true } => midway,
+            Effect::InParts { spans_starts: true } => midway,
             // With `--commits`, the next start repeats the whole transaction, so the search is not stored either. Its
-            // small size would apply to the repeated parts too, and they might never fit into one start. The remaining
-            // effects store no `Midway`, but `store` still needs to know of a due reset.
+            // small size would apply to the repeated parts too, and those parts might never fit into one start.
+            // The remaining effects store no `Midway`, but `store` still needs to know of a due reset.
             _ => Midway {
                 owes_reset: midway.owes_reset,
                 ..Midway::default()
@@ -290,6 +291,7 @@ impl Keeper {
     /// Stores the lines that have taken effect within a transaction, if the file keeps them.
     pub(crate) fn confirm_part(&mut self) -> Result<(), Error> {
         let confirmed = self.confirmed().filter(|_| self.midway.handled.is_some());
+        // The position stays. Confirming it again writes the new `Midway`.
         confirmed.map_or(Ok(()), |confirmed| self.confirm_up_to(confirmed.revision))
     }
 

@@ -22,6 +22,7 @@
 //! | `reset` | a reset, and the replay after 8 | 8 |
 //! | `put 9` | the replay after 8 | 9 |
 //!
+//! The reset covers everything before the next change, which here is up to revision 8.
 //! If the reset is a break, a kill during the first run gives a reset too, and its success leaves the position at 4.
 
 use std::hash::Hasher as _;
@@ -131,6 +132,7 @@ impl Backlog {
         }
         self.reset_end = self.reset_end.saturating_sub(bytes);
         self.break_end = self.break_end.saturating_sub(bytes);
+        // A state ends at or before `reset_end`, so no more of it can remain.
         self.state_bytes = self.state_bytes.min(self.reset_end);
     }
 
@@ -281,11 +283,12 @@ impl Work for Backlog {
         self.remove(bytes);
         self.rows -= handled.rows;
         self.owes_reset &= !handled.has_reset;
+        // A dead letter has no whole group, and its `commit` line may still wait.
         if is_last && handled.groups > 0 {
             return Ok(Rest::Nothing);
         }
         // If a break still waits, the handled revisions may belong to the history before a restore. The position stays,
-        // because the keeper would combine them with the new history.
+        // because the keeper would otherwise put an old revision into the new history's bookmark.
         let position = handled.resumes_after().filter(|_| self.break_end == 0);
         Ok(Rest::Remainder(position))
     }

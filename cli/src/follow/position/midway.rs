@@ -16,7 +16,7 @@ pub(crate) struct Midway {
     pub(crate) handled: Option<Handled>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) search: Option<Search>,
-    /// Whether a run has had a reset behind some changes, and no run with a reset has succeeded since. This is form 4
+    /// Whether a run has had a reset behind some changes, and no run with a reset has succeeded since. This is one form
     /// of [a due reset](super).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) owes_reset: bool,

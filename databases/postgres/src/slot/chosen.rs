@@ -10,6 +10,18 @@
 //! For example, a change has `id, body`. Then `body` is renamed to `text`, and the user chooses `text`. The change has no
 //! namesake, but `body` is its pair, so its value passes as `text`. After a drop and an add, there is no pair either. That may
 //! still be a rename, and a guess would confirm the change without its value, so the consumer stops until the user says `text:=body`.
+//!
+//! Three times matter: the change's commit, the consumer's start, and *today*, when the catalog was last read. A *backlog* has
+//! changes from before the start. The first rule that applies decides:
+//!
+//! | rule | the change has | example | result |
+//! | --- | --- | --- | --- |
+//! | 1 | a pair with the chosen or a former name | no migration; a rename with `text:=body` | the pair |
+//! | 2 | a namesake that the user asks for | `text:=text` | the namesake |
+//! | 3 | a former name | a drop and an add, with `text:=body` | that column, unless it has a rival |
+//! | 4 | a namesake that may be the chosen column | a new type, by a drop and an add | the namesake |
+//! | 5 | a pair with another name | a rename | the pair, unless there also is a namesake |
+//! | 6 | none of these | an added column | no value, if the column certainly is new. Otherwise the consumer stops |
 
 use std::collections::BTreeSet;
 
@@ -76,60 +88,63 @@ impl ChosenColumn {
         names: &[&str],
         identities: &[Identity<'_>],
     ) -> Place {
-        // These differ if a migration has run since the consumer's start. The name then wins, because tools change a
-        // type by giving a column's name to its successor.
+        // Both are today's columns, and they differ only if a migration has run since the consumer's start. The name then
+        // wins, because tools change a type by giving a column's name to its successor.
         let original = access.column_at(self.table, self.number);
-        let column = access.column(&self.name).or(original);
-        let if_readable =
-            |position: usize| match identities[position].is_readable(names[position], access) {
-                Some(true) => Place::At(position),
-                _ if column.is_some_and(|column| !column.is_shown()) => Place::Revoked,
-                _ => Place::Hidden,
-            };
+        let current = access.column(&self.name).or(original);
         let former_names = self.valid_former_names(access);
-        let pair = column.and_then(|column| {
+
+        // These are positions in the change.
+        let pair = current.and_then(|column| {
             identities
                 .iter()
                 .position(|identity| identity.is_certainly(column))
         });
         let namesake = names.iter().position(|name| *name == self.name);
-        let given = former_positions(access, names, former_names);
+        let former = former_positions(access, names, former_names);
+        let if_readable =
+            |position: usize| match identities[position].is_readable(names[position], access) {
+                Some(true) => Place::At(position),
+                _ if current.is_some_and(|column| !column.is_shown()) => Place::Revoked,
+                _ => Place::Hidden,
+            };
 
-        // The pair has the chosen name or a former one. Failing that, `text:=text` asks for the namesake.
-        let agreed = pair.filter(|position| pair == namesake || given.contains(position));
-        if let Some(position) = agreed.or(namesake.filter(|position| given.contains(position))) {
+        // Rule 1: the catalog and a name agree. Rule 2: the user's word overrides the catalog, because only the user knows
+        // which column the application was writing.
+        let agreed = pair.filter(|position| pair == namesake || former.contains(position));
+        if let Some(position) = agreed.or(namesake.filter(|position| former.contains(position))) {
             return if_readable(position);
         }
-        // The change has a former name, as after Prisma's drop and add.
-        if let Some(&position) = given.first() {
-            let has_rival = given.len() > 1 || namesake.is_some();
+        // Rule 3, as after Prisma's drop and add.
+        if let Some(&position) = former.first() {
+            let has_rival = former.len() > 1 || namesake.is_some();
             return by_former_name(access, names, position, has_rival, pair.is_some());
         }
-        // The namesake passes, unless it certainly is another column, as after `RENAME ssn TO old_ssn` and `ADD ssn`.
-        // Without that certainty, it may be today's column, and leaving it out would lose a value.
+        // Rule 4. Leaving out a namesake that is the chosen column would lose a value, so only certainty counts against it.
+        // After `RENAME ssn TO old_ssn` and `ADD ssn`, that takes an unaltered column between the two. Without one, the old
+        // value passes, as the manual warns.
         if let Some(position) = namesake {
-            // A running consumer follows a name that moves on to another column.
-            let has_moved_on = original.is_none_or(|own| own.name != self.name);
-            if has_moved_on || !is_foreign(&identities[position], names, chosen) {
+            // The original was renamed or dropped while the consumer ran, so the consumer follows the name.
+            let original_lost_name = original.is_none_or(|column| column.name != self.name);
+            if original_lost_name || !is_foreign(&identities[position], names, chosen) {
                 return if_readable(position);
             }
         }
         // The column was dropped while the consumer ran.
-        let Some(column) = column else {
+        let Some(current) = current else {
             return Place::Dropped;
         };
         match pair {
-            // The change has both columns, and only the user knows which one was in use.
+            // Rule 5. If the change has both columns, only the user knows which one was in use.
             Some(_) if namesake.is_some() => Place::Unknown,
-            // A plain rename.
             Some(position) => if_readable(position),
-            // The user says that the column is new, or it follows all columns of the change.
-            None if former_names.contains(&None) || access.was_added_after(column, names) => {
-                // If the consumer's column was renamed while it ran, the change has the value under the new name.
+            // Rule 6. The user says that the column is new, or it follows all columns of the change.
+            None if former_names.contains(&None) || access.was_added_after(current, names) => {
+                // If the original was renamed while the consumer ran, the change has the value under the new name.
                 // Without such a rename, this search would find the namesake, whose value may be a secret.
-                let renamed = original.filter(|own| own.name != self.name);
+                let renamed = original.filter(|column| column.name != self.name);
                 let followed =
-                    renamed.and_then(|own| names.iter().position(|name| *name == own.name));
+                    renamed.and_then(|column| names.iter().position(|name| *name == column.name));
                 followed.map_or(Place::New, if_readable)
             }
             // A drop and an add without a former name, or a new column beside a drop or a rename.
@@ -184,12 +199,14 @@ fn by_former_name(
     }
 }
 
-/// Whether a chosen name certainly has another column's value. Chosen columns that have only swapped their names do not count.
+/// Whether a namesake certainly is another column, whose value may be a secret.
 fn is_foreign(identity: &Identity<'_>, names: &[&str], chosen: &[ChosenColumn]) -> bool {
     let Identity::Certain(other) = identity else {
         return false;
     };
-    !names.contains(&&*other.name) || chosen.iter().all(|one| one.name != other.name)
+    // If two chosen columns have swapped their names, both values pass anyway, so each keeps the name that it was committed with.
+    let is_swap = names.contains(&&*other.name) && chosen.iter().any(|one| one.name == other.name);
+    !is_swap
 }
 
 /// Finds a former name in a change. If the table has lost that name, the catalog cannot tell its spelling, so any letter case matches.

@@ -34,7 +34,8 @@ use crate::history::previous;
 /// The values of a row come after its id, its tag and its size.
 const START: usize = 3;
 /// With a rollback journal, commits wait for readers. A read therefore lets them in after so many rows or bytes.
-const PIECE: (u64, u64) = (4_096, 4 << 20);
+const PIECE_ROWS: u64 = 4_096;
+const PIECE_BYTES: u64 = 4 << 20;
 /// A replay of rare keys ends its step after so many rows, so that other watchers get their turn.
 const STEP_ROWS: i64 = 16 * 1024;
 
@@ -151,9 +152,10 @@ impl LogReader {
             changed_keys: None,
         };
         let (mut transactions, mut upto, mut events, mut bytes) = (Vec::new(), span.after, 0, 0);
-        let (mut piece, mut turn) = ((0, 0), None);
+        let (mut piece_rows, mut piece_bytes, mut turn) = (0, 0, None);
         for &end in &span.ends {
             let doubt = |backlog| limits.doubt(&self.doubts, upto + 1, end, backlog);
+            // A revision that only the strictest policy withholds is delivered, but its rows may lack an added column.
             let is_incomplete = end > limits.policy.start && doubt(Backlog::Withheld).is_some();
             decoder.changed_keys = is_incomplete.then(HashSet::new);
             match doubt(limits.policy.for_revision(end)) {
@@ -161,21 +163,23 @@ impl LogReader {
                 Some(_) => return Ok(Read::Changes(transactions, upto)),
                 None => {}
             }
-            let (fits, mut logged) = (end.abs_diff(upto) <= self.largest.0, 0);
+            let (max_rows, max_bytes) = self.largest;
+            let (fits, mut revision_bytes) = (end.abs_diff(upto) <= max_rows, 0);
             for seq in upto + 1..=end {
-                if piece.0 >= PIECE.0 || piece.1 >= PIECE.1 {
+                if piece_rows >= PIECE_ROWS || piece_bytes >= PIECE_BYTES {
                     drop(rows);
                     if !let_writers_in(&self.connection, span, reading, &self.turns, &mut turn)? {
                         return Ok(Read::Missing(end));
                     }
-                    (rows, piece) = (select.query([seq - 1])?, (0, 0));
+                    (rows, piece_rows, piece_bytes) = (select.query([seq - 1])?, 0, 0);
                 }
                 let is_read = match rows.next()? {
                     Some(row) if fits && row.get::<_, i64>(0)? == seq => {
                         // Rows of format 1 have no size.
                         let size = row.get::<_, Option<i64>>(2)?.map_or(0, i64::unsigned_abs);
-                        (logged, piece) = (logged + size, (piece.0 + 1, piece.1 + size));
-                        logged <= self.largest.1 && decoder.decode(seq, row)?
+                        revision_bytes += size;
+                        (piece_rows, piece_bytes) = (piece_rows + 1, piece_bytes + size);
+                        revision_bytes <= max_bytes && decoder.decode(seq, row)?
                     }
                     _ => false,
                 };
@@ -290,10 +294,12 @@ impl Decoder<'_> {
                 wide.query_row((id, mark), |row| self.decode_values(seq, -negated, row))
             }
         };
+        // A query without a row means that the shape or the wide row was removed, so the change is missing.
         Ok(decoded.optional()?.is_some())
     }
 
     fn decode_values(&mut self, seq: i64, tag: i64, row: &Row<'_>) -> rusqlite::Result<()> {
+        // A tag is the shape's id times `SHAPE`, plus the operation, and perhaps plus `KEY_ONLY`.
         let (id, operation, limits) = (tag % KEY_ONLY / SHAPE, tag % SHAPE, self.limits);
         let shape = match self.shapes.entry(id) {
             Entry::Occupied(known) => known.into_mut(),
@@ -319,8 +325,8 @@ impl Decoder<'_> {
             }
             changed.insert(key.clone());
         }
-        // An update has changed the key. If the previous change deletes the old key, it lacks the old values, so replace
-        // it with a deletion that has them.
+        // Format 1 logs a change of the key as one `MOVE`. Later formats log a deletion without values, and then the update.
+        // That deletion is taken back here, and replaced by one with the old values.
         let is_old = |it: &mut Change| it.value().is_none() && Some(it.key()) == old_key.as_ref();
         let has_moved = !is_same && (operation == MOVE || self.changes.pop_if(is_old).is_some());
         if let Some(old_key) = old_key.filter(|it| has_moved && matches(it)) {
