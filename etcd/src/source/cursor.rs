@@ -50,7 +50,7 @@ pub(super) struct Position {
     /// The number of keys at `revision`.
     pub(super) count: u64,
     /// The revision from which `newest_keys` covers changes. It is usually the highest `mod_revision` of any key,
-    /// and may exceed `revision` if the source knew no such key.
+    /// and may exceed `revision` if the source knew no such key. It then says that no key has changed at `newest` or later.
     pub(super) newest: Revision,
     /// The hash of the keys whose `mod_revision` is at least `newest`.
     pub(super) newest_keys: KeysPrint,

@@ -42,7 +42,7 @@ pub(super) struct Window {
     branches: BTreeSet<usize>,
     /// The last key received.
     last: Bytes,
-    /// The number of keys of the range that are still to come.
+    /// The number of keys of the range that are still to come. Zero forces a request without a window, which counts them again.
     remaining: i64,
 }
 
@@ -77,7 +77,7 @@ impl Window {
         self.remaining -= received;
         // The last page of the range needs no further estimate.
         if page.more || self.end.is_some() {
-            self.note_branches(&page.kvs);
+            self.note_branches_and_last_key(&page.kvs);
         }
         if let (true, Some(first)) = (page.more, page.kvs.first()) {
             // The window has more keys. Continue at the smallest key after this page.
@@ -110,7 +110,7 @@ impl Window {
     }
 
     /// Records the indexes at which neighbouring keys differ.
-    fn note_branches(&mut self, kvs: &[KeyValue]) {
+    fn note_branches_and_last_key(&mut self, kvs: &[KeyValue]) {
         let mut last = &self.last;
         for kv in kvs {
             if !last.is_empty() {
@@ -133,7 +133,7 @@ impl Window {
         })
     }
 
-    /// Estimates the end of the window that begins at `start`. `None` stands for the end of the range.
+    /// Estimates the end of the window that begins at `start`, and widens it on overflow. `None` stands for the end of the range.
     fn end_after(&mut self, start: &[u8]) -> Option<Bytes> {
         loop {
             if let Some(byte) = byte_at(start, self.depth).checked_add(self.step) {
@@ -141,7 +141,9 @@ impl Window {
                 return Some(head.chain([byte]).collect());
             }
             // The byte would exceed 0xff, so carry into an earlier branch.
-            self.widen().then_some(())?;
+            if !self.widen() {
+                return None;
+            }
         }
     }
 }

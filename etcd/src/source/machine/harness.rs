@@ -2,6 +2,7 @@
 //!
 //! A test changes the fake etcd, for example with `write` or `compact`, and calls `step` to answer the machine's next request.
 //! The harness applies each published update to a map, and asserts that the map equals etcd's keys at that revision.
+//! A start or a lag sets the map to etcd's keys, as a mirror's read would.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +79,7 @@ impl Run {
         }
     }
 
-    /// A source that has published twenty transactions.
+    /// A live source that has started after twenty random writes.
     pub(super) fn after_twenty_writes(config: Config, seed: u64) -> Self {
         let mut run = Self::with(config, seed);
         for _ in 0..20 {

@@ -1,5 +1,4 @@
-//! A scripted etcd: a history that is written, compacted and restored, and watches that fragment,
-//! repeat and lag.
+//! A fake etcd for tests, whose watches fragment, repeat and lag. A test restores a backup by assigning an earlier clone.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +13,7 @@ use crate::wire::mvccpb::{Event, KeyValue, event::EventType};
 /// The keys of the range, as they are at a revision.
 pub(super) type Keys = BTreeMap<Bytes, KeyValue>;
 
-/// A history. Every revision changes keys, of which only those that start with `k` are in the range.
+/// A history. Every written key is in the range. A revision without events stands for a write outside of it.
 #[derive(Clone)]
 pub(super) struct Upstream {
     pub(super) cluster: u64,
@@ -197,6 +196,7 @@ impl Upstream {
         }
         watch.applied = (watch.applied + rng.u64(0..4)).clamp(watch.applied, self.revision());
         if watch.next > watch.applied {
+            // A response without events is a progress notification.
             return vec![response];
         }
         // Now and then etcd repeats a revision.

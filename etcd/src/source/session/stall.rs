@@ -29,7 +29,7 @@ use tonic::Status;
 use super::Session;
 use crate::source::freshness::{Observation, ProbeStart};
 
-/// The pause after a survey, as a multiple of its duration. Surveys then take at most 5 % of the time.
+/// The pause after a complete survey, as a multiple of its duration. Surveys then take at most 5 % of the time.
 const SURVEY_PAUSE_FACTOR: u32 = 20;
 
 impl Session {
@@ -60,8 +60,8 @@ impl Session {
             }
         };
         self.proofs.probes.push(revision, probe.noted);
-        // Find out early whether the member answers progress requests. After a stall, the source could not tell it
-        // from `etcd grpc-proxy`, which drops them.
+        // Find out while the watch is healthy whether the member answers progress requests. Later, a stalled member
+        // would look like `etcd grpc-proxy`, which drops them.
         if connection.abilities.answers_progress && self.proofs.is_progress_unknown() {
             watch.request_progress();
             self.last_request = Some(Instant::now());
@@ -118,7 +118,8 @@ impl Session {
                     "the watch is silent, and another member has later changes",
                 ));
             }
-            // The range has not changed between the cursor and the target, so the watch has missed nothing.
+            // The keys at the target equal those at the cursor, so the hub is current. A survey cannot see a key that
+            // was created and deleted in between.
             self.proofs.reach(target.revision);
             self.proofs.note_complete_watch(self.is_unanswered());
         }
