@@ -4,7 +4,9 @@
 //!
 //! - A *chosen column* is one of today's columns that the user has named.
 //! - Its *namesake* is the change's column of the same name, which may be another column.
-//! - Its *pair* is the change's column that [certainly is](Identity) the chosen one, whatever its name.
+//! - Its *pair* is the change's column that [certainly is](Identity) the chosen one, whatever its name. That is known for an unaltered
+//!   column. An altered one needs as many names between its unaltered neighbours as the catalog has columns there, so a rename
+//!   with an add right behind it has no pair.
 //! - A *former name* is the user's word that the column had this name: `NEW:=OLD`. `NEW:=` says that the column is new.
 //!
 //! For example, a change has `id, body`. Then `body` is renamed to `text`, and the user chooses `text`. The change has no
@@ -21,7 +23,8 @@
 //! | 3 | a former name | a drop and an add, with `text:=body` | that column, unless it has a rival |
 //! | 4 | a namesake that may be the chosen column | a new type, by a drop and an add | the namesake |
 //! | 5 | a pair with another name | a rename | the pair, unless there also is a namesake |
-//! | 6 | none of these | an added column | no value, if the column certainly is new. Otherwise the consumer stops |
+//! | 6 | the name that the consumer's column has today | the column was renamed after the start, and a new one took its name | that column |
+//! | 7 | none of these | an added column | no value, if the column certainly is new. Otherwise the consumer stops |
 
 use std::collections::BTreeSet;
 
@@ -88,9 +91,9 @@ impl ChosenColumn {
         names: &[&str],
         identities: &[Identity<'_>],
     ) -> Place {
-        // Both are today's columns, and they differ only if a migration has run since the consumer's start. The name then
-        // wins, because tools change a type by giving a column's name to its successor.
+        // Today's column with the number that the chosen one had at the consumer's start.
         let original = access.column_at(self.table, self.number);
+        // A later migration may have given the name to another column. The name wins, because tools change a type that way.
         let current = access.column(&self.name).or(original);
         let former_names = self.valid_former_names(access);
 
@@ -109,10 +112,12 @@ impl ChosenColumn {
                 _ => Place::Hidden,
             };
 
-        // Rule 1: the catalog and a name agree. Rule 2: the user's word overrides the catalog, because only the user knows
-        // which column the application was writing.
+        // Rule 1: the catalog and a name agree.
         let agreed = pair.filter(|position| pair == namesake || former.contains(position));
-        if let Some(position) = agreed.or(namesake.filter(|position| former.contains(position))) {
+        // Rule 2: `text:=text` makes the namesake a former name. Only the user knows which column the application was
+        // writing, so that word overrides the catalog.
+        let requested = namesake.filter(|position| former.contains(position));
+        if let Some(position) = agreed.or(requested) {
             return if_readable(position);
         }
         // Rule 3, as after Prisma's drop and add.
@@ -138,7 +143,7 @@ impl ChosenColumn {
             // Rule 5. If the change has both columns, only the user knows which one was in use.
             Some(_) if namesake.is_some() => Place::Unknown,
             Some(position) => if_readable(position),
-            // Rule 6. The user says that the column is new, or it follows all columns of the change.
+            // Rules 6 and 7. The user says that the column is new, or it follows all columns of the change.
             None if former_names.contains(&None) || access.was_added_after(current, names) => {
                 // If the original was renamed while the consumer ran, the change has the value under the new name.
                 // Without such a rename, this search would find the namesake, whose value may be a secret.
