@@ -177,6 +177,7 @@ class ExampleTest(CommandTest):
             script(submit, number)
         expect("eve", range(52, 10, -1), has_older=True)
         expect("visitor", range(52, 0, -2), has_older=False)
+        self.assertEqual(script("return visitor.performance.getEntriesByName(`${location.origin}/token`).length"), 0)
         self.assertEqual(run("return (await fetch('/publish', { method: 'POST' })).status"), 403)
 
     def use_example(self, database):
