@@ -93,19 +93,37 @@ const keycloak = {
   },
 };
 
-// @aws-amplify/auth 6.21.2
+// @aws-amplify/auth 6.21.2, with an identity pool that allows guests.
 async function fetchAuthSession({ forceRefresh }) {
   await loaded.promise;
-  if (!hasUser()) return {};
+  if (!hasUser()) {
+    // The library downloads AWS credentials for a guest, and keeps them for 50 minutes.
+    if (!login.hasGuestCredentials) login.requests++;
+    login.hasGuestCredentials = true;
+    return {};
+  }
   const jwt = await getToken(forceRefresh);
   return { tokens: { idToken: { toString: () => jwt } } };
 }
 
-// better-auth 1.7.30 has no cache of tokens, and returns HTTP errors.
-const authClient = {
-  token: () =>
-    getToken(true).then(
-      (token) => (token ? { data: { token }, error: null } : { data: null, error: { status: 401 } }),
-      () => ({ data: null, error: { status: 503 } }),
-    ),
-};
+async function getCurrentUser() {
+  await loaded.promise;
+  if (!hasUser()) throw Object.assign(new Error("User needs to be authenticated to call this API."), { name: "UserUnAuthenticatedException" });
+  return { userId: claimsOf(await getToken(false)).sub };
+}
+
+// better-auth 1.7.30 has no cache of tokens, and returns HTTP errors. test_public_page.py has the real library.
+const jwtClient = () => ({});
+
+function createAuthClient({ fetchOptions }) {
+  async function request(respond) {
+    const response = await getToken(true).then(respond, () => ({ data: null, error: { status: 503 } }));
+    if (!response.error) fetchOptions.onSuccess(response);
+    return response;
+  }
+  login.signIn = () => fetchOptions.onSuccess({ data: { user: {} } });
+  return {
+    token: () => request((token) => (token ? { data: { token }, error: null } : { data: null, error: { status: 401 } })),
+    getSession: () => request((token) => ({ data: token && { session: {}, user: {} }, error: null })),
+  };
+}

@@ -22,6 +22,7 @@ class Recipe:
 
     audience = "aud"
     has_cache = True
+    requests_to_find_no_session = 0
 
     def claims(self, is_finished):
         return {}
@@ -76,6 +77,11 @@ class Recipe:
         self.assertEqual(self.call(), token)
         if self.has_cache:
             self.assertEqual(run("return login.requests"), 0)
+
+    def test_an_idle_visitor_sends_no_requests(self):
+        self.load()
+        self.assertEqual([self.call() for _ in range(5)], [None] * 5)
+        self.assertEqual(run("return login.requests"), self.requests_to_find_no_session)
 
     def test_waits_for_a_loading_login(self):
         self.load(is_loaded=False)
@@ -195,6 +201,12 @@ class BetterAuthTest(RecipeWithCondition, CommandTest):
     function = "authClient"
     claim = "emailVerified"
     has_cache = False
+    requests_to_find_no_session = 2
+
+    def log_in(self, **options):
+        token = super().log_in(**options)
+        run("login.signIn()")
+        return token
 
     def claims(self, is_finished):
         return {"emailVerified": is_finished}

@@ -1,6 +1,7 @@
 """The page of docs/browser/lists.md with the better-auth recipe of docs/browser/providers.md: in Chromium, behind nginx, with the real library."""
 
 import re
+import urllib.parse
 
 from browser import browser, run
 from manual.pages import ROOT, example
@@ -20,9 +21,23 @@ return {
   posts: window.shown?.map((post) => [post.id, authors.get(post.author_id)?.name ?? null]),
 };
 """
+# Records the page's requests to better-auth. A test may delay their responses with `onResponse`.
+RECORD = """
+const { fetch } = window;
+window.requests = [];
+window.fetch = async (url, options) => {
+  const path = `${url}`.split("/api/auth")[1];
+  if (path) requests.push(path);
+  const response = await fetch(url, options);
+  await window.onResponse?.(path);
+  return response;
+};
+"""
+SESSION_CHECK = ["/token", "/get-session"]
+ZOE = {"name": "Zoë", "email": "zoe@forum.test", "password": "a long password"}
 
 
-class PublicPageTest(CommandTest):
+class ForumTest(CommandTest):
     def setUp(self):
         super().setUp()
         self.assertTrue((FRAMEWORKS / "node_modules/better-auth").is_dir(), "run `npm ci` in tests/command/frameworks")
@@ -44,7 +59,6 @@ class PublicPageTest(CommandTest):
         self.addCleanup(browser().get_log, "browser")
         self.addCleanup(browser().get, "about:blank")
         self.addCleanup(browser().delete_all_cookies)
-        self.open()
 
     def create_forum(self):
         self.file = self.directory / "forum.db"
@@ -74,12 +88,19 @@ class PublicPageTest(CommandTest):
         )
 
     def open(self):
+        self.open_login()
+        self.open_maps()
+
+    def open_login(self, client="vanilla"):
         browser().get(self.url)
+        run(RECORD)
         self.run_module(
-            'import { authClient } from "/client.js";',
+            f'import {{ {client} as createAuthClient, jwtClient }} from "/client.js";',
             *[example(PROVIDERS, text) for text in ["function ifAdmitted", "authClient", "required.emailVerified"]],
-            "Object.assign(window, { authClient, auth: { getToken: token, logOut: () => authClient.signOut() } });",
+            "Object.assign(window, { authClient, token, auth: { getToken: token, logOut: () => authClient.signOut() } });",
         )
+
+    def open_maps(self):
         self.run_module(
             "const render = (posts) => (window.shown = posts);",
             *[example(LISTS, text) for text in ["render(", "function show", "isShort", "loadAuthors"]],
@@ -90,6 +111,11 @@ class PublicPageTest(CommandTest):
         result = run(f"return authClient.{method}(args[0])", body)
         self.assertIsNone(result["error"])
         return result["data"]
+
+    def link_query(self):
+        """Returns the query of the next magic link. Without its `callbackURL`, the login does not redirect."""
+        query = urllib.parse.urlsplit(self.app.line().strip()).query
+        return {"token": urllib.parse.parse_qs(query)["token"][0]}
 
     def boards(self):
         query = "SELECT id FROM boards WHERE visibility = 'public' OR (? AND visibility = 'members') OR org = ? ORDER BY id"
@@ -109,6 +135,12 @@ class PublicPageTest(CommandTest):
         run("await show(...args)", board, count)
         self.expect(board, count)
 
+
+class PublicPageTest(ForumTest):
+    def setUp(self):
+        super().setUp()
+        self.open()
+
     def test_lists_equal_sql_from_visit_to_logout(self):
         self.visit()
         self.sign_up()
@@ -124,7 +156,7 @@ class PublicPageTest(CommandTest):
         self.show(PUBLIC, 250)
 
     def sign_up(self):
-        self.call("signUp.email", name="Zoë", email="zoe@forum.test", password="a long password")
+        self.call("signUp.email", **ZOE)
         run("await map.sync(); await people.sync()")
         self.show(PUBLIC, 50)
         # As in another tab, the confirmation bypasses the page's client.
@@ -171,12 +203,133 @@ class PublicPageTest(CommandTest):
         self.open()
         self.expect(PUBLIC, 100)
 
-    def test_a_visitor_reaches_no_rate_limit(self):
+    def test_tokens_have_no_rate_limit(self):
         calls = "return Promise.all(Array.from({ length: 110 }, async () => (await authClient.token()).error.status))"
         self.assertEqual(set(run(calls)), {401})
 
     def test_a_visitor_scrolls_during_a_login_outage(self):
         self.expect(PUBLIC, 100)
         self.app.kill()
+        run("document.dispatchEvent(new Event('visibilitychange'))")
         self.assertIn("status 502", run("return token().then(String, String)"))
         self.show(PUBLIC, 150)
+
+    def test_maps_notice_a_login_by_themselves(self):
+        self.expect(PUBLIC, 100)
+        self.call("signIn.magicLink", email=ZOE["email"])
+        self.call("magicLink.verify", query=self.link_query())
+        self.is_user = True
+        self.expect(PUBLIC, 100)
+
+
+class SessionTest(ForumTest):
+    """The token function without maps, so that only the test calls it."""
+
+    def token(self):
+        return run("return token().catch((error) => `threw ${error.message}`)")
+
+    def expect_user(self):
+        self.assertRegex(str(self.token()), r"^eyJ")
+
+    def expect_idle_visitor(self):
+        """Asserts that five calls share one check of the session."""
+        run("requests.length = 0")
+        self.assertEqual([self.token() for _ in range(5)], [None] * 5)
+        self.assertEqual(run("return requests"), SESSION_CHECK)
+
+    def request_link(self):
+        run("""
+            const headers = { "content-type": "application/json" };
+            await fetch("/api/auth/sign-in/magic-link", { method: "POST", headers, body: JSON.stringify({ email: args[0] }) });
+        """, ZOE["email"])
+
+    def log_in_by_redirect(self):
+        self.request_link()
+        browser().get(self.app.line().strip())
+
+    def visit_and_log_in(self, client):
+        self.open_login(client)
+        self.expect_idle_visitor()
+        # The library's own session store misses this kind of login. `sync()` may follow a login without any delay.
+        self.request_link()
+        token = run("await authClient.magicLink.verify({ query: args[0] }); return token()", self.link_query())
+        self.assertRegex(str(token), r"^eyJ")
+        self.call("signOut")
+        self.expect_idle_visitor()
+
+    def test_the_vanilla_client_asks_only_after_changes(self):
+        self.visit_and_log_in("vanilla")
+
+    def test_the_react_client_asks_only_after_changes(self):
+        self.visit_and_log_in("react")
+
+    def test_the_vue_client_asks_only_after_changes(self):
+        self.visit_and_log_in("vue")
+
+    def test_the_svelte_client_asks_only_after_changes(self):
+        self.visit_and_log_in("svelte")
+
+    def test_an_empty_session_causes_no_request(self):
+        self.open_login()
+        self.expect_idle_visitor()
+        self.assertEqual(run("requests.length = 0; await authClient.getSession(); await token(); return requests"), ["/get-session"])
+
+    def test_notices_a_login_in_another_tab(self):
+        self.open_login()
+        first = browser().current_window_handle
+        run("document.onvisibilitychange = () => (window.isShownAgain = !document.hidden)")
+        self.expect_idle_visitor()
+        browser().switch_to.new_window("tab")
+        try:
+            browser().get(self.url)
+            self.log_in_by_redirect()
+        finally:
+            browser().close()
+            browser().switch_to.window(first)
+        eventually(lambda: run("return window.isShownAgain"))
+        self.expect_user()
+
+    def test_get_session_reveals_a_login_by_the_server(self):
+        self.open_login()
+        self.expect_idle_visitor()
+        self.request_link()
+        run("await fetch(args[0]); await authClient.getSession()", self.app.line().strip())
+        self.expect_user()
+
+    def test_a_late_response_hides_no_login(self):
+        self.open_login()
+        self.request_link()
+        late = run("""
+            window.onResponse = async (path) => {
+              if (path === "/get-session") await authClient.magicLink.verify({ query: args[0] });
+            };
+            return token().finally(() => delete window.onResponse);
+        """, self.link_query())
+        self.assertIsNone(late)
+        self.expect_user()
+
+    def test_an_unconfirmed_user_keeps_asking(self):
+        self.open_login()
+        self.expect_idle_visitor()
+        self.call("signUp.email", **ZOE)
+        self.assertEqual([self.token(), self.token()], [None, None])
+        run("await fetch(args[0])", self.app.line().strip())
+        self.expect_user()
+
+    def test_a_database_outage_is_no_logout(self):
+        browser().get(self.url)
+        self.log_in_by_redirect()
+        self.open_login()
+        run("await fetch('/stop-database')")
+        self.assertEqual(run("return (await authClient.token()).error.status"), 401)
+        self.assertRegex(str(self.token()), "^threw .*500")
+        run("await fetch('/start-database')")
+        self.expect_user()
+
+    def test_an_expired_session_ends_the_requests(self):
+        browser().get(self.url)
+        self.log_in_by_redirect()
+        self.open_login()
+        self.expect_user()
+        run("await fetch('/expire-sessions')")
+        self.expect_idle_visitor()

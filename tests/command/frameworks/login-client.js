@@ -1,6 +1,7 @@
-// The client of login-server.js.
+// The clients of login-server.js.
 
-import { createAuthClient } from "better-auth/client";
-import { jwtClient, organizationClient } from "better-auth/client/plugins";
-
-export const authClient = createAuthClient({ plugins: [jwtClient(), organizationClient()] });
+export { createAuthClient as vanilla } from "better-auth/client";
+export { jwtClient } from "better-auth/client/plugins";
+export { createAuthClient as react } from "better-auth/react";
+export { createAuthClient as svelte } from "better-auth/svelte";
+export { createAuthClient as vue } from "better-auth/vue";
