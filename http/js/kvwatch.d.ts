@@ -190,31 +190,30 @@ export type Table<T> = {
     getServerSnapshot: () => TableSnapshot<T>;
 };
 /**
- * The first that applies:
- * - "select": no token was asked for since a call of `select`.
- * - "load": the map still shows the old selection.
- * - "revert": it returns to that after a refusal.
- * - "handover": the request carries on for a successor while `sync` waits.
- * - "sync": any other request while `sync` waits.
- * - "watch": none of these.
+ * A request has the first task that applies:
+ * - "select": the page has called `select`, and the map has not asked for a token since.
+ * - "load": the map has the token for the new selection, but still shows the old rows.
+ * - "revert": the server has refused the new selection, and the map returns to the old one.
+ * - "handover": `sync` waits, and the request is a successor, or replaces a successor that could not take over.
+ * - "sync": `sync` waits, and the request has no successor to replace.
+ * - "watch": no call waits, and the map only needs a stream.
  */
 export type Task = "watch" | "sync" | "handover" | "select" | "load" | "revert";
 /**
- * These call the token function:
- * - "new" waits for it, and fails if it throws.
- * - "renewed" takes the "usable" token if it throws.
- * - "quick" does so too if it is overdue.
- * - "optional" takes the "usable" token if it is overdue, and the "stream" token if it throws or returns nothing.
- *   After one overdue call, each is overdue at once, until one is in time. A late result reloads the selection.
- * - "refreshed" passes `refused`, and waits until it is overdue. If that fails, it takes the refused token again, or none for a visitor.
- *   Status 401 then rejects `select`.
+ * Five kinds reuse a token, so that a call of `sync` or `select` waits for the token function only once:
+ * - "last" is the function's latest result, or the fallback that has replaced it. A handover needs this token: an earlier one would
+ *   not serve `sync`, and the handover would start over at once.
+ * - "usable" is the "last" token. If that token is refused or missing, it is the latest token that the server has accepted.
+ * - "selected" is the "usable" token, after a call of `select` has asked for it. Unlike "usable", it is in `MAY_BE_OUTDATED`.
+ * - "stream" is the token of the last request that got a stream. It becomes the "last" token again.
+ * - "probe" is the "stream" token, in a request that only tests it. The "last" token stays as it is.
  *
- * These are kept, so that a call of `sync` or `select` waits for the function only once:
- * - "last" is its last result, or the fallback for that. With an earlier one, a handover would not serve `sync`, and start over at once.
- * - "usable" is that too, or the last accepted token if that result is refused or missing.
- * - "selected" is the "usable" token, when a call of `select` has asked for it.
- * - "stream" is the token of the last request that got a stream. It becomes the "last" one again.
- * - "probe" is the same token, and changes nothing.
+ * Five kinds call the function. They differ in what the request does if the call throws, or is overdue after 5 seconds:
+ * - "new" fails if the call throws. It reports an overdue call, and keeps waiting.
+ * - "renewed" takes the "usable" token if the call throws. It reports an overdue call, and keeps waiting.
+ * - "quick" takes the "usable" token in both cases.
+ * - "optional" takes the "stream" token if the call throws or returns nothing, and the "usable" token if it is overdue.
+ * - "refreshed" passes `refused`. In both cases it takes the refused token again, or no token for a visitor.
  */
 export type TokenKind = "new" | "renewed" | "quick" | "optional" | "refreshed" | "last" | "usable" | "selected" | "stream" | "probe";
 export type State = keyof typeof STATES;

@@ -2441,76 +2441,104 @@ function findsNoRoom(error, { hasStream, signal }) {
   return !hasStream && !signal.aborted;
 }
 
-// How each request is sent.
+// The tables that decide how each request is sent.
 //
-// The end of a connection leads to the *state* of the same name. What the page waits for is the next request's *task*.
-// The two choose its token in `TOKENS`, and `STATES` has the rest. The only other request is the successor of `sync`, which
-// is sent beside a connection. It takes the last token if that is from after the call, and else waits for a new one.
+// Terms:
+// - A *connection* is one request and the stream of its response. A map follows one connection at a time.
+// - The *state* names the reason why the last connection ended. It is neither the map's `status` nor the server's state of the rows.
+// - The *task* names what the page is waiting for when the next request goes out.
+// - A *token kind* is a rule for getting that request's token. `tokens.js` defines the terms for tokens.
+// - A *selection* is the set of selectors that the options or a call of `select` have given.
+// - The *barrier* is the server's wait until it has every transaction that was committed before a request. `sync` asks for it.
+// - A *successor* is the request of `sync`. It waits for the barrier beside the running connection, and then takes over.
+// - *Digests* are hashes of the map's rows. With them, the server sends only the rows that differ.
+//
+// The state and the task choose a cell of `TOKENS`, written here as state/task. An ordinary map passes through these cells:
+// 1. Load. The map starts in pause/watch, which is "new". It calls the token function, and loads its rows.
+// 2. Sync. The page calls `sync`. The successor does not use the table: it takes the last token if the map asked for that token after
+//    the call, and otherwise waits for a new one. When it takes over, the old connection ends in the state "sync". If the server has no
+//    spare stream for it, sync/handover follows, which is "last": the map sends the successor's token again.
+// 3. Select. The page calls `select`, which closes the connection. select/select is "optional": the map asks for a token with the
+//    latest claims, but loads the new rows with the old token if the function fails.
+// 4. Expiry. The server ends the stream when the token expires. permission/watch is "renewed": the map waits for a new token.
+// 5. Outage. The stream breaks. After a backoff, failed/watch is "new". While the server is unreachable, each request ends in
+//    "crowded", because a proxy at its limit also drops connections. crowded/watch is "new" too, so each retry asks for a token.
 
 /**
- * The first that applies:
- * - "select": no token was asked for since a call of `select`.
- * - "load": the map still shows the old selection.
- * - "revert": it returns to that after a refusal.
- * - "handover": the request carries on for a successor while `sync` waits.
- * - "sync": any other request while `sync` waits.
- * - "watch": none of these.
+ * A request has the first task that applies:
+ * - "select": the page has called `select`, and the map has not asked for a token since.
+ * - "load": the map has the token for the new selection, but still shows the old rows.
+ * - "revert": the server has refused the new selection, and the map returns to the old one.
+ * - "handover": `sync` waits, and the request is a successor, or replaces a successor that could not take over.
+ * - "sync": `sync` waits, and the request has no successor to replace.
+ * - "watch": no call waits, and the map only needs a stream.
  * @typedef {"watch" | "sync" | "handover" | "select" | "load" | "revert"} Task
  */
 
 /**
- * These call the token function:
- * - "new" waits for it, and fails if it throws.
- * - "renewed" takes the "usable" token if it throws.
- * - "quick" does so too if it is overdue.
- * - "optional" takes the "usable" token if it is overdue, and the "stream" token if it throws or returns nothing.
- *   After one overdue call, each is overdue at once, until one is in time. A late result reloads the selection.
- * - "refreshed" passes `refused`, and waits until it is overdue. If that fails, it takes the refused token again, or none for a visitor.
- *   Status 401 then rejects `select`.
+ * Five kinds reuse a token, so that a call of `sync` or `select` waits for the token function only once:
+ * - "last" is the function's latest result, or the fallback that has replaced it. A handover needs this token: an earlier one would
+ *   not serve `sync`, and the handover would start over at once.
+ * - "usable" is the "last" token. If that token is refused or missing, it is the latest token that the server has accepted.
+ * - "selected" is the "usable" token, after a call of `select` has asked for it. Unlike "usable", it is in `MAY_BE_OUTDATED`.
+ * - "stream" is the token of the last request that got a stream. It becomes the "last" token again.
+ * - "probe" is the "stream" token, in a request that only tests it. The "last" token stays as it is.
  *
- * These are kept, so that a call of `sync` or `select` waits for the function only once:
- * - "last" is its last result, or the fallback for that. With an earlier one, a handover would not serve `sync`, and start over at once.
- * - "usable" is that too, or the last accepted token if that result is refused or missing.
- * - "selected" is the "usable" token, when a call of `select` has asked for it.
- * - "stream" is the token of the last request that got a stream. It becomes the "last" one again.
- * - "probe" is the same token, and changes nothing.
+ * Five kinds call the function. They differ in what the request does if the call throws, or is overdue after 5 seconds:
+ * - "new" fails if the call throws. It reports an overdue call, and keeps waiting.
+ * - "renewed" takes the "usable" token if the call throws. It reports an overdue call, and keeps waiting.
+ * - "quick" takes the "usable" token in both cases.
+ * - "optional" takes the "stream" token if the call throws or returns nothing, and the "usable" token if it is overdue.
+ * - "refreshed" passes `refused`. In both cases it takes the refused token again, or no token for a visitor.
  * @typedef {"new" | "renewed" | "quick" | "optional" | "refreshed" | "last" | "usable" | "selected" | "stream" | "probe"} TokenKind
  */
 
+// A number marks a cell that cannot occur, and names the reason:
+// 1. Only the state "revert" starts the task "revert", and only "crowded" and "digests" carry a task over.
+// 2. A handover needs a successor that outlasts the connection. A pause and a new selection drop the successor. The other four states
+//    follow a request that never caught up, and only a connection that has caught up gets a successor.
+// 3. These states occur only while the map shows the old rows, so the task "select" or "load" comes first.
+// 4. The state starts the task "revert", which comes first.
+//
+// Marked cells keep a sensible value, so that a mistake in these reasons breaks no page. `Session` also reads the column `watch` for
+// every task, to see whether a state renews the token.
+
 /** @type {Record<State, Record<Task, TokenKind>>} */
 const TOKENS = {
-  pause:      { select: "new",       load: "new",       revert: "new",       handover: "last", sync: "new",       watch: "new" },
-  failed:     { select: "new",       load: "new",       revert: "new",       handover: "last", sync: "new",       watch: "new" },
-  crowded:    { select: "optional",  load: "selected",  revert: "stream",    handover: "last", sync: "new",       watch: "new" },
-  permission: { select: "renewed",   load: "renewed",   revert: "renewed",   handover: "last", sync: "renewed",   watch: "renewed" },
-  outdated:   { select: "renewed",   load: "renewed",   revert: "renewed",   handover: "last", sync: "renewed",   watch: "renewed" },
-  unproven:   { select: "probe",     load: "probe",     revert: "probe",     handover: "last", sync: "probe",     watch: "probe" },
-  refresh:    { select: "refreshed", load: "refreshed", revert: "refreshed", handover: "last", sync: "refreshed", watch: "refreshed" },
-  wake:       { select: "optional",  load: "quick",     revert: "quick",     handover: "last", sync: "quick",     watch: "quick" },
-  clock:      { select: "optional",  load: "quick",     revert: "quick",     handover: "last", sync: "quick",     watch: "quick" },
-  digests:    { select: "optional",  load: "selected",  revert: "stream",    handover: "last", sync: "usable",    watch: "quick" },
-  sync:       { select: "optional",  load: "quick",     revert: "quick",     handover: "last", sync: "quick",     watch: "quick" },
-  select:     { select: "optional",  load: "selected",  revert: "selected",  handover: "last", sync: "selected",  watch: "selected" },
-  revert:     { select: "optional",  load: "stream",    revert: "stream",    handover: "last", sync: "stream",    watch: "stream" },
-  login:      { select: "optional",  load: "usable",    revert: "usable",    handover: "last", sync: "usable",    watch: "usable" },
+  pause:      { select: "new",       load: "new",       revert: "new"/*1*/,       handover: "last"/*2*/, sync: "new",            watch: "new" },
+  failed:     { select: "new",       load: "new",       revert: "new"/*1*/,       handover: "last",      sync: "new",            watch: "new" },
+  crowded:    { select: "optional",  load: "selected",  revert: "stream",         handover: "last",      sync: "new",            watch: "new" },
+  permission: { select: "renewed",   load: "renewed",   revert: "renewed"/*1*/,   handover: "last",      sync: "renewed",        watch: "renewed" },
+  outdated:   { select: "renewed",   load: "renewed",   revert: "renewed"/*1*/,   handover: "last"/*2*/, sync: "renewed",        watch: "renewed" },
+  unproven:   { select: "probe",     load: "probe",     revert: "probe"/*1*/,     handover: "last"/*2*/, sync: "probe"/*3*/,     watch: "probe"/*3*/ },
+  refresh:    { select: "refreshed", load: "refreshed", revert: "refreshed"/*1*/, handover: "last"/*2*/, sync: "refreshed"/*3*/, watch: "refreshed"/*3*/ },
+  wake:       { select: "optional",  load: "quick",     revert: "quick"/*1*/,     handover: "last",      sync: "quick",          watch: "quick" },
+  clock:      { select: "optional",  load: "quick",     revert: "quick"/*1*/,     handover: "last",      sync: "quick",          watch: "quick" },
+  digests:    { select: "optional",  load: "selected",  revert: "stream",         handover: "last",      sync: "usable",         watch: "quick" },
+  sync:       { select: "optional",  load: "quick",     revert: "quick"/*1*/,     handover: "last",      sync: "quick",          watch: "quick" },
+  select:     { select: "optional",  load: "selected",  revert: "selected"/*1*/,  handover: "last"/*2*/, sync: "selected",       watch: "selected" },
+  revert:     { select: "optional",  load: "stream",    revert: "stream",         handover: "last"/*2*/, sync: "stream"/*4*/,    watch: "stream"/*4*/ },
+  login:      { select: "optional",  load: "usable",    revert: "usable"/*1*/,    handover: "last",      sync: "usable",         watch: "usable" },
 };
 
-/** @type {TokenKind[]} These may have expired unnoticed, so status 401 is no failure yet. */
+/** @type {TokenKind[]} A token of these kinds may have expired unnoticed, so status 401 is no failure yet. */
 const MAY_BE_OUTDATED = ["optional", "refreshed", "last", "selected", "stream", "probe"];
 
 /**
- * - `backoff`: "idle" skips it for a new call of `sync`. "repeated" needs it only if the request had digests already.
- * - `barrier`: whether the request serves `sync` itself. Otherwise the map gets its stream first.
- * - `task`: a handover or a revert goes on if the last request has only failed to load the state.
- * - `grace`: for which tasks the map has just closed a stream. The server may still count it, so a limit is no failure at first.
+ * The rest of each state's effect on the next request:
+ * - `backoff`: whether the request waits first. "idle" waits unless `sync` has a new call. "repeated" waits only if the last request
+ *   had digests already.
+ * - `barrier`: whether the request may ask for the barrier of `sync`. Otherwise the map gets its stream first, and a successor asks.
+ * - `task`: the task that the state starts. "unchanged" continues a handover or a revert whose request has only failed to load the rows.
+ * - `grace`: the tasks for which the map has just closed a stream. The server may still count it, so a limit is no failure at first.
  * - `room`: whether the map "remembers" that its successors have found no spare stream.
  */
 const STATES = /** @type {const} */ ({
   /** There was no connection yet, or the page was hidden. */
   pause:      { backoff: "never",    barrier: "yes",       task: "watch",     grace: "handover", room: "forgets" },
-  /** The network, the server or the token function has failed. */
+  /** A stream has broken or timed out, or the server has sent an error that a retry may fix. */
   failed:     { backoff: "always",   barrier: "no",        task: "watch",     grace: "none",     room: "forgets" },
-  /** A limit on streams has refused the request. */
+  /** The request may have met a limit on streams. `findsNoRoom` also counts an unreachable server, and a token function that throws. */
   crowded:    { backoff: "always",   barrier: "unchanged", task: "unchanged", grace: "none",     room: "remembers" },
   /** The token has expired, or the grant has changed. */
   permission: { backoff: "idle",     barrier: "no",        task: "watch",     grace: "handover", room: "forgets" },
@@ -2597,13 +2625,23 @@ class RefreshLimit {
   }
 }
 
-// The token of each request.
+// The calls of the token function, and the tokens that they have returned.
 //
-// Calls of the token function may overlap, and outlast the connection that needed them. Each result counts, unless a later call has
-// returned first.
+// Terms:
+// - The *token function* is the page's option `token`. It usually asks a login service, the *provider*.
+// - A *visitor* is a user for whom the function returns no token. She gets the public rows.
+// - A *credential* is a token, with the number of calls of `sync` and `select` that came before the map asked for it. The token *serves*
+//   only those calls, because a later call may need newer claims.
+// - A token is *accepted* when its request gets a `hello`, and *refused* when its request gets status 401.
+// - A *refresh* is a call of the function with `refused: true`, which tells it to skip its cache.
+// - A *fallback* is an earlier token that a request sends because the function has failed.
+// - A call of the function is *overdue* after 5 seconds without a result.
 //
-// A provider may serve one call at a time, so a call is *overdue* only after 5 seconds without any result. `sync` repeats
-// only overdue calls, which keeps the module from filling the queue of a provider that works.
+// Calls of the function may overlap, and may outlast the connection that needed them. Each result becomes the *last* token, unless a
+// later call has returned first.
+//
+// A provider may serve one call at a time. To keep its queue short, `sync` repeats a call only after 5 seconds in which no call
+// has settled.
 
 
 /**
@@ -2632,16 +2670,16 @@ class Tokens {
   #selections;
   /** @type {Credential} */
   #last = { token: undefined, calls: 0, selects: 0 };
-  /** @type {Credential | undefined} The last one with a token that has opened a stream. */
+  /** @type {Credential | undefined} The latest credential that had a token and has opened a stream. */
   #accepted;
-  /** @type {Credential | undefined} That of the last stream, which may be a visitor's. */
+  /** @type {Credential | undefined} The credential of the last stream. A visitor's has no token. */
   #streamed;
   #isStreamedRefused = false;
   /** Whether `select` has waited in vain, and no call has been in time since. */
   #isSlow = false;
-  /** It counts from the last `hello`. */
+  /** Limits the refreshes of ordinary requests. Each `hello` resets it. */
   #refreshLimit = new RefreshLimit();
-  /** It counts from the stream's last new token, because a rejected `select` gets a `hello` for the old one. */
+  /** Limits the refreshes of `select`. Only a stream with a new token resets it, because each revert gets a `hello` for the old token. */
   #selectRefreshLimit = new RefreshLimit();
   #startedCalls = 0;
   /** The number of the latest call that has returned. */
@@ -2668,7 +2706,7 @@ class Tokens {
     return this.#last;
   }
 
-  /** The last one, or an earlier one that has worked if that is refused or missing. The earlier one serves no later call of `sync`. */
+  /** The last token or, if it is refused or missing, the latest accepted token. That older token serves no later call of `sync`. */
   get usable() {
     return ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
   }
@@ -2691,7 +2729,7 @@ class Tokens {
     return this.#isRefused;
   }
 
-  /** @param {Token} [token] The one that has got status 401, by default the last one. */
+  /** @param {Token} [token] The token that has got status 401, by default the last token. */
   refuse(token = this.#last.token) {
     this.#isRefused = true;
     this.#isStreamedRefused ||= token === this.#streamed?.token;
@@ -2750,10 +2788,13 @@ class Tokens {
     const call = this.#call(false);
     const outcome = await this.#waitFor(call, this.#isSlow ? 0 : TOKEN_OVERDUE, signal);
     if (outcome === "overdue") {
+      // The function hangs. Later calls of `select` do not wait for it, until one of their tokens comes in time. Otherwise each
+      // step of scrolling would take 5 seconds. A late token may have other claims, so it loads the rows again.
       this.#isSlow = true;
       call.end.then(() => this.#takeLateToken(), () => {});
       return this.usable;
     }
+    // If the function throws or returns nothing, the provider may be down. The token of the last stream can still load the rows.
     return outcome === "token" ? this.#last : this.revert();
   }
 
@@ -2762,11 +2803,15 @@ class Tokens {
    * @param {AbortSignal} signal
    */
   async refreshForSelect(signal) {
-    // A visitor loses nothing by staying one, because her map keeps checking for a login.
+    // If a visitor's new token is refused and the refresh gives none, `select` loads the public rows. She loses nothing by staying a
+    // visitor, because her map keeps checking for a login.
     const fallback = this.streamed.token ? this.#last : this.streamed;
+    // The function may keep returning refused tokens while the page keeps calling `select`. After three refreshes that have not helped,
+    // `select` refreshes only once per minute, until the stream has a new token. This spares the provider's rate limit.
     const outcome = this.#selectRefreshLimit.take() ? await this.#waitFor(this.#call(true), TOKEN_OVERDUE, signal) : "none";
     if (outcome === "overdue") {
-      // The refresh may be a login dialog, which the next call must not open again.
+      // The refresh has taken 5 seconds. It may be a login dialog, which the next call must not open again, so the limit of one
+      // refresh per minute starts at once.
       this.#selectRefreshLimit.exhaust();
     }
     this.#last = { ...(outcome === "token" ? this.#last : fallback), isLastTry: true };
@@ -2811,7 +2856,8 @@ class Tokens {
         call.end.catch(reject);
         const left = this.#due - performance.now();
         const repeat = () => follow(this.#call());
-        // The wait's own call may be a login dialog, so only `sync` or a wake-up repeats it.
+        // The wait's own call may be a login dialog, so time alone does not repeat it. A wake-up such as `online` repeats it after
+        // 2 seconds, and `sync` repeats it once it is overdue.
         repeats.push(startTimer(call === shared ? left : Infinity, repeat), startTimer(Infinity, repeat, { call: this.#syncs }, left));
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
@@ -2836,6 +2882,7 @@ class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
+      // The function has thrown, or is overdue. The old token may still work, for example if only the grant has changed.
       this.#last = this.usable;
       return this.#last;
     }
@@ -2853,6 +2900,8 @@ class Tokens {
 
   /** Returns whether the next call may be a refresh, and counts it. */
   #takeRefresh() {
+    // The server may refuse every token, for example because it has the wrong key. After three refreshes in a row that have not helped,
+    // the function gets `refused: true` only once per minute, to spare the provider's rate limit. The other calls get `false`.
     return Boolean(this.#isRefused && this.#last.token) && this.#refreshLimit.take();
   }
 
@@ -2867,9 +2916,10 @@ class Tokens {
     const call = async () => {
       try {
         const token = await (typeof options.token === "function" ? options.token({ refused }) : options.token);
+        // If a later call has returned first, this result is out of date.
         if (number > this.#returnedCall) {
           this.#returnedCall = number;
-          // A call from before the refusal may return the refused token again.
+          // A call from before the refusal may return the refused token again. The refusal then stays, so that a refresh follows.
           this.#isRefused &&= !wasRefused && token === this.#last.token;
           this.#last = { token, calls, selects };
           this.#onToken?.(this.#last);
@@ -2888,7 +2938,20 @@ class Tokens {
   }
 }
 
-// The state that outlasts a connection. It applies the tables of `states.js`.
+// The session: everything that a watch or a map remembers from one connection to the next.
+//
+// `states.js` defines the terms state, task, token kind and successor, and `tokens.js` defines the terms for tokens. In addition:
+// - An *attempt* is one turn of the loop in `watch.js`. It gets a token, sends a request, and follows the stream until it ends.
+// - A *refusal* is a response that is no stream, from the server or from a proxy. It arrives as a `RefusedError`.
+// - A *probe* is a request that only tests whether the token of the last stream still works.
+// - To *revert* is to return to the old selection and its token, after the server has refused a call of `select`.
+// - The *grace* is the 5 seconds in which the server may still count a stream that the map has closed.
+//
+// Each attempt calls the session in this order:
+// 1. `begin` chooses the task.
+// 2. `open` looks up the token kind in `TOKENS`, gets the token, and sends the request. A successor skips this step: it is open already.
+// 3. If the attempt fails, `recover` turns the error into a state.
+// 4. `enter` applies that state's row of `STATES`. A successor that cannot take over skips this step, so the state stays the same.
 
 
 class Session {
@@ -2934,7 +2997,7 @@ class Session {
     return this.#mayWait;
   }
 
-  /** A request that was sent beside the running connection. */
+  /** The request of `sync` that waits beside the running connection. */
   get successor() {
     return this.#successor;
   }
@@ -2999,14 +3062,15 @@ class Session {
    */
   async open(connection) {
     const { count, needsToken } = this.selections;
-    // The page may have made a call during the work on digests.
+    // The page may have called `select` or `sync` while the map computed its digests. Only `select` ends a handover.
     if (needsToken || this.#task !== "handover") {
       this.#task = this.#nextTask();
     }
     const token = this.token(this.#tokenKind, connection.signal);
     // A kept token is sent at once. Otherwise a `select` that follows a rejection could go out with it.
     const credential = token instanceof Promise ? await token : token;
-    // An earlier call of the function may have returned first. A fallback serves only the calls that have waited for it.
+    // A token serves the calls of `select` from before it was asked for, and an earlier call of the function may have returned first.
+    // The fallback of "optional" is older than every call, but serves the calls that have waited for it.
     this.selections.served = Math.max(this.#tokenKind === "optional" ? count : this.selections.served, credential.selects);
     connection.open(credential);
   }
@@ -3041,7 +3105,7 @@ class Session {
     }
   }
 
-  /** @param {Connection} connection It has got its `hello`. */
+  /** @param {Connection} connection The connection that has got its `hello`. */
   noteHello({ credential }) {
     this.#hasWorked = true;
     this.room.endGrace();
@@ -3078,10 +3142,12 @@ class Session {
     if (state === "wake") {
       this.#failures = 0;
     }
+    // The token has expired or the grant has changed, so the map is not live. That is routine, and sets no error.
     if (TOKENS[state].watch === "renewed") {
       this.status.report("connecting");
     }
     const syncs = this.resume?.syncs;
+    // Only a call from after the start of this attempt skips the backoff. Otherwise one waiting `sync` would skip every backoff.
     const hasNewCall = syncs?.hasUnsent && syncs.count > this.#earlierCalls;
     const backsOff = { never: false, always: true, idle: !hasNewCall, repeated: connection.offer === "digests" };
     return backsOff[backoff] && !this.#successor;
@@ -3095,34 +3161,46 @@ class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
+    // `select` has had its one refresh, and the token gets status 401 again. The call must reject below, or it would refresh for ever.
     const isBadRefresh = isUnauthorized && connection.credential?.isLastTry && this.#hasFallback(connection);
+    // Status 401 for a token that may only have expired. The function can give another token, so the map reports no error yet.
     if (isUnauthorized && !isBadRefresh && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange) {
       if (this.#hasFallback(connection)) {
+        // The new token of `select` is refused, and the last stream had another one. If the old token has expired too, the map has
+        // nothing to return to, and must wait for a login however long it takes. A probe finds that out. A visitor has no token to test.
         return this.tokens.streamed.token ? "unproven" : "refresh";
       }
+      // No other token may work: for example, the probe has got status 401 too. Continue as after an ordinary expiry.
       this.tokens.refuse(connection.credential?.token);
       return "outdated";
     }
+    // The probe is refused for another reason, such as status 403 for the new selectors. The old token does not count as expired.
     if (this.isProbing && error instanceof RefusedError) {
       return "refresh";
     }
     const isCrowded = findsNoRoom(error, connection);
     const isReleasing = isCrowded && this.room.hasGrace;
     if (isReleasing) {
+      // The limit may only be counting the stream that the map has just closed. That ends soon, so keep the backoff short.
       this.#failures = Math.min(this.#failures, 1);
     }
     if (isCrowded && this.#task === "handover" && this.resume?.syncs.hasUnsent) {
-      // The request that gets the free stream can then serve the later calls too.
+      // The page has called `sync` again while a handover waits for a free stream. With a newer token, one request serves both calls.
       this.tokens.prefetch();
     }
-    // The first request of `select` has digests, which are not to blame for a stream that is still counted.
+    // A request with digests has failed, for example because a proxy forbids POST. A plain request may work.
+    // The first request of `select` always offers its digests, but they are not to blame if the closed stream is still counted.
     if (!(isReleasing && this.#state === "select") && this.resume?.fallBack(error, connection)) {
       return "digests";
     }
+    // The server refuses the new selectors or their token. The old rows get no changes meanwhile, so the map does not keep trying.
     if (error instanceof RefusedError && !isReleasing && (isBadRefresh || this.#refusesSelect(error, connection))) {
+      // If a request with digests was refused on the way here, the digests were not the cause.
       this.resume?.forgetFailures();
       this.tokens.revert();
       if ((isBadRefresh || error.status === 403) && this.selections.needsToken) {
+        // The page has called `select` again since the map asked for this token, and the next token may have the missing rights.
+        // The earlier calls wait for that token too. After two refused tokens they reject, so that endless calls postpone no refusal.
         this.selections.retry(error);
         return "select";
       }
@@ -3130,12 +3208,14 @@ class Session {
       return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {
+      // For example status 400 or 403, or status 401 for a token that is a string. The same request would be refused again.
       throw error;
     }
     if (isUnauthorized) {
+      // The function's own result is refused. The map retries without a limit, and passes `refused` so that the function skips its cache.
       this.tokens.refuse(connection.credential?.token);
     }
-    // A login library may return the expired token once more. The renewal has not failed yet.
+    // After an expiry, a login library may return the expired token from its cache once more. The renewal has not failed yet.
     const isRenewing = TOKENS[this.#state].watch === "renewed" && this.tokens.isRefused;
     this.status.report("connecting", isReleasing || isRenewing ? undefined : error);
     return isCrowded ? "crowded" : "failed";
@@ -3155,6 +3235,7 @@ class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, connection) {
+    // Status 401 blames a user's token, which can be renewed. For a visitor, it means that the new rows are private.
     const needsToken = status === 401 && (connection.credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
@@ -3162,6 +3243,7 @@ class Session {
   /** @param {RefusedError} error */
   #canRetry({ status, code }) {
     if (this.#hasWorked && !code) {
+      // A refusal without a code comes from a proxy, such as status 404 during a deployment. The URL has worked, so it may work again.
       return true;
     }
     return status === 401 ? this.tokens.canChange : status >= 500 || status === 408 || status === 429;

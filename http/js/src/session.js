@@ -1,4 +1,17 @@
-// The state that outlasts a connection. It applies the tables of `states.js`.
+// The session: everything that a watch or a map remembers from one connection to the next.
+//
+// `states.js` defines the terms state, task, token kind and successor, and `tokens.js` defines the terms for tokens. In addition:
+// - An *attempt* is one turn of the loop in `watch.js`. It gets a token, sends a request, and follows the stream until it ends.
+// - A *refusal* is a response that is no stream, from the server or from a proxy. It arrives as a `RefusedError`.
+// - A *probe* is a request that only tests whether the token of the last stream still works.
+// - To *revert* is to return to the old selection and its token, after the server has refused a call of `select`.
+// - The *grace* is the 5 seconds in which the server may still count a stream that the map has closed.
+//
+// Each attempt calls the session in this order:
+// 1. `begin` chooses the task.
+// 2. `open` looks up the token kind in `TOKENS`, gets the token, and sends the request. A successor skips this step: it is open already.
+// 3. If the attempt fails, `recover` turns the error into a state.
+// 4. `enter` applies that state's row of `STATES`. A successor that cannot take over skips this step, so the state stays the same.
 
 import { WATCH_OPTIONS, checkOptions, endpointOf } from "./options.js";
 import { RefusedError } from "./request.js";
@@ -57,7 +70,7 @@ export class Session {
     return this.#mayWait;
   }
 
-  /** A request that was sent beside the running connection. */
+  /** The request of `sync` that waits beside the running connection. */
   get successor() {
     return this.#successor;
   }
@@ -122,14 +135,15 @@ export class Session {
    */
   async open(connection) {
     const { count, needsToken } = this.selections;
-    // The page may have made a call during the work on digests.
+    // The page may have called `select` or `sync` while the map computed its digests. Only `select` ends a handover.
     if (needsToken || this.#task !== "handover") {
       this.#task = this.#nextTask();
     }
     const token = this.token(this.#tokenKind, connection.signal);
     // A kept token is sent at once. Otherwise a `select` that follows a rejection could go out with it.
     const credential = token instanceof Promise ? await token : token;
-    // An earlier call of the function may have returned first. A fallback serves only the calls that have waited for it.
+    // A token serves the calls of `select` from before it was asked for, and an earlier call of the function may have returned first.
+    // The fallback of "optional" is older than every call, but serves the calls that have waited for it.
     this.selections.served = Math.max(this.#tokenKind === "optional" ? count : this.selections.served, credential.selects);
     connection.open(credential);
   }
@@ -164,7 +178,7 @@ export class Session {
     }
   }
 
-  /** @param {Connection} connection It has got its `hello`. */
+  /** @param {Connection} connection The connection that has got its `hello`. */
   noteHello({ credential }) {
     this.#hasWorked = true;
     this.room.endGrace();
@@ -201,10 +215,12 @@ export class Session {
     if (state === "wake") {
       this.#failures = 0;
     }
+    // The token has expired or the grant has changed, so the map is not live. That is routine, and sets no error.
     if (TOKENS[state].watch === "renewed") {
       this.status.report("connecting");
     }
     const syncs = this.resume?.syncs;
+    // Only a call from after the start of this attempt skips the backoff. Otherwise one waiting `sync` would skip every backoff.
     const hasNewCall = syncs?.hasUnsent && syncs.count > this.#earlierCalls;
     const backsOff = { never: false, always: true, idle: !hasNewCall, repeated: connection.offer === "digests" };
     return backsOff[backoff] && !this.#successor;
@@ -218,34 +234,46 @@ export class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
+    // `select` has had its one refresh, and the token gets status 401 again. The call must reject below, or it would refresh for ever.
     const isBadRefresh = isUnauthorized && connection.credential?.isLastTry && this.#hasFallback(connection);
+    // Status 401 for a token that may only have expired. The function can give another token, so the map reports no error yet.
     if (isUnauthorized && !isBadRefresh && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange) {
       if (this.#hasFallback(connection)) {
+        // The new token of `select` is refused, and the last stream had another one. If the old token has expired too, the map has
+        // nothing to return to, and must wait for a login however long it takes. A probe finds that out. A visitor has no token to test.
         return this.tokens.streamed.token ? "unproven" : "refresh";
       }
+      // No other token may work: for example, the probe has got status 401 too. Continue as after an ordinary expiry.
       this.tokens.refuse(connection.credential?.token);
       return "outdated";
     }
+    // The probe is refused for another reason, such as status 403 for the new selectors. The old token does not count as expired.
     if (this.isProbing && error instanceof RefusedError) {
       return "refresh";
     }
     const isCrowded = findsNoRoom(error, connection);
     const isReleasing = isCrowded && this.room.hasGrace;
     if (isReleasing) {
+      // The limit may only be counting the stream that the map has just closed. That ends soon, so keep the backoff short.
       this.#failures = Math.min(this.#failures, 1);
     }
     if (isCrowded && this.#task === "handover" && this.resume?.syncs.hasUnsent) {
-      // The request that gets the free stream can then serve the later calls too.
+      // The page has called `sync` again while a handover waits for a free stream. With a newer token, one request serves both calls.
       this.tokens.prefetch();
     }
-    // The first request of `select` has digests, which are not to blame for a stream that is still counted.
+    // A request with digests has failed, for example because a proxy forbids POST. A plain request may work.
+    // The first request of `select` always offers its digests, but they are not to blame if the closed stream is still counted.
     if (!(isReleasing && this.#state === "select") && this.resume?.fallBack(error, connection)) {
       return "digests";
     }
+    // The server refuses the new selectors or their token. The old rows get no changes meanwhile, so the map does not keep trying.
     if (error instanceof RefusedError && !isReleasing && (isBadRefresh || this.#refusesSelect(error, connection))) {
+      // If a request with digests was refused on the way here, the digests were not the cause.
       this.resume?.forgetFailures();
       this.tokens.revert();
       if ((isBadRefresh || error.status === 403) && this.selections.needsToken) {
+        // The page has called `select` again since the map asked for this token, and the next token may have the missing rights.
+        // The earlier calls wait for that token too. After two refused tokens they reject, so that endless calls postpone no refusal.
         this.selections.retry(error);
         return "select";
       }
@@ -253,12 +281,14 @@ export class Session {
       return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {
+      // For example status 400 or 403, or status 401 for a token that is a string. The same request would be refused again.
       throw error;
     }
     if (isUnauthorized) {
+      // The function's own result is refused. The map retries without a limit, and passes `refused` so that the function skips its cache.
       this.tokens.refuse(connection.credential?.token);
     }
-    // A login library may return the expired token once more. The renewal has not failed yet.
+    // After an expiry, a login library may return the expired token from its cache once more. The renewal has not failed yet.
     const isRenewing = TOKENS[this.#state].watch === "renewed" && this.tokens.isRefused;
     this.status.report("connecting", isReleasing || isRenewing ? undefined : error);
     return isCrowded ? "crowded" : "failed";
@@ -278,6 +308,7 @@ export class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, connection) {
+    // Status 401 blames a user's token, which can be renewed. For a visitor, it means that the new rows are private.
     const needsToken = status === 401 && (connection.credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
@@ -285,6 +316,7 @@ export class Session {
   /** @param {RefusedError} error */
   #canRetry({ status, code }) {
     if (this.#hasWorked && !code) {
+      // A refusal without a code comes from a proxy, such as status 404 during a deployment. The URL has worked, so it may work again.
       return true;
     }
     return status === 401 ? this.tokens.canChange : status >= 500 || status === 408 || status === 429;

@@ -1,10 +1,20 @@
-// The token of each request.
+// The calls of the token function, and the tokens that they have returned.
 //
-// Calls of the token function may overlap, and outlast the connection that needed them. Each result counts, unless a later call has
-// returned first.
+// Terms:
+// - The *token function* is the page's option `token`. It usually asks a login service, the *provider*.
+// - A *visitor* is a user for whom the function returns no token. She gets the public rows.
+// - A *credential* is a token, with the number of calls of `sync` and `select` that came before the map asked for it. The token *serves*
+//   only those calls, because a later call may need newer claims.
+// - A token is *accepted* when its request gets a `hello`, and *refused* when its request gets status 401.
+// - A *refresh* is a call of the function with `refused: true`, which tells it to skip its cache.
+// - A *fallback* is an earlier token that a request sends because the function has failed.
+// - A call of the function is *overdue* after 5 seconds without a result.
 //
-// A provider may serve one call at a time, so a call is *overdue* only after 5 seconds without any result. `sync` repeats
-// only overdue calls, which keeps the module from filling the queue of a provider that works.
+// Calls of the function may overlap, and may outlast the connection that needed them. Each result becomes the *last* token, unless a
+// later call has returned first.
+//
+// A provider may serve one call at a time. To keep its queue short, `sync` repeats a call only after 5 seconds in which no call
+// has settled.
 
 import { RefreshLimit } from "./refreshes.js";
 import { startTimer, unlessAborted } from "./wait.js";
@@ -38,16 +48,16 @@ export class Tokens {
   #selections;
   /** @type {Credential} */
   #last = { token: undefined, calls: 0, selects: 0 };
-  /** @type {Credential | undefined} The last one with a token that has opened a stream. */
+  /** @type {Credential | undefined} The latest credential that had a token and has opened a stream. */
   #accepted;
-  /** @type {Credential | undefined} That of the last stream, which may be a visitor's. */
+  /** @type {Credential | undefined} The credential of the last stream. A visitor's has no token. */
   #streamed;
   #isStreamedRefused = false;
   /** Whether `select` has waited in vain, and no call has been in time since. */
   #isSlow = false;
-  /** It counts from the last `hello`. */
+  /** Limits the refreshes of ordinary requests. Each `hello` resets it. */
   #refreshLimit = new RefreshLimit();
-  /** It counts from the stream's last new token, because a rejected `select` gets a `hello` for the old one. */
+  /** Limits the refreshes of `select`. Only a stream with a new token resets it, because each revert gets a `hello` for the old token. */
   #selectRefreshLimit = new RefreshLimit();
   #startedCalls = 0;
   /** The number of the latest call that has returned. */
@@ -74,7 +84,7 @@ export class Tokens {
     return this.#last;
   }
 
-  /** The last one, or an earlier one that has worked if that is refused or missing. The earlier one serves no later call of `sync`. */
+  /** The last token or, if it is refused or missing, the latest accepted token. That older token serves no later call of `sync`. */
   get usable() {
     return ((this.#isRefused || !this.#last.token) && this.#accepted) || this.#last;
   }
@@ -97,7 +107,7 @@ export class Tokens {
     return this.#isRefused;
   }
 
-  /** @param {Token} [token] The one that has got status 401, by default the last one. */
+  /** @param {Token} [token] The token that has got status 401, by default the last token. */
   refuse(token = this.#last.token) {
     this.#isRefused = true;
     this.#isStreamedRefused ||= token === this.#streamed?.token;
@@ -156,10 +166,13 @@ export class Tokens {
     const call = this.#call(false);
     const outcome = await this.#waitFor(call, this.#isSlow ? 0 : TOKEN_OVERDUE, signal);
     if (outcome === "overdue") {
+      // The function hangs. Later calls of `select` do not wait for it, until one of their tokens comes in time. Otherwise each
+      // step of scrolling would take 5 seconds. A late token may have other claims, so it loads the rows again.
       this.#isSlow = true;
       call.end.then(() => this.#takeLateToken(), () => {});
       return this.usable;
     }
+    // If the function throws or returns nothing, the provider may be down. The token of the last stream can still load the rows.
     return outcome === "token" ? this.#last : this.revert();
   }
 
@@ -168,11 +181,15 @@ export class Tokens {
    * @param {AbortSignal} signal
    */
   async refreshForSelect(signal) {
-    // A visitor loses nothing by staying one, because her map keeps checking for a login.
+    // If a visitor's new token is refused and the refresh gives none, `select` loads the public rows. She loses nothing by staying a
+    // visitor, because her map keeps checking for a login.
     const fallback = this.streamed.token ? this.#last : this.streamed;
+    // The function may keep returning refused tokens while the page keeps calling `select`. After three refreshes that have not helped,
+    // `select` refreshes only once per minute, until the stream has a new token. This spares the provider's rate limit.
     const outcome = this.#selectRefreshLimit.take() ? await this.#waitFor(this.#call(true), TOKEN_OVERDUE, signal) : "none";
     if (outcome === "overdue") {
-      // The refresh may be a login dialog, which the next call must not open again.
+      // The refresh has taken 5 seconds. It may be a login dialog, which the next call must not open again, so the limit of one
+      // refresh per minute starts at once.
       this.#selectRefreshLimit.exhaust();
     }
     this.#last = { ...(outcome === "token" ? this.#last : fallback), isLastTry: true };
@@ -217,7 +234,8 @@ export class Tokens {
         call.end.catch(reject);
         const left = this.#due - performance.now();
         const repeat = () => follow(this.#call());
-        // The wait's own call may be a login dialog, so only `sync` or a wake-up repeats it.
+        // The wait's own call may be a login dialog, so time alone does not repeat it. A wake-up such as `online` repeats it after
+        // 2 seconds, and `sync` repeats it once it is overdue.
         repeats.push(startTimer(call === shared ? left : Infinity, repeat), startTimer(Infinity, repeat, { call: this.#syncs }, left));
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
@@ -242,6 +260,7 @@ export class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
+      // The function has thrown, or is overdue. The old token may still work, for example if only the grant has changed.
       this.#last = this.usable;
       return this.#last;
     }
@@ -259,6 +278,8 @@ export class Tokens {
 
   /** Returns whether the next call may be a refresh, and counts it. */
   #takeRefresh() {
+    // The server may refuse every token, for example because it has the wrong key. After three refreshes in a row that have not helped,
+    // the function gets `refused: true` only once per minute, to spare the provider's rate limit. The other calls get `false`.
     return Boolean(this.#isRefused && this.#last.token) && this.#refreshLimit.take();
   }
 
@@ -273,9 +294,10 @@ export class Tokens {
     const call = async () => {
       try {
         const token = await (typeof options.token === "function" ? options.token({ refused }) : options.token);
+        // If a later call has returned first, this result is out of date.
         if (number > this.#returnedCall) {
           this.#returnedCall = number;
-          // A call from before the refusal may return the refused token again.
+          // A call from before the refusal may return the refused token again. The refusal then stays, so that a refresh follows.
           this.#isRefused &&= !wasRefused && token === this.#last.token;
           this.#last = { token, calls, selects };
           this.#onToken?.(this.#last);
