@@ -6,9 +6,6 @@
 //
 // Generated from http/js/src by "npm run build".
 
-// The types that several files share.
-
-
 /** @typedef {string | Uint8Array} Bytes A string if the bytes are UTF-8. */
 
 /**
@@ -82,9 +79,6 @@
 
 /** @typedef {{ name: string, id: string | undefined, data: string }} Message */
 
-// Conversions of keys and values.
-
-
 /** @param {Bytes} bytes */
 function percentEncode(bytes) {
   const escapeByte = (/** @type {number} */ byte) => `%${byte.toString(16).padStart(2, "0")}`;
@@ -131,11 +125,6 @@ function areEqual(one, other) {
 
 /** @param {string} text */
 const fromHex = (text) => Uint8Array.from(text.match(/../g) ?? [], (byte) => parseInt(byte, 16));
-
-// Tables and primary keys, as `RowKey` of kvwatch-rows spells them.
-//
-// A lookup compares normal forms, in which text and bytes have a mark, and the real 7.0 equals the integer 7.
-
 
 /** @param {string} table */
 const tablePrefix = (table) => `${table.replaceAll("%", "%25").replaceAll("/", "%2F")}/`;
@@ -198,7 +187,6 @@ function parseKeyColumn(column) {
   if (!/[\x80-\xff]/.test(text)) {
     return text;
   }
-  // As in `parseRow`, text that is not UTF-8 is bytes.
   const bytes = Uint8Array.from(text, (byte) => byte.charCodeAt(0));
   const decoded = identify(bytes);
   return toBinary(decoded) === text ? decoded : bytes;
@@ -217,9 +205,6 @@ function spellReal(real) {
   }
   return Number.isInteger(real) ? `${real}.0` : `${real}`;
 }
-
-// The values of JSON and array columns, which arrive as text.
-
 
 /**
  * Returns the names and types of the columns to convert, by their table's prefix.
@@ -242,7 +227,6 @@ function convertColumns(row, columns = []) {
       try {
         row[name] = type.endsWith("[]") ? parseArray(text, type.slice(0, -2)) : JSON.parse(text);
       } catch {
-        // The text stays: the row may be older than a migration, and SQLite enforces no type.
       }
     }
   }
@@ -256,7 +240,6 @@ function convertColumns(row, columns = []) {
  */
 function parseArray(text, type) {
   const delimiter = type === "box" ? ";" : ",";
-  // Bounds come first if an index does not start at 1.
   let at = /^(\[-?\d+:-?\d+])+=/.exec(text)?.[0].length ?? 0;
 
   /** @returns {unknown[]} */
@@ -332,16 +315,12 @@ function expectSyntax(isValid) {
   }
 }
 
-// The parser of rows.
-
-
 /**
  * Wraps the integers of a JSON text that a number would round.
  * @param {string} text
  */
 function wrapLargeIntegers(text) {
   let isInString = false;
-  // A pattern for a whole string would overflow the stack on a long one.
   return text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
     isInString = isInString !== (token === '"');
     const isLarge = !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
@@ -358,7 +337,6 @@ function wrapLargeIntegers(text) {
 function parseRow(value) {
   const text = typeof value === "string" ? value : new TextDecoder("utf-8", { fatal: true }).decode(value);
   const json = JSON.parse(/\d{16}/.test(text) ? wrapLargeIntegers(text) : text);
-  // The spread gives any other JSON the form of a row too.
   const row = { ...json };
   for (const column of Object.keys(row)) {
     if (row[column] !== null && typeof row[column] === "object") {
@@ -375,9 +353,6 @@ function parseCell(cell) {
   }
   return "real" in cell ? Number(cell.real.replace("inf", "Infinity")) : fromBase64(cell.blob ?? cell.text);
 }
-
-// The rows that a map holds.
-
 
 /** One version of a row. */
 class HeldRow {
@@ -527,10 +502,8 @@ class Content {
    * @param {Bytes} raw
    */
   #hold(key, raw) {
-    // `parse` may change or transfer the bytes that it gets.
     const copy = typeof raw === "string" ? raw : raw.slice();
     const parsed = this.#parse.call(undefined, raw);
-    // A copy of the row shares its strings, so it is far smaller than the text. The application may change its own.
     const source = this.#parse === parseRow && isJsonOf(raw, parsed) ? { ...parsed } : copy;
     return new HeldRow(key, source, this.typesTag ? convertColumns(parsed, this.#columns.get(prefixOf(key))) : parsed);
   }
@@ -543,7 +516,6 @@ class Content {
 function withPlainEntries({ entries: rows, ...state }) {
   /** @type {typeof rows | undefined} */
   let entries;
-  // The earlier revision of a kept row may belong to another instance.
   const plain = (/** @type {typeof rows[0]} */ { key, value, revision = state.revision }) => ({ key, value, revision });
   return {
     ...state,
@@ -570,9 +542,6 @@ function setOrDelete(rows, id, row) {
     rows.delete(id);
   }
 }
-
-// The checks of options, and their encoding as parameters.
-
 
 const SELECTOR_OPTIONS = ["key", "prefix", "range", "table", "where", "last"];
 const MAP_OPTIONS = [...SELECTOR_OPTIONS, "prev", "token", "credentials", "background"];
@@ -670,8 +639,6 @@ function encodeRows({ table, where, last }) {
   return table && (where || isWindow) ? [where ?? {}].flat().map((one) => `rows=${percentEncode(toJson(one))}`) : [];
 }
 
-// The keyed hash of digests. `crypto.subtle` is missing on plain HTTP, and `bigint` is slow.
-
 /**
  * Computes SipHash-2-4, with each 64-bit word in two halves.
  * @param {DataView} key 16 bytes.
@@ -692,7 +659,6 @@ function sipHash(key, message, length) {
   let v3Low = key.getInt32(8, true) ^ 0x79746573;
   let v3High = key.getInt32(12, true) ^ 0x74656462;
   let spare = 0;
-  // The pass after the last word is the finalization.
   for (let at = 0; at <= padded; at += 8) {
     const isFinal = at === padded;
     const low = isFinal ? 0 : message.getInt32(at, true);
@@ -701,7 +667,6 @@ function sipHash(key, message, length) {
     v3High ^= high;
     v2Low ^= isFinal ? 0xff : 0;
     for (let round = 0; round < (isFinal ? 4 : 2); round++) {
-      // v0 += v1; v1 = rotl(v1, 13) ^ v0; v0 = rotl(v0, 32)
       spare = (v0Low + v1Low) | 0;
       v0High = (v0High + v1High + Number(spare >>> 0 < v0Low >>> 0)) | 0;
       v0Low = spare;
@@ -711,21 +676,18 @@ function sipHash(key, message, length) {
       spare = v0Low;
       v0Low = v0High;
       v0High = spare;
-      // v2 += v3; v3 = rotl(v3, 16) ^ v2
       spare = (v2Low + v3Low) | 0;
       v2High = (v2High + v3High + Number(spare >>> 0 < v2Low >>> 0)) | 0;
       v2Low = spare;
       spare = v3Low;
       v3Low = ((v3Low << 16) | (v3High >>> 16)) ^ v2Low;
       v3High = ((v3High << 16) | (spare >>> 16)) ^ v2High;
-      // v0 += v3; v3 = rotl(v3, 21) ^ v0
       spare = (v0Low + v3Low) | 0;
       v0High = (v0High + v3High + Number(spare >>> 0 < v0Low >>> 0)) | 0;
       v0Low = spare;
       spare = v3Low;
       v3Low = ((v3Low << 21) | (v3High >>> 11)) ^ v0Low;
       v3High = ((v3High << 21) | (spare >>> 11)) ^ v0High;
-      // v2 += v1; v1 = rotl(v1, 17) ^ v2; v2 = rotl(v2, 32)
       spare = (v2Low + v1Low) | 0;
       v2High = (v2High + v1High + Number(spare >>> 0 < v2Low >>> 0)) | 0;
       v2Low = spare;
@@ -742,9 +704,6 @@ function sipHash(key, message, length) {
   return [v0Low ^ v1Low ^ v2Low ^ v3Low, v0High ^ v1High ^ v2High ^ v3High];
 }
 
-// Waits for events, for time and for other tasks.
-
-// In milliseconds.
 const FIRST_RETRY = 250;
 const LONGEST_RETRY = 10_000;
 const LONGEST_LOGIN_CHECK = 8000;
@@ -800,7 +759,6 @@ function startTimer(delay, expire, events, wokenDelay = SILENCE_AFTER_WAKE) {
  * @param {Record<string, EventTarget | null | undefined>} [events]
  */
 function backOff(failures, signal, events) {
-  // The random part keeps the clients of a restarted server from returning at the same moment.
   const delay = Math.min(FIRST_RETRY * 2 ** failures, LONGEST_RETRY) * (0.5 + Math.random() / 2);
   return waitFor(signal, { online: network(), ...events }, delay);
 }
@@ -867,9 +825,6 @@ function unlessAborted(promise, signal) {
   });
 }
 
-// The digests that tell a server which rows a map holds.
-
-
 const SHORTEST_MEAN_RUN = 4;
 /** The number of runs is random. With this mean, it stays far below the server's limit of 20,000. */
 const MOST_RUNS = 16_000;
@@ -919,7 +874,6 @@ async function digest(rows, salt, signal) {
       signal.throwIfAborted();
     }
   }
-  // The rows of the last state are in order already, which makes this quick.
   hashed.sort((one, other) => (one.order < other.order ? -1 : 1));
 
   const mean = Math.max(SHORTEST_MEAN_RUN, Math.ceil(hashed.length / MOST_RUNS));
@@ -960,7 +914,6 @@ function rowHasher(salt) {
     return at + bytes.length;
   };
   return (/** @type {{ key: Bytes, raw: Bytes }} */ row) => {
-    // A UTF-16 code unit takes up to three bytes. The overhead covers the length and the padding.
     if (buffer.length < 3 * sizeOf(row)) {
       buffer = new Uint8Array(4 * sizeOf(row));
       view = new DataView(buffer.buffer);
@@ -970,9 +923,6 @@ function rowHasher(salt) {
     return sipHash(secret, view, write(row.raw, keyEnd));
   };
 }
-
-// The request of a watch, and its refusals.
-
 
 /** Proxies refuse long URLs, so longer parameters go into the body. */
 const LONGEST_QUERY = 2000;
@@ -1011,7 +961,6 @@ async function request(endpoint, { token, credentials, signal }, { inUrl, parame
   const init = { headers, credentials, signal, cache: "no-store" };
   if (isSecret || parameters.length > LONGEST_QUERY) {
     if (!globalThis.location || globalThis.location.origin === url.origin) {
-      // Behind a proxy that replaces `Host`, this and a valid token tell the server that the page is its own.
       headers.set("kvwatch-module", "1");
     }
     headers.set("content-type", "application/x-www-form-urlencoded");
@@ -1021,7 +970,6 @@ async function request(endpoint, { token, credentials, signal }, { inUrl, parame
     url.search = [...inUrl, parameters].join("&");
   }
   const response = await fetch(url, init).catch((error) => {
-    // The error of `fetch` may contain the URL. A browser also ends up here if a proxy of another origin refuses.
     const cause = error.cause?.code ?? "fetch failed";
     throw signal?.aborted ? signal.reason : new TypeError(`the server is unreachable (${cause})${sizeHint(token)}`);
   });
@@ -1042,7 +990,6 @@ function headersWith(token) {
   try {
     return new Headers(token ? { authorization: `Bearer ${token}` } : {});
   } catch {
-    // The original error contains the token.
     throw new TypeError("the token must be one line of printable text");
   }
 }
@@ -1065,9 +1012,6 @@ async function refusalOf(response, token) {
   const hint = [400, 413, 431, 494].includes(status) ? sizeHint(token) : "";
   return new RefusedError(`the response has status ${status} and no stream${hint || `: ${question}`}`, status);
 }
-
-// The part of the protocol that only a map uses.
-
 
 /** These statuses occur during a deployment, and say nothing about digests. */
 const OUTAGE_STATUSES = [401, 408, 502, 503, 504];
@@ -1125,7 +1069,6 @@ class Resume {
         this.#digests = await digest(this.#offered(), this.#salt, signal);
       } catch {
         signal.throwIfAborted();
-        // Some runtimes, such as jsdom, lack a function that digests need.
         this.#failures.isRefused = true;
       }
     }
@@ -1160,7 +1103,6 @@ class Resume {
       offer = "digests";
       parameters.push(`_have=${this.#digests.text}`);
     } else if (isSuccessor || this.#canOffer()) {
-      // A successor takes no state, and this spares it the barrier before one.
       offer = "ask";
       parameters.push("_have=ask");
     }
@@ -1200,11 +1142,9 @@ class Resume {
     if (name === "hello") {
       const hello = JSON.parse(data);
       this.#content.setTypes(hello.types);
-      // A server repeats its hello when the epoch changes.
       if (!this.#hello) {
         this.#hello = hello;
         this.syncs.greet(hello);
-        // Without an id, this is no successor, so the map has not changed since before the barrier.
         this.#hub = hello.synced && !id ? hello.hub : this.#hub;
       }
     } else if (name === "types") {
@@ -1255,7 +1195,6 @@ class Resume {
     if (arrived.length > 0) {
       const last = toBinary(arrived[arrived.length - 1].key);
       this.#salvaged = arrived.concat([...this.#offered()].filter(({ key }) => toBinary(key) > last));
-      // A state that was to come whole may never fit into one connection.
       if (!this.#digests) {
         this.forgetFailures();
       }
@@ -1283,9 +1222,6 @@ class Resume {
     this.#failures = { network: 0, outages: 0, isRefused: false };
   }
 }
-
-// The keys that a watch asks for, and its position in them.
-
 
 /** A bookmark is valid only for its keys, so each selection has its own position. */
 class Selection {
@@ -1392,9 +1328,7 @@ class Selections extends EventTarget {
     }
     const selection = new Selection(selectors);
     const wanted = this.#wanted;
-    // A listener may repeat its call when reloaded rows arrive. Another token would bring them again, for ever.
     const isEcho = wanted?.isReload && wanted.after !== undefined && this.#shown !== wanted;
-    // A handler of scrolling repeats its call until the rows arrive.
     const isRepeat = (this.#calls.length > 0 || isEcho) && selection.equals(this.wanted());
     const number = isRepeat && isEcho ? this.count : ++this.count;
     if (!isRepeat) {
@@ -1449,7 +1383,6 @@ class Selections extends EventTarget {
 
   /** @param {unknown} error The refusal of the wanted selection. */
   revert(error) {
-    // Without a call, the server has refused the map's own return. The shown rows are then all that is left.
     if (this.#calls.length === 0) {
       this.#settled = this.#shown;
     }
@@ -1464,9 +1397,6 @@ class Selections extends EventTarget {
     this.#calls.splice(0).forEach(({ reject }) => reject(error));
   }
 }
-
-// The assembly of whole states and transactions from events.
-
 
 /** @param {string} bookmark */
 const revisionOf = (bookmark) => BigInt(bookmark.split("-")[1] ?? 0);
@@ -1515,7 +1445,6 @@ function assembler(selection, resume, hasState) {
         return bookmark && !more ? { type: "changes", bookmark, revision, changes: take() } : undefined;
       }
       case "lagged": {
-        // A lag without an id heals: the next transaction has the net effect, which is enough for a state.
         const at = hasState ? undefined : (bookmark ?? selection.after);
         return at ? { type: "reset", bookmark: at, reason: "lagged" } : undefined;
       }
@@ -1544,9 +1473,6 @@ function decodeChange(change) {
   }
   return change;
 }
-
-// The pending calls of `LiveMap.sync`.
-
 
 /** `setTimeout` fires at once for a longer delay. */
 const LONGEST_TIMER = 2 ** 31 - 1;
@@ -1640,7 +1566,6 @@ class Syncs extends EventTarget {
     const isSameHub = hub && hub === this.#hub;
     for (const call of this.#calls) {
       if (call.number > calls) {
-        // An earlier request may have had a newer token, which the server has refused.
         call.stage = "unsent";
       } else if (call.stage !== "confirmed" || !isSameHub) {
         call.stage = "sent";
@@ -1709,9 +1634,6 @@ class Syncs extends EventTarget {
   }
 }
 
-// The views of a map's tables.
-
-
 /**
  * A table at one moment. It never changes.
  * @template T
@@ -1766,7 +1688,6 @@ class TableRows {
     this.#values = undefined;
     for (const [count, index] of this.#indexes) {
       const primaryKey = primaryKeyOf(key, count);
-      // A row that moves to another owner may get its new key before it loses the old one.
       if (after || index.get(primaryKey) === before) {
         setOrDelete(index, primaryKey, after);
       }
@@ -1876,14 +1797,10 @@ class Tables {
     const changed = [...this.#tables].filter(([prefix]) => hasNewStatus || this.#undo.has(prefix));
     this.#published = { status, error };
     this.#undo.clear();
-    // A listener may read any table, so all snapshots advance first.
     changed.forEach(([, table]) => (table.snapshot = undefined));
     changed.forEach(([, table]) => table.events.dispatchEvent(new Event("publish")));
   }
 }
-
-// The parser of server-sent events.
-
 
 /**
  * Parses server-sent events as the HTML standard defines them, except that only one message gets each id.
@@ -1921,7 +1838,6 @@ function lineSplitter() {
   let [rest, isAfterCr] = ["", false];
   return (/** @type {Uint8Array} */ bytes) => {
     const text = decoder.decode(bytes, { stream: true });
-    // Only new text is searched, so a long line takes linear time.
     const lines = text.slice(isAfterCr && text.startsWith("\n") ? 1 : 0).split(/\r\n?|\n/);
     isAfterCr = text ? text.endsWith("\r") : isAfterCr;
     lines[0] = rest + lines[0];
@@ -1929,9 +1845,6 @@ function lineSplitter() {
     return lines;
   };
 }
-
-// The status of a watch, and the age of its content.
-
 
 /** The share by which the clocks of server and client may drift apart. */
 const DRIFT = 1 / 5000;
@@ -1982,7 +1895,6 @@ class StatusReporter {
       }
     } else if (name === "hello") {
       if (!this.#options.state && !id && !this.#isLive) {
-        // A reset follows, so the last proof says nothing about the new start.
         this.#credit(undefined);
       }
       this.#awaited = { freshness: clock.freshness(fresh), revision: BigInt(revision) };
@@ -2061,7 +1973,6 @@ class StreamClock {
    * @returns {Freshness}
    */
   freshness({ time, age, stale_after: staleAfter }) {
-    // Only the wall clock counts a suspend.
     const elapsed = () => Math.max(performance.now() - this.#sent, Date.now() - this.#sentWall);
     const noted = Math.min(time * (1 - DRIFT), elapsed()) - age;
     this.#roundTrip ??= elapsed() - time;
@@ -2084,9 +1995,6 @@ class StreamClock {
     return Math.max(isTooSoon ? 0 : roundTrip, elapsed * DRIFT, jump) > this.#tolerance;
   }
 }
-
-// One request of a watch, and the messages of its response.
-
 
 class Connection {
   #closer = new AbortController();
@@ -2125,7 +2033,6 @@ class Connection {
    */
   open(credential) {
     this.credential = credential;
-    // `select` does not interrupt the wait for a token.
     this.selection = this.#session.selections.wanted();
     this.greeting = this.#request(credential).then(() => this.next());
   }
@@ -2145,7 +2052,6 @@ class Connection {
       parameters.push(`window=${percentEncode(window)}`);
     }
     const encoded = {
-      // Login libraries also return no token when they fail, which must not turn a user into a visitor.
       inUrl: !token && tokens.hasLoggedIn ? [...rows, "_visitor=false"] : rows,
       parameters: [...keys, `state=${options.state === true}`, `prev=${options.prev === true}`, ...parameters].join("&"),
       isSecret: offer === "digests",
@@ -2205,9 +2111,6 @@ class Connection {
   }
 }
 
-// The updates of one connection.
-
-
 /**
  * Yields the updates of an open connection, and throws when it fails.
  * @param {Connection} connection
@@ -2230,11 +2133,9 @@ async function* follow(connection, session, overlap) {
   for (let message = await connection.greeting; ; message = await connection.next()) {
     connection.signal.throwIfAborted();
     if (overlap && (message.name === "lagged" || message.name === "reset")) {
-      // What follows may be older than the map, or the difference from an older state.
       return "sync";
     }
     if (resume && (resume.wantsState || !selection.after) && isOlder(message, selections.bookmark)) {
-      // The request had no bookmark, and a relay has no barrier.
       throw new Error("the server is behind the map");
     }
     const wasExpired = status.isExpired;
@@ -2243,14 +2144,12 @@ async function* follow(connection, session, overlap) {
     if (message.name === "hello") {
       const { stale, revision = 0, keys, visitor } = JSON.parse(message.data);
       session.noteHello(connection);
-      // Without an id, the state that a map needs for other keys already follows.
       if (!selection.accept(keys) && (!resume || message.id)) {
         return "permission";
       }
       if (visitor && session.tokens.canChange) {
         awaitLogin(connection, session);
       }
-      // A relay repeats its hello without an id.
       needed = stale ? undefined : selection.after && message.id ? BigInt(revision) : needed;
       if (needed === undefined) {
         status.report(stale ? "stale" : "live");
@@ -2259,7 +2158,6 @@ async function* follow(connection, session, overlap) {
       status.report(JSON.parse(message.data).stale ? "stale" : "live");
       if (needed !== undefined && selection.after) {
         needed = undefined;
-        // A map takes the first status of a connection with the next update.
         yield { type: "progress", bookmark: selection.after };
         resume?.syncs.reach(selection.after);
       }
@@ -2288,13 +2186,11 @@ async function* follow(connection, session, overlap) {
       yield update;
     }
     selections.reach(selection);
-    // It rejects when the connection ends. The next request then asks for the token.
     tokenCheck ??= checkToken(connection, session).catch(() => {});
     if (needed === undefined) {
       resume?.syncs.reach(update.bookmark);
     }
     const isHarmless = message.name === "progress" && !connection.clock.isBehind && (wasExpired || status.canPause);
-    // A successor sets the clock anyway.
     if (isHarmless && !session.successor && connection.clock.isImprecise) {
       return "clock";
     }
@@ -2355,7 +2251,6 @@ async function awaitLogin(connection, session) {
   const { signal } = connection;
   async function ask() {
     await tokens.prefetch();
-    // A pending call of `sync` replaces the connection by itself. A `select` whose token was refused gets its rows first.
     const isFallingBack = connection.credential?.isLastTry && selections.canRevert;
     if (tokens.last.token && !resume?.syncs.isPending && !isFallingBack) {
       connection.close("login");
@@ -2368,7 +2263,6 @@ async function awaitLogin(connection, session) {
     if (signal.aborted) {
       return;
     }
-    // A call that hangs must not be the last.
     ask();
   }
 }
@@ -2391,9 +2285,6 @@ function plannedEnd(end, connection, session) {
   }
   throw new Error(`the server has ended the stream: ${reason}`);
 }
-
-// What the earlier requests tell about limits on connections and streams.
-
 
 /** A server may still count a closed stream for this many milliseconds. */
 const GRACE = 5000;
@@ -2441,29 +2332,6 @@ function findsNoRoom(error, { hasStream, signal }) {
   return !hasStream && !signal.aborted;
 }
 
-// The tables that decide how each request is sent.
-//
-// Terms:
-// - A *connection* is one request and the stream of its response. A map follows one connection at a time.
-// - The *state* names the reason why the last connection ended. It is neither the map's `status` nor the server's state of the rows.
-// - The *task* names what the page is waiting for when the next request goes out.
-// - A *token kind* is a rule for getting that request's token. `tokens.js` defines the terms for tokens.
-// - A *selection* is the set of selectors that the options or a call of `select` have given.
-// - The *barrier* is the server's wait until it has every transaction that was committed before a request. `sync` asks for it.
-// - A *successor* is the request of `sync`. It waits for the barrier beside the running connection, and then takes over.
-// - *Digests* are hashes of the map's rows. With them, the server sends only the rows that differ.
-//
-// The state and the task choose a cell of `TOKENS`, written here as state/task. An ordinary map passes through these cells:
-// 1. Load. The map starts in pause/watch, which is "new". It calls the token function, and loads its rows.
-// 2. Sync. The page calls `sync`. The successor does not use the table: it takes the last token if the map asked for that token after
-//    the call, and otherwise waits for a new one. When it takes over, the old connection ends in the state "sync". If the server has no
-//    spare stream for it, sync/handover follows, which is "last": the map sends the successor's token again.
-// 3. Select. The page calls `select`, which closes the connection. select/select is "optional": the map asks for a token with the
-//    latest claims, but loads the new rows with the old token if the function fails.
-// 4. Expiry. The server ends the stream when the token expires. permission/watch is "renewed": the map waits for a new token.
-// 5. Outage. The stream breaks. After a backoff, failed/watch is "new". While the server is unreachable, each request ends in
-//    "crowded", because a proxy at its limit also drops connections. crowded/watch is "new" too, so each retry asks for a token.
-
 /**
  * A request has the first task that applies:
  * - "select": the page has called `select`, and the map has not asked for a token since.
@@ -2493,15 +2361,6 @@ function findsNoRoom(error, { hasStream, signal }) {
  * @typedef {"new" | "renewed" | "quick" | "optional" | "refreshed" | "last" | "usable" | "selected" | "stream" | "probe"} TokenKind
  */
 
-// A number marks a cell that cannot occur, and names the reason:
-// 1. Only the state "revert" starts the task "revert", and only "crowded" and "digests" carry a task over.
-// 2. A handover needs a successor that outlasts the connection. A pause and a new selection drop the successor. The other four states
-//    follow a request that never caught up, and only a connection that has caught up gets a successor.
-// 3. These states occur only while the map shows the old rows, so the task "select" or "load" comes first.
-// 4. The state starts the task "revert", which comes first.
-//
-// Marked cells keep a sensible value, so that a mistake in these reasons breaks no page. `Session` also reads the column `watch` for
-// every task, to see whether a state renews the token.
 
 /** @type {Record<State, Record<Task, TokenKind>>} */
 const TOKENS = {
@@ -2566,8 +2425,6 @@ const STATES = /** @type {const} */ ({
 
 /** @typedef {keyof typeof STATES} State */
 
-// What the earlier requests tell about the link. All times are in milliseconds.
-
 /** The longest silence before `hello`. It grows slowly, because dead sockets are commoner than slow links. */
 const HELLO_TIMEOUT = { first: 10_000, step: 2000, last: 30_000 };
 /** A new connection takes a round trip each for TCP, TLS, a preflight and the request. */
@@ -2599,8 +2456,6 @@ class Timing {
   }
 }
 
-// The limit on calls of the token function with `refused`.
-
 /** Providers limit refreshes. After this many in vain, there is only one per pause. */
 const PROMPT_REFRESHES = 3;
 const REFRESH_PAUSE = 60_000;
@@ -2624,25 +2479,6 @@ class RefreshLimit {
     this.#count = PROMPT_REFRESHES;
   }
 }
-
-// The calls of the token function, and the tokens that they have returned.
-//
-// Terms:
-// - The *token function* is the page's option `token`. It usually asks a login service, the *provider*.
-// - A *visitor* is a user for whom the function returns no token. She gets the public rows.
-// - A *credential* is a token, with the number of calls of `sync` and `select` that came before the map asked for it. The token *serves*
-//   only those calls, because a later call may need newer claims.
-// - A token is *accepted* when its request gets a `hello`, and *refused* when its request gets status 401.
-// - A *refresh* is a call of the function with `refused: true`, which tells it to skip its cache.
-// - A *fallback* is an earlier token that a request sends because the function has failed.
-// - A call of the function is *overdue* after 5 seconds without a result.
-//
-// Calls of the function may overlap, and may outlast the connection that needed them. Each result becomes the *last* token, unless a
-// later call has returned first.
-//
-// A provider may serve one call at a time. To keep its queue short, `sync` repeats a call only after 5 seconds in which no call
-// has settled.
-
 
 /**
  * @typedef {object} Credential
@@ -2788,13 +2624,10 @@ class Tokens {
     const call = this.#call(false);
     const outcome = await this.#waitFor(call, this.#isSlow ? 0 : TOKEN_OVERDUE, signal);
     if (outcome === "overdue") {
-      // The function hangs. Later calls of `select` do not wait for it, until one of their tokens comes in time. Otherwise each
-      // step of scrolling would take 5 seconds. A late token may have other claims, so it loads the rows again.
       this.#isSlow = true;
       call.end.then(() => this.#takeLateToken(), () => {});
       return this.usable;
     }
-    // If the function throws or returns nothing, the provider may be down. The token of the last stream can still load the rows.
     return outcome === "token" ? this.#last : this.revert();
   }
 
@@ -2803,15 +2636,9 @@ class Tokens {
    * @param {AbortSignal} signal
    */
   async refreshForSelect(signal) {
-    // If a visitor's new token is refused and the refresh gives none, `select` loads the public rows. She loses nothing by staying a
-    // visitor, because her map keeps checking for a login.
     const fallback = this.streamed.token ? this.#last : this.streamed;
-    // The function may keep returning refused tokens while the page keeps calling `select`. After three refreshes that have not helped,
-    // `select` refreshes only once per minute, until the stream has a new token. This spares the provider's rate limit.
     const outcome = this.#selectRefreshLimit.take() ? await this.#waitFor(this.#call(true), TOKEN_OVERDUE, signal) : "none";
     if (outcome === "overdue") {
-      // The refresh has taken 5 seconds. It may be a login dialog, which the next call must not open again, so the limit of one
-      // refresh per minute starts at once.
       this.#selectRefreshLimit.exhaust();
     }
     this.#last = { ...(outcome === "token" ? this.#last : fallback), isLastTry: true };
@@ -2856,8 +2683,6 @@ class Tokens {
         call.end.catch(reject);
         const left = this.#due - performance.now();
         const repeat = () => follow(this.#call());
-        // The wait's own call may be a login dialog, so time alone does not repeat it. A wake-up such as `online` repeats it after
-        // 2 seconds, and `sync` repeats it once it is overdue.
         repeats.push(startTimer(call === shared ? left : Infinity, repeat), startTimer(Infinity, repeat, { call: this.#syncs }, left));
       };
       const report = () => (onOverdue ?? reject)(new Error("the token function has not returned for 5 seconds: does it wait for a login?"));
@@ -2882,7 +2707,6 @@ class Tokens {
       return await this.next(signal, onOverdue);
     } catch {
       signal.throwIfAborted();
-      // The function has thrown, or is overdue. The old token may still work, for example if only the grant has changed.
       this.#last = this.usable;
       return this.#last;
     }
@@ -2900,8 +2724,6 @@ class Tokens {
 
   /** Returns whether the next call may be a refresh, and counts it. */
   #takeRefresh() {
-    // The server may refuse every token, for example because it has the wrong key. After three refreshes in a row that have not helped,
-    // the function gets `refused: true` only once per minute, to spare the provider's rate limit. The other calls get `false`.
     return Boolean(this.#isRefused && this.#last.token) && this.#refreshLimit.take();
   }
 
@@ -2916,10 +2738,8 @@ class Tokens {
     const call = async () => {
       try {
         const token = await (typeof options.token === "function" ? options.token({ refused }) : options.token);
-        // If a later call has returned first, this result is out of date.
         if (number > this.#returnedCall) {
           this.#returnedCall = number;
-          // A call from before the refusal may return the refused token again. The refusal then stays, so that a refresh follows.
           this.#isRefused &&= !wasRefused && token === this.#last.token;
           this.#last = { token, calls, selects };
           this.#onToken?.(this.#last);
@@ -2937,22 +2757,6 @@ class Tokens {
     return this.#running;
   }
 }
-
-// The session: everything that a watch or a map remembers from one connection to the next.
-//
-// `states.js` defines the terms state, task, token kind and successor, and `tokens.js` defines the terms for tokens. In addition:
-// - An *attempt* is one turn of the loop in `watch.js`. It gets a token, sends a request, and follows the stream until it ends.
-// - A *refusal* is a response that is no stream, from the server or from a proxy. It arrives as a `RefusedError`.
-// - A *probe* is a request that only tests whether the token of the last stream still works.
-// - To *revert* is to return to the old selection and its token, after the server has refused a call of `select`.
-// - The *grace* is the 5 seconds in which the server may still count a stream that the map has closed.
-//
-// Each attempt calls the session in this order:
-// 1. `begin` chooses the task.
-// 2. `open` looks up the token kind in `TOKENS`, gets the token, and sends the request. A successor skips this step: it is open already.
-// 3. If the attempt fails, `recover` turns the error into a state.
-// 4. `enter` applies that state's row of `STATES`. A successor that cannot take over skips this step, so the state stays the same.
-
 
 class Session {
   timing = new Timing();
@@ -2982,7 +2786,6 @@ class Session {
     this.options = options;
     this.resume = resume;
     this.selections = resume?.selections ?? new Selections(options);
-    // An invalid selector fails at once, also on a hidden page.
     this.selections.wanted();
     this.status = new StatusReporter(options);
     this.tokens = new Tokens(options, resume?.syncs, this.selections);
@@ -3062,15 +2865,11 @@ class Session {
    */
   async open(connection) {
     const { count, needsToken } = this.selections;
-    // The page may have called `select` or `sync` while the map computed its digests. Only `select` ends a handover.
     if (needsToken || this.#task !== "handover") {
       this.#task = this.#nextTask();
     }
     const token = this.token(this.#tokenKind, connection.signal);
-    // A kept token is sent at once. Otherwise a `select` that follows a rejection could go out with it.
     const credential = token instanceof Promise ? await token : token;
-    // A token serves the calls of `select` from before it was asked for, and an earlier call of the function may have returned first.
-    // The fallback of "optional" is older than every call, but serves the calls that have waited for it.
     this.selections.served = Math.max(this.#tokenKind === "optional" ? count : this.selections.served, credential.selects);
     connection.open(credential);
   }
@@ -3142,12 +2941,10 @@ class Session {
     if (state === "wake") {
       this.#failures = 0;
     }
-    // The token has expired or the grant has changed, so the map is not live. That is routine, and sets no error.
     if (TOKENS[state].watch === "renewed") {
       this.status.report("connecting");
     }
     const syncs = this.resume?.syncs;
-    // Only a call from after the start of this attempt skips the backoff. Otherwise one waiting `sync` would skip every backoff.
     const hasNewCall = syncs?.hasUnsent && syncs.count > this.#earlierCalls;
     const backsOff = { never: false, always: true, idle: !hasNewCall, repeated: connection.offer === "digests" };
     return backsOff[backoff] && !this.#successor;
@@ -3161,46 +2958,32 @@ class Session {
    */
   recover(error, connection) {
     const isUnauthorized = error instanceof RefusedError && error.status === 401;
-    // `select` has had its one refresh, and the token gets status 401 again. The call must reject below, or it would refresh for ever.
     const isBadRefresh = isUnauthorized && connection.credential?.isLastTry && this.#hasFallback(connection);
-    // Status 401 for a token that may only have expired. The function can give another token, so the map reports no error yet.
     if (isUnauthorized && !isBadRefresh && MAY_BE_OUTDATED.includes(this.#tokenKind) && this.tokens.canChange) {
       if (this.#hasFallback(connection)) {
-        // The new token of `select` is refused, and the last stream had another one. If the old token has expired too, the map has
-        // nothing to return to, and must wait for a login however long it takes. A probe finds that out. A visitor has no token to test.
         return this.tokens.streamed.token ? "unproven" : "refresh";
       }
-      // No other token may work: for example, the probe has got status 401 too. Continue as after an ordinary expiry.
       this.tokens.refuse(connection.credential?.token);
       return "outdated";
     }
-    // The probe is refused for another reason, such as status 403 for the new selectors. The old token does not count as expired.
     if (this.isProbing && error instanceof RefusedError) {
       return "refresh";
     }
     const isCrowded = findsNoRoom(error, connection);
     const isReleasing = isCrowded && this.room.hasGrace;
     if (isReleasing) {
-      // The limit may only be counting the stream that the map has just closed. That ends soon, so keep the backoff short.
       this.#failures = Math.min(this.#failures, 1);
     }
     if (isCrowded && this.#task === "handover" && this.resume?.syncs.hasUnsent) {
-      // The page has called `sync` again while a handover waits for a free stream. With a newer token, one request serves both calls.
       this.tokens.prefetch();
     }
-    // A request with digests has failed, for example because a proxy forbids POST. A plain request may work.
-    // The first request of `select` always offers its digests, but they are not to blame if the closed stream is still counted.
     if (!(isReleasing && this.#state === "select") && this.resume?.fallBack(error, connection)) {
       return "digests";
     }
-    // The server refuses the new selectors or their token. The old rows get no changes meanwhile, so the map does not keep trying.
     if (error instanceof RefusedError && !isReleasing && (isBadRefresh || this.#refusesSelect(error, connection))) {
-      // If a request with digests was refused on the way here, the digests were not the cause.
       this.resume?.forgetFailures();
       this.tokens.revert();
       if ((isBadRefresh || error.status === 403) && this.selections.needsToken) {
-        // The page has called `select` again since the map asked for this token, and the next token may have the missing rights.
-        // The earlier calls wait for that token too. After two refused tokens they reject, so that endless calls postpone no refusal.
         this.selections.retry(error);
         return "select";
       }
@@ -3208,14 +2991,11 @@ class Session {
       return "revert";
     }
     if (error instanceof RefusedError && !this.#canRetry(error)) {
-      // For example status 400 or 403, or status 401 for a token that is a string. The same request would be refused again.
       throw error;
     }
     if (isUnauthorized) {
-      // The function's own result is refused. The map retries without a limit, and passes `refused` so that the function skips its cache.
       this.tokens.refuse(connection.credential?.token);
     }
-    // After an expiry, a login library may return the expired token from its cache once more. The renewal has not failed yet.
     const isRenewing = TOKENS[this.#state].watch === "renewed" && this.tokens.isRefused;
     this.status.report("connecting", isReleasing || isRenewing ? undefined : error);
     return isCrowded ? "crowded" : "failed";
@@ -3235,7 +3015,6 @@ class Session {
    * @param {Connection} connection
    */
   #refusesSelect({ status }, connection) {
-    // Status 401 blames a user's token, which can be renewed. For a visitor, it means that the new rows are private.
     const needsToken = status === 401 && (connection.credential?.token || this.tokens.hasLoggedIn);
     return this.selections.canRevert && status >= 400 && status < 500 && status !== 408 && !needsToken;
   }
@@ -3243,15 +3022,11 @@ class Session {
   /** @param {RefusedError} error */
   #canRetry({ status, code }) {
     if (this.#hasWorked && !code) {
-      // A refusal without a code comes from a proxy, such as status 404 during a deployment. The URL has worked, so it may work again.
       return true;
     }
     return status === 401 ? this.tokens.canChange : status >= 500 || status === 408 || status === 429;
   }
 }
-
-// The request of `sync`, which waits for its barrier beside the running connection.
-
 
 /**
  * Sends a request once a call needs one, and closes the running connection when that request has its first message or needs
@@ -3268,16 +3043,13 @@ async function prepareSuccessor(running, session, syncs) {
       await waitFor(signal, { call: syncs, settle: syncs });
       continue;
     }
-    // The call may be meant to send new claims, and the map is live meanwhile, so a slow provider is awaited.
     const { last, isRefused } = session.tokens;
     const isServed = failures === 0 && !isRefused && syncs.hasCallUpTo(last.calls);
     const credential = isServed ? last : await session.tokens.forSync(signal).catch(() => undefined);
-    // Login libraries also return no token when they fail.
     if (!credential || (!credential.token && session.tokens.hasLoggedIn)) {
       await backOff(failures++, signal, { call: syncs });
       continue;
     }
-    // An earlier call of the token function may have returned first.
     if (signal.aborted || !syncs.hasCallUpTo(credential.calls)) {
       continue;
     }
@@ -3291,7 +3063,6 @@ async function prepareSuccessor(running, session, syncs) {
       makeRoom();
     }
     successor.open(credential);
-    // A browser without a spare connection holds the request back, and does not say so.
     const timer = setTimeout(() => successor.hasStream || makeRoom(), session.timing.responseTime);
     const outcome = await outcomeOf(successor);
     clearTimeout(timer);
@@ -3302,11 +3073,9 @@ async function prepareSuccessor(running, session, syncs) {
       session.room.forgetMisses();
       return running.close("sync");
     }
-    // A proxy may also enforce its limit by dropping connections.
     if (outcome === "refused" || (outcome === "failed" && failures > 0)) {
       return makeRoom();
     }
-    // The running connection is better than none, until a request has a valid token and reaches a live instance.
     if (outcome === "denied") {
       session.tokens.refuse();
     }
@@ -3334,13 +3103,11 @@ async function outcomeOf({ greeting }) {
  */
 async function canTakeOver(successor, session) {
   const { after, window } = successor.selection;
-  // The server may have no spare stream, so only a timeout counts. The next request soon reports any other failure.
   const greeting = await Promise.race([successor.greeting, abandoned(successor, session)]).catch(() => undefined);
   successor.signal.throwIfAborted();
   if (greeting?.name !== "hello") {
     return greeting?.name === "end";
   }
-  // The running connection may have brought a state with other windows meanwhile.
   if (greeting.id && after && epochOf(greeting.id) === epochOf(after) && successor.window === window) {
     return true;
   }
@@ -3357,9 +3124,6 @@ async function abandoned({ signal }, { resume }) {
     await waitFor(signal, { settle: resume.syncs });
   }
 }
-
-// The loop that connects, pauses and retries.
-
 
 /**
  * Watches keys, and yields every change in order. It reconnects and resumes by itself, and reads only as fast as you do.
@@ -3406,7 +3170,6 @@ async function* reconnect(url, options, resume) {
     while (!signal?.aborted) {
       if (isPaused()) {
         session.pause();
-        // A listener of the status may call `sync`, so the wait begins first.
         const woken = waitFor(signal, { visibilitychange: page, call: syncs });
         status.report("paused");
         await woken;
@@ -3440,7 +3203,6 @@ async function* attempt(connection, session) {
   let end;
   try {
     if (!isSuccessor) {
-      // A new selection always needs a state, so its digests need not wait for the server's request.
       const needsState = session.state === "digests" || (["select", "revert"].includes(session.state) && !connection.selection.after);
       await resume?.prepare(needsState, connection.signal);
       await session.open(connection);
@@ -3459,9 +3221,6 @@ async function* attempt(connection, session) {
   }
   return session.enter(end, connection);
 }
-
-// The public face of a live copy: its status, its events and its snapshots.
-
 
 /** In milliseconds. */
 const SYNC_TIMEOUT = 10_000;
@@ -3558,7 +3317,6 @@ class LiveMap extends ChangeTarget {
       this.addEventListener("change", () => resolve(), { once: true });
       this.#follow(url, options).then(() => reject(this.#closeReason()));
     });
-    // Listeners of `status` need not wait for it.
     this.ready.catch(() => {});
   }
 
@@ -3572,7 +3330,6 @@ class LiveMap extends ChangeTarget {
       this.freshness = freshness;
     };
     const resume = new Resume(this.#content, this.#syncs, this.#selections);
-    // The caller can add its listeners first.
     await Promise.resolve();
     try {
       for await (const update of reconnect(url, { ...checkOptions(options, MAP_OPTIONS), state: true, signal, onStatus, onFreshness }, resume)) {
@@ -3589,7 +3346,6 @@ class LiveMap extends ChangeTarget {
     const replacements = this.#content.apply(update);
     this.#tables?.apply(replacements);
     if (update.type === "progress" && replacements.length > 0) {
-      // New column types have changed values without a transaction.
       update = { type: "changes", bookmark: update.bookmark, revision: `${revisionOf(update.bookmark)}`, changes: [] };
     }
     this.bookmark = update.bookmark;
@@ -3601,10 +3357,8 @@ class LiveMap extends ChangeTarget {
       this.#setStatus(this.#awaited);
     }
     if (isFirst) {
-      // The snapshots are current when `ready` resolves.
       this.#tables?.publish();
     } else if (!isConnected(this.status) && this.status !== "closed") {
-      // The end of the backlog changes the status, which publishes all of it.
       this.#tables?.postpone();
     } else if (hasChanged) {
       this.#tables?.schedule();

@@ -13,6 +13,10 @@ export default {
   input: "js/src/index.js",
   output: { banner },
   treeshake: false,
-  // In one file, all types are in scope.
-  plugins: [{ name: "drop-type-imports", transform: (code) => code.replace(/^\/\*\* @import .*\n/gm, "") }],
+  plugins: [
+    // In one file, all types are in scope.
+    { name: "drop-type-imports", transform: (code) => code.replace(/^\/\*\* @import .*\n/gm, "") },
+    // These comments are for maintainers, and each first visit would load them.
+    { name: "drop-line-comments", transform: (code) => code.replace(/^ *\/\/.*\n/gm, "") },
+  ],
 };
