@@ -58,6 +58,7 @@ pub(crate) async fn run(mut args: Serve, stop: Stop) -> Result<(), Error> {
             "cannot raise the limit of open files: {error}"
         ));
     }
+    flags::check_open_files(&args);
     let (listener, address) = bind(&args.listen, !access.is_open()).await?;
     let mut answering = JoinSet::new();
     let listener = waiting::answer(listener, &mut answering)
@@ -105,6 +106,9 @@ fn router(
         .database(handle.clone())
         .page(page, labels)
         .shutdown(stop.requested());
+    if let Some(limit) = args.max_streams {
+        feed = feed.max_streams(limit.get());
+    }
     for host in &args.hosts {
         feed = feed.allow_host(host);
     }

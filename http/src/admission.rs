@@ -11,7 +11,7 @@
 //! A connection beyond the first part is an [`Overflow`]: it lives only until it is refused, or its probe is answered.
 
 mod log_pause;
-pub(crate) mod open_files;
+pub mod open_files;
 mod overflow;
 mod probe;
 mod refusal;

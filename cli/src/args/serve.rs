@@ -38,6 +38,12 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "JSON", value_parser = claims, requires = "granting")]
     #[arg(help_heading = help::RULES)]
     pub(crate) explain: Option<Value>,
+    /// The most streams of all clients together
+    ///
+    /// Default: 10000. Visitors get half of them, or half of the limit on open files if that is lower.
+    #[arg(long, value_name = "COUNT", value_parser = count::parse::<NonZeroUsize>)]
+    #[arg(help_heading = help::SERVER, hide_short_help = true)]
+    pub(crate) max_streams: Option<NonZeroUsize>,
     /// The most streams of one user
     ///
     /// Default: 1000 for each `sub`, and no limit for tokens without one.

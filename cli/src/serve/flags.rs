@@ -1,10 +1,14 @@
 //! Checks of the flags that would otherwise fail in silence.
 
 use axum::http::Uri;
+use kvwatch_http::admission::open_files;
 
 use crate::args::Serve;
 use crate::error::Error;
 use crate::terminal::say;
+
+/// The open files that no stream can take: the listener's reserves, and those of the source.
+const OTHER_FILES: u64 = 256;
 
 pub(super) fn check(args: &Serve) -> Result<(), Error> {
     if !args.keys.are_named() {
@@ -15,6 +19,21 @@ pub(super) fn check(args: &Serve) -> Result<(), Error> {
     args.origins.iter().try_for_each(|it| check_origin(it))?;
     warnings(args).into_iter().for_each(say);
     Ok(())
+}
+
+/// Warns if the open files would run out before `--max-streams` is reached. Call it after their limit was raised.
+pub(super) fn check_open_files(args: &Serve) {
+    let Some(streams) = args.max_streams else {
+        return;
+    };
+    let needed = OTHER_FILES.saturating_add(streams.get() as u64);
+    let limit = open_files::limit();
+    if limit < needed {
+        say(format_args!(
+            "--max-streams {streams} needs {needed} open files, but the limit is {limit}, so fewer clients get in: \
+             raise it with LimitNOFILE= in systemd, or --ulimit nofile= in Docker"
+        ));
+    }
 }
 
 /// Refuses flags about users that would have no effect, or admit the users of another application.

@@ -32,6 +32,8 @@ pub(super) fn max_groups(max_bytes: Option<usize>) -> usize {
 
 pub(super) struct Users {
     requirements: Vec<Condition>,
+    /// The limit on the streams of all clients. The next two limits are per user.
+    all_streams: Option<usize>,
     max_streams: Option<usize>,
     max_bytes: Option<usize>,
     hasher: RandomState,
@@ -43,6 +45,7 @@ impl Users {
     pub(super) fn new(args: &Serve) -> Self {
         Self {
             requirements: args.keys.rules.requirements.clone(),
+            all_streams: args.max_streams.map(usize::from),
             max_streams: args.max_user_streams.map(usize::from),
             max_bytes: args.max_user_memory,
             hasher: RandomState::new(),
@@ -155,7 +158,8 @@ impl Users {
     /// Tokens without `sub` count as one user if they have the same values. Many people may share such a token.
     fn quota(&self, claims: &Value, values: u64) -> Quota {
         if *claims == VISITOR {
-            return Quota::for_visitors();
+            let limit = self.all_streams;
+            return limit.map_or_else(Quota::for_visitors, Quota::for_visitors_among);
         }
         let (user, streams, bytes) = match &claims["sub"] {
             Value::Null => (format!("unnamed-{values:x}"), usize::MAX, usize::MAX),

@@ -33,11 +33,14 @@ pub fn raise_open_file_limit() -> io::Result<()> {
 
 /// The current soft limit. `prlimit` may change it at any time.
 #[cfg(unix)]
-pub(crate) fn limit() -> u64 {
+#[must_use]
+pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
+/// Other systems have no such limit.
 #[cfg(not(unix))]
-pub(crate) fn limit() -> u64 {
+#[must_use]
+pub fn limit() -> u64 {
     u64::MAX
 }

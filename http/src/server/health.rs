@@ -88,6 +88,7 @@ fn render(followed: &Followed, shared: &Shared) -> String {
         ("source_refused", is_refused.into(), "Whether the store refuses the source"),
         ("source_stale_seconds", outage, "The length of the current outage"),
         ("http_streams", shared.streams() as u64, "Open streams"),
+        ("http_visitor_streams", shared.accounts.visitor_streams() as u64, "Open streams without a token, as their limit counts them"),
         ("http_user_refusals_total", shared.accounts.refusals(), "Requests beyond the limits of their user"),
         ("revision", hub.revision(), "The revision published last"),
         ("watchers", stats.watchers.total as u64, "Registered watchers"),

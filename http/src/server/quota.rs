@@ -15,6 +15,8 @@ use crate::admission::{LogPause, open_files};
 pub(super) const MAX_STREAMS: usize = 10_000;
 /// The names of users are JSON, or start with `unnamed`.
 const VISITORS: &str = "visitors";
+/// The estimated memory that all visitors may take at that limit.
+const VISITOR_BYTES: u128 = 512 << 20;
 /// The estimated memory of a stream with its connection.
 const STREAM_BYTES: usize = 32 * 1024;
 /// The request, the grant, the watcher and the index may each hold a selector's keys.
@@ -40,10 +42,17 @@ impl Quota {
     /// The quota that all requests without a token share. It leaves half of the streams and open files to users.
     #[must_use]
     pub fn for_visitors() -> Self {
+        Self::for_visitors_among(MAX_STREAMS)
+    }
+
+    /// The same quota for a feed with another limit on its streams.
+    #[must_use]
+    pub fn for_visitors_among(max_streams: usize) -> Self {
+        let bytes = VISITOR_BYTES * max_streams as u128 / MAX_STREAMS as u128;
         Self {
             user: VISITORS.into(),
-            streams: open_files::limit().min(MAX_STREAMS as u64) as usize / 2,
-            bytes: 512 << 20,
+            streams: open_files::limit().min(max_streams as u64) as usize / 2,
+            bytes: bytes.try_into().unwrap_or(usize::MAX),
         }
     }
 }
@@ -145,6 +154,11 @@ impl Accounts {
     pub(super) fn refusals(&self) -> u64 {
         self.state.lock().refusals
     }
+
+    pub(super) fn visitor_streams(&self) -> usize {
+        let state = self.state.lock();
+        state.used.get(VISITORS).map_or(0, |used| used.streams)
+    }
 }
 
 fn excess(
@@ -157,7 +171,7 @@ fn excess(
 ) -> Option<String> {
     if &**user == VISITORS && (total.streams > *streams || total.bytes > *bytes) {
         return Some(format!(
-            "all visitors together may have {streams} streams and {bytes} bytes: retry later, or log in"
+            "all visitors together may have {streams} streams and {bytes} bytes (--max-streams): retry later, or log in"
         ));
     }
     if total.streams > *streams {
