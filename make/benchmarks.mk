@@ -48,9 +48,9 @@ bench-http: ## the HTTP router beside axum's broadcast and nginx with Nchan (W=p
 	ulimit -n 16384 && $(CARGO) run --release -p kvwatch-bench-http -- $(W)
 
 .PHONY: bench-users
-bench-users: ## the CPU time of `kvwatch serve` with 100 and 10,000 users, each with a token, over a million rows
+bench-users: ## the CPU time of `kvwatch serve` with 100 and 10,000 users, each with a token, over a million rows (ARGS='--visitors 1000 5000' for visitors)
 	$(CARGO) build --release -p kvwatch-cli
-	python3 benches/http/users.py target/release/kvwatch
+	python3 benches/http/users.py target/release/kvwatch $(ARGS)
 
 .PHONY: bench-page
 bench-page: pytest ## the JavaScript module in Chromium, with large tables and windows (BEFORE=another module, ARGS='--only windows')

@@ -81,10 +81,7 @@ def serving(kvwatch: str, rules: list[str], create: Callable[[sqlite3.Connection
         create(database)
         tables = [f"--table={name}" for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
         subprocess.run([kvwatch, "install", file, *tables], check=True, stdout=subprocess.DEVNULL)
-        line = [kvwatch, "serve", str(file), *rules, f"--jwt-key-file={secret}", "--jwt-audience=kvwatch", "--listen=0"]
-        process = stack.enter_context(subprocess.Popen(line, stdout=subprocess.PIPE, text=True))
-        stack.callback(process.kill)
-        yield Server(process), database
+        yield Server(stack, [kvwatch, "serve", file, *rules, f"--jwt-key-file={secret}", "--jwt-audience=kvwatch"]), database
 
 
 def run(kvwatch: str, users: int) -> float:

@@ -2,6 +2,9 @@
 
 One server follows a SQLite table with triggers. Each user has their own token and connection. Each change is one commit
 to a row of a connected user. Commits come in rounds of 100, for different users, and a round waits for all deliveries.
+
+With `--visitors`, it measures clients without a token instead. All of them watch the newest posts of one board, so each change
+goes to everybody. This one process reads all streams, and its own time is part of the delays.
 """
 
 import argparse
@@ -12,11 +15,14 @@ import json
 import pathlib
 import random
 import resource
+import selectors
 import socket
 import sqlite3
+import statistics
 import subprocess
 import tempfile
 import time
+import urllib.parse
 
 from usage import cpu_seconds, proc_field
 
@@ -26,6 +32,9 @@ PERIOD = 15
 FEW = 100
 # The rows of the users whose states are measured.
 STATES = [100, 1_000, 10_000]
+FORUM = ["--key=boards=", "--key=posts=board_id", "--public=boards", "--public=posts.board_id=boards.id"]
+WINDOW = urllib.parse.urlencode({"state": "true", "rows": '{"table":"posts","where":{"board_id":1},"last":50}'})
+POSTS = 30
 
 
 def token(user: int) -> str:
@@ -45,19 +54,37 @@ def read_until(connection: socket.socket, marker: bytes) -> None:
         seen = seen[-len(marker) :] + data
 
 
+def read_all_until(connections: list[socket.socket], marker: bytes) -> None:
+    with selectors.DefaultSelector() as waiting:
+        for connection in connections:
+            waiting.register(connection, selectors.EVENT_READ)
+        while waiting.get_map():
+            for key, _ in waiting.select():
+                assert isinstance(key.fileobj, socket.socket)
+                read_until(key.fileobj, marker)
+                waiting.unregister(key.fileobj)
+
+
 class Server:
-    def __init__(self, process: subprocess.Popen[str]) -> None:
-        assert process.stdout
-        self.pid, self.port = process.pid, int(process.stdout.readline().rsplit(":", 1)[1].strip("/\n"))
+    def __init__(self, stack: contextlib.ExitStack, line: list[str | pathlib.Path]) -> None:
+        self.process = stack.enter_context(subprocess.Popen([*line, "--listen", "0"], stdout=subprocess.PIPE, text=True))
+        stack.callback(self.process.kill)
+        assert self.process.stdout
+        self.pid, self.port = self.process.pid, int(self.process.stdout.readline().rsplit(":", 1)[1].strip("/\n"))
+
+    def memory(self) -> int:
+        return proc_field(self.pid, "status", "VmRSS") * 1024
 
     def cpu(self) -> float:
         return cpu_seconds(self.pid)
 
-    def watch(self, user: int, state: bool = False) -> socket.socket:
+    def request(self, query: str, headers: str = "") -> socket.socket:
         connection = socket.create_connection(("127.0.0.1", self.port), timeout=120)
-        headers = f"Host: localhost\r\nAuthorization: Bearer {token(user)}"
-        connection.sendall(f"GET /v1/watch?state={state} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
+        connection.sendall(f"GET /v1/watch?{query} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n".encode())
         return connection
+
+    def watch(self, user: int, state: bool = False) -> socket.socket:
+        return self.request(f"state={state}", f"Authorization: Bearer {token(user)}\r\n")
 
 
 def fill(database: sqlite3.Connection, users: int, rows: int) -> None:
@@ -100,37 +127,89 @@ def measure_changes(server: Server, database: sqlite3.Connection, streams: list[
     return (busy - idle) / count
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description="Measures `kvwatch serve` with one token per user.")
-    parser.add_argument("kvwatch", help="the path of the command")
-    parser.add_argument("--users", type=int, default=10_000)
-    parser.add_argument("--rows", type=int, default=1_000_000)
-    options = parser.parse_args()
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+def measure_users(kvwatch: str, directory: pathlib.Path, users: int, rows: int) -> None:
     with contextlib.ExitStack() as stack:
-        directory = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
         file, secret = directory / "todo.db", directory / "secret"
         secret.write_text(SECRET)
         database = stack.enter_context(contextlib.closing(sqlite3.connect(file, timeout=120)))
-        fill(database, options.users, options.rows)
-        subprocess.run([options.kvwatch, "install", file, "--table", "todos"], check=True, stdout=subprocess.DEVNULL)
-        line = [options.kvwatch, "serve", file, "--key", "todos=user_id", "--jwt-key-file", secret, "--listen", "0"]
-        process = stack.enter_context(subprocess.Popen(line, stdout=subprocess.PIPE, text=True))
-        stack.callback(process.kill)
-        server = Server(process)
-        memory = proc_field(server.pid, "status", "VmRSS") / 1024
-        print(f"the start with {options.rows} rows: {server.cpu():.1f} s, {memory:.0f} MiB", flush=True)
+        fill(database, users, rows)
+        subprocess.run([kvwatch, "install", file, "--table", "todos"], check=True, stdout=subprocess.DEVNULL)
+        server = Server(stack, [kvwatch, "serve", file, "--key", "todos=user_id", "--jwt-key-file", secret])
+        print(f"the start with {rows} rows: {server.cpu():.1f} s, {server.memory() / 2**20:.0f} MiB", flush=True)
         measure_states(server)
         streams: list[socket.socket] = []
         costs = []
-        for connected in [FEW, options.users]:
+        for connected in [FEW, users]:
             while len(streams) < connected:
                 group = [server.watch(user) for user in range(len(streams), min(connected, len(streams) + 100))]
                 for connection in group:
                     read_until(stack.enter_context(connection), b"event: hello")
                 streams += group
-            costs.append(measure_changes(server, database, streams, options.users, options.rows))
+            costs.append(measure_changes(server, database, streams, users, rows))
         print(f"ratio of the costs per change: {costs[1] / costs[0]:.2f}")
+
+
+def fill_forum(database: sqlite3.Connection) -> None:
+    """Ten boards of 1,000 posts, each of about 150 bytes."""
+    database.executescript("""PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF;
+        CREATE TABLE boards(id INTEGER PRIMARY KEY); CREATE TABLE posts(id INTEGER PRIMARY KEY, board_id INTEGER, body TEXT)""")
+    with database:
+        database.executemany("INSERT INTO boards VALUES(?)", [(board,) for board in range(10)])
+        database.executemany("INSERT INTO posts VALUES(NULL, ?, ?)", [(post % 10, "x" * 100) for post in range(10_000)])
+
+
+def admit(stack: contextlib.ExitStack, server: Server, visitors: int) -> list[socket.socket]:
+    """All visitors ask at once, and get their windows."""
+    streams = [stack.enter_context(server.request(WINDOW)) for _ in range(visitors)]
+    read_all_until(streams, b"event: ready")
+    return streams
+
+
+def measure_visitors(kvwatch: str, file: pathlib.Path, visitors: int) -> None:
+    with contextlib.ExitStack() as stack:
+        database = stack.enter_context(contextlib.closing(sqlite3.connect(file, timeout=120)))
+        fill_forum(database)
+        subprocess.run([kvwatch, "install", file, "--table=boards", "--table=posts"], check=True, stdout=subprocess.DEVNULL)
+        line: list[str | pathlib.Path] = [kvwatch, "serve", file, *FORUM, f"--max-streams={2 * visitors}"]
+        server = Server(stack, line)
+        empty = server.memory()
+        with contextlib.ExitStack() as connections:
+            streams = admit(connections, server, visitors)
+            delays, before = [], server.cpu()
+            for post in range(POSTS):
+                body, start = f"~{post}~".ljust(100, "x"), time.monotonic()
+                with database:
+                    database.execute("INSERT INTO posts VALUES(NULL, 1, ?)", [body])
+                read_all_until(streams, body.encode())
+                delays.append(time.monotonic() - start)
+            cpu = (server.cpu() - before) / POSTS / visitors
+            memory = (server.memory() - empty) / visitors
+            start = time.monotonic()
+            server.process.terminate()
+            server.process.wait()
+        server = Server(stack, line)
+        admit(stack, server, visitors)
+        restart = time.monotonic() - start
+        print(f"{visitors} visitors: {memory / 1e3:.0f} kB per stream, {cpu * 1e6:.1f} µs per change and visitor,", end=" ")
+        print(f"the last one after {statistics.median(delays) * 1e3:.0f} ms (at most {max(delays) * 1e3:.0f}),", end=" ")
+        print(f"all back {restart:.1f} s after a restart, for {server.cpu():.1f} s of CPU time", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Measures `kvwatch serve` with one token per user, or with visitors.")
+    parser.add_argument("kvwatch", help="the path of the command")
+    parser.add_argument("--users", type=int, default=10_000)
+    parser.add_argument("--rows", type=int, default=1_000_000)
+    parser.add_argument("--visitors", type=int, nargs="+", help="these numbers of visitors, each below half of the open files")
+    options = parser.parse_args()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    with tempfile.TemporaryDirectory() as name:
+        directory = pathlib.Path(name)
+        if options.visitors:
+            for nth, visitors in enumerate(options.visitors):
+                measure_visitors(options.kvwatch, directory / f"forum{nth}.db", visitors)
+        else:
+            measure_users(options.kvwatch, directory, options.users, options.rows)
 
 
 if __name__ == "__main__":
