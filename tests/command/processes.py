@@ -103,17 +103,17 @@ class Process:
 
 
 class Nginx(Process):
-    """nginx with this text in its `http` block. A free port replaces that of `listen 80`."""
+    """nginx with the text `http` in that block, and `main` before it. A free port replaces that of `listen 80`."""
 
-    def __init__(self, directory, http):
+    def __init__(self, directory, http, main="master_process off; events { worker_connections 8192; }", launcher=()):
         self.port, config = free_port(), directory / "nginx.conf"
         paths = "".join(f"{name}_temp_path temp;" for name in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
         http = http.replace("listen 80;", f"listen 127.0.0.1:{self.port};")
         config.write_text(f"""
-            daemon off; master_process off; pid nginx.pid; events {{ worker_connections 8192; }}
+            daemon off; pid nginx.pid; {main}
             http {{ access_log off; {paths} {http} }}
         """)
-        super().__init__(shutil.which("nginx") or "/usr/sbin/nginx", "-e", "stderr", "-p", directory, "-c", config)
+        super().__init__(*launcher, shutil.which("nginx") or "/usr/sbin/nginx", "-e", "stderr", "-p", directory, "-c", config)
 
     def url(self):
         """Waits until nginx listens."""

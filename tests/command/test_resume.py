@@ -301,7 +301,7 @@ class SlotTest(EverySource, EveryPostgres, CheapStates, Instances, teams.Postgre
 
 def guide(first, second):
     """The guide's configuration of nginx, for these two instances."""
-    text = example("docs/browser/http.md", "upstream kvwatch")
+    text = example("docs/browser/deploy.md", "upstream kvwatch")
     return text.replace("10.0.0.1:8080", first.removeprefix("http://")).replace("10.0.0.2:8080", second.removeprefix("http://"))
 
 

@@ -1,0 +1,119 @@
+"""Crowds of visitors: `--max-streams`, and the guide's nginx."""
+
+import contextlib
+import re
+import resource
+import socket
+
+import httpx
+import teams
+from manual.pages import example
+from processes import KVWATCH, LIMIT, Nginx, eventually
+from teams import Stream, token
+from test_resume import guide
+from users import bearer
+
+RULES = "--public projects --grant people --jwt-audience kvwatch"
+# A stream that asks for this interval counts as 100 streams.
+HUNDRED = {"progress": 10}
+
+
+class Crowds(teams.SqliteTeams):
+    def instance(self, flags=""):
+        return self.serve(*self.flags(f"{RULES} {flags}"))
+
+    def request(self, url, login=None, **query):
+        return self.enterContext(contextlib.closing(Stream(url, login, **query)))
+
+    def statuses(self, count, url, login=None, **query):
+        return [self.request(url, login, **query).status for _ in range(count)]
+
+    def visitors(self, server):
+        metrics = httpx.get(f"{server.url}/metrics", headers=bearer("operator"), timeout=LIMIT).text
+        return int(re.search(r"(?m)^kvwatch_http_visitor_streams (\d+)$", metrics)[1])
+
+
+class LimitTest(Crowds):
+    def test_visitors_get_half_of_all_streams(self):
+        server = self.instance("--max-streams 4")
+        self.assertEqual(self.statuses(3, server.url), [200, 200, 429])
+        self.assertIn("--max-streams", self.request(server.url).text)
+        self.assertEqual(self.statuses(3, server.url, token(sub=1)), [200, 200, 503])
+
+    def test_flag_raises_the_default_of_visitors(self):
+        for flags, count in [("", 50), ("--max-streams 12000", 60)]:
+            statuses = self.statuses(count + 1, self.instance(flags).url, **HUNDRED)
+            self.assertEqual(statuses, [200] * count + [429], "the hard limit of open files must be at least 12,000")
+
+    def test_open_files_still_leave_half_to_users(self):
+        server = self.instance("--max-streams 12000")
+        resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, (400, 400))
+        self.assertEqual(self.statuses(3, server.url, **HUNDRED), [200, 200, 429])
+        self.assertEqual(self.request(server.url, token(sub=1)).status, 200)
+
+    def test_memory_of_visitors_scales_with_the_flag(self):
+        # Such a window takes about 390 kB, and 100 streams give the visitors 5.4 MB.
+        window = {"rows": '{"table":"projects","last":10000}'}
+        for limit, count in [(100, 13), (200, 27)]:
+            statuses = self.statuses(count + 1, self.instance(f"--max-streams {limit}").url, **window)
+            self.assertEqual(statuses, [200] * count + [429])
+
+    def test_huge_limit_overflows_nothing(self):
+        self.assertEqual(self.request(self.instance(f"--max-streams {2**64 - 1}").url).status, 200)
+
+    def test_only_the_flag_warns_of_few_files(self):
+        for flags, warns in [("--max-streams 1000", True), ("--max-streams 500", False), ("", False)]:
+            server = self.start("prlimit", "--nofile=512:1024", KVWATCH, "serve", *self.flags(f"{RULES} {flags} --listen 0"))
+            self.assertIn("listening", server.line())
+            server.terminate()
+            self.assertEqual("open files" in "".join(server.messages), warns, server.messages)
+
+    def test_metric_counts_only_open_streams_of_visitors(self):
+        server = self.instance()
+        self.request(server.url, token(sub=1))
+        self.assertEqual(self.visitors(server), 0)
+        streams = [self.request(server.url) for _ in range(3)]
+        self.assertEqual(self.visitors(server), 3)
+        for stream in streams:
+            stream.response.close()
+            stream.close()
+        eventually(lambda: self.visitors(server) == 0)
+
+
+class NginxTest(Crowds):
+    def balance(self, first, second):
+        """Starts the guide's nginx, with the soft limit of open files that systemd gives it."""
+        limits = example("docs/browser/deploy.md", "worker_connections")
+        nginx = Nginx(self.directory, guide(first.url, second.url), limits, launcher=["prlimit", "--nofile=1024:"])
+        self.addCleanup(nginx.terminate)
+        return nginx.url()
+
+    def visit(self, url):
+        connection = self.enterContext(socket.create_connection(("127.0.0.1", int(url.rsplit(":", 1)[1])), timeout=LIMIT))
+        connection.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        return self.enterContext(connection.makefile("rb"))
+
+    def test_all_visitors_get_in_and_follow(self):
+        hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+        url = self.balance(self.instance(), self.instance())
+        visitors = []
+        for nth in range(1500):
+            visitors.append(self.visit(url))
+            self.assertIn(b" 200 ", visitors[-1].readline(), f"visitor {nth}")
+            self.assertTrue(any(b"event: hello" in line for line in visitors[-1]))
+        self.commit("INSERT INTO projects VALUES(1, 'launched')")
+        for visitor in visitors:
+            self.assertTrue(any(b"launched" in line for line in visitor))
+
+    def test_full_instance_passes_visitors_on(self):
+        instances = [self.instance("--max-streams 6") for _ in range(2)]
+        url = self.balance(*instances)
+        statuses = [self.request(url, post=nth % 2 == 0).status for nth in range(7)]
+        self.assertEqual(statuses, [200] * 6 + [429])
+        self.assertEqual([self.visitors(instance) for instance in instances], [3, 3])
+
+    def test_one_users_refusal_costs_nobody_an_instance(self):
+        url = self.balance(*[self.instance("--max-user-streams 1") for _ in range(2)])
+        self.assertEqual(self.statuses(4, url, token(sub=1)), [200, 200, 429, 429])
+        self.assertEqual(self.statuses(2, url, token(sub=2)), [200, 200])
