@@ -16,6 +16,7 @@ from users import bearer
 RULES = "--public projects --grant people --jwt-audience kvwatch"
 # A stream that asks for this interval counts as 100 streams.
 HUNDRED = {"progress": 10}
+HARD_LIMIT = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 
 
 class Crowds(teams.SqliteTeams):
@@ -81,22 +82,27 @@ class LimitTest(Crowds):
 
 
 class NginxTest(Crowds):
-    def balance(self, first, second):
+    def start_nginx(self, http):
         """Starts the guide's nginx, with the soft limit of open files that systemd gives it."""
         limits = example("docs/browser/deploy.md", "worker_connections")
-        nginx = Nginx(self.directory, guide(first.url, second.url), limits, launcher=["prlimit", "--nofile=1024:"])
+        # Unlike the system's nginx, this one may be unable to raise its hard limit.
+        limits = re.sub(r"(?<=worker_rlimit_nofile )\d+", lambda files: str(min(int(files[0]), HARD_LIMIT)), limits)
+        nginx = Nginx(self.directory, http, limits, launcher=["prlimit", "--nofile=1024:"])
         self.addCleanup(nginx.terminate)
         return nginx.url()
 
+    def balance(self, first, second):
+        return self.start_nginx(guide(first.url, second.url))
+
     def visit(self, url):
         connection = self.enterContext(socket.create_connection(("127.0.0.1", int(url.rsplit(":", 1)[1])), timeout=LIMIT))
-        connection.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        connection.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: forum.example\r\n\r\n")
         return self.enterContext(connection.makefile("rb"))
 
     def test_all_visitors_get_in_and_follow(self):
-        hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-        url = self.balance(self.instance(), self.instance())
+        resource.setrlimit(resource.RLIMIT_NOFILE, (HARD_LIMIT, HARD_LIMIT))
+        default_site = "server { listen 80; return 404; }"
+        url = self.start_nginx(default_site + guide(self.instance().url, self.instance().url))
         visitors = []
         for nth in range(1500):
             visitors.append(self.visit(url))
@@ -117,3 +123,17 @@ class NginxTest(Crowds):
         url = self.balance(*[self.instance("--max-user-streams 1") for _ in range(2)])
         self.assertEqual(self.statuses(4, url, token(sub=1)), [200, 200, 429, 429])
         self.assertEqual(self.statuses(2, url, token(sub=2)), [200, 200])
+
+    def test_nginx_holds_all_streams_of_its_instances(self):
+        streams = int(re.search(r"--max-streams (\d+)", example("docs/browser/deploy.md", "--max-streams"))[1])
+        instances = example("docs/browser/deploy.md", "upstream kvwatch").count("max_fails=0")
+        files, connections = map(int, re.findall(r"(?m)^ *worker_\w+ (\d+);", example("docs/browser/deploy.md", "worker_connections")))
+        self.assertTrue(2 * instances * streams < connections < files, "visitors could take the users' connections")
+
+    def test_silent_host_is_skipped(self):
+        # Linux ignores new connections to a listener whose queue is full.
+        silent = self.enterContext(socket.create_server(("127.0.0.1", 0), backlog=0))
+        self.enterContext(socket.create_connection(silent.getsockname()))
+        # Without affinity, one of two requests tries that host first.
+        url = self.start_nginx(guide(f"127.0.0.1:{silent.getsockname()[1]}", self.instance().url).replace("hash ", "# "))
+        self.assertEqual(self.statuses(2, url), [200, 200])

@@ -207,6 +207,10 @@ class PublicPageTest(ForumTest):
         calls = "return Promise.all(Array.from({ length: 110 }, async () => (await authClient.token()).error.status))"
         self.assertEqual(set(run(calls)), {401})
 
+    def test_session_checks_have_no_rate_limit(self):
+        calls = "return Promise.all(Array.from({ length: 110 }, async () => (await authClient.getSession()).error?.status ?? 200))"
+        self.assertEqual(set(run(calls)), {200})
+
     def test_a_visitor_scrolls_during_a_login_outage(self):
         self.expect(PUBLIC, 100)
         self.app.kill()
