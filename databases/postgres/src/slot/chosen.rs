@@ -126,8 +126,6 @@ impl ChosenColumn {
             return by_former_name(access, names, position, has_rival, pair.is_some());
         }
         // Rule 4. Leaving out a namesake that is the chosen column would lose a value, so only certainty counts against it.
-        // After `RENAME ssn TO old_ssn` and `ADD ssn`, that takes an unaltered column between the two. Without one, the old
-        // value passes, as the manual warns.
         if let Some(position) = namesake {
             // The original was renamed or dropped while the consumer ran, so the consumer follows the name.
             let original_lost_name = original.is_none_or(|column| column.name != self.name);
@@ -204,7 +202,8 @@ fn by_former_name(
     }
 }
 
-/// Whether a namesake certainly is another column, whose value may be a secret.
+/// Whether a namesake certainly is another column, whose value may be a secret. After `RENAME ssn TO old_ssn` and `ADD ssn`, that
+/// takes an unaltered column between the two. Without one, the old value passes, as the manual warns.
 fn is_foreign(identity: &Identity<'_>, names: &[&str], chosen: &[ChosenColumn]) -> bool {
     let Identity::Certain(other) = identity else {
         return false;
