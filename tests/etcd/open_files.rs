@@ -94,6 +94,15 @@ async fn server_raises_its_soft_limit() {
 }
 
 #[tokio::test]
+async fn metric_has_the_current_soft_limit() {
+    let server = ServerProcess::start(SERVER, &[]);
+    limit(&server, "512:1024");
+    let exchange = Exchange::send(server.address(), "GET /metrics", &[], "").await;
+    let (_, metrics) = exchange.response().await;
+    assert!(metrics.contains("\nprocess_max_fds 512\n"), "{metrics}");
+}
+
+#[tokio::test]
 async fn full_server_delivers_defragments_and_answers_probes() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use kvwatch_http::admission::open_files;
 use prometheus::{Counter, Gauge, Result};
 
 use super::scrape::Scrape;
@@ -31,10 +32,8 @@ pub(super) fn write(scrape: &mut Scrape) -> Result<()> {
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
         let help = "Number of open file descriptors.";
         scrape.gauge("process_open_fds", help, open.count() as u64)?;
-    }
-    if let Some(most) = most_descriptors() {
         let help = "Maximum number of open file descriptors.";
-        scrape.gauge("process_max_fds", help, most)?;
+        scrape.gauge("process_max_fds", help, open_files::limit())?;
     }
     Ok(())
 }
@@ -59,12 +58,4 @@ fn times() -> Option<(f64, f64)> {
         .find_map(|line| line.strip_prefix("btime "))?;
     let boot: f64 = boot.parse().ok()?;
     Some(((field(11)? + field(12)?) / TICKS, boot + field(19)? / TICKS))
-}
-
-fn most_descriptors() -> Option<u64> {
-    let limits = fs::read_to_string("/proc/self/limits").ok()?;
-    let line = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"))?;
-    line.split_whitespace().next()?.parse().ok()
 }
