@@ -1,14 +1,18 @@
 """Crowds of visitors: `--max-streams`, and the guide's nginx."""
 
 import contextlib
+import json
 import re
 import resource
+import signal
 import socket
 
 import httpx
 import teams
+from link import Link
 from manual.pages import example
-from processes import KVWATCH, LIMIT, Nginx, eventually
+from maps import Maps
+from processes import KVWATCH, LIMIT, Nginx, Process, eventually, free_port
 from teams import Stream, token
 from test_resume import guide
 from users import bearer
@@ -20,8 +24,8 @@ HARD_LIMIT = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 
 
 class Crowds(teams.SqliteTeams):
-    def instance(self, flags=""):
-        return self.serve(*self.flags(f"{RULES} {flags}"))
+    def instance(self, flags="", **options):
+        return self.serve(*self.flags(f"{RULES} {flags}"), **options)
 
     def request(self, url, login=None, **query):
         return self.enterContext(contextlib.closing(Stream(url, login, **query)))
@@ -81,7 +85,7 @@ class LimitTest(Crowds):
         eventually(lambda: self.visitors(server) == 0)
 
 
-class NginxTest(Crowds):
+class BehindNginx(Crowds):
     def start_nginx(self, http):
         """Starts the guide's nginx, with the soft limit of open files that systemd gives it."""
         limits = example("docs/browser/deploy.md", "worker_connections")
@@ -94,9 +98,20 @@ class NginxTest(Crowds):
     def balance(self, first, second):
         return self.start_nginx(guide(first.url, second.url))
 
+    def is_ready(self, instance):
+        return httpx.get(f"{instance.url}/readyz", timeout=LIMIT).is_success
+
+    def assert_equal_sql(self, tabs):
+        rows = self.database.execute("SELECT id, tag FROM projects").fetchall()
+        expected = {f"projects/{id}": {"id": id, "tag": tag} for id, tag in rows}
+        for tab in tabs:
+            eventually(lambda tab=tab: {key: json.loads(row) for key, row in tab.call("rows").items()} == expected, tab.report)
+
+
+class NginxTest(BehindNginx):
     def visit(self, url):
         connection = self.enterContext(socket.create_connection(("127.0.0.1", int(url.rsplit(":", 1)[1])), timeout=LIMIT))
-        connection.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: forum.example\r\n\r\n")
+        connection.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: live.forum.example\r\n\r\n")
         return self.enterContext(connection.makefile("rb"))
 
     def test_all_visitors_get_in_and_follow(self):
@@ -137,3 +152,61 @@ class NginxTest(Crowds):
         # Without affinity, one of two requests tries that host first.
         url = self.start_nginx(guide(f"127.0.0.1:{silent.getsockname()[1]}", self.instance().url).replace("hash ", "# "))
         self.assertEqual(self.statuses(2, url), [200, 200])
+
+
+class RestartTest(BehindNginx):
+    def assert_crowd_survives(self, stop):
+        """Restarts both instances in turn. By the guide's rule, either one has just enough capacity for the crowd."""
+        crowd, ports = 50, [free_port(), free_port()]
+        flags = f"--max-streams {2 * crowd}"
+        instances = [self.instance(flags, port=port) for port in ports]
+        url = self.balance(*instances)
+        self.commit(*[f"INSERT INTO projects VALUES({id}, 'planned')" for id in range(20)])
+        maps = self.enterContext(Maps(self.directory))
+        tabs = [maps.open(url, None) for _ in range(crowd)]
+        # All maps have one address, so nginx sends them to one instance. Each restart must move them.
+        for nth in sorted(range(2), key=lambda nth: -self.visitors(instances[nth])):
+            self.assertGreater(self.visitors(instances[nth]), 0)
+            stop(instances[nth])
+            self.commit(
+                f"UPDATE projects SET tag = 'launched' WHERE id = {nth}",
+                f"DELETE FROM projects WHERE id = {10 + nth}",
+                f"INSERT INTO projects VALUES({20 + nth}, 'new')",
+            )
+            self.assert_equal_sql(tabs)
+            instances[nth] = self.instance(flags, port=ports[nth])
+            eventually(lambda nth=nth: self.is_ready(instances[nth]))
+
+    def test_crowd_survives_a_deployment(self):
+        self.assert_crowd_survives(Process.terminate)
+
+    def test_crowd_survives_crashes(self):
+        self.assert_crowd_survives(Process.kill)
+
+    def test_crowd_survives_frozen_instances_with_a_supervisor(self):
+        def freeze(instance):
+            self.assertTrue(httpx.get(f"{instance.url}/livez", timeout=LIMIT).is_success)
+            instance.process.send_signal(signal.SIGSTOP)
+            self.assertRaises(httpx.TimeoutException, httpx.get, f"{instance.url}/livez", timeout=1)
+            instance.kill()
+
+        self.assert_crowd_survives(freeze)
+
+
+class LostDatabaseTest(BehindNginx, teams.PostgresTeams):
+    def test_maps_leave_a_stopped_stale_instance(self):
+        self.commit("INSERT INTO projects VALUES(1, 'planned'), (2, 'planned')")
+        links = {}
+        for _ in range(2):
+            link = Link(f"127.0.0.1:{self.cluster.port}")
+            self.addCleanup(link.stop)
+            flags = self.flags(f"{RULES} --stale-after 2s")[1:]
+            links[self.serve(f"postgres://postgres@{link.address}/postgres", *flags)] = link
+        tab = self.enterContext(Maps(self.directory)).open(self.balance(*links), None)
+        spare, chosen = sorted(links, key=self.visitors)
+        links[chosen].cut()
+        self.commit("UPDATE projects SET tag = 'launched' WHERE id = 1", "DELETE FROM projects WHERE id = 2")
+        eventually(lambda: self.is_ready(spare) and not self.is_ready(chosen))
+        self.assertEqual(tab.report()["size"], 2)
+        chosen.terminate()
+        self.assert_equal_sql([tab])
