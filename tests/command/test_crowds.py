@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import re
 import resource
 import signal
@@ -111,7 +112,7 @@ class BehindNginx(Crowds):
 class NginxTest(BehindNginx):
     def visit(self, url):
         connection = self.enterContext(socket.create_connection(("127.0.0.1", int(url.rsplit(":", 1)[1])), timeout=LIMIT))
-        connection.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: live.forum.example\r\n\r\n")
+        connection.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: forum.example\r\n\r\n")
         return self.enterContext(connection.makefile("rb"))
 
     def test_all_visitors_get_in_and_follow(self):
@@ -126,6 +127,13 @@ class NginxTest(BehindNginx):
         self.commit("INSERT INTO projects VALUES(1, 'launched')")
         for visitor in visitors:
             self.assertTrue(any(b"launched" in line for line in visitor))
+
+    def test_site_shares_its_host(self):
+        site = r"location / { return 200 forum; } location ~ \.js$ { return 404; }"
+        url = self.start_nginx(guide(self.instance().url, self.instance().url).replace("listen 80;", f"listen 80; {site}"))
+        self.assertEqual(httpx.get(url, timeout=LIMIT).text, "forum")
+        self.assertIn("LiveMap", httpx.get(f"{url}/v1/kvwatch.js", timeout=LIMIT).text)
+        self.assertEqual(self.request(url, post=True).status, 200)
 
     def test_full_instance_passes_visitors_on(self):
         instances = [self.instance("--max-streams 6") for _ in range(2)]
@@ -183,14 +191,19 @@ class RestartTest(BehindNginx):
     def test_crowd_survives_crashes(self):
         self.assert_crowd_survives(Process.kill)
 
-    def test_crowd_survives_frozen_instances_with_a_supervisor(self):
-        def freeze(instance):
-            self.assertTrue(httpx.get(f"{instance.url}/livez", timeout=LIMIT).is_success)
-            instance.process.send_signal(signal.SIGSTOP)
-            self.assertRaises(httpx.TimeoutException, httpx.get, f"{instance.url}/livez", timeout=1)
-            instance.kill()
-
-        self.assert_crowd_survives(freeze)
+    def test_maps_leave_a_killed_frozen_instance(self):
+        instances = [self.instance(), self.instance()]
+        tab = self.enterContext(Maps(self.directory)).open(self.balance(*instances), None)
+        spare, chosen = sorted(instances, key=self.visitors)
+        chosen.process.send_signal(signal.SIGSTOP)
+        os.waitpid(chosen.process.pid, os.WUNTRACED)
+        self.commit("INSERT INTO projects VALUES(1, 'launched')")
+        # The map's next request reaches the frozen instance too.
+        tab.call("startSync", "projects/1")
+        self.assertRaises(httpx.TimeoutException, httpx.get, f"{chosen.url}/livez", timeout=1)
+        self.assertEqual((tab.report()["size"], self.visitors(spare)), (0, 0))
+        chosen.kill()
+        self.assertIn("launched", tab.call("finishSyncs")[0])
 
 
 class LostDatabaseTest(BehindNginx, teams.PostgresTeams):
@@ -207,6 +220,7 @@ class LostDatabaseTest(BehindNginx, teams.PostgresTeams):
         links[chosen].cut()
         self.commit("UPDATE projects SET tag = 'launched' WHERE id = 1", "DELETE FROM projects WHERE id = 2")
         eventually(lambda: self.is_ready(spare) and not self.is_ready(chosen))
-        self.assertEqual(tab.report()["size"], 2)
+        eventually(lambda: tab.report()["status"] == "stale", tab.report)
+        self.assertEqual((tab.report()["size"], self.visitors(chosen)), (2, 1))
         chosen.terminate()
         self.assert_equal_sql([tab])
