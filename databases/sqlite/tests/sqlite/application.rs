@@ -91,7 +91,10 @@ fn repairs_wait_for_open_transactions() {
         // The delay passes, and the lag of the repair does not come.
         let early = watcher.recv_timeout(Duration::from_millis(700));
         assert_eq!(early, Err(RecvTimeoutError::Timeout));
-        writer.execute_batch(&format!("{UPDATE}; COMMIT")).unwrap();
+        // Each check for readers holds the write lock briefly, and SQLite does not wait within a read transaction.
+        // After a repair, this write could never succeed.
+        eventually("the lock is free", || writer.execute(UPDATE, []).is_ok());
+        writer.execute_batch("COMMIT").unwrap();
         assert_lag(&mut watcher);
     }
 }
