@@ -221,6 +221,6 @@ class LostDatabaseTest(BehindNginx, teams.PostgresTeams):
         self.commit("UPDATE projects SET tag = 'launched' WHERE id = 1", "DELETE FROM projects WHERE id = 2")
         eventually(lambda: self.is_ready(spare) and not self.is_ready(chosen))
         eventually(lambda: tab.report()["status"] == "stale", tab.report)
-        self.assertEqual((tab.report()["size"], self.visitors(chosen)), (2, 1))
+        self.assertEqual((tab.report()["size"], self.visitors(spare)), (2, 0))
         chosen.terminate()
         self.assert_equal_sql([tab])

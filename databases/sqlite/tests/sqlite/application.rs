@@ -92,7 +92,7 @@ fn repairs_wait_for_open_transactions() {
         let early = watcher.recv_timeout(Duration::from_millis(700));
         assert_eq!(early, Err(RecvTimeoutError::Timeout));
         // Each check for readers holds the write lock briefly, and SQLite does not wait within a read transaction.
-        // After a repair, this write could never succeed.
+        // With a WAL, this write could never succeed after a repair.
         eventually("the lock is free", || writer.execute(UPDATE, []).is_ok());
         writer.execute_batch("COMMIT").unwrap();
         assert_lag(&mut watcher);
