@@ -20,6 +20,8 @@ mod users;
 mod release_118482cb;
 #[path = "../162b1c42/command/main.rs"]
 mod release_162b1c42;
+#[path = "../49348804/command/main.rs"]
+mod release_49348804;
 #[path = "../5e8d4c98/command/main.rs"]
 mod release_5e8d4c98;
 #[path = "../6944def/command/main.rs"]

@@ -42,3 +42,8 @@ mod release_162b1c42;
 #[path = "../9cf17826/api.rs"]
 #[rustfmt::skip]
 mod release_9cf17826;
+
+#[allow(warnings, clippy::all, clippy::pedantic, clippy::restriction)]
+#[path = "../49348804/api.rs"]
+#[rustfmt::skip]
+mod release_49348804;

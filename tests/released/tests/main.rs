@@ -68,6 +68,11 @@ const NINTH: Release = Release {
     binary: env!("CARGO_BIN_EXE_released-9cf17826"),
 };
 
+const TENTH: Release = Release {
+    directory: "49348804",
+    binary: env!("CARGO_BIN_EXE_released-49348804"),
+};
+
 /// The frozen programs and data of a release.
 struct Release {
     directory: &'static str,

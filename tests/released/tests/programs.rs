@@ -1,7 +1,7 @@
 //! Programs that end by themselves. What they print is in the folder `output`.
 
 use crate::cluster::Cluster;
-use crate::{EIGHTH, FIFTH, FIRST, FOURTH, NINTH, Release, SECOND, SEVENTH, SIXTH, THIRD};
+use crate::{EIGHTH, FIFTH, FIRST, FOURTH, NINTH, Release, SECOND, SEVENTH, SIXTH, TENTH, THIRD};
 
 /// Compares what a program prints with what it printed at its release. There, `*` at the end of a line
 /// stands for a message to people, which may change.
@@ -67,6 +67,10 @@ prints_the_same! {
 
 prints_the_same! {
     NINTH: rollbacks cluster_node incomplete_rows unix_url
+}
+
+prints_the_same! {
+    TENTH: unpublished
 }
 
 #[test]
