@@ -28,6 +28,13 @@ fn adjacent_lines_with_the_same_tx_are_one_transaction() {
 }
 
 #[test]
+fn reads_a_file_from_notepad() {
+    let saved = format!("\u{feff}{}", THREE.replace('\n', "\r\n"));
+    let changes = |text| Vec::from_iter(read(text, None).unwrap().into_iter().map(|tx| tx.changes));
+    assert_eq!(changes(&saved), changes(THREE));
+}
+
+#[test]
 fn later_run_continues_after_the_last_transaction() {
     assert_eq!(read(THREE, Some("tx 1")).unwrap().len(), 1);
     assert_eq!(read(THREE, Some("tx 5")).unwrap().len(), 0);

@@ -55,10 +55,12 @@ pub fn read_lines(path: &Path, after: Option<&str>) -> Result<Vec<Transaction>, 
             message,
         };
         let line = line.map_err(|error| wrong(format!("{error}; {EXPECTED}")))?;
+        // Notepad starts a file with a byte order mark.
+        let line = line.trim_start_matches('\u{feff}');
         if line.trim().is_empty() {
             continue;
         }
-        let (tx, change) = parse(&line).map_err(|error| wrong(format!("{error}; {EXPECTED}")))?;
+        let (tx, change) = parse(line).map_err(|error| wrong(format!("{error}; {EXPECTED}")))?;
         if let Some(last) = last.filter(|last| tx < *last) {
             let message = format!("tx {tx} after tx {last}: the numbers must not decrease");
             return Err(wrong(message));
