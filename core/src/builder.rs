@@ -84,6 +84,10 @@ impl Builder {
 
     /// Sets the maximum size of the history in bytes: keys, values, previous values and 32 bytes per
     /// event. Default: 32 MiB.
+    ///
+    /// Like all byte limits, it counts lengths, and not allocations. A key or value above 512 bytes is shared, so it keeps its
+    /// whole buffer in memory. If it is a slice of a larger message, or has much spare capacity, publish
+    /// [`change.detached()`](crate::Change::detached).
     pub fn history_bytes(mut self, bytes: usize) -> Self {
         self.config.history_bytes = bytes;
         self

@@ -159,8 +159,8 @@ impl Change {
     /// Copies the key and the values into their own buffers.
     ///
     /// A slice of a [`Bytes`] keeps the whole buffer alive, such as a network message or a file page,
-    /// but the engine counts only the slice toward its limits. Detach such changes before you publish
-    /// them or return them from a [`Replay`](crate::Replay) source.
+    /// and a vector keeps its spare capacity. The engine counts only lengths toward its limits. Detach such
+    /// changes before you publish them or return them from a [`Replay`](crate::Replay) source.
     ///
     /// ```
     /// # use kvwatch_core::Change;

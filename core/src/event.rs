@@ -22,7 +22,7 @@ use crate::log::segment::Run;
 ///
 /// An event is a 16-byte handle, and cloning it increments one reference count. It shares an allocation
 /// with up to 255 neighbouring events, or with a whole larger transaction, and keeps that allocation
-/// alive. The allocation is at most 16 KiB or a quarter of the watcher's byte capacity, whichever is
+/// alive. The allocation is at most 16 KiB or a third of the watcher's byte capacity, whichever is
 /// larger. This limit does not apply if the watcher matched more than an eighth of the allocation's
 /// events or bytes.
 ///

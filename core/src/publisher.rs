@@ -59,10 +59,10 @@ pub use permit::{Permit, ReserveError};
 /// # Backpressure
 ///
 /// Slow watchers never delay a publish. If the dispatcher falls behind, the bounded ingress fills up and
-/// the methods above wait for capacity. To avoid or limit that wait, call
-/// [`try_reserve`](Self::try_reserve) or [`reserve_timeout`](Self::reserve_timeout) first and publish
-/// through the [`Permit`]. The [lossy](Self::publish_lossy) variants drop the changes instead, and report
-/// a lag to every watcher.
+/// the methods above wait for capacity. To avoid or limit that wait, call [`try_publish`](Self::try_publish) or
+/// [`publish_timeout`](Self::publish_timeout). For a transaction, call [`try_reserve`](Self::try_reserve) or
+/// [`reserve_timeout`](Self::reserve_timeout) first and publish through the [`Permit`]. The
+/// [lossy](Self::publish_lossy) variants drop the changes instead, and report a lag to every watcher.
 ///
 /// # Shutdown
 ///

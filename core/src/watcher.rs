@@ -82,7 +82,8 @@ impl Watcher {
         Self { receiver }
     }
 
-    /// Waits for the next event.
+    /// Blocks the thread until the next event arrives. In a task, call [`recv_async`](Self::recv_async) instead:
+    /// blocking there can hang the runtime.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, RecvError};
@@ -135,9 +136,11 @@ impl Watcher {
         Ok(self.receiver.pop())
     }
 
-    /// Waits up to `timeout` for the next event. A queued event is returned even if the timeout has
-    /// expired. The timeout also limits dispatching and catching up, so use [`try_recv`](Self::try_recv) to learn
-    /// whether any event is due.
+    /// Blocks the thread for up to `timeout`, until the next event arrives. In a task, wrap
+    /// [`recv_async`](Self::recv_async) in your runtime's timeout instead.
+    ///
+    /// A queued event is returned even if the timeout has expired. The timeout also limits dispatching and catching up, so use
+    /// [`try_recv`](Self::try_recv) to learn whether any event is due.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, RecvTimeoutError};
@@ -157,8 +160,10 @@ impl Watcher {
         Ok(self.receiver.pop())
     }
 
-    /// Waits for the next event until `deadline`. Returns an available event even after the deadline,
-    /// so a loop must check the time itself.
+    /// Blocks the thread until the next event arrives, or until `deadline`. In a task, wrap
+    /// [`recv_async`](Self::recv_async) in your runtime's timeout instead.
+    ///
+    /// Returns an available event even after the deadline, so a loop must check the time itself.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
@@ -186,9 +191,10 @@ impl Watcher {
 
 /// # Receiving batches
 impl Watcher {
-    /// Waits for events, and takes all available ones as a batch of whole transactions. The events are
-    /// borrowed, so there is no per-event cost. They all count as delivered, whether you read them or
-    /// not.
+    /// Blocks the thread until events arrive, and takes all available ones as a batch of whole transactions. In a task, call
+    /// [`recv_batch_async`](Self::recv_batch_async) instead.
+    ///
+    /// The events are borrowed, so there is no per-event cost. They all count as delivered, whether you read them or not.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change, Selector};
@@ -248,7 +254,8 @@ impl Watcher {
         handle.engine.scheduler.advance_drain(&handle.queue)
     }
 
-    /// Like [`recv_batch`](Self::recv_batch), but waits at most `timeout`.
+    /// Like [`recv_batch`](Self::recv_batch), but blocks the thread for at most `timeout`. In a task, wrap
+    /// [`recv_batch_async`](Self::recv_batch_async) in your runtime's timeout instead.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, RecvTimeoutError};
@@ -347,9 +354,11 @@ impl Watcher {
 
 /// # Iterating
 impl Watcher {
-    /// Returns a blocking iterator over the events. A lag is an `Err` item in place of the missed
-    /// events, and an abnormal end is a final `Err` item. After a shutdown or a close, the iterator
-    /// simply ends.
+    /// Returns an iterator that blocks the thread until each event arrives. In a task, use the watcher as a `Stream`, or call
+    /// [`recv_async`](Self::recv_async).
+    ///
+    /// A lag is an `Err` item in place of the missed events, and an abnormal end is a final `Err` item. After a shutdown or a
+    /// close, the iterator simply ends.
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};

@@ -48,28 +48,6 @@ impl Publisher {
         self.sender.engine().scheduler.close(EndReason::SourceReset);
     }
 
-    /// Like [`publish`](Self::publish) but never waits for capacity.
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// match publisher.try_publish(Change::put("a", "1")) {
-    ///     Ok(revision) => println!("published at revision {revision}"),
-    ///     Err(error) if matches!(error.kind(), PublishErrorKind::Full { .. }) => {
-    ///         println!("try again later: {:?}", error.into_input());
-    ///     }
-    ///     Err(error) => return Err(error.into()),
-    /// }
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// Also [`Full`](crate::PublishErrorKind::Full).
-    #[doc(hidden)]
-    pub fn try_publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
-        self.sender.publish_one(change, WaitPolicy::Try)
-    }
-
     /// [`close`](Self::close), for a publisher that is no longer needed.
     ///
     /// # Errors
@@ -77,32 +55,6 @@ impl Publisher {
     #[doc(hidden)]
     pub fn shutdown(mut self, timeout: Duration) -> Result<(), WaitError> {
         self.close(timeout)
-    }
-
-    /// Like [`publish`](Self::publish) but waits at most `timeout`.
-    ///
-    /// ```
-    /// # use kvwatch_core::{Builder, Change};
-    /// # use std::time::Duration;
-    /// # let (mut publisher, hub) = Builder::new().spawn()?;
-    /// let published = publisher.publish_timeout(Change::put("a", "1"), Duration::from_secs(1));
-    /// if let Err(refused) = published {
-    ///     println!("{refused}: {:?} is not published", refused.input());
-    /// }
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    /// The errors of [`publish`](Self::publish), and [`Full`](crate::PublishErrorKind::Full) when the
-    /// timeout expires. `OnDispatcher` is returned immediately.
-    #[doc(hidden)]
-    pub fn publish_timeout(
-        &mut self,
-        change: Change,
-        timeout: Duration,
-    ) -> Result<Revision, PublishError<Change>> {
-        self.sender
-            .publish_one(change, WaitPolicy::timeout(timeout))
     }
 
     /// Like [`resync`](Self::resync) but never waits for capacity.

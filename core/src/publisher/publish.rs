@@ -1,6 +1,7 @@
 //! Publishing changes and transactions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Publisher;
 use crate::change::{Change, Revision};
@@ -31,6 +32,55 @@ impl Publisher {
     #[doc(alias = "send")]
     pub fn publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
         self.sender.publish_one(change, WaitPolicy::Block)
+    }
+
+    /// Like [`publish`](Self::publish) but never waits for capacity. For a transaction, call
+    /// [`try_reserve`](Self::try_reserve).
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change, PublishErrorKind};
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// match publisher.try_publish(Change::put("a", "1")) {
+    ///     Ok(revision) => println!("published at revision {revision}"),
+    ///     Err(error) if matches!(error.kind(), PublishErrorKind::Full { .. }) => {
+    ///         println!("try again later: {:?}", error.into_input());
+    ///     }
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Full`](crate::PublishErrorKind::Full) if the ingress is full, and [`Closed`](crate::PublishErrorKind::Closed) and
+    /// [`Revision`](crate::PublishErrorKind::Revision) as for [`publish`](Self::publish). The error returns the change.
+    pub fn try_publish(&mut self, change: Change) -> Result<Revision, PublishError<Change>> {
+        self.sender.publish_one(change, WaitPolicy::Try)
+    }
+
+    /// Like [`publish`](Self::publish) but waits at most `timeout` for capacity. For a transaction, call
+    /// [`reserve_timeout`](Self::reserve_timeout).
+    ///
+    /// ```
+    /// # use kvwatch_core::{Builder, Change};
+    /// # use std::time::Duration;
+    /// # let (mut publisher, hub) = Builder::new().spawn()?;
+    /// let published = publisher.publish_timeout(Change::put("a", "1"), Duration::from_secs(1));
+    /// if let Err(refused) = published {
+    ///     println!("{refused}: {:?} is not published", refused.input());
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The errors of [`publish`](Self::publish), and [`Full`](crate::PublishErrorKind::Full) when the
+    /// timeout expires. `OnDispatcher` is returned immediately.
+    pub fn publish_timeout(
+        &mut self,
+        change: Change,
+        timeout: Duration,
+    ) -> Result<Revision, PublishError<Change>> {
+        self.sender
+            .publish_one(change, WaitPolicy::timeout(timeout))
     }
 
     /// Publishes these changes in order as one transaction, under one revision. The engine assigns that

@@ -22,14 +22,19 @@ use crate::sync::unwind::catch_panic;
 /// A task that waits between its publishes rarely yields. The engine recognizes it by the watchers that have run
 /// meanwhile, or, with the feature `tokio`, by its worker. In doubt it yields.
 ///
-/// **A store should [reserve](Self::reserve_async), commit, and then publish through the permit.** A publish takes effect
-/// in the final poll of its future. Dropping the future earlier, as `select!` does, publishes nothing and drops the changes.
-/// If the engine numbers the revisions, no watcher learns of that loss. If the store numbers them, a publish that skips them
-/// reports them as [lost](Self::lost), and a shutdown ends the watchers with [`EndReason::Unpublished`].
+/// **A store should [reserve](Self::reserve_async), commit, and then publish through the permit. If the commit awaits, run
+/// all three in a task that nothing cancels.** A caller that is cancelled during the commit never publishes it, and no watcher
+/// learns of the loss. [In async code](https://github.com/kvwatch/kvwatch/blob/main/docs/library/writers.md#in-async-code)
+/// has the program.
+///
+/// A publish takes effect in the final poll of its future. Dropping the future earlier, as `select!` does, publishes nothing
+/// and drops the changes. If the engine numbers the revisions, no watcher learns of that loss either. If the store numbers them, a
+/// publish that skips them reports them as [lost](Self::lost), and a shutdown ends the watchers with [`EndReason::Unpublished`].
 impl Publisher {
     /// Waits for capacity for one message. Publishing through the [`Permit`] then does not wait.
     ///
-    /// Cancel safe: neither a dropped future nor an unused permit uses capacity.
+    /// Cancel safe: neither a dropped future nor an unused permit uses capacity. A dropped permit reports nothing to
+    /// watchers, so a commit that awaits needs [a task that nothing cancels](Self#publishing-from-async-tasks).
     ///
     /// ```
     /// # use kvwatch_core::{Builder, Change};
