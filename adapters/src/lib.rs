@@ -58,6 +58,8 @@
 //! | `tokio` | faster wakes from task to task, also for a plain `Watcher`. `kvwatch::tokio::WatchStream` uses tokio's cooperative budget, and has timeouts on its clock | whenever you use tokio. Take the adapter if one task selects from many busy watchers |
 //! | `async-std` | `kvwatch::async_std::WatchStream`, with timeouts on the clock of async-std, which is discontinued | if you want those timeouts |
 //!
+//! With the feature `tokio`, a worker that wakes a watcher also spawns an empty task: see [the guarantees](guide::guarantees#empty-tasks-on-tokio).
+//!
 //! Both modules also have `wait_for` with a timeout, a stream of batches, and a publisher whose plain methods are async.
 //! The async-std adapter and the bare [`stream::WatchStream`] never yield to other tasks while they have events. A `Watcher` does.
 //!

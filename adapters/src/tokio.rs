@@ -2,7 +2,8 @@
 //! feature.
 //!
 //! The feature itself speeds up every program that publishes in a task: the engine then wakes other tasks directly,
-//! and not through its own thread.
+//! and not through its own thread. A worker that wakes a task also spawns an empty one, so that other workers can steal the
+//! woken task. Spawn hooks and tokio-console show [those tasks](crate::guide::guarantees#empty-tasks-on-tokio).
 //!
 //! Many tokio programs need nothing from this module. The async methods of [`Watcher`] and
 //! [`Publisher`](crate::Publisher) work on any executor and yield to other tasks, and

@@ -3,6 +3,7 @@
 //! One binary for all of them: it links once, and tests that wait run beside tests that work.
 
 mod accounts;
+mod async_store;
 mod cancellation;
 mod cases;
 mod checker;
@@ -11,6 +12,7 @@ mod corpus;
 mod decoded;
 mod dispatcher_task;
 mod draft;
+mod empty_tasks;
 mod flume;
 mod gaps;
 mod input;
@@ -18,6 +20,7 @@ mod interest;
 mod isolation;
 mod latest;
 mod lineage;
+mod memory_store;
 mod messages;
 mod metrics;
 mod migrating;

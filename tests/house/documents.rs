@@ -1,12 +1,13 @@
 //! The documents: every program is compiled, every link leads somewhere, and most of the public API has
 //! an example.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::{definition, packages, repository, sources};
 
-/// Where documents link to files of the repository from docs.rs, which has no other files.
+/// Where API docs link to files of the repository from docs.rs, which has no other files.
 const URL: &str = "https://github.com/kvwatch/kvwatch/";
 /// In per cent. kvwatch and its engine count together, as they are one API.
 const MIN_EXAMPLES: usize = 60;
@@ -94,18 +95,35 @@ fn fault(link: &str, folder: &Path, text: &str) -> Option<String> {
     (!is_there).then(|| format!("{link}: there is no such heading"))
 }
 
+/// The targets of a document's inline links, such as `[text](target)`.
+fn inline_links(text: &str) -> Vec<String> {
+    let text = Vec::from_iter(prose(text)).join(" ");
+    let links = text.split("](").skip(1);
+    let links = links.filter_map(|rest| rest.split(')').next());
+    links.map(|link| link.trim().to_owned()).collect()
+}
+
+/// The targets of reference links by their labels, from lines such as `[label]: target` in a page or a module's docs.
+fn link_definitions(text: &str) -> BTreeMap<&str, &str> {
+    let lines = prose(text).map(|line| line.trim_start_matches("//! "));
+    let definitions = lines.filter_map(|line| line.strip_prefix('[')?.split_once("]: "));
+    definitions.collect()
+}
+
+/// The targets of all links in a document.
+fn links(text: &str) -> Vec<String> {
+    let mut links = inline_links(text);
+    links.extend(link_definitions(text).into_values().map(str::to_owned));
+    links
+}
+
 #[test]
 fn every_link_within_the_repository_leads_somewhere() {
     let mut faults = Vec::new();
     for (path, text) in documents() {
         let folder = path.parent().unwrap();
-        let lines: Vec<&str> = prose(&text).collect();
-        let lines = lines.join(" ");
-        let links = lines
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next());
-        let found = links.filter_map(|link| fault(link.trim(), folder, &text));
+        let links = links(&text);
+        let found = links.iter().filter_map(|link| fault(link, folder, &text));
         faults.extend(found.map(|fault| format!("{}: {fault}", path.display())));
     }
     for source in packages().flat_map(sources) {
@@ -117,6 +135,40 @@ fn every_link_within_the_repository_leads_somewhere() {
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[test]
+fn library_links_work_in_a_clone() {
+    for (path, text) in files(&repository().join("docs/library"), "md") {
+        let absolute = links(&text).into_iter().find(|link| link.starts_with(URL));
+        assert_eq!(absolute, None, "{}", path.display());
+    }
+}
+
+/// A relative link is dead in the API docs. A page that they include therefore uses references, and its module defines each
+/// label first, which wins.
+#[test]
+fn guide_modules_define_the_labels_of_their_pages() {
+    for (path, page) in files(&repository().join("adapters/src/guide"), "md") {
+        let name = path.display();
+        let is_relative = |link: &String| !link.starts_with('#') && !link.contains("://");
+        let relative = inline_links(&page).into_iter().find(is_relative);
+        assert_eq!(relative, None, "{name} must use a reference");
+
+        let text = Vec::from_iter(prose(&page)).join(" ");
+        let references = text.split("][").skip(1);
+        let used = BTreeSet::from_iter(references.filter_map(|rest| rest.split(']').next()));
+        let defined = BTreeSet::from_iter(link_definitions(&page).into_keys());
+        assert_eq!(used, defined, "{name} must define the labels that it uses");
+
+        // rustdoc does not check headings, so the module must name those of the page.
+        let module = fs::read_to_string(path.with_extension("rs")).unwrap();
+        let [in_page, in_module] = [&page, &module].map(|text| {
+            let definitions = link_definitions(text).into_iter();
+            Vec::from_iter(definitions.map(|(label, link)| (label, link.split('#').nth(1))))
+        });
+        assert_eq!(in_page, in_module, "{name} differs from its module");
+    }
 }
 
 #[test]
@@ -155,11 +207,9 @@ fn every_program_in_a_document_is_compiled() {
 }
 
 /// Hidden methods of `Publisher`, and the wrapper that its async methods replace.
-const SECONDARY_NAMES: [&str; 7] = [
-    "try_publish",
+const SECONDARY_NAMES: [&str; 5] = [
     "publish_batch",
     "publish_many",
-    "publish_timeout",
     "try_resync",
     "resync_timeout",
     "AsyncPublisher",

@@ -2,5 +2,10 @@
 //!
 //! See also [`Watcher`](crate::Watcher), [`Mirror`](crate::Mirror), [`StateWatcher`](crate::mirror::StateWatcher),
 //! [`Subscription`](crate::Subscription), [`Latest`](crate::Latest), [`WorkQueue`](crate::WorkQueue).
+//!
+//! [in-async-code]: crate::guide::writers#in-async-code
+//! [keep-a-copy]: crate::guide::library#keep-a-copy
+//! [replay-example]: https://github.com/kvwatch/kvwatch/blob/main/examples/replay.rs
+//! [typed-example]: https://github.com/kvwatch/kvwatch/blob/main/examples/typed.rs
 // `kvwatch-tests` runs the programs.
 #![cfg_attr(not(doctest), doc = include_str!("choosing.md"))]

@@ -2,5 +2,11 @@
 //!
 //! See also [`Builder`](crate::Builder), [`Publisher`](crate::Publisher), [`Overflow`](crate::Overflow),
 //! [`Filter`](crate::Filter).
+//!
+//! [apply-loop-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#the-apply-loop-of-a-raft-node
+//! [isolation]: crate::guide::guarantees#a-task-blocks-or-a-thread-gets-no-cpu-time
+//! [resume-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#a-watcher-that-catches-up-from-the-history
+//! [setups-benchmark]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/benchmark-tables.md#shared-runtimes-shared-events-and-borrowed-keys
+//! [visible]: crate::guide::guarantees#a-published-event-is-not-visible-yet
 // `kvwatch-tests` runs the programs, which need other crates.
 #![cfg_attr(not(doctest), doc = include_str!("cost.md"))]

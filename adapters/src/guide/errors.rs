@@ -2,4 +2,6 @@
 //!
 //! See also [`RecvError`](crate::RecvError), [`EndReason`](crate::EndReason), [`WatchError`](crate::WatchError),
 //! [`PublishErrorKind`](crate::PublishErrorKind).
+//!
+//! [writers]: crate::guide::writers
 #![doc = include_str!("errors.md")]

@@ -2,5 +2,12 @@
 //!
 //! See also [`Watcher`](crate::Watcher), [`Publisher`](crate::Publisher), [`Builder`](crate::Builder),
 //! [`Lagged`](crate::Lagged), [`Lineage`](crate::Lineage), [`Replay`](crate::Replay).
+//!
+//! [drain]: crate::guide::shutdown#stop-one-consumer-with-select
+//! [freshness]: https://github.com/kvwatch/kvwatch/blob/main/docs/concepts.md#freshness
+//! [in-async-code]: crate::guide::writers#in-async-code
+//! [limits-of-isolation]: https://github.com/kvwatch/kvwatch/blob/main/docs/internals/design.md#limits-of-isolation
+//! [restart]: crate::guide::library#restart
+//! [writers]: crate::guide::writers
 // `kvwatch-tests` runs the program, which needs more of tokio.
 #![cfg_attr(not(doctest), doc = include_str!("guarantees.md"))]

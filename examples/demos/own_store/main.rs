@@ -164,7 +164,7 @@ impl Cache {
         mut save: impl FnMut(&Rows, Bookmark) -> Result<()>,
     ) -> Result<()> {
         loop {
-            // After a read, the rows are ahead of the watcher. Save their position, or older events would set them back.
+            // A read may be newer than the watcher. Save the read's revision, or a restart applies older events over newer rows.
             let mut bookmark = watcher.bookmark();
             bookmark.revision = self.read_at;
             save(&self.rows, bookmark)?;

@@ -30,10 +30,10 @@ impl Watches {
         Ok((Self { publisher, expired }, hub))
     }
 
-    /// Runs `commit`, which applies entries to the store, and publishes them.
+    /// Runs `commit`, which applies entries to the store, and publishes them. Never cancel this call.
     async fn apply(&mut self, commit: impl Future<Output = Result<Chunk>>) -> Result<()> {
         let published = self.publisher.revision();
-        // Reserve first. A shutdown could cancel an await between the commit and its publish.
+        // Reserve first, so that nothing awaits after the commit.
         let permit = self.publisher.reserve_async().await?;
         let mut chunk = commit.await?;
         // Chunks may overlap, and one old index would fail the whole call.
