@@ -56,6 +56,7 @@ fn main() -> Result<()> {
     let driving = thread::spawn(move || driver.run());
 
     let written = store.lock().unwrap().write("app/port", Some("80"))?;
+    // Wait without the store's lock, because the driver needs it to read.
     let limit = Duration::from_secs(60);
     let view = mirror.wait_for(written, limit)?;
     assert_eq!(view.get("app/host").unwrap(), "localhost");
