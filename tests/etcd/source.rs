@@ -7,6 +7,7 @@ mod choices;
 mod compaction;
 mod fragments;
 mod fresh;
+mod grpc_proxy;
 mod history;
 mod lagging;
 mod large;
@@ -14,6 +15,7 @@ mod logins;
 mod quiet;
 mod reads;
 pub(super) mod relay;
+mod stalls;
 mod strangers;
 pub(super) mod versions;
 

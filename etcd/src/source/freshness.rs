@@ -88,6 +88,8 @@ pub(super) struct ProbeStart {
     pub(super) noted: Freshness,
     /// Whether this probe is also a stall check.
     pub(super) is_stall_check: bool,
+    /// The source's cursor at that moment. Later events may pass the probe's revision before its response arrives.
+    pub(super) cursor: Revision,
 }
 
 /// Sends probes on schedule, one at a time.
@@ -116,6 +118,7 @@ impl Prober {
                 at,
                 noted: Freshness::now(),
                 is_stall_check: false,
+                cursor: 0,
             },
             pending: None,
         }
@@ -127,6 +130,7 @@ impl Prober {
     pub(super) async fn next(
         &mut self,
         connection: &Connection,
+        cursor: Revision,
     ) -> (ProbeStart, Result<Revision, Status>) {
         loop {
             if let Some(pending) = &mut self.pending {
@@ -142,7 +146,7 @@ impl Prober {
             if now < due && !self.last.noted.has_clock_jumped() {
                 sleep_until(due.min(now + CLOCK_CHECK_INTERVAL).into()).await;
             } else {
-                self.start_probe(connection.clone(), now);
+                self.start_probe(connection.clone(), now, cursor);
             }
         }
     }
@@ -152,7 +156,7 @@ impl Prober {
         self.pending = None;
     }
 
-    fn start_probe(&mut self, connection: Connection, at: Instant) {
+    fn start_probe(&mut self, connection: Connection, at: Instant, cursor: Revision) {
         let is_stall_check = at - self.last_check >= self.silence;
         if is_stall_check {
             self.last_check = at;
@@ -161,6 +165,7 @@ impl Prober {
             at,
             noted: Freshness::now(),
             is_stall_check,
+            cursor,
         };
         // The timeout is `silence`, so that the source leaves a frozen member as early as a stalled watch.
         let limit = self.silence.max(MIN_TIMEOUT);

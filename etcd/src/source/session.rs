@@ -279,6 +279,11 @@ impl Session {
         publisher: Option<&mut Publisher>,
     ) -> Result<(), StepError> {
         let call = self.machine.call();
+        // Close an ended watch before the next one opens. `etcd grpc-proxy` would join the two, and the new watch would
+        // get nothing (https://github.com/etcd-io/etcd/issues/21813).
+        if call != Call::Receive {
+            self.watch = None;
+        }
         if call == Call::Connect {
             return Ok(self.connect().await?);
         }
@@ -326,7 +331,6 @@ impl Session {
                 Ok(())
             }
             Call::Receive if self.machine.is_live() && self.must_reopen => {
-                self.watch = None;
                 self.machine.reopen();
                 Ok(())
             }
@@ -344,7 +348,6 @@ impl Session {
     /// After a failure, it first waits for a random part of the backoff, so that many sources do not return
     /// together.
     async fn connect(&mut self) -> Result<(), Status> {
-        self.watch = None;
         self.connection = None;
         self.prober.cancel();
         self.unanswered_since = None;
@@ -401,7 +404,7 @@ impl Session {
         let wakeup = tokio::select! {
             biased;
             // Probes come first, so that a watch that never pauses cannot starve them.
-            (probe, revision) = self.prober.next(connection) => Wakeup::Probed(probe, revision),
+            (probe, revision) = self.prober.next(connection, cursor) => Wakeup::Probed(probe, revision),
             response = watch.receive() => Wakeup::Received(response),
             wanted = wanted, if can_ask => {
                 wanted.map_err(StepError::Engine)?;
@@ -477,7 +480,6 @@ impl Session {
             Err(status) if is_too_large(&status) => {
                 // Even a fragment exceeds `message_bytes`, so the machine looks for the values to skip.
                 if mem::replace(&mut self.needs_fragments, true) {
-                    self.watch = None;
                     self.machine.message_too_large();
                     return Ok(());
                 }

@@ -36,6 +36,10 @@ pub(in super::super) enum Answers {
     OtherService,
     /// A member whose watches send two frames per second.
     SlowWatch,
+    /// A member that serves reads, but whose open watches send nothing.
+    StalledWatch,
+    /// A member whose responses to reads take 20 ms on their way back.
+    SlowReads,
 }
 
 /// Ends with the test.
@@ -124,9 +128,13 @@ fn lock(shared: &Mutex<Shared>) -> std::sync::MutexGuard<'_, Shared> {
 fn slow_down(body: Body, shared: Arc<Mutex<Shared>>) -> Body {
     let frames = axum::body::Body::new(body).into_data_stream();
     Body::new(axum::body::Body::from_stream(frames.then(move |frame| {
-        let is_slow = lock(&shared).answers == Answers::SlowWatch;
+        let answers = lock(&shared).answers;
         async move {
-            sleep(Duration::from_millis(500) * u32::from(is_slow)).await;
+            match answers {
+                Answers::SlowWatch => sleep(Duration::from_millis(500)).await,
+                Answers::StalledWatch => std::future::pending().await,
+                _ => {}
+            }
             frame
         }
     })))
@@ -154,7 +162,7 @@ impl Service<http::Request<Body>> for Member {
                 Status::permission_denied("etcdserver: permission denied").into_http()
             }
             (_, "/etcdserverpb.KV/Range") => return KvServer::new(self.clone()).call(request),
-            (Answers::SlowWatch, "/etcdserverpb.Watch/Watch") => {
+            (Answers::SlowWatch | Answers::StalledWatch, "/etcdserverpb.Watch/Watch") => {
                 let passing = self.channel.clone().oneshot(request);
                 let shared = Arc::clone(&self.shared);
                 return Box::pin(async {
@@ -183,9 +191,14 @@ impl Kv for Member {
     ) -> Result<Response<RangeResponse>, Status> {
         lock(&self.shared).ranges.push(request.get_ref().clone());
         let kv = KvClient::new(self.channel.clone());
-        kv.max_decoding_message_size(usize::MAX)
+        let response = kv
+            .max_decoding_message_size(usize::MAX)
             .range(request)
-            .await
+            .await;
+        if lock(&self.shared).answers == Answers::SlowReads {
+            sleep(Duration::from_millis(20)).await;
+        }
+        response
     }
 
     async fn put(&self, _: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

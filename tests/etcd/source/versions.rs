@@ -1,6 +1,5 @@
 //! Members that do not tell their version, or not what they can do.
 
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use kvwatch_etcd::source::SyncError;
@@ -8,6 +7,7 @@ use kvwatch_tests::etcd::{Client, Cluster, Etcdctl, ServerProcess, patient_sourc
 use kvwatch_tests::{HANG, eventually};
 use tokio::time::timeout;
 
+use super::grpc_proxy::GrpcProxy;
 use super::relay::{Answers, Relay};
 
 /// Adds root, and a user who may only read these keys, and switches authentication on.
@@ -49,37 +49,13 @@ async fn connects_as_a_user_who_may_only_read() {
     }
 }
 
-/// etcd's own proxy.
-struct GrpcProxy(Child);
-
-impl GrpcProxy {
-    fn start(server: &str, listen: &str) -> Self {
-        let mut etcd = Command::new("etcd");
-        etcd.args(["grpc-proxy", "start", "--endpoints", server])
-            .args(["--listen-addr", listen]);
-        let quiet = etcd.stdout(Stdio::null()).stderr(Stdio::null());
-        Self(quiet.spawn().expect("etcd is installed"))
-    }
-}
-
-impl Drop for GrpcProxy {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
-
 /// It tells the version of the server behind it, and drops requests for progress.
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_ends_behind_etcds_own_proxy() {
     let server = ServerProcess::start(env!("CARGO_BIN_EXE_server"), &[]);
     let client = Client::connect(server.address()).await;
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let listen = free.local_addr().unwrap().to_string();
-    drop(free);
-    let _proxy = GrpcProxy::start(server.address(), &listen);
-    let _it_serves = Client::connect(&listen).await;
-    let source = || patient_source([format!("http://{listen}")]).prefix("quiet/");
+    let proxy = GrpcProxy::start(server.address()).await;
+    let source = || patient_source([proxy.url()]).prefix("quiet/");
     let (_hub, without, driver) = source()
         .silence(Duration::from_secs(1))
         .connect()

@@ -220,6 +220,16 @@ impl Cluster {
         backup
     }
 
+    /// Deletes the data of a member, and starts it again. The cluster's id stays.
+    ///
+    /// # Panics
+    /// If etcd is not installed.
+    pub fn wipe(&mut self, number: usize) {
+        self.kill(number);
+        std::fs::remove_dir_all(self.data(number)).expect("it is ours");
+        self.restart(number);
+    }
+
     /// Replaces the data of the only member by a backup, and starts it. The cluster's id stays.
     ///
     /// # Panics

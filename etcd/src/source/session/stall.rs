@@ -9,7 +9,8 @@
 //! - The *target* is the revision that the watch must reach. It stays fixed across checks, so that a busy watch does
 //!   not chase a moving revision.
 //! - A *survey* lists the range at the target through a second connection, to the next member. It returns the number
-//!   of keys, which reveals a missed delete, and their newest revision, which reveals a missed put.
+//!   of keys, which reveals a missed delete, and their newest revision, which reveals a missed put. Only another member
+//!   exposes a member that has diverged. If the next member fails, the source's own connection serves the survey.
 //!
 //! For example, the cursor is 40 and the watch sends nothing:
 //!
@@ -59,6 +60,11 @@ impl Session {
                 return self.handle_response(unread).await;
             }
         };
+        // A linearizable read is never behind an earlier event. A proxy must have kept the watch open while etcd was
+        // restored or wiped. The next connection compares the histories, and decides on the reset.
+        if revision < probe.cursor {
+            return Err(Status::unavailable("etcd's revision has gone back"));
+        }
         self.proofs.probes.push(revision, probe.noted);
         // Find out while the watch is healthy whether the member answers progress requests. Later, a stalled member
         // would look like `etcd grpc-proxy`, which drops them.
@@ -93,11 +99,19 @@ impl Session {
                 self.request_progress().await;
                 return Ok(());
             }
-            let began = Instant::now();
-            let other = self.members.connect_to_other(&self.options, &self.range);
-            let surveying = async { other.await?.survey(target.revision).await };
-            let Some(watch) = &mut self.watch else {
+            let (Some(watch), Some(own)) = (&mut self.watch, &self.connection) else {
                 return Ok(());
+            };
+            let mut began = Instant::now();
+            let other = self.members.connect_to_other(&self.options, &self.range);
+            let on_other = async { other.await?.survey(target.revision).await };
+            let surveying = async {
+                if let Ok(survey) = on_other.await {
+                    return Ok(survey);
+                }
+                // The next member is dead or frozen. Its timeout must not lengthen the pause.
+                began = Instant::now();
+                own.survey(target.revision).await
             };
             let survey = tokio::select! {
                 biased;
@@ -106,8 +120,8 @@ impl Session {
                 survey = surveying => survey,
             };
             self.next_survey = Instant::now() + began.elapsed() * SURVEY_PAUSE_FACTOR;
-            // The other member may be unreachable, or the target compacted. That says nothing about the watch, so
-            // the next check starts over with a new target.
+            // The target may be compacted. That says nothing about the watch, so the next check starts over with a
+            // new target.
             let Ok((count, newest)) = survey else {
                 self.target = None;
                 return Ok(());
@@ -115,7 +129,7 @@ impl Session {
             if !self.machine.matches_cache(count, newest) {
                 self.stall_backoff.note_stall();
                 return Err(Status::unavailable(
-                    "the watch is silent, and another member has later changes",
+                    "the watch is silent, and etcd has later changes",
                 ));
             }
             // The keys at the target equal those at the cursor, so the hub is current. A survey cannot see a key that

@@ -1,0 +1,172 @@
+//! Sources behind `etcd grpc-proxy`, which keeps their watches open while etcd restarts.
+
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use kvwatch::{RecvError, Selector, Watcher};
+use kvwatch_etcd::source::{EtcdSource, SourceHandle};
+use kvwatch_etcd::wire::etcdserverpb::CompactionRequest;
+use kvwatch_tests::etcd::{Client, Cluster, free_port, patient_source, until_answered};
+use kvwatch_tests::{HANG, eventually};
+use tokio::time::timeout;
+
+use super::address;
+
+/// etcd's own proxy.
+pub(super) struct GrpcProxy {
+    process: Child,
+    address: String,
+}
+
+impl GrpcProxy {
+    /// Returns once the proxy listens.
+    pub(super) async fn start(server: &str) -> Self {
+        let address = format!("127.0.0.1:{}", free_port());
+        let mut etcd = Command::new("etcd");
+        etcd.args(["grpc-proxy", "start", "--endpoints", server]);
+        etcd.args(["--listen-addr", &address]);
+        let quiet = etcd.stdout(Stdio::null()).stderr(Stdio::null());
+        let process = quiet.spawn().expect("etcd is installed");
+        let proxy = Self { process, address };
+        let _it_serves = Client::connect(&proxy.address).await;
+        proxy
+    }
+
+    pub(super) fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+}
+
+impl Drop for GrpcProxy {
+    fn drop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+}
+
+/// One member of etcd behind its proxy.
+struct Proxied {
+    cluster: Cluster,
+    client: Client,
+    proxy: GrpcProxy,
+}
+
+impl Proxied {
+    async fn start() -> Self {
+        let cluster = Cluster::start(1);
+        let endpoint = cluster.endpoints().remove(0);
+        let client = Client::connect(address(&endpoint)).await;
+        let proxy = GrpcProxy::start(address(&endpoint)).await;
+        Self {
+            cluster,
+            client,
+            proxy,
+        }
+    }
+
+    /// Follows `k/` without stall checks, which could hide a stuck watch.
+    fn source(&self) -> EtcdSource {
+        patient_source([self.proxy.url()])
+            .prefix("k/")
+            .silence(10 * HANG)
+    }
+
+    /// Writes directly to etcd, once it is up.
+    async fn put(&self, key: &str, value: &str) -> u64 {
+        until_answered(async || self.client.revision().await).await;
+        self.client.put(key, value).await.unwrap().cast_unsigned()
+    }
+
+    fn restart(&mut self) {
+        self.cluster.kill(0);
+        self.cluster.restart(0);
+    }
+}
+
+async fn follow(source: EtcdSource) -> (SourceHandle, Watcher) {
+    let (hub, handle, driver) = source.connect().await.unwrap();
+    tokio::spawn(driver.run());
+    (handle, hub.watch(Selector::all()).unwrap())
+}
+
+fn next_revision(watcher: &mut Watcher) -> u64 {
+    watcher.recv_timeout(HANG).unwrap().revision()
+}
+
+/// After the restart, the proxy resumes at a compacted revision, and cancels the watch. While that watch is open, the proxy
+/// would add new watches to it.
+#[tokio::test(flavor = "multi_thread")]
+async fn quiet_range_resumes_after_compaction_and_restart() {
+    let mut etcd = Proxied::start().await;
+    let (handle, mut watcher) = follow(etcd.source()).await;
+    let first = etcd.put("k/a", "1").await;
+    assert_eq!(next_revision(&mut watcher), first);
+
+    for round in 1..=3 {
+        etcd.put("other", "1").await;
+        let revision = etcd.put("other", "2").await.cast_signed();
+        let compaction = CompactionRequest {
+            revision,
+            physical: true,
+        };
+        etcd.client.kv().compact(compaction).await.unwrap();
+        etcd.restart();
+        eventually("the lag is healed", || handle.status().resyncs == round);
+        let written = [etcd.put("k/a", "2").await, etcd.put("k/b", "3").await];
+        let healed = watcher.recv();
+        assert!(
+            matches!(healed, Err(RecvError::Lagged(lag)) if lag.heals),
+            "{healed:?}"
+        );
+        assert_eq!(written.map(|_| next_revision(&mut watcher)), written);
+    }
+    assert_eq!(handle.status().resets, 0);
+}
+
+/// Replaces etcd's history by a shorter one, and compares a mirror with the new keys.
+async fn follows_new_history(replace: impl FnOnce(&mut Cluster, &std::path::Path)) {
+    let mut etcd = Proxied::start().await;
+    let backup = etcd.cluster.save();
+    let (mut handle, mut watcher) = follow(etcd.source().stale_after(Duration::from_secs(1))).await;
+    let (mirror, driver) = handle.mirror(Selector::all()).unwrap();
+    tokio::spawn(driver.run());
+    for _ in 0..5 {
+        let written = etcd.put("k/old", "1").await;
+        assert_eq!(next_revision(&mut watcher), written);
+    }
+
+    replace(&mut etcd.cluster, &backup);
+    etcd.put("k/new", "1").await;
+    timeout(HANG, handle.hub_changed()).await.expect("a reset");
+    etcd.put("k/newer", "1").await;
+    eventually("the mirror has only the new keys", || {
+        let view = mirror.view();
+        view.is_some_and(|view| view.iter().map(|(key, _)| key).eq(["k/new", "k/newer"]))
+    });
+    assert_eq!(handle.status().resets, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_etcd_causes_a_reset() {
+    follows_new_history(Cluster::restore).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wiped_etcd_causes_a_reset() {
+    follows_new_history(|cluster, _| cluster.wipe(0)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_restart_causes_no_reset() {
+    let mut etcd = Proxied::start().await;
+    let source = etcd.source().stale_after(Duration::from_millis(50));
+    let (handle, mut watcher) = follow(source).await;
+    for _ in 0..3 {
+        let written = etcd.put("k/a", "1").await;
+        assert_eq!(next_revision(&mut watcher), written);
+        etcd.restart();
+    }
+    let written = etcd.put("k/a", "2").await;
+    assert_eq!(next_revision(&mut watcher), written);
+    assert_eq!((handle.status().resets, handle.status().resyncs), (0, 0));
+}
