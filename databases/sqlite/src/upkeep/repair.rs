@@ -16,7 +16,7 @@ use crate::capture::dropped;
 use crate::capture::settings::Settings;
 use crate::capture::state::{self, Health};
 use crate::error::{Doing as _, Error, LostTable};
-use crate::file::{self, migration_lock};
+use crate::file::{self, headers, migration_lock};
 use crate::history::doubts::{DoubtfulRanges, Migrated};
 use crate::history::ends::Ends;
 use crate::upkeep::{check, install};
@@ -31,6 +31,8 @@ const RENEWABLE: u32 = 60;
 const URGENT: u32 = 10;
 /// The pause after a failed repair. Each attempt takes the write lock from the application.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// The byte of `-shm` that a reader locks if it needs nothing from the WAL: <https://sqlite.org/walformat.html#wal_locks>.
+const READ_LOCK_0: u64 = 123;
 
 #[derive(Debug)]
 pub(crate) struct Repairer {
@@ -43,6 +45,8 @@ pub(crate) struct Repairer {
     outdated: Instant,
     /// When the due repair last failed for another reason than a lock.
     failed: Option<Instant>,
+    /// When [`begin_alone`] last ran its checkpoints.
+    checkpointed: Option<Instant>,
     /// A checked catalog that is to be noted beside the database, with the number of the installed one.
     checked: Option<(Catalog, i64)>,
     /// The result of that check.
@@ -84,6 +88,7 @@ impl Repairer {
             due: None,
             outdated: Instant::now(),
             failed: None,
+            checkpointed: None,
             checked: None,
             migrated: None,
             needed,
@@ -98,6 +103,11 @@ impl Repairer {
 
     pub(crate) fn is_due(&self) -> bool {
         self.due.is_some()
+    }
+
+    /// Whether outdated triggers only wait until the database is at rest, and not for the end of a suspension.
+    pub(crate) fn awaits_rest(&self) -> bool {
+        matches!(self.due, Some(Due::Triggers(end)) if end <= install::now())
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -198,12 +208,12 @@ impl Repairer {
         (self.schema, self.due) = (schema, Some(due));
     }
 
-    /// Repairs what is due, if the time has come. `quiet` is the time since the last commit. Returns whether it has.
+    /// Repairs what is due, if the time has come. `committed` is the time of the last commit. Returns whether it has.
     pub(crate) fn step(
         &mut self,
         log: &Connection,
         ends: &Ends,
-        quiet: Duration,
+        committed: Instant,
     ) -> Result<bool, Error> {
         let doing = "repair the triggers";
         if let Some((catalog, installed)) = self.checked.take() {
@@ -212,14 +222,10 @@ impl Repairer {
         }
         let rest = self.changed.elapsed();
         let has_waited = |delays| rest >= self.delay.saturating_mul(delays);
+        let is_time = committed.elapsed() >= self.delay || has_waited(DESPITE_COMMITS);
         let spares_readers = match self.due {
             Some(Due::Log) if rest >= self.delay / URGENT => false,
-            Some(Due::Triggers(end))
-                if end <= install::now()
-                    && (quiet >= self.delay || has_waited(DESPITE_COMMITS)) =>
-            {
-                !has_waited(DESPITE_READERS)
-            }
+            _ if self.awaits_rest() && is_time => !has_waited(DESPITE_READERS),
             _ => return Ok(false),
         };
         let is_pausing = self
@@ -228,6 +234,13 @@ impl Repairer {
         if is_pausing || migration_lock::is_held(log) {
             return Ok(false);
         }
+        // After the application's own checkpoint, the next step of a migration reads past the WAL. Our checkpoints send all
+        // new readers there, and short ones may overlap for ever, so such readers count only before our first checkpoint.
+        let has_checkpointed = self.checkpointed.is_some_and(|at| at > committed);
+        if spares_readers && !has_checkpointed && has_reader_past_wal(log) {
+            return Ok(false);
+        }
+        self.checkpointed = Some(Instant::now());
         // With a rollback journal, the commit would wait for the readers anyway, and keep new ones out meanwhile.
         if !spares_readers && file::has_wal(log) {
             file::in_transaction(log, |log| self.repair(log, ends))?;
@@ -260,6 +273,12 @@ impl Repairer {
             }
         }
     }
+}
+
+/// Whether another process has a transaction that began while the whole WAL was in the database. No checkpoint reports it.
+fn has_reader_past_wal(log: &Connection) -> bool {
+    let index = file::location(log).map(|path| file::beside(path, "-shm"));
+    index.is_some_and(|index| headers::is_locked_by_another_process(&index, READ_LOCK_0))
 }
 
 /// Begins a write transaction, unless another connection is seen to have a transaction open.

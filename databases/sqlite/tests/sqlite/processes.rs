@@ -2,6 +2,9 @@
 //!
 //! `KVWATCH_SQLITE_ROUNDS` raises the number of rounds.
 
+#[cfg(unix)]
+mod readers;
+
 use std::env;
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -90,6 +93,8 @@ fn other_process() {
             let output = Path::new(&path).with_extension("log");
             follow(&hub, &output, || false);
         }
+        #[cfg(unix)]
+        role if role.starts_with("readers::") => readers::play(role, &path),
         role => panic!("no role is called {role}"),
     }
 }
