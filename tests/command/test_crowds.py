@@ -46,6 +46,12 @@ class LimitTest(Crowds):
         self.assertIn("--max-streams", self.request(server.url).text)
         self.assertEqual(self.statuses(3, server.url, token(sub=1)), [200, 200, 503])
 
+    def test_full_server_logs_a_warning(self):
+        server = self.instance("--max-streams 1")
+        self.assertEqual(self.statuses(4, server.url, token(sub=1)), [200, 503, 503, 503])
+        self.assertIn('"busy"', self.request(server.url, token(sub=2)).text)
+        server.says("too many streams.*--max-streams")
+
     def test_flag_raises_the_default_of_visitors(self):
         for flags, count in [("", 50), ("--max-streams 12000", 60)]:
             statuses = self.statuses(count + 1, self.instance(flags).url, **HUNDRED)

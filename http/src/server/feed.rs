@@ -311,6 +311,7 @@ impl Feed {
             shutdown: self.shutdown,
             max_streams: self.max_streams,
             slots: Arc::new(Semaphore::new(self.max_streams)),
+            full_log: parking_lot::Mutex::default(),
             log_checks: Arc::new(Semaphore::new(LOG_CHECKS)),
             accounts: Arc::default(),
             frames: Arc::default(),

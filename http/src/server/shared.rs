@@ -8,6 +8,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use http::request::Parts;
 use kvwatch::source::Source;
 use kvwatch::{Hub, Mirror, Watcher};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::database::Database;
@@ -19,6 +20,7 @@ use super::refusal::Refusal;
 use super::stream::Slot;
 use super::terms::Selection;
 use super::timers::Shutdown;
+use crate::admission::LogPause;
 
 /// How long a request waits for a source that is refused or between two hubs, and a barrier for one that is stale.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,6 +41,7 @@ pub(super) struct Shared {
     pub(super) shutdown: Option<Shutdown>,
     pub(super) max_streams: usize,
     pub(super) slots: Arc<Semaphore>,
+    pub(super) full_log: Mutex<LogPause>,
     pub(super) log_checks: Arc<Semaphore>,
     pub(super) accounts: Arc<Accounts>,
     pub(super) frames: Arc<Frames>,
@@ -59,10 +62,18 @@ impl Shared {
     pub(super) fn slot(&self, grant: &Grant, request_bytes: usize) -> Result<Slot, Refusal> {
         let cost = Cost::for_request(&grant.keys, grant.terms.extra_bytes, request_bytes);
         let charge = self.accounts.charge(grant.terms.quota.as_ref(), cost)?;
-        let permit = Arc::clone(&self.slots).try_acquire_owned();
-        let busy = |_| Refusal::busy("the server has too many streams: retry later");
+        let Ok(permit) = Arc::clone(&self.slots).try_acquire_owned() else {
+            if self.full_log.lock().is_over() {
+                tracing::warn!(
+                    "the server has too many streams, and refuses more: raise --max-streams"
+                );
+            }
+            return Err(Refusal::busy(
+                "the server has too many streams: retry later",
+            ));
+        };
         Ok(Slot {
-            _permit: permit.map_err(busy)?,
+            _permit: permit,
             charges: Vec::from_iter(charge),
         })
     }
