@@ -129,13 +129,17 @@ models: ## the engine's schedules under loom and shuttle
 	RUSTFLAGS="--cfg kvwatch_loom" $(MODELS) --profile loom models -- --nocapture
 	RUSTFLAGS="--cfg kvwatch_shuttle" $(MODELS) --profile shuttle models
 
+# Failover slots need a newer PostgreSQL than Debian 12 has. Under root, it runs as `postgres`, which may not read the checkout.
+RECENT_POSTGRES := $(if $(filter 0,$(shell id -u)),/opt/kvwatch-postgres,$(CURDIR)/target/postgres)
+
 # Built as `test-workspace` builds, or `make test-all` would build the programs twice.
 # PICTURES names a directory for screenshots.
 .PHONY: test-command
 test-command: export CARGO_INCREMENTAL ?= 0
-test-command: ## the command and the page; installs Chromium (T=pattern)
+test-command: export KVWATCH_RECENT_PG_BIN ?= $(RECENT_POSTGRES)/bin
+test-command: ## the command and the page; installs Chromium and PostgreSQL 18 (T=pattern)
 	@$(MAKE) -s packages DEBIAN_PACKAGES='chromium chromium-driver curl etcd-client etcd-server jq nginx-light openssl postgresql prometheus python3-venv sqlite3'
-	@$(MAKE) -s pytest tests/command/frameworks/node_modules/.package-lock.json
+	@$(MAKE) -s pytest recent-postgres tests/command/frameworks/node_modules/.package-lock.json
 	$(BUILD_AS_TESTED) --bin kvwatch --bin kvwatch-server
 	cd tests/command && PROGRAMS=../../target/debug ../../target/pytest/bin/python -m pytest $(T:%=-k %)
 	$(if $(T),,KVWATCH=target/debug/kvwatch target/pytest/bin/pytest -c tests/command/pytest.ini --rootdir . tests/platforms benches/regressions)
@@ -233,6 +237,14 @@ python:
 pytest:
 	test -x target/pytest/bin/pip || python3 -m venv --clear target/pytest
 	target/pytest/bin/pip install -q -r tests/command/requirements.txt
+
+# Without micromamba, test_slot_standby.py fails, but the other tests can run.
+.PHONY: recent-postgres
+recent-postgres:
+	test -x "$$KVWATCH_RECENT_PG_BIN/initdb" && exit 0; \
+	command -v micromamba >/dev/null \
+	  || exec .ci/missing "failover slots: install micromamba, or set KVWATCH_RECENT_PG_BIN to the programs of PostgreSQL 17 or later"; \
+	micromamba create -q -y -p $(RECENT_POSTGRES) -c conda-forge postgresql=18
 
 # Without Node, test_frameworks.py fails, but the other tests can run.
 tests/command/frameworks/node_modules/.package-lock.json: tests/command/frameworks/package.json tests/command/frameworks/package-lock.json

@@ -17,6 +17,9 @@ for _name in [name for name in os.environ if name.startswith("PG")]:
 # The server refuses to run as root.
 OWNER = "postgres" if os.geteuid() == 0 else None
 
+# The programs of PostgreSQL 17 or later, which `make test-command` installs.
+RECENT = os.environ.get("KVWATCH_RECENT_PG_BIN")
+
 
 def program(name: str) -> str:
     """Returns the path of one of PostgreSQL's programs."""
@@ -31,10 +34,11 @@ class Cluster:
     """A server that runs within a `with` block. It trusts `postgres`, and asks other roles for their password.
 
     `settings` are lines of postgresql.conf. With `standby_of`, the server replicates that cluster.
+    `programs` is a directory with another version of PostgreSQL.
     """
 
-    def __init__(self, *settings: str, standby_of: "Cluster | None" = None) -> None:
-        self.settings, self.primary = settings, standby_of
+    def __init__(self, *settings: str, standby_of: "Cluster | None" = None, programs: str | None = None) -> None:
+        self.settings, self.primary, self.programs = settings, standby_of, programs
 
     def __enter__(self) -> Self:
         self.directory = Path(tempfile.mkdtemp(prefix="kvwatch-pg-"))
@@ -70,9 +74,8 @@ class Cluster:
         )
 
     def _run(self, name: str, *arguments: str) -> str:
-        done = subprocess.run(
-            [program(name), *arguments], cwd=self.directory, user=OWNER, capture_output=True, text=True, check=False
-        )
+        path = Path(self.programs, name) if self.programs else program(name)
+        done = subprocess.run([path, *arguments], cwd=self.directory, user=OWNER, capture_output=True, text=True, check=False)
         if done.returncode:
             raise RuntimeError(f"{name} has failed: {done.stderr}{self.log()[-1000:]}")
         return done.stdout

@@ -27,10 +27,11 @@ def peak_mebibytes(process: Process) -> int:
 
 class SlotTest(CommandTest):
     settings = (LIMITED,)
+    programs: str | None = None
 
     def setUp(self) -> None:
         super().setUp()
-        self.cluster = self.enterContext(Cluster("wal_level = logical", *self.settings))
+        self.cluster = self.enterContext(Cluster("wal_level = logical", *self.settings, programs=self.programs))
         self.url = self.cluster.url()
         self.execute("CREATE TABLE events(id integer PRIMARY KEY, body text)")
 

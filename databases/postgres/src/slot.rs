@@ -43,6 +43,7 @@ mod retention;
 mod rights;
 mod session;
 mod shape;
+mod standby;
 mod state;
 pub(crate) mod upkeep;
 

@@ -71,9 +71,9 @@ fn source_problem(link: &Link) -> Option<&'static str> {
     match link {
         Link::Disconnected => Some(DISCONNECTED),
         Link::Slot(monitor) if !monitor.is_connected() => Some(DISCONNECTED),
-        Link::Slot(monitor) => monitor
-            .is_stale()
-            .then_some("stale: the slot's stream is silent, or waits for a locked table\n"),
+        Link::Slot(monitor) => monitor.is_stale().then_some(
+            "stale: the slot's stream is silent, or waits for a standby or a locked table\n",
+        ),
         Link::Source(source) => match source.status() {
             Status::Live => None,
             Status::Stale { .. } => Some("stale: the source is unreachable or behind\n"),

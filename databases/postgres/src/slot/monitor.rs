@@ -11,6 +11,8 @@ pub struct SlotMonitor(pub(super) watch::Receiver<Metrics>);
 pub(super) struct Metrics {
     /// When the stream last had data, or last had to wait for the caller. Each check asks the server for a reply.
     pub(super) heard: Freshness,
+    /// Since when the sender has waited for a standby, without any progress.
+    pub(super) standby_wait: Option<Freshness>,
     pub(super) retained_bytes: u64,
     pub(super) load: Option<LoadProgress>,
 }
@@ -36,10 +38,12 @@ impl SlotMonitor {
 
     /// Whether the consumer has had to wait for its stream for longer than [`stale_after`](crate::Watched::stale_after).
     ///
-    /// The link or the server may be stalled, or a load may wait for a locked table. A caller that receives nothing does not count.
+    /// The link or the server may be stalled, the server may wait for a standby in `synchronized_standby_slots`, or a load may wait
+    /// for a locked table. A caller that receives nothing does not count.
     #[must_use]
     pub fn is_stale(&self) -> bool {
-        self.0.borrow().heard.is_stale()
+        let metrics = self.0.borrow();
+        metrics.heard.is_stale() || metrics.standby_wait.is_some_and(|wait| wait.is_stale())
     }
 
     /// The size of the log that the server keeps for the slot. It is read each second.

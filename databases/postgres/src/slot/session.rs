@@ -7,6 +7,7 @@
 mod rows;
 
 use std::convert::Infallible;
+use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,7 @@ use super::reader::Reader;
 use super::record::Order;
 use super::retention::{after_freeing, free_log, warn_near_limit};
 use super::rights::Rights;
+use super::standby;
 use super::state::{SlotName, State, in_use, useless};
 use crate::catalog::PREAMBLE;
 use crate::catalog::obstacles;
@@ -66,6 +68,8 @@ pub(super) struct Session {
     /// A snapshot from after the last check. An older one could not widen the ids of the stream.
     visible: Option<Visible>,
     checked: Instant,
+    /// Whether the stream has advanced since the last check, or has had to wait for the caller.
+    has_advanced: bool,
     state: State,
     /// Whether `state` was read after the last snapshot, and so shows the current transaction.
     is_state_current: bool,
@@ -132,6 +136,7 @@ impl Session {
             decoder: Decoder::new(options.wants_prev),
             visible: None,
             checked: Instant::now(),
+            has_advanced: false,
             state,
             is_state_current: false,
             has_state,
@@ -142,6 +147,7 @@ impl Session {
                 retained_bytes: slot.retained_bytes,
                 load: None,
                 heard,
+                standby_wait: None,
             }),
             stopped_at: options.stopped_at,
             request: None,
@@ -176,6 +182,7 @@ impl Session {
                 }
             }
             if is_stopping || self.outbox.is_full() {
+                self.has_advanced = true;
                 self.note_heard();
             }
             self.load.request_next(&mut self.db, &self.name).await?;
@@ -247,10 +254,28 @@ impl Session {
 
     async fn check(&mut self) -> Result<(), Error> {
         self.read_state().await?;
+        self.check_standby().await?;
         self.decoder.forget_grants();
         self.visible = None;
         self.checked = Instant::now();
         self.report(true).await
+    }
+
+    /// Notes when a wait for a standby has begun. A standby that only lags lets the stream advance, which ends that wait.
+    async fn check_standby(&mut self) -> Result<(), Error> {
+        let has_advanced = mem::take(&mut self.has_advanced);
+        let is_waiting = if has_advanced || !self.state.can_see_waits {
+            Some(false)
+        } else {
+            standby::is_waiting(&mut self.db, self.process).await?
+        };
+        if let Some(is_waiting) = is_waiting {
+            self.metrics.send_modify(|metrics| {
+                let now = Freshness::now().with_stale_after(metrics.heard.stale_after());
+                metrics.standby_wait = is_waiting.then(|| metrics.standby_wait.unwrap_or(now));
+            });
+        }
+        Ok(())
     }
 
     /// Confirms the consumer's position. If nothing is pending, that includes the log of other tables.
@@ -293,6 +318,7 @@ impl Session {
                 return Ok(None);
             }
         };
+        self.has_advanced = true;
         let size = data.0.len();
         match Message::parse(data, false)?.0 {
             Message::Begin(begin) => {
@@ -369,6 +395,7 @@ impl Session {
         if self.is_in_transaction {
             return;
         }
+        self.has_advanced |= position > self.passed;
         self.passed = self.passed.max(position);
         if self
             .present

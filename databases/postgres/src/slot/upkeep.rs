@@ -4,6 +4,7 @@
 
 use super::record::{BEGIN, Order, Record};
 use super::retention::after_freeing;
+use super::standby;
 use super::state::{Publication, SlotName, State, in_use};
 use crate::catalog::PREAMBLE;
 use crate::catalog::table::describe_for_slot;
@@ -31,7 +32,7 @@ pub struct SlotReport {
     pub error: Option<Error>,
     /// The size of the retained log beyond which the slot is lost.
     pub allowed_bytes: Option<u64>,
-    /// Problems that stop no consumer, with their remedies, such as a table that a migration has changed since its load.
+    /// Problems that fail no consumer, with their remedies, such as a missing standby, or a table that has changed since its load.
     pub warnings: Vec<String>,
 }
 
@@ -41,16 +42,15 @@ pub(crate) async fn list(plan: Plan) -> Result<Vec<SlotReport>, Error> {
     for name in SlotName::all(&mut db).await? {
         let state = State::read(&mut db, &name).await?;
         let members = state.members().iter();
+        let mut warnings = standby::warnings(&mut db, &name).await?;
+        warnings.extend(state.differences(&name).map(|(_, warning)| warning));
         reports.push(SlotReport {
             name: name.to_string(),
             tables: members.map(|member| member.name().in_keys()).collect(),
             retained_bytes: state.slot.as_ref().map_or(0, |slot| slot.retained_bytes),
             is_limited: state.allowed_bytes.is_some(),
             allowed_bytes: state.allowed_bytes,
-            warnings: state
-                .differences(&name)
-                .map(|(_, warning)| warning)
-                .collect(),
+            warnings,
             is_consumed: state
                 .slot
                 .as_ref()
