@@ -141,6 +141,14 @@ class NginxTest(BehindNginx):
         self.assertIn("LiveMap", httpx.get(f"{url}/v1/kvwatch.js", timeout=LIMIT).text)
         self.assertEqual(self.request(url, post=True).status, 200)
 
+    def test_location_can_leave_the_sites_login(self):
+        (self.directory / "logins").touch()
+        site = f"listen 80; auth_basic forum; auth_basic_user_file {self.directory}/logins;"
+        config = guide(self.instance().url, self.instance().url).replace("listen 80;", site)
+        self.assertEqual(httpx.get(f"{self.start_nginx(config)}/v1/kvwatch.js", timeout=LIMIT).status_code, 401)
+        url = self.start_nginx(config.replace("proxy_pass", "auth_basic off; proxy_pass"))
+        self.assertEqual(self.request(url).status, 200)
+
     def test_full_instance_passes_visitors_on(self):
         instances = [self.instance("--max-streams 6") for _ in range(2)]
         url = self.balance(*instances)

@@ -182,7 +182,7 @@ class ColumnsTest(SlotTest):
         # The unchanged `secret` follows `body`, so the position of `body` is certain.
         self.after_insert("ALTER TABLE events RENAME body TO old; ALTER TABLE events ADD body text")
         self.execute("INSERT INTO events(id, body) VALUES(2, 'new')")
-        self.assertIn("must stay hidden", self.refusal("--columns=events=body"))
+        self.assertIn("must stay hidden, leave the column out", self.refusal("--columns=events=body"))
         self.assertEqual(self.rows("body:="), [{"id": 1}, {"id": 2, "body": "new"}])
 
     def test_own_name_passes_the_namesake(self):

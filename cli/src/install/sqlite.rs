@@ -56,7 +56,8 @@ pub(super) fn install(args: &Install) -> Result<(), Error> {
     if has_rollback_journal(&args.file) {
         print(
             "The file has a rollback journal, so a follower can make the writes of a program without a busy timeout fail. \
-             To avoid that, run `PRAGMA journal_mode = WAL` on it.",
+             To avoid that, run `PRAGMA journal_mode = WAL` on it. Even then, each start of a follower writes, so begin \
+             transactions that read and then write with `BEGIN IMMEDIATE`.",
         )?;
     }
     let warnings = tools::warnings(&installed);

@@ -283,7 +283,7 @@ fn parse_relation(name: &Name, row: [String; 11], keyless: Keyless) -> Result<Ta
     }
     if !has_key && !unidentified.is_empty() {
         return Err(table.unfit(format!(
-            "{NO_KEY}, or run `ALTER TABLE {unidentified} REPLICA IDENTITY FULL`"
+            "{NO_KEY}. For a slot without a state, `ALTER TABLE {unidentified} REPLICA IDENTITY FULL` is enough"
         )));
     }
     table.obstacle = table.find_obstacle(&unlogged, &unidentified, is_deferrable == "t");

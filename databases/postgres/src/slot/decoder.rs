@@ -258,7 +258,8 @@ impl Table {
                 .as_ref()
                 .map_or("", |_| ", also for each partition");
             warn_once(&format!(
-                "changes of table {0} lack their old values: run `ALTER TABLE {0} REPLICA IDENTITY FULL`{partitions}",
+                "changes of table {0} lack their old values: run `ALTER TABLE {0} REPLICA IDENTITY FULL`{partitions}. \
+                 Do not if it has a virtual generated column: its updates would then fail",
                 self.relation.name
             ));
         }

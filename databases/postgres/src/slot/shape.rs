@@ -225,8 +225,8 @@ impl Relation {
         if names.contains(&chosen) {
             return self.unfit(format!(
                 "in its next change, another column may have the name of the chosen column {chosen:?}. In the list of --columns, write \
-                 `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, put the column's former name \
-                 after `:=`, or nothing if it was none of {names:?}. Keep the items that earlier changes have needed{right}"
+                 `{chosen}:={chosen}` to pass that value, as after a change of type. If it must stay hidden, leave the column out \
+                 until the consumer has caught up. Keep the items that earlier changes have needed{right}"
             ));
         }
         let gone = Vec::from_iter(names.iter().filter(|name| !access.has_column(name)));
