@@ -258,7 +258,10 @@ impl Pipeline {
             difference: Segment::non_empty(self.config.epochs.current(), batch.records),
             lost_keys: batch.lost_keys,
         };
-        let events = resync.difference.as_ref().map(|it| it.records.len());
+        let events = resync
+            .difference
+            .as_ref()
+            .map(|segment| segment.records.len());
         self.counters
             .dispatched_events
             .add_unshared(events.unwrap_or(0));
@@ -267,26 +270,40 @@ impl Pipeline {
             .write()
             .append_resync(resync.clone(), &mut deferred.retired);
         self.revisions.mark_appended(resync.revision());
-        // Live watchers get the same lag and events as readers of the history. Without a history, the difference is
-        // part of the gap.
-        let mut gap = self.replayable(resync.unhealed(0));
-        gap.may_be_filled &= !self.config.keeps_history();
-        let mut recipient = None;
-        if let Some(keys) = &resync.lost_keys {
-            self.queue_lag(self.registry.read().overlapping(keys), gap, deferred);
-            if let Some(segment) = &resync.difference {
-                recipient = self.match_segment(state, segment, deferred);
-            }
-        } else if self.config.keeps_history() {
-            gap.lag = resync.gap;
-            self.queue_gap(state, gap, resync.difference.as_ref(), deferred);
-        } else {
-            self.queue_gap(state, gap, None, deferred);
-        }
+        let recipient = self.queue_resync(state, &resync, deferred);
         let last = resync.revision();
         // Without a history this may be the last reference.
         deferred.retired.extend(resync.difference);
         Queued { last, recipient }
+    }
+
+    /// Gives live watchers the same lag and events that a later reader would get.
+    fn queue_resync(
+        &self,
+        state: &mut DispatchState,
+        resync: &Resync,
+        deferred: &mut Deferred,
+    ) -> Option<Recipient<'_>> {
+        let keeps_history = self.config.keeps_history();
+        // Readers of the history do not ask the store's log for a resync, so live watchers must not either.
+        let may_be_filled = !keeps_history && self.config.replay.is_open();
+        let gap = |lag| Gap { lag, may_be_filled };
+        // This lag also covers the revision of the difference.
+        let unhealed = gap(resync.unhealed(0));
+
+        // An incomplete transaction: watchers of the lost keys get a lag in its place, and all others get their events.
+        if let Some(keys) = &resync.lost_keys {
+            self.queue_lag(self.registry.read().overlapping(keys), unhealed, deferred);
+            return self.match_segment(state, resync.difference.as_ref()?, deferred);
+        }
+        if keeps_history {
+            // Each watcher gets a lag that heals, and then its part of the difference.
+            self.queue_gap(state, gap(resync.gap), resync.difference.as_ref(), deferred);
+        } else {
+            // A watcher that overflows could not find the difference again, so the lag promises none.
+            self.queue_gap(state, unhealed, None, deferred);
+        }
+        None
     }
 
     /// Creates a gap that watchers try to fill from the store's log, if a replay source is open.

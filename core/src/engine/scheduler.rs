@@ -1,19 +1,57 @@
 //! The choice of the thread that dispatches, wakes, spins or sleeps.
 //!
-//! The *setup* is how the dispatcher runs, and whether other threads may dispatch too (*inline*, the default).
+//! # The plain design
+//!
+//! The publisher appends events to the *ingress*, a bounded queue, and wakes the *dispatcher*, a thread of the engine. The
+//! dispatcher *dispatches* them: it takes the dispatch lock, and moves a batch into the queues of the matching watchers.
+//! That is one *step*. After unlocking, it *wakes* the threads and tasks that wait for those queues.
+//!
+//! That design is correct, and the [`dispatcher`] remains the fallback for every event. But each event needs two wakes,
+//! and waking a thread takes microseconds. The rest of this module is four shortcuts.
+//!
+//! # The shortcuts
+//!
+//! 1. **Inline dispatch** saves the first wake: the publisher takes the step itself, and wakes the watchers.
+//!    See [`publishing`].
+//! 2. **The pace** protects the store, which would otherwise spend most of its time on steps. After each step, the publisher
+//!    owes a rest. Once it owes too much, it *leaves* events in the ingress. The engine is then *batching*: the dispatcher
+//!    stays up, and *polls* the ingress every 50 µs, until it finds nothing more and *parks*. See [`publishing`] and [`parker`].
+//! 3. **The baton** saves the wait for that poll. A watcher that has just got events is awake, and becomes the *holder* of the
+//!    baton. While the engine is batching, the holder takes the next step itself once its queue is empty.
+//!    See [`baton`] and [`receiving`].
+//! 4. **Handing wakes over** limits the harm of steps on the user's threads. Many wakes would take the store's time, and a woken
+//!    task could be stuck behind code that blocks. The dispatcher performs such wakes instead. See [`waking`].
+//!
+//! One event in an idle engine, for a thread that blocks in `recv`:
+//!
+//! ```text
+//! publisher   appends the event, owes no rest, takes a step, and wakes the watcher
+//! watcher     wakes up, and finds the event in its queue
+//! dispatcher  stays parked
+//! ```
+//!
+//! One event in a busy engine:
+//!
+//! ```text
+//! publisher   appends the event, sees that a watcher holds the baton, and leaves the event. It requests a poll
+//! watcher     finishes its earlier events, spins briefly while the batch grows, and takes a step. Nobody has to wake it
+//! dispatcher  polls, sees that another thread has dispatched, and sleeps again. If the watcher is stuck, it takes the step
+//! ```
+//!
+//! # All setups
+//!
+//! The *setup* is how the dispatcher runs, and whether other threads may dispatch too (*inline*, the default). An event is
+//! *wanted* if some watcher may match it.
 //!
 //! | setup | after publishing a wanted event | a receiver with an empty queue | who wakes the watchers | a thread that blocks for capacity, a revision or the end |
 //! | --- | --- | --- | --- | --- |
-//! | thread, inline | the publisher dispatches. It leaves the event if it is beyond its pace, if the baton is out, or if another thread dispatches | dispatches left events if it holds the baton, if they fill a batch, or if its own thread has left them | whoever has dispatched. It hands wakes over to the dispatcher if they are many, or if a woken task could be stuck behind it | sleeps, unless it is the dispatcher's own thread |
+//! | thread, inline | the publisher dispatches. It leaves the event if it is beyond its pace, if a watcher holds the baton, or if another thread dispatches | dispatches left events if it holds the baton, if they fill a batch, or if its own thread has left them | whoever has dispatched. It hands wakes over to the dispatcher if they are many, or if a woken task could be stuck behind it | sleeps, unless it is the dispatcher's own thread |
 //! | task, inline | the same, but there is no baton | dispatches events that its own thread has left | whoever has dispatched. The publisher hands many wakes over | does the dispatcher's work, and checks for more each millisecond |
 //! | none running, inline | the publisher dispatches | waits | whoever has dispatched | dispatches everything, and then sleeps |
 //! | thread, not inline | the publisher wakes the dispatcher. Beyond its pace, it leaves the events | in the same cases as inline, wakes the dispatcher instead | the dispatcher | sleeps |
 //! | task, not inline | the publisher wakes the dispatcher | waits | the dispatcher | sleeps |
 //! | none running, not inline | the events wait in the ingress | waits | nobody | sleeps |
 //! | *decided in* | [`publishing`], [`yielding`] | [`receiving`] | [`waking`] | [`blocking`] |
-//!
-//! To *leave* an event is to keep it in the ingress for another thread. The publisher's *pace* limits the time that it spends
-//! on dispatching. Beyond that, it starts *batching*, and the *baton* names the watcher that it relies on.
 //!
 //! The table omits these cases:
 //!
@@ -27,11 +65,12 @@
 //! No event is stranded, because every thread that leaves events or wakes tells the [`dispatcher`], and the [`parker`]
 //! misses no such request. This does not depend on who has the [`baton`], or on the [constants](tuning).
 //!
-//! This file has the steps that all of these callers take.
+//! This file has the steps that all of these callers take, and [`ending`] has the shutdown.
 
 mod baton;
 pub(crate) mod blocking;
 mod dispatcher;
+mod ending;
 mod parker;
 pub(crate) mod publishing;
 pub(crate) mod receiving;
@@ -42,7 +81,6 @@ pub(crate) mod yielding;
 
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 use self::baton::Baton;
@@ -52,7 +90,6 @@ use self::parker::{DispatcherParker, Mode};
 use self::spinners::Spinners;
 use self::tuning::CLAIM_TIMEOUT;
 use crate::change::Revision;
-use crate::end::EndReason;
 use crate::engine::deferred::Deferred;
 use crate::engine::dispatch::Queued;
 use crate::engine::pipeline::Pipeline;
@@ -327,97 +364,6 @@ impl Scheduler {
         deferred.wakes.push(queue.end_drain());
         let removed = self.unregister(slot, queue.id, &mut deferred.wakes);
         deferred.unregistered.extend(removed);
-    }
-}
-
-/// # The end
-impl Scheduler {
-    /// Ends the engine once everything published is dispatched. The publisher calls it, and publishes nothing more.
-    pub(crate) fn close(&self, reason: EndReason) {
-        // Races with `abandon`. Each sets its flag and then reads the other's, so at least one ends the engine.
-        self.pipeline.mark_closing(reason);
-        self.finish_soon();
-    }
-
-    /// Ends the engine because its dispatcher is dropped. If the publisher has closed, everything published is
-    /// dispatched first. Otherwise the engine fails at once.
-    ///
-    /// It does not wait for a reset, because a read of the store's log may be under way on this very thread. The engine
-    /// then ends when that read returns.
-    pub(crate) fn abandon(&self) {
-        self.abandoned.store(true, SeqCst);
-        if self.pipeline.closing().is_some() {
-            self.finish_soon();
-        } else {
-            emit!(
-                error,
-                "the dispatcher was dropped before the publisher; every watcher ends"
-            );
-            self.fail();
-        }
-    }
-
-    /// Asks the dispatcher to [finish](Self::finish) a closing engine. Without a dispatcher, this thread does it.
-    pub(super) fn finish_soon(&self) {
-        if let Some(reason) = self.pipeline.closing()
-            && (self.is_callers_job() || self.abandoned.load(SeqCst))
-        {
-            self.finish(reason);
-        }
-        self.parker.notify();
-    }
-
-    /// Dispatches everything that was published, and then ends the engine. The publisher must be gone.
-    fn finish(&self, reason: EndReason) {
-        let mut deferred = Deferred::default();
-        loop {
-            let guard = FailOnPanic {
-                scheduler: self,
-                deferred: &mut deferred,
-            };
-            let mut state = self.pipeline.dispatch.lock();
-            let more = self.step(&mut state, guard.deferred) != StepOutcome::Idle;
-            // A reset waits for the reads of the store's log. Races with the last `ReplayCall`, which requests another
-            // `finish` when it ends.
-            if !more && (reason != EndReason::SourceReset || self.pipeline.config.replay.is_idle())
-            {
-                self.end(&state, reason, guard.deferred);
-            }
-            drop(state);
-            mem::forget(guard);
-            deferred.run(&self.pipeline.ingress);
-            if !more {
-                return;
-            }
-        }
-    }
-
-    /// Ends the engine because dispatching cannot continue.
-    pub(super) fn fail(&self) {
-        let mut deferred = Deferred::default();
-        self.end(
-            &self.pipeline.dispatch.lock(),
-            EndReason::Failed,
-            &mut deferred,
-        );
-        // The dispatcher may sleep, and the publisher does not close an engine that has ended.
-        self.parker.notify();
-        deferred.run(&self.pipeline.ingress);
-    }
-
-    fn end(&self, state: &DispatchState, reason: EndReason, deferred: &mut Deferred) {
-        if self.pipeline.ended().is_some() {
-            return;
-        }
-        let reason = if state.is_poisoned {
-            EndReason::Failed
-        } else {
-            reason
-        };
-        self.pipeline.mark_ended(reason);
-        // The dispatcher may be gone. Races with `hand_over`, which appends and then checks for the end.
-        deferred.wakes.append(&mut self.handed_over.lock());
-        self.pipeline.end_watchers(reason, deferred);
     }
 }
 

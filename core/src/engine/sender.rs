@@ -348,7 +348,7 @@ impl Sender {
     /// The task could otherwise sleep for ever.
     fn wake_pending_poll(&self) {
         if let Some(task @ Waiter::Task(_)) = self.engine.pipeline().ingress.take_waiter() {
-            self.engine.scheduler.wake_from_publisher(task);
+            self.engine.scheduler.resume_reserving_task(task);
         }
     }
 

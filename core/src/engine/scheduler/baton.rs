@@ -8,11 +8,11 @@
 //! ```
 //!
 //! The baton matters only while the publisher is *batching*: from the first event that the publisher leaves to other threads, until the
-//! dispatcher parks. While the baton is out, the publisher then only appends, and the [holder](super::receiving)
+//! dispatcher parks. The baton is *out* while the publisher does not have it. The publisher then only appends, and the [holder](super::receiving)
 //! dispatches. If events pile up during a [rest](super::publishing) while no watcher is awake, the dispatcher takes the baton.
 //!
-//! No guarantee depends on these fields, because the publisher asks the dispatcher for every event that it leaves. A
-//! lost race only leaves an event to its poll, so all accesses are relaxed.
+//! No guarantee depends on these fields, because the publisher requests a poll for every event that it leaves. A
+//! lost race only delays an event until that poll, so all accesses are relaxed.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,7 +39,7 @@ struct Batching {
     is_out: AtomicUsize,
     /// The number of events that the publisher may leave to other threads.
     max_backlog: AtomicUsize,
-    /// The [id](sync::thread_id) of the thread that has left events.
+    /// The [id](sync::thread_id) of the thread that has left events, or [`NOBODY`] unless it is batching.
     publisher: AtomicUsize,
 }
 
@@ -104,9 +104,9 @@ impl Baton {
         (events < usize::MAX).then_some(events)
     }
 
-    /// Called by the publisher when it leaves events to other threads.
+    /// Starts batching, and records the publisher's thread. Called by the publisher when it leaves events.
     #[inline(always)]
-    pub(crate) fn mark_left(&self) {
+    pub(crate) fn mark_batching(&self) {
         update(&self.batching.publisher, sync::thread_id());
     }
 

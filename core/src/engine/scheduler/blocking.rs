@@ -54,14 +54,19 @@ impl Scheduler {
             if let Some(outcome) = check() {
                 return Some(outcome);
             }
+            // Whether this thread must work in the dispatcher's place.
             let stands_in = awaited == Awaited::Dispatch
                 && self.allows_inline()
                 && (self.parker.mode() == Mode::Task || self.parker.is_this_thread());
-            let has_worked = stands_in
-                && self.dispatcher_step(&mut Deferred::default()).outcome != StepOutcome::Idle;
+            let mut has_worked = false;
+            if stands_in {
+                has_worked =
+                    self.dispatcher_step(&mut Deferred::default()).outcome != StepOutcome::Idle;
+            }
             let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             match left {
                 Some(left) if left.is_zero() => return check(),
+                // The step may have brought the outcome, so check again.
                 _ if has_worked => {}
                 // Nothing tells this thread about new work, and a waker may have consumed its wake-up.
                 _ if stands_in => sync::park_timeout(left.map_or(STALL, |left| left.min(STALL))),

@@ -1,4 +1,12 @@
 //! The dispatcher's thread or task, which guarantees that every event is dispatched.
+//!
+//! The thread's loop has three cases:
+//!
+//! | it finds | it does | and then |
+//! | --- | --- | --- |
+//! | a poll is requested, and another thread has dispatched since the last one | nothing | sleeps until the next poll |
+//! | a poll is requested, and nobody has dispatched | dispatches and wakes | sleeps until the next poll |
+//! | it was notified, or nothing is requested | dispatches and wakes | parks, unless the publisher may still leave events |
 
 use std::mem;
 use std::task::{Context, Poll};
@@ -23,19 +31,25 @@ impl Scheduler {
         self.adopt_thread();
         emit!(debug, "dispatcher started");
         let mut deferred = Deferred::default();
+        // The dispatched revision when this thread last went to sleep.
         let mut dispatched = 0;
+        // Whether the publisher is leaving events, as far as this thread knows.
         let mut is_polling = false;
         loop {
-            // Races with `leave` and `hand_over`. A request after this line keeps the thread from parking.
+            // Races with `leave_in_ingress` and `hand_over`. A request after this line keeps the thread from parking.
             let request = self.parker.begin();
-            let is_asked = request == Some(Request::AtNextPoll);
-            // `AtOnce` overwrites `AtNextPoll`, so it does not show that the publisher has stopped leaving events.
-            is_polling = is_asked || (is_polling && request.is_some());
+            match request {
+                Some(Request::AtNextPoll) => is_polling = true,
+                // This request overwrites the other, so it does not show that the publisher has stopped leaving events.
+                Some(Request::AtOnce) => {}
+                None => is_polling = false,
+            }
             let before = mem::replace(&mut dispatched, self.pipeline.revisions.dispatched());
-            if is_asked && dispatched > before {
-                // Other threads dispatch. With few cores, this one would take their time.
+            // Other threads dispatch. With few cores, this one would take their time.
+            if request == Some(Request::AtNextPoll) && dispatched > before {
+                // They have a full batch to go. Check on them again, even if the publisher has stopped.
                 if self.pipeline.ingress.has_batch() {
-                    self.parker.ask();
+                    self.parker.request_poll();
                 }
                 self.parker.poll_sleep(POLL_INTERVAL);
                 continue;

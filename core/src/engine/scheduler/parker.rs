@@ -1,4 +1,7 @@
 //! The dispatcher's mode, and how its thread or task sleeps and is woken.
+//!
+//! Other threads have two ways to tell it of work. [`notify`](DispatcherParker::notify) is urgent, and interrupts any sleep.
+//! [`request_poll`](DispatcherParker::request_poll) is cheap: it wakes a parked dispatcher, but lets a polling one sleep on.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -31,12 +34,12 @@ pub(crate) enum Request {
 ///
 /// | state | meaning | left by |
 /// | --- | --- | --- |
-/// | `RUNNING` | it looks for work, sleeps between two polls, or has not started | the dispatcher, to `PARKED` or `ASKED`; a publish, to `ASKED`; any thread, to `NOTIFIED` |
-/// | `ASKED` | events were left to it: it looks for work at its next poll | the dispatcher, to `RUNNING`; any thread, to `NOTIFIED` |
+/// | `RUNNING` | it looks for work, sleeps between two polls, or has not started | the dispatcher, to `PARKED` or `POLL_REQUESTED`; a publish, to `POLL_REQUESTED`; any thread, to `NOTIFIED` |
+/// | `POLL_REQUESTED` | events were left to it: it looks for work at its next poll | the dispatcher, to `RUNNING`; any thread, to `NOTIFIED` |
 /// | `NOTIFIED` | it looks for work again, at once | the dispatcher, to `RUNNING` |
-/// | `PARKED` | it sleeps until it is woken | a publish, to `ASKED`; any thread, to `NOTIFIED`; both wake it |
+/// | `PARKED` | it sleeps until it is woken | a publish, to `POLL_REQUESTED`; any thread, to `NOTIFIED`; both wake it |
 ///
-/// A thread makes its work visible, and then asks or notifies. The dispatcher goes to `RUNNING`, and then
+/// A thread makes its work visible, and then requests a poll or notifies. The dispatcher goes to `RUNNING`, and then
 /// looks for work. No work is missed, because messages become visible, and are looked for, under the open
 /// batch's lock. A revision without a message matters only to a waiter: see `Scheduler::wait_for_claimed`.
 #[derive(Debug)]
@@ -52,7 +55,7 @@ pub(crate) struct DispatcherParker {
 }
 
 const RUNNING: u8 = 0;
-const ASKED: u8 = 1;
+const POLL_REQUESTED: u8 = 1;
 const NOTIFIED: u8 = 2;
 const PARKED: u8 = 3;
 
@@ -112,31 +115,31 @@ impl DispatcherParker {
     /// Called by the dispatcher before it looks for work. Returns the request since the last call.
     pub(crate) fn begin(&self) -> Option<Request> {
         match self.state.swap(RUNNING, SeqCst) {
-            ASKED => Some(Request::AtNextPoll),
+            POLL_REQUESTED => Some(Request::AtNextPoll),
             NOTIFIED => Some(Request::AtOnce),
             _ => None,
         }
     }
 
-    /// Marks the dispatcher as asleep, unless it was asked or notified since [`begin`](Self::begin). Returns
+    /// Marks the dispatcher as asleep, unless a request has come since [`begin`](Self::begin). Returns
     /// whether it may sleep.
     pub(crate) fn try_park(&self) -> bool {
-        // Races with `mark_asked` and `notify`: either this fails, or they wake the dispatcher.
+        // Races with `mark_poll_requested` and `notify`: either this fails, or they wake the dispatcher.
         let parked = self.state.compare_exchange(RUNNING, PARKED, SeqCst, SeqCst);
         parked.is_ok()
     }
 
     /// Whether the dispatcher will look for work at its next poll.
     #[inline(always)]
-    pub(crate) fn is_asked(&self) -> bool {
-        self.state.load(SeqCst) == ASKED
+    pub(crate) fn is_poll_requested(&self) -> bool {
+        self.state.load(SeqCst) == POLL_REQUESTED
     }
 
     pub(crate) fn is_parked(&self) -> bool {
         self.state.load(SeqCst) == PARKED
     }
 
-    /// Sleeps until asked or notified, unless that has happened since [`begin`](Self::begin).
+    /// Sleeps until the next request, unless one has come since [`begin`](Self::begin).
     pub(crate) fn park(&self) {
         if self.try_park() {
             while self.is_parked() {
@@ -166,26 +169,29 @@ impl DispatcherParker {
 
     /// Makes the dispatcher look for work at its next poll. Unless it is parked, this costs a load, and one
     /// exchange per poll.
-    pub(crate) fn ask(&self) {
-        if self.mark_asked() {
+    pub(crate) fn request_poll(&self) {
+        if self.mark_poll_requested() {
             self.wake();
         }
     }
 
-    /// Like [`ask`](Self::ask), for a task that will yield. The dispatcher's task may then run next on the same
+    /// Like [`request_poll`](Self::request_poll), for a task that will yield. The dispatcher's task may then run next on the same
     /// worker, and no other worker has to wake up.
     pub(crate) fn run_task_next(&self) {
-        if self.mark_asked() {
+        if self.mark_poll_requested() {
             wake_before_yield(self.task.take());
         }
     }
 
     /// Returns whether the dispatcher was parked.
     #[inline]
-    fn mark_asked(&self) -> bool {
+    fn mark_poll_requested(&self) -> bool {
         let mut state = self.state.load(SeqCst);
         while let RUNNING | PARKED = state {
-            match self.state.compare_exchange(state, ASKED, SeqCst, SeqCst) {
+            match self
+                .state
+                .compare_exchange(state, POLL_REQUESTED, SeqCst, SeqCst)
+            {
                 Ok(before) => return before == PARKED,
                 Err(changed) => state = changed,
             }

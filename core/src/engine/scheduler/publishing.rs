@@ -2,11 +2,23 @@
 //!
 //! It dispatches at once while it has time to spare, because an event then needs one wake instead of two. Its [`Pace`]
 //! keeps more than half of its time for the store. An event beyond that starts [batching](super::baton).
+//!
+//! - A *message* is the events of one call to publish. Messages gather in the *open batch* of the ingress, until one *closes* it.
+//! - The *interest* is a filter of the watched keys. It tells whether a message is wanted.
+//! - The *backlog* is the wanted events since the publisher's last dispatch.
+//!
+//! Every publish ends in one of three ways:
+//!
+//! | outcome | who dispatches | when |
+//! | --- | --- | --- |
+//! | [`dispatch_now`](Scheduler::dispatch_now) | this thread, or without inline dispatch the dispatcher | at once |
+//! | [`leave_in_ingress`](Scheduler::leave_in_ingress) | the holder of the baton, or else the dispatcher | by the dispatcher's next polls |
+//! | nothing, for an unwanted message | whoever takes a later step | once its batch is full, or its revision is awaited |
 
 use std::time::Instant;
 
 use super::parker::Mode;
-use super::tuning::{CREDIT, FEW_EVENTS, linger_after};
+use super::tuning::{FEW_EVENTS, MAX_SPIN, PACE_CREDIT, linger_after};
 use super::{Scheduler, StepOutcome};
 use crate::change::Revision;
 use crate::engine::deferred::Deferred;
@@ -21,6 +33,7 @@ pub(crate) struct Published {
     pub(crate) events: usize,
     /// Whether any watcher may match it.
     pub(crate) is_wanted: bool,
+    /// Whether it has filled the open batch.
     pub(crate) closes_batch: bool,
     /// Whether it has used up the capacity that the publisher knows of.
     pub(crate) fills_ingress: bool,
@@ -73,18 +86,21 @@ impl Scheduler {
         if is_wanted {
             publisher.backlog = publisher.backlog.saturating_add(events);
         }
+        // Somebody waits for this revision, as in `flush`, so no pace applies.
         // Races with `Reached::check`. If this misses a new waiter, `wait_for_claimed` finds the revision.
         if self.pipeline.waiters.any_up_to(message.revision) {
             return self.dispatch_now(publisher);
         }
-        if is_wanted
-            && self.may_leave_to_holder(publisher, events, closes_batch)
-            && !publisher.pace.count_and_check_sparse()
-        {
-            // The interest is checked once per poll of the dispatcher, so unwanted events do not prolong batching.
-            publisher.skips_interest =
-                self.parker.is_asked() && self.pipeline.config.keeps_history();
-            return self.leave();
+        // The usual path of a busy engine: a watcher is awake, and comes for the message.
+        if is_wanted && self.may_leave_to_holder(publisher, events, closes_batch) {
+            // If messages come further apart than the holder spins, it would only delay them.
+            let is_sparse = publisher.pace.count_and_check_sparse();
+            if !is_sparse {
+                // The interest is checked once per poll of the dispatcher, so unwanted events do not prolong batching.
+                publisher.skips_interest =
+                    self.parker.is_poll_requested() && self.pipeline.config.keeps_history();
+                return self.leave_in_ingress();
+            }
         }
         // Unwanted events wait until they fill a batch or the ingress.
         if is_wanted || closes_batch || message.fills_ingress {
@@ -119,8 +135,12 @@ impl Scheduler {
         let Pipeline {
             ingress, config, ..
         } = &self.pipeline;
+        // Nobody is awake to come for the message.
+        if !self.baton.is_batching() || !self.baton.is_out() {
+            return false;
+        }
         // Leaving an event to a parked dispatcher would cost a wake.
-        if !self.baton.is_batching() || !self.baton.is_out() || self.parker.is_parked() {
+        if self.parker.is_parked() {
             return false;
         }
         if self.may_overflow(publisher, closes_batch) {
@@ -130,7 +150,7 @@ impl Scheduler {
         !closes_batch || ingress.len().saturating_mul(events) < config.history_events / 2
     }
 
-    /// Whether a longer backlog could cost a fast watcher its events, once it is dispatched.
+    /// Whether a longer backlog could overflow the queue of a fast watcher that cannot catch up, as with `Overflow::Cancel`.
     #[inline(always)]
     fn may_overflow(&self, publisher: &PublisherState, closes_batch: bool) -> bool {
         // Large values close a batch early, and could fill the bytes of a queue.
@@ -139,6 +159,7 @@ impl Scheduler {
             .is_some_and(|limit| publisher.backlog >= limit || closes_batch)
     }
 
+    /// Dispatches the backlog if the publisher has time for it, or if nobody else can. Otherwise leaves it.
     #[inline(never)]
     fn dispatch_at_pace(
         &self,
@@ -147,44 +168,60 @@ impl Scheduler {
         closes_batch: bool,
         is_async: bool,
     ) {
+        // Only the dispatcher's task may dispatch. Waking it is cheap, and needs no pace.
         if self.leaves_all_to_task() {
-            // A publish only wakes the task, which needs no pace.
-            if is_async {
-                self.parker.run_task_next();
-            } else {
-                self.parker.notify();
-            }
-            return;
+            return self.schedule_dispatcher_task(is_async);
         }
+        // The dispatcher parks once nothing is left to it, so the last burst is over.
         if self.parker.is_parked() {
             self.baton.end_batching();
         }
-        // Unwanted events need no pace: they wake nobody, and cost least while they are in this thread's cache.
-        // Without a dispatcher, no other thread is sure to come.
-        if publisher.backlog == 0 || self.parker.mode() == Mode::Absent {
-            return self.dispatch_now(publisher);
-        }
-        if self.allows_inline() && self.may_overflow(publisher, closes_batch) {
+        if self.ignores_pace(publisher, closes_batch) {
             return self.dispatch_now(publisher);
         }
         let start = sync::now();
+        // The publisher has used up its time. This starts batching, or continues it.
         if publisher.pace.must_rest(start) {
-            // Events pile up, and no watcher is awake.
+            // Events pile up, and no watcher is awake. With the baton out, later publishes take the cheaper path.
             if publisher.backlog > FEW_EVENTS && self.parker.mode() == Mode::Thread {
                 self.baton.pass_to_dispatcher();
             }
-            return self.leave();
+            return self.leave_in_ingress();
         }
+        // The usual path of an idle engine: the publisher has time, and pays for this dispatch with a rest.
         self.dispatch_now(publisher);
         publisher.pace.dispatched(events, start, sync::now());
     }
 
+    fn schedule_dispatcher_task(&self, is_async: bool) {
+        if is_async {
+            // The publishing task yields soon, so the dispatcher's task can follow on the same worker.
+            self.parker.run_task_next();
+        } else {
+            self.parker.notify();
+        }
+    }
+
+    /// Whether the backlog must be dispatched now, even if the publisher owes a rest.
+    fn ignores_pace(&self, publisher: &PublisherState, closes_batch: bool) -> bool {
+        // Unwanted events wake nobody, and cost least while they are in this thread's cache.
+        if publisher.backlog == 0 {
+            return true;
+        }
+        // Without a dispatcher, no other thread is sure to come.
+        if self.parker.mode() == Mode::Absent {
+            return true;
+        }
+        // Leaving more could overflow the queue of a watcher that cannot catch up.
+        self.allows_inline() && self.may_overflow(publisher, closes_batch)
+    }
+
     /// Leaves the events to a receiver or the dispatcher, whichever comes first.
     #[inline(always)]
-    fn leave(&self) {
-        self.baton.mark_left();
-        // Races with `fetch_or_release`: the holder may have just gone to sleep. The dispatcher covers for it.
-        self.parker.ask();
+    fn leave_in_ingress(&self) {
+        self.baton.mark_batching();
+        // Races with `spin_or_release_baton`: the holder may have just gone to sleep. The dispatcher covers for it.
+        self.parker.request_poll();
     }
 
     /// Dispatches everything that waits, or makes the dispatcher do so at once.
@@ -192,8 +229,8 @@ impl Scheduler {
     fn dispatch_now(&self, publisher: &mut PublisherState) {
         publisher.backlog = 0;
         if self.baton.is_batching() {
-            // A publishing task may have changed threads.
-            self.baton.mark_left();
+            // A publishing task may have changed threads, so record its thread again.
+            self.baton.mark_batching();
         }
         if self.allows_inline() {
             self.dispatch_inline(&mut publisher.deferred);
@@ -202,6 +239,7 @@ impl Scheduler {
         }
     }
 
+    /// Takes steps on the publisher's thread until the ingress is empty, or until another thread has the dispatch lock.
     fn dispatch_inline(&self, deferred: &mut Deferred) {
         let Pipeline {
             ingress,
@@ -216,10 +254,11 @@ impl Scheduler {
             } else {
                 self.try_step(deferred)
             };
+            // Reminders are second wakes, for tasks whose queues are filling up: see `Queue::take_reminder`.
             if let Some(reminders) = &mut deferred.reminders {
                 self.wake(reminders);
             }
-            self.wake_a_few(&mut deferred.wakes);
+            self.after_inline_step(&mut deferred.wakes);
             deferred.run(ingress);
             match outcome {
                 Some(StepOutcome::More) => {}
@@ -229,9 +268,10 @@ impl Scheduler {
         }
         // Races with the step of the thread that has the lock. It may have checked the ingress before the message came.
         if self.is_callers_job() || waiters.any_up_to(revisions.published()) {
+            // No dispatcher would poll, or a waiter should not have to wait for the poll.
             self.wake_dispatcher();
         } else {
-            self.leave();
+            self.leave_in_ingress();
         }
     }
 }
@@ -241,7 +281,7 @@ const MAX_SAMPLE: u32 = 64;
 
 /// The limit on the time that the publisher spends on dispatching: a token bucket of time.
 ///
-/// Each dispatch is followed by a rest of its own length plus [`linger_after`], unless the publisher has [`CREDIT`] left.
+/// Each dispatch is followed by a rest of its own length plus [`linger_after`], unless the publisher has [`PACE_CREDIT`] left.
 #[derive(Debug)]
 struct Pace {
     /// When the publisher will have rested for all of its dispatches.
@@ -271,7 +311,8 @@ impl Pace {
             return false;
         }
         let now = sync::now();
-        let is_sparse = now > self.since + CREDIT * self.messages;
+        let is_sparse = now > self.since + MAX_SPIN * self.messages;
+        // The longer the messages stay dense, the less often the clock is read.
         self.sample = if is_sparse {
             1
         } else {
@@ -283,12 +324,13 @@ impl Pace {
     }
 
     fn must_rest(&self, now: Instant) -> bool {
-        self.rested > now + CREDIT
+        self.rested > now + PACE_CREDIT
     }
 
     /// Called after the publisher has dispatched a message of this many events.
     fn dispatched(&mut self, events: usize, start: Instant, end: Instant) {
         let took = end.saturating_duration_since(start);
+        // Counted from `start`, so `took` appears twice: once for the dispatch, and once for the rest.
         self.rested = self.rested.max(start) + (2 * took + linger_after(events));
         self.messages = 0;
         self.sample = 1;
@@ -350,7 +392,7 @@ mod tests {
     fn dispatches_short_bursts_at_once() {
         let mut publisher = Publisher::new();
         for _ in 0..100 {
-            publisher.now += 2 * CREDIT;
+            publisher.now += 2 * PACE_CREDIT;
             assert_eq!(publisher.dispatches(8, Duration::ZERO, MICRO), 8);
         }
     }
@@ -368,7 +410,7 @@ mod tests {
             for gap in [MICRO / 2, 5 * MICRO, 50 * MICRO] {
                 let dispatches = Publisher::new().dispatches(100_000, gap, takes);
                 assert!(
-                    takes * dispatches <= gap * 100_000 + takes + CREDIT,
+                    takes * dispatches <= gap * 100_000 + takes + PACE_CREDIT,
                     "{takes:?}"
                 );
                 assert!(dispatches > 0);

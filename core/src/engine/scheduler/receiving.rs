@@ -1,15 +1,21 @@
 //! Before a receive waits: does the watcher dispatch or spin first?
 //!
-//! While the publisher is [batching](super::baton), it relies on the holder of the baton. That watcher fetches the next
-//! events itself, so that nobody has to wake it. A `try_` receive dispatches in any case, because it must find every
-//! published event.
+//! A receiver takes steps in three cases. Each has its own block below.
+//!
+//! | case | entry | if another thread dispatches |
+//! | --- | --- | --- |
+//! | it holds the [baton](super::baton), so the publisher relies on it | [`before_thread_waits`](Scheduler::before_thread_waits), [`before_task_waits`](Scheduler::before_task_waits) | it spins briefly, and then sleeps |
+//! | its queue is empty, and it can take the backlog without stalling the publisher | [`help_publisher`](Scheduler::help_publisher) | it does nothing |
+//! | it has promised to find a published event: a `try_` receive, or a drain | [`step_for_try`](Scheduler::step_for_try), [`advance_drain`](Scheduler::advance_drain) | it waits for that step |
+//!
+//! The first two cases arise only while the publisher is batching. The *backlog* is what it has left in the ingress.
 
 use std::time::{Duration, Instant};
 
 use super::Scheduler;
 use super::StepOutcome;
 use super::parker::Mode;
-use super::tuning::{CREDIT, LINGER, POLL_INTERVAL, WAKE, linger_after};
+use super::tuning::{LINGER, MAX_SPIN, POLL_INTERVAL, WAKE_LATENCY, linger_after};
 use crate::change::Revision;
 use crate::engine::deferred::Deferred;
 use crate::registry::queue::Queue;
@@ -32,6 +38,7 @@ pub(crate) enum IdleTask {
     Wait,
 }
 
+/// # The holder of the baton
 impl Scheduler {
     /// Called by a thread with an empty queue, which will wait for up to `timeout`. Returns whether the queue has news.
     pub(crate) fn before_thread_waits(
@@ -40,7 +47,7 @@ impl Scheduler {
         queue: &Queue,
         timeout: Duration,
     ) -> bool {
-        self.fetch_or_release(watcher, queue, timeout.min(CREDIT))
+        self.spin_or_release_baton(watcher, queue, timeout.min(MAX_SPIN))
     }
 
     /// Called by a task with an empty queue.
@@ -52,38 +59,20 @@ impl Scheduler {
         receiver: &mut ReceiverState,
     ) -> IdleTask {
         // The holder lets other tasks run before each spin, above all those that got the same events.
-        if self.relies_on(watcher) && !receiver.has_yielded {
+        if self.is_relied_on(watcher) && !receiver.has_yielded {
             receiver.has_yielded = true;
             return IdleTask::Yield;
         }
-        if self.fetch_or_release(watcher, queue, WAKE) {
+        // A task spins for less time than a thread, because it holds up its executor.
+        if self.spin_or_release_baton(watcher, queue, WAKE_LATENCY) {
             IdleTask::Receive
         } else {
             IdleTask::Wait
         }
     }
 
-    /// Takes one step for a `try_` receive that must find everything up to this published revision. Returns whether it did.
-    pub(crate) fn step_for_try(&self, revision: Revision) -> bool {
-        self.allows_inline() && self.step_towards(revision)
-    }
-
-    /// Dispatches one segment for any watcher that has run out of events, if that stalls no publisher: a full batch,
-    /// or what this thread has published. Returns whether it did.
-    pub(crate) fn dispatch_for_receiver(&self) -> bool {
-        if !self.baton.is_batching() {
-            return false;
-        }
-        // Beside a dispatcher's task, no thread could take over the wakes.
-        let may_help = || self.parker.mode() == Mode::Thread && self.pipeline.ingress.has_batch();
-        if self.baton.is_batching_on_this_thread() || may_help() {
-            return self.dispatch_left(None);
-        }
-        false
-    }
-
     /// Whether another thread leaves its events to this watcher.
-    fn relies_on(&self, watcher: Slot) -> bool {
+    fn is_relied_on(&self, watcher: Slot) -> bool {
         // A publisher on this very thread cannot run while the watcher spins.
         self.baton.is_batching()
             && self.baton.is_held_by(watcher)
@@ -91,8 +80,149 @@ impl Scheduler {
             && !self.parker.is_parked()
     }
 
-    /// Takes one step for a watcher that needs this published revision to be dispatched. Returns whether it did.
-    fn step_towards(&self, revision: Revision) -> bool {
+    /// Spins for the holder's next events, or else gives up its baton. Returns whether its queue has news.
+    fn spin_or_release_baton(&self, watcher: Slot, queue: &Queue, max_spin: Duration) -> bool {
+        // The watcher will sleep, so the publisher must not start to rely on it.
+        if !self.is_relied_on(watcher) {
+            self.baton.release(watcher);
+            return false;
+        }
+        // Spinning needs both time and a spare core.
+        if !max_spin.is_zero()
+            && let Some(_permit) = self.spinners.begin()
+        {
+            let start = sync::now();
+            // First let the batch grow. The last step has chosen the time, by its number of events.
+            let linger_end = self.baton.next_fetch().min(start + max_spin);
+            self.linger_until(linger_end);
+            // Then take events as they come. Waiting for longer than a wake takes would gain nothing over sleeping.
+            let spin_end = linger_end.max(start + max_spin.min(WAKE_LATENCY));
+            if self.spin_for_events(spin_end, watcher, queue) {
+                return true;
+            }
+            // A step has passed the baton on, so the new holder takes the rest.
+            if !self.baton.is_held_by(watcher) {
+                return false;
+            }
+        }
+        self.baton.release(watcher);
+        // Races with `after_publish`, which may have left events until it saw the release.
+        let has_dispatched = self.try_take_backlog(None);
+        has_dispatched && !queue.is_idle()
+    }
+
+    /// Lets the open batch grow until `end`, until it is full, or until the publisher pauses.
+    fn linger_until(&self, end: Instant) {
+        let mut seen = 0;
+        loop {
+            // Reading the revision takes a cache line from the publisher, so it is read only once per `LINGER`.
+            let next_check = end.min(sync::now() + LINGER);
+            let is_full = sync::spin_until(next_check, || self.pipeline.ingress.has_batch());
+            if is_full || next_check == end {
+                return;
+            }
+            // The publisher has paused, so the batch will not grow.
+            let published = self.pipeline.revisions.published();
+            if published == seen {
+                return;
+            }
+            seen = published;
+        }
+    }
+
+    /// Dispatches events as they come, until `end` or until the baton moves on. Returns whether the queue has news.
+    fn spin_for_events(&self, end: Instant, watcher: Slot, queue: &Queue) -> bool {
+        loop {
+            self.try_take_backlog(Some(queue));
+            // Read before the queue, which then has everything up to this revision.
+            let dispatched = self.pipeline.revisions.dispatched();
+            if !queue.is_idle() {
+                return true;
+            }
+            // The events were for another watcher, which now has the baton.
+            if !self.baton.is_held_by(watcher) {
+                return false;
+            }
+            let has_more =
+                sync::spin_until(end, || self.pipeline.revisions.published() > dispatched);
+            if !has_more {
+                return false;
+            }
+        }
+    }
+}
+
+/// # Taking the backlog
+impl Scheduler {
+    /// Takes one step for any watcher that has run out of events, if that does not stall the publisher. Returns whether it did.
+    pub(crate) fn help_publisher(&self) -> bool {
+        if !self.baton.is_batching() {
+            return false;
+        }
+        // The publisher runs on this thread, so it is not publishing now.
+        if self.baton.is_batching_on_this_thread() {
+            return self.try_take_backlog(None);
+        }
+        // The publisher no longer touches a full batch. Only a dispatcher's thread can take over the wakes of that step.
+        if self.parker.mode() == Mode::Thread && self.pipeline.ingress.has_batch() {
+            return self.try_take_backlog(None);
+        }
+        false
+    }
+
+    /// Takes one step if there is a backlog, unless another thread dispatches. Returns whether it did.
+    ///
+    /// `awaited` is the caller's queue, if the caller will wait unless this step puts news into it.
+    fn try_take_backlog(&self, awaited: Option<&Queue>) -> bool {
+        if self.pipeline.revisions.published() <= self.pipeline.revisions.dispatched() {
+            return false;
+        }
+        // Only the dispatcher may take the step. Spare the watcher the wait for its next poll.
+        if !self.allows_inline() {
+            self.parker.notify();
+            return false;
+        }
+        let mut deferred = Deferred::default();
+        let before = self.pipeline.counters.dispatched_events.get();
+        let outcome = self.try_step(&mut deferred);
+        if outcome.is_none_or(|outcome| outcome == StepOutcome::Idle) {
+            return false;
+        }
+        // The more events this step has found, the longer the next batch may grow.
+        let events = self.pipeline.counters.dispatched_events.get() - before;
+        self.baton
+            .set_next_fetch(sync::now() + linger_after(events as usize));
+        if !deferred.wakes.is_empty() {
+            let will_wait = awaited.is_some_and(Queue::is_idle);
+            self.after_receiver_step(&mut deferred.wakes, will_wait);
+        }
+        deferred.run(&self.pipeline.ingress);
+        true
+    }
+}
+
+/// # Finding every published event
+impl Scheduler {
+    /// Takes one step for a `try_` receive that must find everything up to this published revision. Returns whether it did.
+    pub(crate) fn step_for_try(&self, revision: Revision) -> bool {
+        self.allows_inline() && self.force_step(revision)
+    }
+
+    /// Takes one step for a draining watcher whose thread has registered as its waiter. Returns whether it did.
+    ///
+    /// Only a dispatcher with a thread of its own is sure to run while another thread blocks.
+    pub(crate) fn advance_drain(&self, queue: &Queue) -> bool {
+        if self.parker.mode() == Mode::Thread && !self.parker.is_this_thread() {
+            return false;
+        }
+        queue
+            .draining_up_to()
+            .is_some_and(|last| self.force_step(last))
+    }
+
+    /// Takes one step, unless this published revision gets dispatched first. Waits for the dispatch lock if it must.
+    /// Returns whether it took the step.
+    fn force_step(&self, revision: Revision) -> bool {
         let is_dispatched = || self.pipeline.revisions.dispatched() >= revision;
         if is_dispatched() {
             return false;
@@ -108,7 +238,7 @@ impl Scheduler {
                 return false;
             }
         };
-        self.wake_from_receiver(&mut deferred.wakes, false);
+        self.after_receiver_step(&mut deferred.wakes, false);
         deferred.run(&self.pipeline.ingress);
         // A step is idle if another thread was faster, or if the engine has ended.
         outcome != StepOutcome::Idle
@@ -120,7 +250,11 @@ impl Scheduler {
         let has_ended = || is_done() || !self.pipeline.dispatch.is_locked();
         // Most steps are far shorter than a sleep, so a thread spins briefly even without a spare core.
         let permit = self.spinners.begin();
-        let max_spin = if permit.is_some() { CREDIT } else { WAKE };
+        let max_spin = if permit.is_some() {
+            MAX_SPIN
+        } else {
+            WAKE_LATENCY
+        };
         if sync::spin_until(sync::now() + max_spin, has_ended) {
             return;
         }
@@ -128,106 +262,6 @@ impl Scheduler {
         // That thread may need this core. A yield would give it away for a whole time slice, and parking could
         // consume a wake that the caller waits for next.
         sync::sleep(POLL_INTERVAL);
-    }
-
-    /// Takes one step for a draining watcher whose thread has registered as its waiter. Returns whether it did.
-    ///
-    /// Only a dispatcher with a thread of its own is sure to run while another thread blocks.
-    pub(crate) fn advance_drain(&self, queue: &Queue) -> bool {
-        if self.parker.mode() == Mode::Thread && !self.parker.is_this_thread() {
-            return false;
-        }
-        queue
-            .draining_up_to()
-            .is_some_and(|last| self.step_towards(last))
-    }
-
-    /// Fetches the next events for the holder, or else gives up its baton. Returns whether its queue has news.
-    fn fetch_or_release(&self, watcher: Slot, queue: &Queue, max_spin: Duration) -> bool {
-        if !self.relies_on(watcher) {
-            self.baton.release(watcher);
-            return false;
-        }
-        if !max_spin.is_zero()
-            && let Some(_permit) = self.spinners.begin()
-        {
-            let start = sync::now();
-            let gathered = self.baton.next_fetch().min(start + max_spin);
-            self.linger_until(gathered);
-            let end = gathered.max(start + max_spin.min(WAKE));
-            if self.fetch_until(end, watcher, queue) {
-                return true;
-            }
-            // A step has passed the baton on, so the new holder fetches the rest.
-            if !self.baton.is_held_by(watcher) {
-                return false;
-            }
-        }
-        self.baton.release(watcher);
-        // Races with `after_publish`, which may have left events until it saw the release.
-        self.dispatch_left(None) && !queue.is_idle()
-    }
-
-    /// Lets the open batch grow until `end`, until it is full, or until the publisher pauses.
-    fn linger_until(&self, end: Instant) {
-        let mut seen = 0;
-        loop {
-            // Each check of the revision takes a cache line from the publisher.
-            let check = end.min(sync::now() + LINGER);
-            if sync::spin_until(check, || self.pipeline.ingress.has_batch()) || check == end {
-                return;
-            }
-            let published = self.pipeline.revisions.published();
-            if published == seen {
-                return;
-            }
-            seen = published;
-        }
-    }
-
-    /// Dispatches events as they come, until `end` or until the baton moves on. Returns whether the queue has news.
-    fn fetch_until(&self, end: Instant, watcher: Slot, queue: &Queue) -> bool {
-        loop {
-            self.dispatch_left(Some(queue));
-            // Read before the queue, which then has everything up to this revision.
-            let dispatched = self.pipeline.revisions.dispatched();
-            if !queue.is_idle() {
-                return true;
-            }
-            if !self.baton.is_held_by(watcher) {
-                return false;
-            }
-            if !sync::spin_until(end, || self.pipeline.revisions.published() > dispatched) {
-                return false;
-            }
-        }
-    }
-
-    /// Dispatches one segment of what the publisher has left, unless another thread dispatches. Returns
-    /// whether it did. A caller that passes its queue will wait if that stays idle.
-    fn dispatch_left(&self, awaited: Option<&Queue>) -> bool {
-        if self.pipeline.revisions.published() <= self.pipeline.revisions.dispatched() {
-            return false;
-        }
-        if !self.allows_inline() {
-            self.parker.notify();
-            return false;
-        }
-        let mut deferred = Deferred::default();
-        let before = self.pipeline.counters.dispatched_events.get();
-        let outcome = self.try_step(&mut deferred);
-        if outcome.is_none_or(|outcome| outcome == StepOutcome::Idle) {
-            return false;
-        }
-        let events = self.pipeline.counters.dispatched_events.get() - before;
-        self.baton
-            .set_next_fetch(sync::now() + linger_after(events as usize));
-        if !deferred.wakes.is_empty() {
-            let will_wait = awaited.is_some_and(Queue::is_idle);
-            self.wake_from_receiver(&mut deferred.wakes, will_wait);
-        }
-        deferred.run(&self.pipeline.ingress);
-        true
     }
 }
 

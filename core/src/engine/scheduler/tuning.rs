@@ -1,6 +1,7 @@
 //! Every constant that decides which thread dispatches, and how long a thread spins or sleeps.
 //!
-//! `docs/internals/design.md` names the benchmark that justifies each rule.
+//! `docs/internals/design.md` names the benchmark that justifies each rule. The model checkers get shorter times, so that
+//! their few events start batching too.
 
 use std::time::Duration;
 
@@ -10,6 +11,9 @@ pub(crate) use crate::sync::executor::FEW_WAITERS;
 /// The shortest time between two dispatches while the publisher is batching. It covers what a dispatch costs the publisher afterwards:
 /// cache lines that move between cores.
 pub(crate) const LINGER: Duration = Duration::from_micros(2);
+
+/// The longest time between two dispatches while the publisher is batching.
+const MAX_LINGER: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
 
 /// Up to this many events between two dispatches, larger batches are not worth a delay.
 pub(crate) const FEW_EVENTS: usize = 4;
@@ -21,15 +25,20 @@ pub(crate) fn linger_after(events: usize) -> Duration {
         return LINGER;
     }
     let times = u32::try_from(events / FEW_EVENTS).unwrap_or(u32::MAX);
-    CREDIT.min(LINGER * times)
+    MAX_LINGER.min(LINGER * times)
 }
 
 /// The time that a sleeping thread needs to wake up. The holder of the baton spins this long for the next event.
-pub(crate) const WAKE: Duration = Duration::from_micros(10);
+pub(crate) const WAKE_LATENCY: Duration = Duration::from_micros(10);
 
-/// How much rest the publisher may owe, so that a short burst is dispatched at once. It is also the longest time that
-/// a thread spins, or that a plain thread calls wakers. The model checkers' few events must start batching too.
-pub(crate) const CREDIT: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
+/// How much rest the publisher may owe before it leaves events. A short burst is thus dispatched at once.
+pub(crate) const PACE_CREDIT: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
+
+/// The longest time that a thread spins before it sleeps.
+pub(crate) const MAX_SPIN: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
+
+/// How long a plain thread may call wakers after a step, before it hands the rest over to the dispatcher.
+pub(crate) const WAKING_BUDGET: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
 
 /// How long the dispatcher's thread sleeps between two polls while events are left to it.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_micros(50);

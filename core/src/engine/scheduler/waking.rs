@@ -1,13 +1,27 @@
 //! Who wakes: the thread that has dispatched, or the dispatcher?
 //!
-//! A caller wakes in place where it can, because that is fastest. It hands wakes over to the dispatcher if they would
-//! take too much of the publisher's time, or if [its worker](crate::sync::executor) could hold a task back.
+//! A step collects the threads and tasks to wake in a list, [`Wakes`]. The caller wakes them *in place* where it can, because
+//! that is fastest. Otherwise it *hands them over*: it moves them to the dispatcher's list, and notifies the dispatcher.
+//! Either way empties the caller's list, so each waiter is woken once.
+//!
+//! There are two reasons to hand over:
+//!
+//! - **Time.** Many wakes would take too much of the publisher's or a watcher's time.
+//! - **Isolation.** An executor may queue a woken task behind the code that has woken it, which *holds the task back* if that
+//!   code blocks. A *worker* is a thread of tokio on which the engine can prevent that: see [`executor`].
+//!
+//! | caller | method | hands over |
+//! | --- | --- | --- |
+//! | the publisher, after a step | [`after_inline_step`](Scheduler::after_inline_step) | for time and for isolation |
+//! | a watcher, after a step | [`after_receiver_step`](Scheduler::after_receiver_step) | the same, and tasks that its handler could hold back |
+//! | any other, such as one that closes a watcher | [`wake`](Scheduler::wake) | only for isolation |
+//! | the dispatcher | none | nothing |
 
 use std::task::Waker;
 
 use super::Scheduler;
 use super::parker::Mode;
-use super::tuning::{CREDIT, FEW_THREADS, FEW_WAITERS, STALL};
+use super::tuning::{FEW_THREADS, FEW_WAITERS, STALL, WAKING_BUDGET};
 use crate::sync;
 use crate::sync::executor::{self, Worker};
 use crate::sync::wait::{Waiter, Wakes};
@@ -18,51 +32,63 @@ impl Scheduler {
     pub(crate) fn wake(&self, wakes: &mut Wakes) {
         if wakes.tasks() > 0 && self.holds_back_tasks() {
             self.hand_over(wakes);
+        } else {
+            wakes.wake_all();
         }
-        wakes.wake_all();
     }
 
+    /// Like [`wake`](Self::wake), for one waiter.
+    pub(crate) fn wake_one(&self, waiter: Option<Waiter>) {
+        let mut wakes = Wakes::default();
+        wakes.push(waiter);
+        self.wake(&mut wakes);
+    }
+
+    /// Whether a task that this thread wakes could be stuck behind it, and the dispatcher's thread can help.
     fn holds_back_tasks(&self) -> bool {
         executor::may_hold_back_tasks() && self.parker.mode() == Mode::Thread
     }
 
-    /// Like [`wake`](Self::wake), for the publisher. It also hands over what would take too much of its time.
+    /// Wakes the waiters of a step that the publisher or a watcher has taken, as far as that thread has time.
     #[inline]
-    pub(super) fn wake_a_few(&self, wakes: &mut Wakes) {
+    pub(super) fn after_inline_step(&self, wakes: &mut Wakes) {
         if wakes.is_empty() {
             return;
         }
-        if wakes.len() > FEW_THREADS && self.parker.mode() != Mode::Absent {
-            if !self.holds_back_tasks() {
-                self.wake_briefly(wakes);
-            }
-            // The dispatcher wakes the rest.
-            self.hand_over(wakes);
+        // A few wakes cost little more than notifying the dispatcher. Without a dispatcher, nobody could take any over.
+        if wakes.len() <= FEW_THREADS || self.parker.mode() == Mode::Absent {
+            return self.wake(wakes);
         }
-        self.wake(wakes);
+        if !self.holds_back_tasks() {
+            self.spend_waking_budget(wakes);
+        }
+        // The dispatcher wakes the rest.
+        self.hand_over(wakes);
     }
 
-    /// Like [`wake_a_few`](Self::wake_a_few), for a watcher.
+    /// Wakes the waiters of a step that a watcher has taken.
     ///
-    /// Unless it `will_wait`, the user's code for its event, the *handler*, runs next
-    /// and may block. An executor may queue a woken task behind that
-    /// handler, which is harmless only on a runtime's sole worker.
-    pub(super) fn wake_from_receiver(&self, wakes: &mut Wakes, will_wait: bool) {
-        let may_wake_tasks =
-            || Worker::current().is_some() && (will_wait || !Worker::has_siblings());
+    /// Unless the watcher `will_wait`, the user's code for its event, the *handler*, runs next and may block.
+    pub(super) fn after_receiver_step(&self, wakes: &mut Wakes, will_wait: bool) {
+        // No other thread is sure to run while the handler does.
         if self.parker.mode() != Mode::Thread {
-            // No other thread is sure to run while the handler does.
-            wakes.wake_all();
-        } else if wakes.tasks() == 0 || may_wake_tasks() {
-            self.wake_a_few(wakes);
-        } else {
-            self.hand_over(wakes);
+            return wakes.wake_all();
         }
+        // A handler cannot hold back a thread.
+        if wakes.tasks() == 0 {
+            return self.after_inline_step(wakes);
+        }
+        // On a worker, tasks are safe if no handler runs next. On a runtime's sole worker, they would wait for it in any case.
+        if Worker::current().is_some() && (will_wait || !Worker::has_siblings()) {
+            return self.after_inline_step(wakes);
+        }
+        // This thread may belong to an executor that would queue the tasks behind the handler.
+        self.hand_over(wakes);
     }
 
-    /// Wakes as many waiters as the publisher has time for. Each waker may make a system call, as that of `block_on`
-    /// does.
-    fn wake_briefly(&self, wakes: &mut Wakes) {
+    /// Wakes as many waiters as this thread has time for. The others stay in `wakes`.
+    fn spend_waking_budget(&self, wakes: &mut Wakes) {
+        // Each thread takes a system call. So may a task, as with the waker of `block_on`, which is why the clock decides.
         let has_many_threads = wakes.len() - wakes.tasks() > FEW_THREADS;
         if Worker::current().is_some() {
             if has_many_threads {
@@ -71,56 +97,42 @@ impl Scheduler {
             // A wake from the dispatcher's thread would reach a task late, so a worker spends longer on them.
             wakes.wake_until(sync::now() + STALL);
         } else if wakes.len() <= FEW_WAITERS && !has_many_threads {
-            wakes.wake_until(sync::now() + CREDIT);
+            // A plain thread starts only if it may finish. Otherwise the dispatcher should begin at once.
+            wakes.wake_until(sync::now() + WAKING_BUDGET);
         }
     }
 
-    pub(crate) fn wake_one(&self, waiter: Option<Waiter>) {
-        let mut wakes = Wakes::default();
-        wakes.push(waiter);
-        self.wake(&mut wakes);
-    }
-
-    /// Wakes a task for the publisher, which calls no waker without inline dispatch.
-    pub(crate) fn wake_from_publisher(&self, task: Waiter) {
+    /// Wakes the task of a pending `poll_reserve`, on behalf of the publisher.
+    pub(crate) fn resume_reserving_task(&self, task: Waiter) {
         let mut wakes = Wakes::default();
         wakes.push(Some(task));
-        if !self.allows_inline() {
+        if self.allows_inline() {
+            self.wake(&mut wakes);
+        } else {
+            // Without inline dispatch, a publish calls no waker.
             self.hand_over(&mut wakes);
         }
-        self.wake(&mut wakes);
     }
 
-    /// Whether every watcher is a task that waits for events, and no dispatcher's task has work. False in doubt.
-    pub(super) fn are_all_tasks_waiting(&self) -> bool {
-        if self.parker.mode() == Mode::Task && !self.parker.is_parked() {
-            return false;
-        }
-        let registry = self.pipeline.registry.read();
-        registry.slots() <= FEW_WAITERS
-            && registry
-                .watchers()
-                .all(|(_, queue)| queue.has_waiting_task())
-    }
-
-    /// Wakes a task that yields, from the dispatcher's thread if other tasks could starve otherwise.
+    /// Wakes a publishing task that yields, so that it runs after the tasks that wait.
     ///
-    /// A task that wakes itself may [get ahead](executor) of those that another thread has woken.
-    /// Without inline dispatch, no publish may wait for the dispatcher's wakers.
-    pub(super) fn wake_behind_others(&self, task: &Waker) {
+    /// A task that wakes itself may [get ahead](executor) of tasks that another thread has woken. A wake from the
+    /// dispatcher's thread puts it behind them.
+    pub(super) fn requeue_yielding_task(&self, task: &Waker) {
+        // Only another worker or the dispatcher can have woken such tasks.
         let could_starve = Worker::has_siblings() || self.parker.wakes_tasks();
         let has_other_thread = self.parker.mode() == Mode::Thread && !self.parker.is_this_thread();
+        // Without inline dispatch, no publish may wait for the dispatcher, which may be in a slow waker.
         if could_starve && has_other_thread && self.allows_inline() {
             let mut wakes = Wakes::default();
             wakes.push(Some(Waiter::Task(task.clone())));
             self.hand_over(&mut wakes);
-            wakes.wake_all();
         } else {
             task.wake_by_ref();
         }
     }
 
-    /// Leaves these wakes to the dispatcher. They stay with the caller if the engine has ended.
+    /// Moves these wakes to the dispatcher. After the engine's end, this thread performs them instead.
     fn hand_over(&self, wakes: &mut Wakes) {
         if wakes.is_empty() {
             return;
@@ -130,6 +142,7 @@ impl Scheduler {
         if self.pipeline.ended().is_some() {
             // Races with `end`, which takes these wakes for the last time. The dispatcher may be gone.
             wakes.append(&mut self.handed_over.lock());
+            wakes.wake_all();
         }
     }
 }
@@ -153,7 +166,7 @@ mod tests {
         engine.scheduler.parker.set_mode(mode);
         let mut wakes = Wakes::default();
         (0..count).for_each(|_| wakes.push(Some(waiter())));
-        engine.scheduler.wake_a_few(&mut wakes);
+        engine.scheduler.after_inline_step(&mut wakes);
         engine.scheduler.handed_over.lock().len()
     }
 
@@ -168,10 +181,10 @@ mod tests {
         wakes.push(Some(task()));
         engine.scheduler.parker.note_wakes(&wakes);
         engine.scheduler.parker.adopt();
-        engine.scheduler.wake_behind_others(Waker::noop());
+        engine.scheduler.requeue_yielding_task(Waker::noop());
         assert!(engine.scheduler.handed_over.lock().is_empty());
         thread::scope(|scope| {
-            drop(scope.spawn(|| engine.scheduler.wake_behind_others(Waker::noop())));
+            drop(scope.spawn(|| engine.scheduler.requeue_yielding_task(Waker::noop())));
         });
         assert_eq!(engine.scheduler.handed_over.lock().len(), 1);
     }
@@ -195,7 +208,7 @@ mod tests {
         struct Slow;
         impl Wake for Slow {
             fn wake(self: Arc<Self>) {
-                virtual_time::advance(CREDIT / 4);
+                virtual_time::advance(WAKING_BUDGET / 4);
             }
         }
         let slow = || Waiter::Task(Arc::new(Slow).into());
@@ -205,7 +218,7 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().build();
             let on_worker = async { handed_over(Mode::Thread, 300, slow) };
             let woken = 300 - runtime.unwrap().block_on(on_worker);
-            assert_eq!(CREDIT / 4 * woken as u32, STALL);
+            assert_eq!(WAKING_BUDGET / 4 * woken as u32, STALL);
         }
     }
 }

@@ -1,10 +1,16 @@
 //! The time slice of a publishing task. No wake helps a task for which no thread is free, so the publisher yields.
+//!
+//! Each async publish first checks two limits:
+//!
+//! - After [`EVENTS_PER_SLICE`] events, the *slice* is over, and the task yields once. Watchers on its thread then keep up.
+//! - After [`STALL`] of running, as with a commit that blocks, the task *pauses*: it yields until the other tasks have run.
 
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use super::Scheduler;
-use super::tuning::STALL;
+use super::parker::Mode;
+use super::tuning::{FEW_WAITERS, STALL};
 use crate::sync;
 use crate::sync::executor::{self, Worker, is_in_a_task, yield_once};
 
@@ -39,11 +45,15 @@ impl TimeSlice {
                 ..Self::default()
             };
         }
+        // The first call counts as a resume, and so does the first one after a cancelled pause.
         let mut has_resumed = self.resumed.is_none();
         let now = sync::now();
-        if self.must_pause(now) && is_in_a_task().await {
+        let must_pause = self.must_pause(now);
+        if must_pause && is_in_a_task().await {
+            // If the watchers have run anyway, the task must have yielded elsewhere.
             if !self.have_woken_tasks_run(scheduler) {
-                executor::yield_to_others(STALL, |task| scheduler.wake_behind_others(task)).await;
+                executor::yield_to_others(STALL, |task| scheduler.requeue_yielding_task(task))
+                    .await;
                 if scheduler.leaves_all_to_task() {
                     // The dispatcher may be a part of this task, and have left a watcher with this worker.
                     Worker::share_woken_tasks();
@@ -56,6 +66,7 @@ impl TimeSlice {
             yield_once(Waker::wake_by_ref).await;
             has_resumed = true;
         }
+        // The next call compares with these, to learn what has happened since.
         if has_resumed {
             self.worker = Worker::current();
             self.queued_before = scheduler.pipeline.counters.queued_events.get();
@@ -74,7 +85,9 @@ impl TimeSlice {
     fn is_over(&mut self, events: u64) -> bool {
         let is_over = self.calls.max(events - self.events_before) >= EVENTS_PER_SLICE;
         if is_over {
-            (self.events_before, self.calls, self.pauses) = (events, 0, Default::default());
+            self.events_before = events;
+            self.calls = 0;
+            self.pauses = [Duration::ZERO; 2];
         } else {
             self.calls += 1;
         }
@@ -88,13 +101,30 @@ impl TimeSlice {
             self.resumed = Some(now);
             return false;
         };
+        // The shorter of two pauses counts, so that a single slow one earns nothing.
         let earned = self.pauses[0].min(self.pauses[1]);
         let due = resumed + STALL.max(earned);
+        // `resumed` stays empty until the pause has ended, so a cancelled pause is not repeated.
         self.resumed.take_if(|_| now >= due).is_some()
     }
 
     fn resume(&mut self, paused: Instant, now: Instant) {
-        (self.resumed, self.pauses) = (Some(now), [self.pauses[1], now - paused]);
+        self.resumed = Some(now);
+        self.pauses = [self.pauses[1], now - paused];
+    }
+}
+
+impl Scheduler {
+    /// Whether every watcher is a task that waits for events, and no dispatcher's task has work. False in doubt.
+    fn are_all_tasks_waiting(&self) -> bool {
+        if self.parker.mode() == Mode::Task && !self.parker.is_parked() {
+            return false;
+        }
+        let registry = self.pipeline.registry.read();
+        registry.slots() <= FEW_WAITERS
+            && registry
+                .watchers()
+                .all(|(_, queue)| queue.has_waiting_task())
     }
 }
 

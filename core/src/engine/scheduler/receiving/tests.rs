@@ -36,7 +36,7 @@ impl Store {
 
     fn start_stream(&mut self) -> Watcher {
         let mut holder = self.hub.watch("k").unwrap();
-        self.hub.engine.scheduler.baton.mark_left();
+        self.hub.engine.scheduler.baton.mark_batching();
         assert!(self.dispatches("k"));
         holder.try_recv().unwrap();
         self.move_publisher();
@@ -45,12 +45,14 @@ impl Store {
 
     /// Lets the stream come from another thread.
     fn move_publisher(&self) {
-        thread::scope(|scope| drop(scope.spawn(|| self.hub.engine.scheduler.baton.mark_left())));
+        thread::scope(|scope| {
+            drop(scope.spawn(|| self.hub.engine.scheduler.baton.mark_batching()));
+        });
     }
 
     /// Publishes with time to spare. Returns whether the publisher has dispatched.
     fn dispatches(&mut self, key: &'static str) -> bool {
-        virtual_time::advance(WAKE);
+        virtual_time::advance(WAKE_LATENCY);
         self.dispatches_in_burst(key)
     }
 
@@ -79,7 +81,7 @@ fn publisher_only_appends_while_holder_is_awake() {
     assert!((0..100).all(|_| !store.dispatches("k")));
     store.move_publisher();
     assert_eq!(holder.try_iter().count(), 100);
-    virtual_time::advance(CREDIT);
+    virtual_time::advance(MAX_SPIN);
     assert!(holder.try_recv().is_err());
     assert!(store.dispatches("k"), "the holder has run out of events");
 }
@@ -139,7 +141,7 @@ fn isolated_stuck_holder_overruns_no_history() {
     let mut store = Store::new(Builder::new().history_events(4096), Mode::Thread);
     let _stuck = store.start_stream();
     for _ in 0..100 {
-        virtual_time::advance(WAKE);
+        virtual_time::advance(WAKE_LATENCY);
         let changes = (0..100).map(|_| Change::put("k", "v"));
         store.publisher.publish_transaction(changes).unwrap();
         assert!(store.hub.engine.pipeline().ingress.len() * 100 < 4096);
@@ -150,7 +152,7 @@ fn isolated_stuck_holder_overruns_no_history() {
 fn task_yields_then_spins_for_one_wake() {
     let (mut store, mut holder) = Store::streaming();
     assert_eq!(poll_idle(&mut holder), (true, Duration::ZERO));
-    assert_eq!(poll_idle(&mut holder), (false, WAKE));
+    assert_eq!(poll_idle(&mut holder), (false, WAKE_LATENCY));
     assert_eq!(poll_idle(&mut holder), (false, Duration::ZERO));
     assert!(store.dispatches("k"));
 }
@@ -158,7 +160,7 @@ fn task_yields_then_spins_for_one_wake() {
 #[test]
 fn task_never_spins_on_the_publishers_thread() {
     let (store, mut holder) = Store::streaming();
-    store.hub.engine.scheduler.baton.mark_left();
+    store.hub.engine.scheduler.baton.mark_batching();
     assert_eq!(poll_idle(&mut holder), (false, Duration::ZERO));
 }
 
@@ -182,7 +184,7 @@ fn spin_respects_the_deadline() {
 fn gathering_ends_when_the_publisher_pauses() {
     let (store, _holder) = Store::streaming();
     let start = sync::now();
-    store.hub.engine.scheduler.linger_until(start + CREDIT);
+    store.hub.engine.scheduler.linger_until(start + MAX_SPIN);
     assert_eq!(sync::now() - start, 2 * LINGER);
 }
 
@@ -200,7 +202,7 @@ fn isolated_stuck_holder_loses_the_baton() {
     let mut other = store.hub.watch("k").unwrap();
     let _also_stuck = store.hub.watch("k").unwrap();
     assert!(!store.dispatches("k"));
-    assert!(store.hub.engine.scheduler.parker.is_asked());
+    assert!(store.hub.engine.scheduler.parker.is_poll_requested());
     store.move_publisher();
     poll_idle(&mut other);
     store
@@ -219,7 +221,7 @@ fn sparse_events_wait_for_no_holder() {
     let (mut store, _stuck) = Store::streaming();
     assert!((0..1_000).all(|_| !store.dispatches("k")));
     let dispatched = [(); 200].map(|()| {
-        virtual_time::advance(2 * CREDIT);
+        virtual_time::advance(2 * MAX_SPIN);
         store.dispatches("k")
     });
     assert_eq!(dispatched[128..], [true; 72]);
@@ -309,7 +311,7 @@ fn isolated_stuck_holder_fails_no_publish() {
     let mut store = Store::new(Builder::new().ingress_capacity(4), Mode::Thread);
     let _stuck = store.start_stream();
     for _ in 0..20 {
-        virtual_time::advance(WAKE);
+        virtual_time::advance(WAKE_LATENCY);
         store.publisher.try_publish(Change::put("k", "v")).unwrap();
     }
 }
