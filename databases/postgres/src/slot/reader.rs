@@ -1,6 +1,13 @@
 //! Current rows: the pages of a load, and the rows whose changes lack large values.
 //!
-//! Each read is one short transaction. It first locks the table, so that no migration separates the layout from the rows.
+//! A *read* does one [`Job`], in one short transaction:
+//!
+//! 1. It locks the table, so that no migration separates the [`Layout`] (its columns and their types) from the rows.
+//! 2. It checks the role's rights, which give the [`Shape`]: the columns that form the key and the row of an event.
+//! 3. It selects rows: a *page* that follows a [`Cursor`] in key order, or a *lookup* of given keys.
+//!
+//! A read keeps about [`READ_BYTES`]. The server can limit only the number of rows, so the reader estimates that number from
+//! the sizes of earlier rows.
 
 use std::collections::HashMap;
 
@@ -26,6 +33,10 @@ use crate::warning::warn_once;
 const READ_BYTES: usize = 2 << 20;
 /// The rows of the first query of a table, whose sizes are unknown.
 const FIRST_ROWS: usize = 16;
+/// The SQLSTATEs of a lock timeout, a deadlock, and a table or a schema that is gone.
+const MIGRATION_ERRORS: [&str; 4] = ["55P03", "40P01", "42P01", "3F000"];
+/// The SQLSTATE of a value that has no UTF-8 form.
+const UNTRANSLATABLE: &str = "22P05";
 
 /// A key, and its columns as JSON.
 pub(super) type Row = (Bytes, Bytes);
@@ -33,10 +44,11 @@ pub(super) type Row = (Bytes, Bytes);
 pub(super) enum Job<'a> {
     /// Up to this many rows.
     Page(&'a Cursor, usize),
-    /// The rows with these keys, or with the first of them.
+    /// The rows with these keys. The result may cover only the first few, and the caller then asks for the rest.
     Lookup(&'a [KeyValues]),
 }
 
+/// The result of a read.
 #[derive(Default)]
 pub(super) struct Found {
     /// A lookup has `None` for a row that is gone.
@@ -46,12 +58,14 @@ pub(super) struct Found {
     pub(super) next: Option<Cursor>,
 }
 
-/// What earlier reads have learned about each table.
+/// The readers of all tables, by their oids.
 #[derive(Default)]
-pub(super) struct Reader(HashMap<u32, Known>);
+pub(super) struct Reader(HashMap<u32, TableReader>);
 
+/// What earlier reads have learned about one table.
 #[derive(Default)]
-struct Known {
+struct TableReader {
+    /// The last layout as JSON, to notice a migration.
     layout: String,
     /// The most rows that one query asks for. The server cannot limit bytes, so rows beyond the bound are sent in vain.
     query_rows: usize,
@@ -66,28 +80,33 @@ impl Reader {
         member: &Member,
         job: &Job<'_>,
     ) -> Result<Option<Found>, Error> {
-        let known = self.0.entry(member.oid).or_default();
-        let mut found = known.read(db, rights, member, job).await;
+        let table = self.0.entry(member.oid).or_default();
+        let mut found = table.read(db, rights, member, job).await;
+        // A migration has changed the key's type, and a key of the job no longer fits it.
         if found.as_ref().is_err_and(is_invalid_value) {
             db.execute("ROLLBACK").await?;
             found = match job {
+                // The cursor is useless, so the table starts again.
                 Job::Page(cursor, rows) => {
                     let mut start = Cursor::clone(cursor);
                     start.start_at(member.oid);
-                    known
+                    table
                         .read(db, rights, member, &Job::Page(&start, *rows))
                         .await
                 }
+                // No row can have this key any more.
                 Job::Lookup([_]) => return Ok(Some(skip_stale_key(member))),
+                // The error does not name the key, so try the first one alone.
                 Job::Lookup(keys) => {
                     return Box::pin(self.read(db, rights, member, &Job::Lookup(&keys[..1]))).await;
                 }
             };
         }
         let found = match found {
-            // A lock, a deadlock, or a name that is gone.
-            Err(error) if matches!(error.code(), "55P03" | "40P01" | "42P01" | "3F000") => None,
-            Err(error) if error.code() == "22P05" => {
+            // The caller tries again later.
+            Err(error) if MIGRATION_ERRORS.contains(&error.code()) => None,
+            // No retry helps.
+            Err(error) if error.code() == UNTRANSLATABLE => {
                 return Err(Error::Table {
                     table: member.name().to_string(),
                     reason: format!(
@@ -124,11 +143,12 @@ pub(super) async fn estimate_rows(
     Ok(rows.parse().ok())
 }
 
-/// Whether a key does not fit its type. A row that cannot be converted to UTF-8 has another code.
+/// Whether a key does not fit its type. Class 22 is that of all invalid data.
 fn is_invalid_value(error: &Error) -> bool {
-    error.code().starts_with("22") && error.code() != "22P05"
+    error.code().starts_with("22") && error.code() != UNTRANSLATABLE
 }
 
+/// The result of a lookup whose first key is from before a migration: its row counts as gone.
 fn skip_stale_key(member: &Member) -> Found {
     warn_once(&format!(
         "earlier changes of table {} lack large values, because a migration has changed its key: load the rows again with \
@@ -141,7 +161,8 @@ fn skip_stale_key(member: &Member) -> Found {
     }
 }
 
-impl Known {
+impl TableReader {
+    /// Does the job, and leaves its transaction open. Returns `None` if the table was renamed, or has left the publication.
     async fn read(
         &mut self,
         db: &mut Connection,
@@ -150,7 +171,8 @@ impl Known {
         job: &Job<'_>,
     ) -> Result<Option<Found>, Error> {
         let name = member.name();
-        // A snapshot from before the lock would see a rewritten table as empty.
+        // The empty select takes the lock. With `READ COMMITTED`, later queries get a new snapshot: one from before the lock
+        // would see a rewritten table as empty.
         let sql = format!(
             "{} SELECT FROM ONLY {} LIMIT 0; {}",
             begin_reading(db, "READ COMMITTED"),
@@ -161,6 +183,7 @@ impl Known {
             return Ok(None);
         };
         let layout: Layout = serde_json::from_str(&json).map_err(|_| Error::malformed())?;
+        // After a migration, neither the rights nor the sizes of rows are known.
         if json != self.layout {
             rights.expire_table(member.oid);
             *self = Self {
@@ -172,6 +195,7 @@ impl Known {
         let relation = layout.relation(name);
         let shape = relation.shape(&grant)?;
         let names = Vec::from_iter(relation.columns.iter().map(|column| &*column.name));
+        // Pages follow the unique key. These are the positions of its columns, in the order of its index.
         let order = grant
             .access
             .find_key(&names)
@@ -182,7 +206,7 @@ impl Known {
             )
         })?;
         let select = layout.select(|position| shape.shows(position) || order.contains(&position));
-        let mut table = Reading {
+        let mut table = LockedTable {
             db,
             layout,
             shape,
@@ -199,6 +223,7 @@ impl Known {
                 }
                 table.page(start, &order, rows).await?
             }
+            // A migration has changed the number of key columns.
             Job::Lookup(keys) if keys[0].len() != table.shape.key.len() => skip_stale_key(member),
             Job::Lookup(keys) => table.lookup(keys).await?,
         };
@@ -206,16 +231,28 @@ impl Known {
     }
 }
 
-/// A locked table.
-struct Reading<'a> {
+/// A table within the transaction of a read.
+struct LockedTable<'a> {
     db: &'a mut Connection,
     layout: Layout,
     shape: Shape,
+    /// The start of each query, which names the columns.
     select: String,
     query_rows: &'a mut usize,
 }
 
-impl Reading<'_> {
+impl LockedTable<'_> {
+    /// Reads the rows after the cursor, with as many queries as it takes.
+    ///
+    /// Each query compares only one column by `>`. After the key (1, 2, 3) of the columns a, b and c, the queries are:
+    ///
+    /// ```text
+    /// depth 3   a = 1 AND b = 2 AND c > 3
+    /// depth 2   a = 1 AND b > 2
+    /// depth 1   a > 1
+    /// ```
+    ///
+    /// At the start of a table, the depth is 0, and the query has no condition.
     async fn page(
         &mut self,
         mut cursor: Cursor,
@@ -224,42 +261,49 @@ impl Reading<'_> {
     ) -> Result<Found, Error> {
         let mut found = Found::default();
         let mut buffer = Vec::new();
-        // The rows that follow a key differ from it in its last column, then in the one before that, and so on.
         let mut depth = cursor.after.len();
         loop {
-            let before = found.rows.len();
-            let limit = (*self.query_rows).min(max_rows - before);
-            let sql = self
-                .layout
-                .page(&self.select, order, &cursor.after[..depth], limit);
+            let limit = (*self.query_rows).min(max_rows - found.rows.len());
+            let rows_at_limit = found.rows.len() + limit;
+            // Whether a bound has cut this query short, so that more rows may match it.
+            let is_cut_short = |found: &Found| found.is_full() || found.rows.len() >= rows_at_limit;
+            let after = &cursor.after[..depth];
+            let sql = self.layout.page(&self.select, order, after, limit);
             let visit = |row: Fields<'_>| {
-                if !found.is_full() {
-                    let data = found.push(&self.shape, row, &mut buffer)?;
-                    if found.is_full() || found.rows.len() == before + limit {
-                        cursor.after =
-                            key_values(order, &data).ok_or_else(Error::schema_changed)?;
-                    }
+                // The server sends the remaining rows anyway. The next page reads them again.
+                if found.is_full() {
+                    return Ok(());
+                }
+                let data = found.push(&self.shape, row, &mut buffer)?;
+                // Only the last row of such a query moves the cursor. A lower depth still needs the old key.
+                if is_cut_short(&found) {
+                    cursor.after = key_values(order, &data).ok_or_else(Error::schema_changed)?;
                 }
                 Ok(())
             };
             self.db.visit_rows(&sql, visit).await?;
-            self.adapt(&found);
-            if !found.is_full() && found.rows.len() < before + limit {
+            self.adjust_query_rows(&found);
+            if !is_cut_short(&found) {
+                // No more rows match at this depth. After the last depth, the table has ended.
                 if depth <= 1 {
                     return Ok(found);
                 }
                 depth -= 1;
             } else if found.rows.len() == max_rows || found.bytes > READ_BYTES / 2 {
+                // The page is complete, or so large that most rows of another query would be sent in vain.
                 cursor.rows = cursor.rows.saturating_add(found.rows.len() as u64);
                 found.next = Some(cursor);
                 return Ok(found);
             } else {
+                // The page has room, so continue after the cursor's new key.
                 depth = order.len();
             }
         }
     }
 
+    /// Reads the rows of the first keys, with one query. The result has one entry per key that it covers.
     async fn lookup(&mut self, keys: &[KeyValues]) -> Result<Found, Error> {
+        // A key with another number of columns ends this lookup. The next one skips it.
         let fitting = keys
             .iter()
             .take(*self.query_rows)
@@ -268,29 +312,29 @@ impl Reading<'_> {
         let mut found = Found::default();
         let mut buffer = Vec::new();
         let visit = |mut row: Fields<'_>| {
+            // Each row starts with the index of its key, and they arrive in that order.
             let nth: usize = number(&String::from_utf8_lossy(row.value()?.unwrap_or_default()))?;
             if !found.is_full() && nth < keys.len() {
+                // The keys that were passed over have no row.
                 found.rows.resize(nth, None);
                 found.push(&self.shape, row, &mut buffer)?;
             }
             Ok(())
         };
-        self.db
-            .visit_rows(
-                &self.layout.lookup(&self.select, &self.shape.key, keys),
-                visit,
-            )
-            .await?;
+        let sql = self.layout.lookup(&self.select, &self.shape.key, keys);
+        self.db.visit_rows(&sql, visit).await?;
+        // Nor have the last keys, unless their rows were dropped for their size.
         if !found.is_full() {
             found.rows.resize(keys.len(), None);
         }
-        self.adapt(&found);
+        self.adjust_query_rows(&found);
         Ok(found)
     }
 
     /// Lets the next query ask for rows that take three quarters of the bound, if they are like these.
-    fn adapt(&mut self, found: &Found) {
+    fn adjust_query_rows(&mut self, found: &Found) {
         if let Some(average) = found.bytes.checked_div(found.rows.len()) {
+            // A few small rows say little about the next ones, so the number grows by steps.
             let most = (*self.query_rows).max(8 * found.rows.len());
             *self.query_rows = (READ_BYTES / 4 * 3 / average.max(1)).clamp(1, most);
         }

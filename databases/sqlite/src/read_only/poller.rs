@@ -1,4 +1,20 @@
 //! The loop that polls a database, and publishes how its tables have changed.
+//!
+//! Reading the tables is slow, so each poll first looks at the files.
+//!
+//! - A *poll* fetches the [`Version`]: SQLite's own counters, and the sizes and times of the files. It takes no lock.
+//! - A *read* copies the tables, compares them with the last state, and publishes the difference as one revision.
+//! - The [`Evidence`] says whether an unchanged version proves that the last read is still current.
+//! - The [`Schedule`] decides when to read: once after a change, and repeatedly while the evidence is too weak.
+//! - A *search* scans the WAL for the commit of a writer that was killed before it could update the counters.
+//!
+//! For example:
+//!
+//! ```text
+//! poll 1  The version is new, so a read is due. It publishes revision 8.
+//! poll 2  The version is the same, and its counter proves that revision 8 is current. The source is fresh without a read.
+//! poll 3  The version is new, but the schedule still rests after the last read. The poll proves nothing, so the source ages.
+//! ```
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,22 +34,25 @@ use crate::follow::running::{give_up, reset};
 use crate::row::key::tables;
 
 /// How long a read waits for a writer's lock. A later poll tries again.
-const PATIENCE: Duration = Duration::from_millis(100);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long reads must meet a lock before it makes a live source stale. The bound on the age holds meanwhile.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+const STALE_AFTER_LOCKED: Duration = Duration::from_secs(5);
 
 pub(super) struct Poller {
     pub(super) tables: Tables,
+    /// The last published state and its revision, which mirrors read too.
     pub(super) latest: Arc<Latest>,
     pub(super) interval: Duration,
     pub(super) stale_after: Option<Duration>,
     pub(super) schedule: Schedule,
-    /// That of the last poll. `None` if the file was missing.
+    /// The version at the last poll. `None` if the file was missing.
     pub(super) version: Option<Version>,
     /// The last version whose counter has proved a revision current.
     pub(super) proven: Option<(Version, Revision)>,
+    /// Set by a caller that waits for a fresh state, which brings a repeated read forward.
     pub(super) wants_proof: Arc<AtomicBool>,
     pub(super) last_search: Option<Search>,
+    /// Closes the descriptors of deleted files, which polls would otherwise keep open.
     pub(super) sweeper: Sweeper,
 }
 
@@ -46,23 +65,29 @@ pub(super) struct Search {
 impl Poller {
     /// Polls until the source is closed, or until an error that no retry fixes.
     pub(super) fn run(mut self, mut sink: Sink) {
+        // Since when every read has met a lock.
         let mut locked_since = None;
         while !sink.wait(self.interval) {
+            // A proof covers only the commits before this moment.
             let noted = Freshness::now();
             self.sweeper.sweep();
-            let result = if self.is_read_due() {
+            let has_changed = self.update_version();
+            let result = if self.is_read_due(has_changed) {
                 self.read(&mut sink)
             } else if self.confirm_current() {
                 Ok(())
             } else {
+                // A later poll will read. Without a new proof, the source ages until then.
                 continue;
             };
-            let has_met_lock =
-                matches!(&result, Err(Error::Sqlite { source, .. }) if is_locked(source));
-            locked_since = has_met_lock.then(|| locked_since.unwrap_or_else(Instant::now));
-            let is_brief = locked_since.is_some_and(|since| since.elapsed() < BUSY_TIMEOUT);
-            if is_brief && sink.source().status().is_live() {
-                continue;
+            if matches!(&result, Err(Error::Sqlite { source, .. }) if is_locked(source)) {
+                // Each commit to a rollback journal locks readers out, so a brief lock is no failure.
+                let since = *locked_since.get_or_insert_with(Instant::now);
+                if since.elapsed() < STALE_AFTER_LOCKED && sink.source().status().is_live() {
+                    continue;
+                }
+            } else {
+                locked_since = None;
             }
             match result {
                 Ok(()) => self.report(&mut sink, noted),
@@ -76,18 +101,22 @@ impl Poller {
         }
     }
 
-    fn is_read_due(&mut self) -> bool {
+    /// Fetches the version, and returns whether the database may have changed since the last poll.
+    fn update_version(&mut self) -> bool {
         let version = Version::read(&self.tables.path).ok();
-        let has_wal = version
-            .as_ref()
-            .is_some_and(|version| version.stamp.has_wal());
         let has_changed = match (&version, &self.version) {
             (Some(new), Some(old)) => !new.has_commits_of(old),
+            // The file has appeared or vanished, or is still missing.
             (new, old) => new != old,
         };
         self.version = version;
-        // Each reader rebuilds the index of a killed writer's WAL. Its return must not look like a commit, or two
-        // followers would keep each other reading.
+        has_changed
+    }
+
+    /// Tells the schedule about this poll, and returns its decision.
+    fn is_read_due(&mut self, has_changed: bool) -> bool {
+        // Each reader rebuilds the index of a killed writer's WAL, which changes the version for a moment. Its return to the
+        // proven version must not look like a commit, or two followers would keep each other reading.
         if let Some((proven, revision)) = &self.proven
             && self.version.as_ref() == Some(proven)
             && self.latest.get().0 == *revision
@@ -99,6 +128,8 @@ impl Poller {
         if self.wants_proof.swap(false, Ordering::Relaxed) {
             self.schedule.hasten(now);
         }
+        let version = self.version.as_ref();
+        let has_wal = version.is_some_and(|version| version.stamp.has_wal());
         self.schedule.is_due(now, has_changed, has_wal)
     }
 
@@ -122,6 +153,7 @@ impl Poller {
                 version: version.clone(),
                 has_commit,
             });
+            // The next reader recovers that commit, so the counter has proved nothing.
             if has_commit {
                 self.proven = None;
                 return false;
@@ -130,12 +162,15 @@ impl Poller {
         true
     }
 
+    /// The last search, unless the version has changed since.
     fn current_search(&self) -> Option<&Search> {
         let search = self.last_search.as_ref()?;
         (self.version.as_ref() == Some(&search.version)).then_some(search)
     }
 
+    /// What it would prove if the version stayed the same.
     fn evidence(&self) -> Evidence {
+        // No counter shows the commit of a killed writer.
         if self
             .current_search()
             .is_some_and(|search| search.has_commit)
@@ -160,6 +195,7 @@ impl Poller {
         sink.live();
     }
 
+    /// Reads and publishes, and tells the schedule how long that took and what it proves.
     fn read(&mut self, sink: &mut Sink) -> Result<(), Error> {
         let start = Instant::now();
         let result = self.publish_changes(sink);
@@ -177,19 +213,22 @@ impl Poller {
 
     /// Reads the tables, and publishes their changes as one revision.
     fn publish_changes(&mut self, sink: &mut Sink) -> Result<(), Error> {
-        let snapshot = self.tables.copy(PATIENCE)?;
+        let snapshot = self.tables.copy(LOCK_TIMEOUT)?;
         let (_, old) = self.latest.get();
         let difference = self.tables.compare(snapshot, &old)?;
+        // These tables were dropped or have returned since the last read.
         let mut gone_or_back = self.tables.names.clone();
         gone_or_back
             .retain(|table| old.missing.contains(table) != difference.missing.contains(table));
-        // A shared state would be copied.
+        // While this reference exists, `apply` would have to copy the whole state.
         drop(old);
         // A mirror that has seen a revision must be able to read it, so the state changes first.
         let Some((revision, changes)) = self.latest.apply(difference) else {
+            // The commits have changed no watched row.
             return Ok(());
         };
         let published = match tables(&gone_or_back) {
+            // The watchers of those tables get a lag, and all others get their events.
             Some(keys) => {
                 let publisher = sink.publisher().ok_or(Error::Stopped)?;
                 publisher
