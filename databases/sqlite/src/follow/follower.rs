@@ -251,8 +251,7 @@ impl Follower {
 
     /// Makes a plain copy of the file whole, once it is at rest. A passive checkpoint blocks no transaction.
     fn checkpoint(&mut self) -> rusqlite::Result<()> {
-        // The repair must look for readers before our first checkpoint, and then runs its own.
-        let is_due = |at: &mut Instant| *at <= Instant::now() && !self.repairer.awaits_rest();
+        let is_due = |at: &mut Instant| *at <= Instant::now();
         if self.checkpoint.take_if(is_due).is_none() || file::is_read_only(&self.log.connection) {
             return Ok(());
         }
@@ -265,15 +264,14 @@ impl Follower {
 
     /// Returns whether it has repaired anything. Only a repair that is due gets a connection that may write.
     fn repair(&mut self) -> Result<bool, Error> {
-        let log = &self.log;
-        let committed = self.committed;
-        match self.repairer.step(&log.connection, &log.ends, committed) {
+        let (log, quiet) = (&self.log, self.committed.elapsed());
+        match self.repairer.step(&log.connection, &log.ends, quiet) {
             Err(Error::Sqlite { source, .. })
                 if source.sqlite_error_code() == Some(ErrorCode::ReadOnly) => {}
             repaired => return repaired,
         }
         let repaired = file::write(&log.connection, Duration::ZERO, |writer| {
-            Ok(!self.place.is_replaced() && self.repairer.step(writer, &log.ends, committed)?)
+            Ok(!self.place.is_replaced() && self.repairer.step(writer, &log.ends, quiet)?)
         });
         match repaired {
             Err(error) if file::is_locked(&error) => Ok(false),

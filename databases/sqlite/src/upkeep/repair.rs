@@ -45,8 +45,6 @@ pub(crate) struct Repairer {
     outdated: Instant,
     /// When the due repair last failed for another reason than a lock.
     failed: Option<Instant>,
-    /// When [`begin_alone`] last ran its checkpoints.
-    checkpointed: Option<Instant>,
     /// A checked catalog that is to be noted beside the database, with the number of the installed one.
     checked: Option<(Catalog, i64)>,
     /// The result of that check.
@@ -88,7 +86,6 @@ impl Repairer {
             due: None,
             outdated: Instant::now(),
             failed: None,
-            checkpointed: None,
             checked: None,
             migrated: None,
             needed,
@@ -103,11 +100,6 @@ impl Repairer {
 
     pub(crate) fn is_due(&self) -> bool {
         self.due.is_some()
-    }
-
-    /// Whether outdated triggers only wait until the database is at rest, and not for the end of a suspension.
-    pub(crate) fn awaits_rest(&self) -> bool {
-        matches!(self.due, Some(Due::Triggers(end)) if end <= install::now())
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -208,12 +200,12 @@ impl Repairer {
         (self.schema, self.due) = (schema, Some(due));
     }
 
-    /// Repairs what is due, if the time has come. `committed` is the time of the last commit. Returns whether it has.
+    /// Repairs what is due, if the time has come. `quiet` is the time since the last commit. Returns whether it has.
     pub(crate) fn step(
         &mut self,
         log: &Connection,
         ends: &Ends,
-        committed: Instant,
+        quiet: Duration,
     ) -> Result<bool, Error> {
         let doing = "repair the triggers";
         if let Some((catalog, installed)) = self.checked.take() {
@@ -222,10 +214,14 @@ impl Repairer {
         }
         let rest = self.changed.elapsed();
         let has_waited = |delays| rest >= self.delay.saturating_mul(delays);
-        let is_time = committed.elapsed() >= self.delay || has_waited(DESPITE_COMMITS);
         let spares_readers = match self.due {
             Some(Due::Log) if rest >= self.delay / URGENT => false,
-            _ if self.awaits_rest() && is_time => !has_waited(DESPITE_READERS),
+            Some(Due::Triggers(end))
+                if end <= install::now()
+                    && (quiet >= self.delay || has_waited(DESPITE_COMMITS)) =>
+            {
+                !has_waited(DESPITE_READERS)
+            }
             _ => return Ok(false),
         };
         let is_pausing = self
@@ -234,13 +230,11 @@ impl Repairer {
         if is_pausing || migration_lock::is_held(log) {
             return Ok(false);
         }
-        // After the application's own checkpoint, the next step of a migration reads past the WAL. Our checkpoints send all
-        // new readers there, and short ones may overlap for ever, so such readers count only before our first checkpoint.
-        let has_checkpointed = self.checkpointed.is_some_and(|at| at > committed);
-        if spares_readers && !has_checkpointed && has_reader_past_wal(log) {
+        // After a checkpoint, the next step of a migration reads past the WAL. So do short reads that overlap for ever, and
+        // their lock looks the same, so it puts the repair off only as long as commits do.
+        if spares_readers && !has_waited(DESPITE_COMMITS) && has_reader_past_wal(log) {
             return Ok(false);
         }
-        self.checkpointed = Some(Instant::now());
         // With a rollback journal, the commit would wait for the readers anyway, and keep new ones out meanwhile.
         if !spares_readers && file::has_wal(log) {
             file::in_transaction(log, |log| self.repair(log, ends))?;

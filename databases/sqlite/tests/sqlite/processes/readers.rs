@@ -4,7 +4,7 @@
 use super::*;
 
 const TABLE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 1)";
-const DELAY: Duration = Duration::from_millis(500);
+const DELAY: Duration = Duration::from_secs(1);
 
 pub(super) fn play(role: &str, path: &str) {
     let connection = Connection::open(path).unwrap();
@@ -16,8 +16,7 @@ pub(super) fn play(role: &str, path: &str) {
             // SQLite does this by itself after a step that has written 4 MB.
             execute("PRAGMA wal_checkpoint(FULL)");
             execute("BEGIN; SELECT * FROM t");
-            // Longer than commits may put a repair off.
-            thread::sleep(12 * DELAY);
+            thread::sleep(2 * DELAY);
             execute("UPDATE t SET x = 1; COMMIT");
         }
         "readers::overlap" => loop {
@@ -48,13 +47,13 @@ fn repair_waits_for_reader_after_a_checkpoint() {
 }
 
 #[test]
-fn overlapping_readers_do_not_postpone_a_repair() {
+fn overlapping_readers_postpone_a_repair_only_briefly() {
     let database = Database::new(TABLE);
-    // A repair that waits as long as it would for one reader comes too late.
+    // A repair that waits 60 times as long, as for one reader, comes too late.
     let (mut watcher, _driver) = follow_with_delay(&database, HANG / 50);
     let _readers = [(); 4].map(|()| Process::test("readers::overlap", &database.path));
-    let writer = database.connect();
-    writer.execute_batch("ALTER TABLE t ADD x").unwrap();
+    let migrate = "ALTER TABLE t ADD x; PRAGMA wal_checkpoint(FULL)";
+    database.connect().execute_batch(migrate).unwrap();
     assert_lag(&mut watcher);
 }
 
@@ -66,7 +65,7 @@ fn check_for_readers_keeps_the_applications_locks() {
     let writer = database.connect();
     let migrate = "ALTER TABLE t ADD x; BEGIN IMMEDIATE";
     writer.execute_batch(migrate).unwrap();
-    thread::sleep(3 * DELAY);
+    thread::sleep(2 * DELAY);
     driver.notify();
     Process::test("readers::locked_out", &database.path).finish();
 }
