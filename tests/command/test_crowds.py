@@ -7,6 +7,7 @@ import re
 import resource
 import signal
 import socket
+import time
 
 import httpx
 import teams
@@ -48,9 +49,12 @@ class LimitTest(Crowds):
 
     def test_full_server_logs_a_warning(self):
         server = self.instance("--max-streams 1")
+        start = time.monotonic()
         self.assertEqual(self.statuses(4, server.url, token(sub=1)), [200, 503, 503, 503])
         self.assertIn('"busy"', self.request(server.url, token(sub=2)).text)
         server.says("too many streams.*--max-streams")
+        server.terminate()
+        self.assertLessEqual("".join(server.messages).count("too many streams"), 1 + (time.monotonic() - start) // 10)
 
     def test_flag_raises_the_default_of_visitors(self):
         for flags, count in [("", 50), ("--max-streams 12000", 60)]:

@@ -82,6 +82,7 @@ class StandbyTest(Probed, SlotTest):
             return self.standby.sql("SELECT synced AND NOT temporary FROM pg_replication_slots") == "t"
 
         eventually(is_copied, self.standby.log)
+        self.assertNotIn("synchronized_standby_slots", self.kvwatch("status", self.standby.url(), "--slot=mail", status=1))
         self.insert(1)
         eventually(lambda: self.standby.sql("SELECT count(*) FROM events") == "1")
         self.cluster.control("stop", "--mode=immediate")

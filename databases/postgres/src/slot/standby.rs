@@ -24,7 +24,8 @@ pub(super) async fn warnings(db: &mut Connection, name: &SlotName) -> Result<Vec
     let sql = format!(
         "{PREAMBLE} SELECT standby[1]
         FROM regexp_matches(lower(current_setting('synchronized_standby_slots', true)), '[a-z0-9_]+', 'g') standby
-        WHERE EXISTS(SELECT FROM pg_replication_slots s WHERE slot_name = '{name}' AND to_jsonb(s)->>'failover' = 'true')
+        WHERE NOT pg_is_in_recovery()
+            AND EXISTS(SELECT FROM pg_replication_slots s WHERE slot_name = '{name}' AND to_jsonb(s)->>'failover' = 'true')
             AND NOT EXISTS(SELECT FROM pg_replication_slots WHERE slot_name = standby[1] AND slot_type = 'physical' AND active)"
     );
     let warning = |[standby]: [String; 1]| {
