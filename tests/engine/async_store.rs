@@ -100,6 +100,10 @@ mod tests {
             }
             store.write(Change::put("later", "2")).await.unwrap();
             store.write(Change::put(failure, "3")).await.unwrap_err();
+            store
+                .database
+                .is_unreachable
+                .store(failure == "outage", Relaxed);
             store.close().await.unwrap();
 
             if failure != "error" {

@@ -13,9 +13,11 @@ impl Store {
             // Waits for capacity, and fails after `close`: both before the commit.
             drop(publisher.reserve_async().await?);
             let committed = database.commit(change.clone()).await;
-            if committed.is_err() {
+            if committed.is_err()
+                && let Ok(last) = database.revision().await
+            {
                 // It may have committed anyway. `lost` ignores a published revision.
-                publisher.lost(database.revision().await?)?;
+                publisher.lost(last)?;
             }
             let revision = committed?;
             // Revisions are consecutive here, so a gap shows an earlier write that failed unreported.
@@ -29,7 +31,10 @@ impl Store {
     /// Waits for the write that holds the lock, and then ends the watchers. Do not cancel it.
     async fn close(&self) -> Result<()> {
         let mut publisher = self.publisher.lock().await;
-        publisher.lost(self.database.revision().await?)?;
+        // If the database cannot tell, assume that a commit is missing.
+        let last = self.database.revision().await;
+        let last = last.unwrap_or(publisher.revision() + 1);
+        publisher.lost(last)?;
         Ok(publisher.close_async().await?)
     }
 }
