@@ -103,7 +103,9 @@ fn lacks_user(status: &Status) -> bool {
 
 /// Whether a read was refused because etcd has compacted its revision.
 pub(crate) fn is_compacted(status: &Status) -> bool {
-    status.code() == Code::OutOfRange && status.message().contains("compacted")
+    // `etcd grpc-proxy` passes the message on without its code.
+    matches!(status.code(), Code::OutOfRange | Code::Unknown)
+        && status.message().contains("compacted")
 }
 
 /// Whether a response exceeded the message size limit of this client or of the server.

@@ -65,6 +65,11 @@ impl StallBackoff {
         self.stalls += 1;
     }
 
+    /// Whether a watch has stalled at this cursor, so that the source is known to lack changes.
+    pub(super) fn has_stalled_at(&self, cursor: Revision) -> bool {
+        self.stalls > 0 && self.cursor == cursor
+    }
+
     /// Gives a new watch the whole limit.
     pub(super) fn note_new_watch(&mut self) {
         self.silences = 0;

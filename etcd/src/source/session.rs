@@ -527,6 +527,10 @@ impl Session {
 
     /// Tells the sink how fresh it is. Everything up to the cursor must be published.
     pub(super) fn report(&mut self, sink: &mut Sink) {
+        // The new watch may be stuck too, so the source stays stale until it gets further.
+        if self.stall_backoff.has_stalled_at(self.machine.cursor()) {
+            return;
+        }
         let abilities = self.connection.as_ref().map(|member| member.abilities);
         let answers_progress = abilities.unwrap_or_default().answers_progress;
         self.proofs.reach(self.machine.cursor());

@@ -3,7 +3,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use kvwatch::{RecvError, Selector, Watcher};
+use kvwatch::{RecvError, RecvTimeoutError, Selector, Watcher};
 use kvwatch_etcd::source::{EtcdSource, SourceHandle};
 use kvwatch_etcd::wire::etcdserverpb::CompactionRequest;
 use kvwatch_tests::etcd::{Client, Cluster, free_port, patient_source, until_answered};
@@ -21,7 +21,10 @@ pub(super) struct GrpcProxy {
 impl GrpcProxy {
     /// Returns once the proxy listens.
     pub(super) async fn start(server: &str) -> Self {
-        let address = format!("127.0.0.1:{}", free_port());
+        Self::start_at(format!("127.0.0.1:{}", free_port()), server).await
+    }
+
+    async fn start_at(address: String, server: &str) -> Self {
         let mut etcd = Command::new("etcd");
         etcd.args(["grpc-proxy", "start", "--endpoints", server]);
         etcd.args(["--listen-addr", &address]);
@@ -77,6 +80,23 @@ impl Proxied {
         self.client.put(key, value).await.unwrap().cast_unsigned()
     }
 
+    /// Compacts past the last event in `k/`.
+    async fn compact(&self) {
+        self.put("other", "1").await;
+        let compaction = CompactionRequest {
+            revision: self.put("other", "2").await.cast_signed(),
+            physical: true,
+        };
+        self.client.kv().compact(compaction).await.unwrap();
+    }
+
+    async fn restart_proxy(&mut self) {
+        self.proxy.process.kill().unwrap();
+        self.proxy.process.wait().unwrap();
+        let server = self.cluster.endpoints().remove(0);
+        self.proxy = GrpcProxy::start_at(self.proxy.address.clone(), address(&server)).await;
+    }
+
     fn restart(&mut self) {
         self.cluster.kill(0);
         self.cluster.restart(0);
@@ -87,6 +107,10 @@ async fn follow(source: EtcdSource) -> (SourceHandle, Watcher) {
     let (hub, handle, driver) = source.connect().await.unwrap();
     tokio::spawn(driver.run());
     (handle, hub.watch(Selector::all()).unwrap())
+}
+
+fn is_live(handle: &SourceHandle) -> bool {
+    handle.source().status().is_live()
 }
 
 fn next_revision(watcher: &mut Watcher) -> u64 {
@@ -103,13 +127,7 @@ async fn quiet_range_resumes_after_compaction_and_restart() {
     assert_eq!(next_revision(&mut watcher), first);
 
     for round in 1..=3 {
-        etcd.put("other", "1").await;
-        let revision = etcd.put("other", "2").await.cast_signed();
-        let compaction = CompactionRequest {
-            revision,
-            physical: true,
-        };
-        etcd.client.kv().compact(compaction).await.unwrap();
+        etcd.compact().await;
         etcd.restart();
         eventually("the lag is healed", || handle.status().resyncs == round);
         let written = [etcd.put("k/a", "2").await, etcd.put("k/b", "3").await];
@@ -121,6 +139,64 @@ async fn quiet_range_resumes_after_compaction_and_restart() {
         assert_eq!(written.map(|_| next_revision(&mut watcher)), written);
     }
     assert_eq!(handle.status().resets, 0);
+}
+
+/// The revision of the next event, after any lags that heal.
+fn revision_after_lags(watcher: &mut Watcher) -> u64 {
+    loop {
+        match watcher.recv_timeout(HANG) {
+            Err(RecvTimeoutError::Lagged(lag)) if lag.heals => {}
+            received => return received.unwrap().revision(),
+        }
+    }
+}
+
+/// Without an event, a new connection reads at the cursor. The proxy passes that error on without its code.
+#[tokio::test(flavor = "multi_thread")]
+async fn quiet_range_resumes_after_the_proxys_restart() {
+    let mut etcd = Proxied::start().await;
+    etcd.put("k/a", "1").await;
+    let (handle, mut watcher) = follow(etcd.source()).await;
+    eventually("the watch is open", || is_live(&handle));
+    etcd.compact().await;
+    etcd.restart_proxy().await;
+    let written = etcd.put("k/b", "2").await;
+    assert_eq!(revision_after_lags(&mut watcher), written);
+    assert_eq!(handle.status().resets, 0);
+}
+
+/// A paused client keeps its cancelled watch open, and the proxy adds every new watch of that range to it.
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_proxy_leaves_the_source_stale() {
+    let mut etcd = Proxied::start().await;
+    let (hub, _paused, driver) = etcd.source().connect().await.unwrap();
+    let mut paused = Box::pin(driver.run());
+    let first = etcd.put("k/a", "1").await;
+    let mut own = hub.watch(Selector::all()).unwrap();
+    tokio::select! {
+        _ = &mut paused => panic!("the source has ended"),
+        event = own.recv_async() => assert_eq!(event.unwrap().revision(), first),
+    }
+    let (handle, mut watcher) = follow(etcd.source().silence(Duration::from_millis(200))).await;
+    let second = etcd.put("k/a", "2").await;
+    assert_eq!(next_revision(&mut watcher), second);
+
+    etcd.compact().await;
+    etcd.restart();
+    eventually("the lag is healed", || handle.status().resyncs == 1);
+    let written = etcd.put("k/b", "3").await;
+    let reconnects = handle.status().reconnects;
+    eventually("the source has left two watches", || {
+        handle.status().reconnects >= reconnects + 2
+    });
+    for _ in 0..50 {
+        assert!(!is_live(&handle));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+
+    etcd.restart_proxy().await;
+    assert_eq!(revision_after_lags(&mut watcher), written);
+    eventually("the source is live", || is_live(&handle));
 }
 
 /// Replaces etcd's history by a shorter one, and compares a mirror with the new keys.
