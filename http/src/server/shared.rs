@@ -62,18 +62,13 @@ impl Shared {
     pub(super) fn slot(&self, grant: &Grant, request_bytes: usize) -> Result<Slot, Refusal> {
         let cost = Cost::for_request(&grant.keys, grant.terms.extra_bytes, request_bytes);
         let charge = self.accounts.charge(grant.terms.quota.as_ref(), cost)?;
-        let Ok(permit) = Arc::clone(&self.slots).try_acquire_owned() else {
-            if self.full_log.lock().is_over() {
-                tracing::warn!(
-                    "the server has too many streams, and refuses more: raise --max-streams"
-                );
-            }
-            return Err(Refusal::busy(
-                "the server has too many streams: retry later",
-            ));
-        };
+        let permit = Arc::clone(&self.slots).try_acquire_owned();
+        if permit.is_err() && self.full_log.lock().is_over() {
+            tracing::warn!("the server has too many streams: raise --max-streams");
+        }
+        let busy = |_| Refusal::busy("the server has too many streams: retry later");
         Ok(Slot {
-            _permit: permit,
+            _permit: permit.map_err(busy)?,
             charges: Vec::from_iter(charge),
         })
     }
