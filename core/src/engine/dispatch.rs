@@ -258,13 +258,10 @@ impl Pipeline {
             difference: Segment::non_empty(self.config.epochs.current(), batch.records),
             lost_keys: batch.lost_keys,
         };
-        let events = resync
-            .difference
-            .as_ref()
-            .map(|segment| segment.records.len());
-        self.counters
-            .dispatched_events
-            .add_unshared(events.unwrap_or(0));
+        if let Some(difference) = &resync.difference {
+            let events = difference.records.len();
+            self.counters.dispatched_events.add_unshared(events);
+        }
         deferred.wakes.push(self.ingress.room_made());
         self.history
             .write()
@@ -287,18 +284,19 @@ impl Pipeline {
         let keeps_history = self.config.keeps_history();
         // Readers of the history do not ask the store's log for a resync, so live watchers must not either.
         let may_be_filled = !keeps_history && self.config.replay.is_open();
-        let gap = |lag| Gap { lag, may_be_filled };
+        let to_gap = |lag| Gap { lag, may_be_filled };
         // This lag also covers the revision of the difference.
-        let unhealed = gap(resync.unhealed(0));
+        let unhealed = to_gap(resync.unhealed(0));
+        let difference = resync.difference.as_ref();
 
         // An incomplete transaction: watchers of the lost keys get a lag in its place, and all others get their events.
         if let Some(keys) = &resync.lost_keys {
             self.queue_lag(self.registry.read().overlapping(keys), unhealed, deferred);
-            return self.match_segment(state, resync.difference.as_ref()?, deferred);
+            return difference.and_then(|segment| self.match_segment(state, segment, deferred));
         }
         if keeps_history {
             // Each watcher gets a lag that heals, and then its part of the difference.
-            self.queue_gap(state, gap(resync.gap), resync.difference.as_ref(), deferred);
+            self.queue_gap(state, to_gap(resync.gap), difference, deferred);
         } else {
             // A watcher that overflows could not find the difference again, so the lag promises none.
             self.queue_gap(state, unhealed, None, deferred);

@@ -14,8 +14,9 @@
 //! 1. **Inline dispatch** saves the first wake: the publisher takes the step itself, and wakes the watchers.
 //!    See [`publishing`].
 //! 2. **The pace** protects the store, which would otherwise spend most of its time on steps. After each step, the publisher
-//!    owes a rest. Once it owes too much, it *leaves* events in the ingress. The engine is then *batching*: the dispatcher
-//!    stays up, and *polls* the ingress every 50 µs, until it finds nothing more and *parks*. See [`publishing`] and [`parker`].
+//!    owes a rest. Once it owes too much, it *leaves* events in the ingress. The engine is then *batching*: the dispatcher's
+//!    thread *polls* the ingress every 50 µs, and *parks* once no more events are left to it. A dispatcher that runs as a task
+//!    has no such interval, and is woken instead. See [`publishing`] and [`parker`].
 //! 3. **The baton** saves the wait for that poll. A watcher that has just got events is awake, and becomes the *holder* of the
 //!    baton. While the engine is batching, the holder takes the next step itself once its queue is empty.
 //!    See [`baton`] and [`receiving`].
@@ -45,7 +46,7 @@
 //!
 //! | setup | after publishing a wanted event | a receiver with an empty queue | who wakes the watchers | a thread that blocks for capacity, a revision or the end |
 //! | --- | --- | --- | --- | --- |
-//! | thread, inline | the publisher dispatches. It leaves the event if it is beyond its pace, if a watcher holds the baton, or if another thread dispatches | dispatches left events if it holds the baton, if they fill a batch, or if its own thread has left them | whoever has dispatched. It hands wakes over to the dispatcher if they are many, or if a woken task could be stuck behind it | sleeps, unless it is the dispatcher's own thread |
+//! | thread, inline | the publisher dispatches. It leaves the event if it is beyond its pace, if another thread has the baton, or if another thread dispatches | dispatches left events if it holds the baton, if they fill a batch, or if its own thread has left them | whoever has dispatched. It hands wakes over to the dispatcher if they are many, or if a woken task could be stuck behind it | sleeps, unless it is the dispatcher's own thread |
 //! | task, inline | the same, but there is no baton | dispatches events that its own thread has left | whoever has dispatched. The publisher hands many wakes over | does the dispatcher's work, and checks for more each millisecond |
 //! | none running, inline | the publisher dispatches | waits | whoever has dispatched | dispatches everything, and then sleeps |
 //! | thread, not inline | the publisher wakes the dispatcher. Beyond its pace, it leaves the events | in the same cases as inline, wakes the dispatcher instead | the dispatcher | sleeps |
@@ -56,6 +57,7 @@
 //! The table omits these cases:
 //!
 //! - An event that no watcher wants stays in the ingress until it is awaited, or its batch or the ingress is full.
+//! - If a watcher cannot catch up after an overflow, as with `Overflow::Cancel`, the publisher leaves only so many events.
 //! - With inline dispatch, a `try_` receive dispatches up to the last published revision, and the publisher dispatches a
 //!   full ingress. Without it, waiting for capacity on the dispatcher's own thread is an error.
 //! - A thread that blocks in a receive after `Watcher::drain` dispatches, unless another thread runs the dispatcher.

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The baton matters only while the publisher is *batching*: from the first event that the publisher leaves to other threads, until the
-//! dispatcher parks. The baton is *out* while the publisher does not have it. The publisher then only appends, and the [holder](super::receiving)
-//! dispatches. If events pile up during a [rest](super::publishing) while no watcher is awake, the dispatcher takes the baton.
+//! dispatcher parks. The baton is *out* while the publisher does not have it. If both hold, the publisher usually only appends,
+//! and the [holder](super::receiving) dispatches. If events pile up during a [rest](super::publishing) while no watcher is awake, the dispatcher takes the baton.
 //!
 //! No guarantee depends on these fields, because the publisher requests a poll for every event that it leaves. A
 //! lost race only delays an event until that poll, so all accesses are relaxed.
@@ -39,7 +39,7 @@ struct Batching {
     is_out: AtomicUsize,
     /// The number of events that the publisher may leave to other threads.
     max_backlog: AtomicUsize,
-    /// The [id](sync::thread_id) of the thread that has left events, or [`NOBODY`] unless it is batching.
+    /// The [id](sync::thread_id) of the thread that has left events, or [`NOBODY`] while not batching.
     publisher: AtomicUsize,
 }
 

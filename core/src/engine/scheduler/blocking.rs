@@ -58,11 +58,8 @@ impl Scheduler {
             let stands_in = awaited == Awaited::Dispatch
                 && self.allows_inline()
                 && (self.parker.mode() == Mode::Task || self.parker.is_this_thread());
-            let mut has_worked = false;
-            if stands_in {
-                has_worked =
-                    self.dispatcher_step(&mut Deferred::default()).outcome != StepOutcome::Idle;
-            }
+            let step = stands_in.then(|| self.dispatcher_step(&mut Deferred::default()));
+            let has_worked = step.is_some_and(|step| step.outcome != StepOutcome::Idle);
             let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             match left {
                 Some(left) if left.is_zero() => return check(),

@@ -4,11 +4,10 @@
 //!
 //! | it finds | it does | and then |
 //! | --- | --- | --- |
-//! | a poll is requested, and another thread has dispatched since the last one | nothing | sleeps until the next poll |
+//! | a poll is requested, and another thread has dispatched since the last one | takes no step | sleeps until the next poll |
 //! | a poll is requested, and nobody has dispatched | dispatches and wakes | sleeps until the next poll |
-//! | it was notified, or nothing is requested | dispatches and wakes | parks, unless the publisher may still leave events |
+//! | it was notified, or nothing is requested | dispatches and wakes | parks, unless events remain or the publisher may leave more |
 
-use std::mem;
 use std::task::{Context, Poll};
 
 use super::Scheduler;
@@ -40,14 +39,15 @@ impl Scheduler {
             let request = self.parker.begin();
             match request {
                 Some(Request::AtNextPoll) => is_polling = true,
-                // This request overwrites the other, so it does not show that the publisher has stopped leaving events.
+                // `AtOnce` overwrites `AtNextPoll`, so it does not show that the publisher has stopped leaving events.
                 Some(Request::AtOnce) => {}
                 None => is_polling = false,
             }
-            let before = mem::replace(&mut dispatched, self.pipeline.revisions.dispatched());
+            let last_seen = dispatched;
+            dispatched = self.pipeline.revisions.dispatched();
             // Other threads dispatch. With few cores, this one would take their time.
-            if request == Some(Request::AtNextPoll) && dispatched > before {
-                // They have a full batch to go. Check on them again, even if the publisher has stopped.
+            if request == Some(Request::AtNextPoll) && dispatched > last_seen {
+                // A full batch still waits. Poll again, even if the publisher has stopped.
                 if self.pipeline.ingress.has_batch() {
                     self.parker.request_poll();
                 }

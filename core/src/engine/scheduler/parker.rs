@@ -34,10 +34,10 @@ pub(crate) enum Request {
 ///
 /// | state | meaning | left by |
 /// | --- | --- | --- |
-/// | `RUNNING` | it looks for work, sleeps between two polls, or has not started | the dispatcher, to `PARKED` or `POLL_REQUESTED`; a publish, to `POLL_REQUESTED`; any thread, to `NOTIFIED` |
-/// | `POLL_REQUESTED` | events were left to it: it looks for work at its next poll | the dispatcher, to `RUNNING`; any thread, to `NOTIFIED` |
+/// | `RUNNING` | it looks for work, sleeps between two polls, or has not started | the dispatcher, to `PARKED` or `REQUESTED`; a publish, to `REQUESTED`; any thread, to `NOTIFIED` |
+/// | `REQUESTED` | events were left to it: it looks for work at its next poll | the dispatcher, to `RUNNING`; any thread, to `NOTIFIED` |
 /// | `NOTIFIED` | it looks for work again, at once | the dispatcher, to `RUNNING` |
-/// | `PARKED` | it sleeps until it is woken | a publish, to `POLL_REQUESTED`; any thread, to `NOTIFIED`; both wake it |
+/// | `PARKED` | it sleeps until it is woken | a publish, to `REQUESTED`; any thread, to `NOTIFIED`; both wake it |
 ///
 /// A thread makes its work visible, and then requests a poll or notifies. The dispatcher goes to `RUNNING`, and then
 /// looks for work. No work is missed, because messages become visible, and are looked for, under the open
@@ -55,7 +55,7 @@ pub(crate) struct DispatcherParker {
 }
 
 const RUNNING: u8 = 0;
-const POLL_REQUESTED: u8 = 1;
+const REQUESTED: u8 = 1;
 const NOTIFIED: u8 = 2;
 const PARKED: u8 = 3;
 
@@ -115,7 +115,7 @@ impl DispatcherParker {
     /// Called by the dispatcher before it looks for work. Returns the request since the last call.
     pub(crate) fn begin(&self) -> Option<Request> {
         match self.state.swap(RUNNING, SeqCst) {
-            POLL_REQUESTED => Some(Request::AtNextPoll),
+            REQUESTED => Some(Request::AtNextPoll),
             NOTIFIED => Some(Request::AtOnce),
             _ => None,
         }
@@ -132,7 +132,7 @@ impl DispatcherParker {
     /// Whether the dispatcher will look for work at its next poll.
     #[inline(always)]
     pub(crate) fn is_poll_requested(&self) -> bool {
-        self.state.load(SeqCst) == POLL_REQUESTED
+        self.state.load(SeqCst) == REQUESTED
     }
 
     pub(crate) fn is_parked(&self) -> bool {
@@ -190,7 +190,7 @@ impl DispatcherParker {
         while let RUNNING | PARKED = state {
             match self
                 .state
-                .compare_exchange(state, POLL_REQUESTED, SeqCst, SeqCst)
+                .compare_exchange(state, REQUESTED, SeqCst, SeqCst)
             {
                 Ok(before) => return before == PARKED,
                 Err(changed) => state = changed,

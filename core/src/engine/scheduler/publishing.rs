@@ -7,13 +7,14 @@
 //! - The *interest* is a filter of the watched keys. It tells whether a message is wanted.
 //! - The *backlog* is the wanted events since the publisher's last dispatch.
 //!
-//! Every publish ends in one of three ways:
+//! A publish has one of these outcomes:
 //!
 //! | outcome | who dispatches | when |
 //! | --- | --- | --- |
-//! | [`dispatch_now`](Scheduler::dispatch_now) | this thread, or without inline dispatch the dispatcher | at once |
+//! | [`dispatch_now`](Scheduler::dispatch_now) | this thread, or without inline dispatch the dispatcher | at once. If another thread has the dispatch lock, the events may be left after all |
 //! | [`leave_in_ingress`](Scheduler::leave_in_ingress) | the holder of the baton, or else the dispatcher | by the dispatcher's next polls |
-//! | nothing, for an unwanted message | whoever takes a later step | once its batch is full, or its revision is awaited |
+//! | [`schedule_dispatcher_task`](Scheduler::schedule_dispatcher_task) | the dispatcher's task, without inline dispatch | when its executor runs it |
+//! | nothing, for an unwanted message | whoever takes a later step | once its batch or the ingress is full, or its revision is awaited |
 
 use std::time::Instant;
 
@@ -91,12 +92,13 @@ impl Scheduler {
         if self.pipeline.waiters.any_up_to(message.revision) {
             return self.dispatch_now(publisher);
         }
-        // The usual path of a busy engine: a watcher is awake, and comes for the message.
+        // The usual path of a busy engine: the holder or the dispatcher is awake, and comes for the message.
         if is_wanted && self.may_leave_to_holder(publisher, events, closes_batch) {
             // If messages come further apart than the holder spins, it would only delay them.
             let is_sparse = publisher.pace.count_and_check_sparse();
             if !is_sparse {
-                // The interest is checked once per poll of the dispatcher, so unwanted events do not prolong batching.
+                // Check the interest only for the first message after each poll, so that unwanted events still end batching.
+                // With a history, an unwanted message is appended anyway, so a wrong guess costs little.
                 publisher.skips_interest =
                     self.parker.is_poll_requested() && self.pipeline.config.keeps_history();
                 return self.leave_in_ingress();
@@ -135,7 +137,7 @@ impl Scheduler {
         let Pipeline {
             ingress, config, ..
         } = &self.pipeline;
-        // Nobody is awake to come for the message.
+        // The publisher relies on a holder only while it is batching.
         if !self.baton.is_batching() || !self.baton.is_out() {
             return false;
         }
@@ -147,6 +149,7 @@ impl Scheduler {
             return false;
         }
         // Large messages must not outgrow the history from which watchers catch up.
+        // The product estimates the events in the ingress.
         !closes_batch || ingress.len().saturating_mul(events) < config.history_events / 2
     }
 
@@ -249,7 +252,7 @@ impl Scheduler {
         } = &self.pipeline;
         loop {
             let outcome = if self.baton.max_backlog().is_some() {
-                // Events would pile up behind a thread that has the lock and no core.
+                // Some watcher cannot catch up, so wait for the lock. Events would otherwise pile up behind a thread that has the lock and no core.
                 Some(self.locked_step(deferred))
             } else {
                 self.try_step(deferred)

@@ -5,10 +5,10 @@
 //! | case | entry | if another thread dispatches |
 //! | --- | --- | --- |
 //! | it holds the [baton](super::baton), so the publisher relies on it | [`before_thread_waits`](Scheduler::before_thread_waits), [`before_task_waits`](Scheduler::before_task_waits) | it spins briefly, and then sleeps |
-//! | its queue is empty, and it can take the backlog without stalling the publisher | [`help_publisher`](Scheduler::help_publisher) | it does nothing |
+//! | its queue is empty, and it can take left events without stalling the publisher | [`help_publisher`](Scheduler::help_publisher) | it does nothing |
 //! | it has promised to find a published event: a `try_` receive, or a drain | [`step_for_try`](Scheduler::step_for_try), [`advance_drain`](Scheduler::advance_drain) | it waits for that step |
 //!
-//! The first two cases arise only while the publisher is batching. The *backlog* is what it has left in the ingress.
+//! The first two cases arise only while the publisher is batching. They take the events that it has left in the ingress.
 
 use std::time::{Duration, Instant};
 
@@ -92,10 +92,11 @@ impl Scheduler {
             && let Some(_permit) = self.spinners.begin()
         {
             let start = sync::now();
-            // First let the batch grow. The last step has chosen the time, by its number of events.
+            // First let the batch grow, for at most `max_spin`. The last step has chosen the time, by its number of events.
             let linger_end = self.baton.next_fetch().min(start + max_spin);
             self.linger_until(linger_end);
-            // Then take events as they come. Waiting for longer than a wake takes would gain nothing over sleeping.
+            // Then take the batch. If it has nothing for this watcher, spin until `WAKE_LATENCY` after `start`: any longer
+            // would gain nothing over sleeping.
             let spin_end = linger_end.max(start + max_spin.min(WAKE_LATENCY));
             if self.spin_for_events(spin_end, watcher, queue) {
                 return true;
@@ -107,7 +108,7 @@ impl Scheduler {
         }
         self.baton.release(watcher);
         // Races with `after_publish`, which may have left events until it saw the release.
-        let has_dispatched = self.try_take_backlog(None);
+        let has_dispatched = self.try_take_left_events(None);
         has_dispatched && !queue.is_idle()
     }
 
@@ -133,7 +134,7 @@ impl Scheduler {
     /// Dispatches events as they come, until `end` or until the baton moves on. Returns whether the queue has news.
     fn spin_for_events(&self, end: Instant, watcher: Slot, queue: &Queue) -> bool {
         loop {
-            self.try_take_backlog(Some(queue));
+            self.try_take_left_events(Some(queue));
             // Read before the queue, which then has everything up to this revision.
             let dispatched = self.pipeline.revisions.dispatched();
             if !queue.is_idle() {
@@ -143,16 +144,14 @@ impl Scheduler {
             if !self.baton.is_held_by(watcher) {
                 return false;
             }
-            let has_more =
-                sync::spin_until(end, || self.pipeline.revisions.published() > dispatched);
-            if !has_more {
+            if !sync::spin_until(end, || self.pipeline.revisions.published() > dispatched) {
                 return false;
             }
         }
     }
 }
 
-/// # Taking the backlog
+/// # Taking left events
 impl Scheduler {
     /// Takes one step for any watcher that has run out of events, if that does not stall the publisher. Returns whether it did.
     pub(crate) fn help_publisher(&self) -> bool {
@@ -161,19 +160,19 @@ impl Scheduler {
         }
         // The publisher runs on this thread, so it is not publishing now.
         if self.baton.is_batching_on_this_thread() {
-            return self.try_take_backlog(None);
+            return self.try_take_left_events(None);
         }
         // The publisher no longer touches a full batch. Only a dispatcher's thread can take over the wakes of that step.
         if self.parker.mode() == Mode::Thread && self.pipeline.ingress.has_batch() {
-            return self.try_take_backlog(None);
+            return self.try_take_left_events(None);
         }
         false
     }
 
-    /// Takes one step if there is a backlog, unless another thread dispatches. Returns whether it did.
+    /// Takes one step if the publisher has left events, unless another thread dispatches. Returns whether it did.
     ///
-    /// `awaited` is the caller's queue, if the caller will wait unless this step puts news into it.
-    fn try_take_backlog(&self, awaited: Option<&Queue>) -> bool {
+    /// Pass the caller's queue as `awaited` if it will wait while that queue stays empty.
+    fn try_take_left_events(&self, awaited: Option<&Queue>) -> bool {
         if self.pipeline.revisions.published() <= self.pipeline.revisions.dispatched() {
             return false;
         }
@@ -215,9 +214,8 @@ impl Scheduler {
         if self.parker.mode() == Mode::Thread && !self.parker.is_this_thread() {
             return false;
         }
-        queue
-            .draining_up_to()
-            .is_some_and(|last| self.force_step(last))
+        let last = queue.draining_up_to();
+        last.is_some_and(|last| self.force_step(last))
     }
 
     /// Takes one step, unless this published revision gets dispatched first. Waits for the dispatch lock if it must.

@@ -12,7 +12,7 @@ pub(crate) use crate::sync::executor::FEW_WAITERS;
 /// cache lines that move between cores.
 pub(crate) const LINGER: Duration = Duration::from_micros(2);
 
-/// The longest time between two dispatches while the publisher is batching.
+/// The upper bound of [`linger_after`].
 const MAX_LINGER: Duration = Duration::from_micros(if IN_CHECKER { 2 } else { 40 });
 
 /// Up to this many events between two dispatches, larger batches are not worth a delay.

@@ -97,7 +97,7 @@ impl Scheduler {
             // A wake from the dispatcher's thread would reach a task late, so a worker spends longer on them.
             wakes.wake_until(sync::now() + STALL);
         } else if wakes.len() <= FEW_WAITERS && !has_many_threads {
-            // A plain thread starts only if it may finish. Otherwise the dispatcher should begin at once.
+            // A plain thread does not start on a crowd, for which the dispatcher should begin at once.
             wakes.wake_until(sync::now() + WAKING_BUDGET);
         }
     }
@@ -119,7 +119,7 @@ impl Scheduler {
     /// A task that wakes itself may [get ahead](executor) of tasks that another thread has woken. A wake from the
     /// dispatcher's thread puts it behind them.
     pub(super) fn requeue_yielding_task(&self, task: &Waker) {
-        // Only another worker or the dispatcher can have woken such tasks.
+        // Such tasks are likely only beside another worker, or if the dispatcher wakes tasks.
         let could_starve = Worker::has_siblings() || self.parker.wakes_tasks();
         let has_other_thread = self.parker.mode() == Mode::Thread && !self.parker.is_this_thread();
         // Without inline dispatch, no publish may wait for the dispatcher, which may be in a slow waker.

@@ -2,8 +2,9 @@
 //!
 //! Each async publish first checks two limits:
 //!
-//! - After [`EVENTS_PER_SLICE`] events, the *slice* is over, and the task yields once. Watchers on its thread then keep up.
 //! - After [`STALL`] of running, as with a commit that blocks, the task *pauses*: it yields until the other tasks have run.
+//!   If its pauses keep taking longer than that, it earns as much time for itself.
+//! - After [`EVENTS_PER_SLICE`] events, the *slice* is over, and the task yields once. Watchers on its thread then keep up.
 
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ pub(crate) struct TimeSlice {
     events_before: u64,
     /// Counted too, because a call may publish no event.
     calls: u64,
-    /// When the last pause ended. After a cancelled one, the next call sets it.
+    /// When the task last began to run. `None` before the first call, and during a pause, which may be cancelled.
     resumed: Option<Instant>,
     /// How long the last two pauses of this slice took.
     pauses: [Duration; 2],
@@ -48,8 +49,7 @@ impl TimeSlice {
         // The first call counts as a resume, and so does the first one after a cancelled pause.
         let mut has_resumed = self.resumed.is_none();
         let now = sync::now();
-        let must_pause = self.must_pause(now);
-        if must_pause && is_in_a_task().await {
+        if self.begin_pause_if_due(now) && is_in_a_task().await {
             // If the watchers have run anyway, the task must have yielded elsewhere.
             if !self.have_woken_tasks_run(scheduler) {
                 executor::yield_to_others(STALL, |task| scheduler.requeue_yielding_task(task))
@@ -62,7 +62,7 @@ impl TimeSlice {
             self.resume(now, sync::now());
             has_resumed = true;
         }
-        if self.is_over(events) {
+        if self.count_call(events) {
             yield_once(Waker::wake_by_ref).await;
             has_resumed = true;
         }
@@ -82,7 +82,7 @@ impl TimeSlice {
 
     /// Counts a call, given the number of events published so far. Returns whether the task must yield
     /// first.
-    fn is_over(&mut self, events: u64) -> bool {
+    fn count_call(&mut self, events: u64) -> bool {
         let is_over = self.calls.max(events - self.events_before) >= EVENTS_PER_SLICE;
         if is_over {
             self.events_before = events;
@@ -94,9 +94,9 @@ impl TimeSlice {
         is_over
     }
 
-    /// Whether the task must pause, because it may have blocked its thread since the last time. If other tasks
+    /// Returns whether the task must pause, because it may have blocked its thread since the last time. If other tasks
     /// keep taking long, it first runs for as long as they do.
-    fn must_pause(&mut self, now: Instant) -> bool {
+    fn begin_pause_if_due(&mut self, now: Instant) -> bool {
         let Some(resumed) = self.resumed else {
             self.resumed = Some(now);
             return false;
@@ -143,25 +143,25 @@ mod tests {
         let start = Instant::now();
         let at = |millis| start + STALL * millis;
         assert_eq!(
-            [0, 1].map(|millis| turn.must_pause(at(millis))),
+            [0, 1].map(|millis| turn.begin_pause_if_due(at(millis))),
             [false, true]
         );
         turn.resume(at(1), at(101));
-        assert!(turn.must_pause(at(102)));
+        assert!(turn.begin_pause_if_due(at(102)));
         turn.resume(at(102), at(202));
         assert_eq!(
-            [301, 302].map(|millis| turn.must_pause(at(millis))),
+            [301, 302].map(|millis| turn.begin_pause_if_due(at(millis))),
             [false, true]
         );
         turn.resume(at(302), at(402));
-        assert!(turn.is_over(EVENTS_PER_SLICE) && turn.must_pause(at(403)));
+        assert!(turn.count_call(EVENTS_PER_SLICE) && turn.begin_pause_if_due(at(403)));
     }
 
     #[test]
     fn cancelled_pause_is_not_repeated() {
         let mut turn = TimeSlice::default();
         let start = Instant::now();
-        let pauses = [0, 2, 4, 6].map(|stalls| turn.must_pause(start + STALL * stalls));
+        let pauses = [0, 2, 4, 6].map(|stalls| turn.begin_pause_if_due(start + STALL * stalls));
         assert_eq!(pauses, [false, true, false, true]);
     }
 }
