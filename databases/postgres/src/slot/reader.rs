@@ -143,7 +143,7 @@ pub(super) async fn estimate_rows(
     Ok(rows.parse().ok())
 }
 
-/// Whether a key does not fit its type. Class 22 is that of all invalid data.
+/// Whether a key does not fit its type. SQLSTATE class 22 covers data exceptions, but an untranslatable value is a row's.
 fn is_invalid_value(error: &Error) -> bool {
     error.code().starts_with("22") && error.code() != UNTRANSLATABLE
 }
@@ -275,7 +275,7 @@ impl LockedTable<'_> {
                     return Ok(());
                 }
                 let data = found.push(&self.shape, row, &mut buffer)?;
-                // Only the last row of such a query moves the cursor. A lower depth still needs the old key.
+                // Move the cursor only if the query is cut short. Otherwise a lower depth still needs the old key.
                 if is_cut_short(&found) {
                     cursor.after = key_values(order, &data).ok_or_else(Error::schema_changed)?;
                 }
@@ -295,7 +295,7 @@ impl LockedTable<'_> {
                 found.next = Some(cursor);
                 return Ok(found);
             } else {
-                // The page has room, so continue after the cursor's new key.
+                // The page has capacity left, so continue after the cursor's new key.
                 depth = order.len();
             }
         }
@@ -323,7 +323,7 @@ impl LockedTable<'_> {
         };
         let sql = self.layout.lookup(&self.select, &self.shape.key, keys);
         self.db.visit_rows(&sql, visit).await?;
-        // Nor have the last keys, unless their rows were dropped for their size.
+        // The remaining keys have no row either, unless the read is full.
         if !found.is_full() {
             found.rows.resize(keys.len(), None);
         }
@@ -334,7 +334,7 @@ impl LockedTable<'_> {
     /// Lets the next query ask for rows that take three quarters of the bound, if they are like these.
     fn adjust_query_rows(&mut self, found: &Found) {
         if let Some(average) = found.bytes.checked_div(found.rows.len()) {
-            // A few small rows say little about the next ones, so the number grows by steps.
+            // A few small rows say little about the next ones, so the number grows to at most eight times the rows read.
             let most = (*self.query_rows).max(8 * found.rows.len());
             *self.query_rows = (READ_BYTES / 4 * 3 / average.max(1)).clamp(1, most);
         }

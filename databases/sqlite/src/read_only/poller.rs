@@ -1,6 +1,6 @@
 //! The loop that polls a database, and publishes how its tables have changed.
 //!
-//! Reading the tables is slow, so each poll first looks at the files.
+//! Reading the tables is slow, so each poll first checks the files.
 //!
 //! - A *poll* fetches the [`Version`]: SQLite's own counters, and the sizes and times of the files. It takes no lock.
 //! - A *read* copies the tables, compares them with the last state, and publishes the difference as one revision.
@@ -65,7 +65,7 @@ pub(super) struct Search {
 impl Poller {
     /// Polls until the source is closed, or until an error that no retry fixes.
     pub(super) fn run(mut self, mut sink: Sink) {
-        // Since when every read has met a lock.
+        // The start of the current run of locked reads.
         let mut locked_since = None;
         while !sink.wait(self.interval) {
             // A proof covers only the commits before this moment.
@@ -106,7 +106,7 @@ impl Poller {
         let version = Version::read(&self.tables.path).ok();
         let has_changed = match (&version, &self.version) {
             (Some(new), Some(old)) => !new.has_commits_of(old),
-            // The file has appeared or vanished, or is still missing.
+            // A file that appears or vanishes has changed.
             (new, old) => new != old,
         };
         self.version = version;
@@ -168,7 +168,7 @@ impl Poller {
         (self.version.as_ref() == Some(&search.version)).then_some(search)
     }
 
-    /// What it would prove if the version stayed the same.
+    /// The evidence that an unchanged version gives.
     fn evidence(&self) -> Evidence {
         // No counter shows the commit of a killed writer.
         if self
