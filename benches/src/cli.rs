@@ -27,7 +27,7 @@ struct Args {
     #[arg(value_enum)]
     workloads: Vec<Workload>,
     /// The number of rounds; the table shows their median
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// The folder for the table (Markdown and JSON) and the plots (SVG)
     #[arg(long, default_value = "target/bench")]
@@ -35,8 +35,8 @@ struct Args {
     /// Measure only the rows of the summary, which include those of the README
     #[arg(long)]
     summary: bool,
-    /// The folder of the pages for readers: renews the summary and the README above it, and without --summary also the appendix
-    #[arg(long, conflicts_with_all = ["workloads", "peer", "rows", "quick", "options"])]
+    /// The folder of the pages for readers: renews the summary, the appendix and the README above it, all from this run
+    #[arg(long, conflicts_with_all = ["workloads", "summary", "peer", "rows", "quick", "options"])]
     page: Option<PathBuf>,
     /// Measure only this peer, by its name in the table (may be repeated)
     #[arg(long)]
@@ -213,9 +213,7 @@ fn run_groups(peers: &Peers, args: &Args) -> Result<(), String> {
     }
     if let Some(folder) = &args.page {
         written.extend(report.write_summary(folder)?);
-        if !args.summary {
-            written.extend(report.write_appendix(folder)?);
-        }
+        written.extend(report.write_appendix(folder)?);
     }
     for path in written {
         eprintln!("wrote {}", path.display());

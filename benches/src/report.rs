@@ -6,6 +6,8 @@ mod plots;
 mod summary;
 mod sweep;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -59,12 +61,6 @@ impl Report {
         files.push(("bench.md".to_owned(), self.markdown(peers)));
         if self.rows.iter().any(|row| row.cell.is_some()) {
             files.push(("sweep.md".to_owned(), sweep::section(&self.rows)));
-        }
-        // A run of some workloads cannot renew the pages, but its rows can be copied from these files.
-        if !self.quick {
-            let appendix = page::appendix(&self.rows, &[], self.rounds, &self.machine);
-            files.push(("appendix.md".to_owned(), appendix));
-            files.push(("summary.md".to_owned(), self.summary()));
         }
         files.push(("bench.json".to_owned(), readings));
         write_all(folder, files)

@@ -3,6 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use tokio::runtime::{Builder, Handle};
+
 use super::latency::micros;
 use super::receivers::{Consumer, WatchKind};
 use super::tasks::keep_busy;
@@ -21,10 +23,25 @@ pub(crate) struct BusyRuntime {
     /// Events per second.
     pub(crate) rate: u32,
     pub(crate) events: usize,
+    /// Whether the watchers run beside the busy runtime, on one with a single worker.
+    pub(crate) has_own_runtime: bool,
 }
 
 impl BusyRuntime {
     pub(super) fn run<P: Peer>(&self, peer: &P, setup: &Setup) -> Vec<f64> {
+        if !self.has_own_runtime {
+            return self.measure(peer, setup, &setup.runtime);
+        }
+        let own = Builder::new_multi_thread().worker_threads(1).build();
+        let own = own.expect("threads can be started");
+        let own_setup = Setup {
+            runtime: own.handle().clone(),
+            ..*setup
+        };
+        self.measure(peer, &own_setup, &setup.runtime)
+    }
+
+    fn measure<P: Peer>(&self, peer: &P, setup: &Setup, busy: &Handle) -> Vec<f64> {
         assert!(self.events <= OUTSTANDING, "this job has no flow control");
         let (mut input, hub) = peer.start(setup);
         let spawn = |number| {
@@ -44,7 +61,7 @@ impl BusyRuntime {
         let keys = (0..self.tasks).cycle().take(self.events).map(events::key);
         let events = events::from_keys(1, keys);
         thread::sleep(SETTLE);
-        setup.runtime.spawn(async { keep_busy() });
+        busy.spawn(async { keep_busy() });
         thread::sleep(SETTLE);
 
         let mut published = Vec::with_capacity(self.events);

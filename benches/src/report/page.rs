@@ -36,6 +36,7 @@ row with each other, not with another machine's.
 - **Only wakes** wakes a task for each event, and delivers nothing. It shows the cost of tokio's wakes and polls. It is no strict
   limit, because an engine can deliver several events with one wake.
 - kvwatch runs with its defaults, a history included. `make bench W='w1 --options'` adds rows for other options.
+- *Polled* watchers flatter every peer: one thread drains them all, and knows which has the next event.
 - The row with 1,000 *waiting tasks* depends on the flow control. Here, a publisher with 8,192 events in flight sleeps until half of
   them are received. With other flow control, or none, kvwatch's lead over direct can shrink to a tie.
 - *Long values* come in bursts of 1,024 events with random keys, from a thread to tasks on one worker. The clock runs from a burst's
@@ -75,7 +76,7 @@ pub(super) fn speed(rows: &[Row], machine: &str) -> String {
         "{}\n`make bench` measures these medians, on {hardware}\n\
          *Direct* is a map of tokio channels, to which the writer sends by itself. *Broadcast* is tokio's channel, and *bus* is a crate for broadcasts.\n\
          The *router* is d-engine's design: a task forwards events to a channel per watcher.\n\
-         On a runtime that is never idle, [give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
+         Two busy tokio workers take only 10,000 wakes per second from other threads, so *direct* waits as long as kvwatch. [Give the watchers a runtime of their own](docs/library/guarantees.md#a-thread-wakes-tasks-on-a-busy-tokio-runtime).\n\
          [Benchmarks](docs/{FILE}) has more rows.\n",
         summary::render_short(rows, |peer| !CHANNELS.contains(&peer)),
     )

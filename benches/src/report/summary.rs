@@ -8,19 +8,21 @@ use crate::statistics;
 
 const HEAD: &str = "\
 The ratio is kvwatch's speed divided by that of the best peer: above 1, kvwatch is faster. It is the median over the
-rounds, and the spread is their middle half. A row is a tie if its spread includes 1.
+rounds, and the spread is their middle half. A row is a tie if its spread includes 1. Each ratio compares two runs of the
+same round, so on a noisy row it can differ from the ratio of the two medians.
 
 | workload | kvwatch | best peer | faster | ratio | spread |
 | --- | --- | --- | --- | --- | --- |
 ";
 
 /// The headlines of the README's rows.
-const IN_README: [&str; 7] = [
-    "throughput to 100,000 watchers, one per key",
+pub(super) const IN_README: [&str; 8] = [
+    "throughput to 100,000 waiting tasks, one per key",
     "throughput to 1,000 tasks that watch one key",
     "throughput to one thread",
     "latency from task to task on an idle runtime, p50",
-    "latency from a thread to 1,000 tasks on a busy runtime, p50",
+    "latency of 20,000 wakes/s from a thread to a busy runtime, p50",
+    "that latency with the watchers on their own runtime, p50",
     "cost of a publish that wakes 100 tasks",
     "cost of that publish with `inline_dispatch(false)`",
 ];
@@ -58,17 +60,26 @@ fn cells(row: &Row, is_rival: impl Fn(&str) -> bool) -> Option<[String; 6]> {
         .collect();
     let ratio = statistics::median(&ratios);
     // Rounded as the table shows them, so that the verdict agrees with the printed spread.
-    let quartile = |fraction| (statistics::percentile(&ratios, fraction) * 100.0).round() / 100.0;
+    let quartile = |fraction| two_digits(statistics::percentile(&ratios, fraction));
     let low = quartile(0.25);
     let high = quartile(0.75);
+    let shown = |text: &str| text.parse().expect("it is a formatted number");
     Some([
         title.to_owned(),
         readable(row.unit, ours.median),
         format!("{name}: {}", readable(row.unit, best.median)),
-        faster(name, low, high),
-        format!("{ratio:.2}"),
-        format!("{low:.2} to {high:.2}"),
+        faster(name, shown(&low), shown(&high)),
+        two_digits(ratio),
+        format!("{low} to {high}"),
     ])
+}
+
+/// A positive ratio with two significant digits.
+fn two_digits(ratio: f64) -> String {
+    // Round first, because that may add a digit, as from 9.96 to 10.
+    let rounded: f64 = format!("{ratio:.1e}").parse().unwrap_or(ratio);
+    let decimals = (1.0 - rounded.log10().floor()).clamp(0.0, 9.0) as usize;
+    format!("{rounded:.decimals$}")
 }
 
 /// A figure with its unit. A time has at most three digits.
@@ -100,6 +111,13 @@ mod tests {
         assert_eq!(faster("peer", 0.81, 1.02), "tie");
         assert_eq!(faster("peer", 1.0, 1.0), "tie");
         assert_eq!(faster("peer", 1.01, 1.79), "**kvwatch**");
+    }
+
+    #[test]
+    fn ratios_have_two_significant_digits() {
+        let ratios = [0.003_88, 0.68, 0.996, 1.45, 9.96, 14.02, 254.0];
+        let shown = ["0.0039", "0.68", "1.0", "1.4", "10", "14", "250"];
+        assert_eq!(ratios.map(two_digits), shown);
     }
 
     #[test]

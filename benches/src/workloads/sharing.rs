@@ -86,16 +86,37 @@ fn blocking_handler(scale: Scale, watchers: usize, waiter: &str, reading: usize)
 }
 
 fn busy_runtime(scale: Scale) -> Group {
-    let job = Job::BusyRuntime(BusyRuntime {
-        tasks: 1_000,
-        rate: 20_000,
-        events: scale.of(4_000),
-    });
+    let job = |has_own_runtime| {
+        Job::BusyRuntime(BusyRuntime {
+            tasks: 1_000,
+            rate: 20_000,
+            events: scale.of(4_000),
+            has_own_runtime,
+        })
+    };
     let name = "a thread publishes 20k events/s to 1,000 tasks, one per key, on a busy runtime";
     let [median, tail] = percentiles(name);
-    let median = median.headline("latency from a thread to 1,000 tasks on a busy runtime, p50");
+    let median = median.headline("latency of 20,000 wakes/s from a thread to a busy runtime, p50");
+    let row = |setup: &str, case| {
+        RowSpec::new(format!("the same {setup}, p50"), Unit::Microseconds, case)
+    };
+    let as_task = row(
+        "with `inline_dispatch(false)` and the dispatcher as a task",
+        OURS_AS_TASK,
+    )
+    .headline("that latency with `inline_dispatch(false)` and the dispatcher as a task, p50");
+    // The peers get a runtime of their own too.
+    let [ours, router, direct] = ["kvwatch, own", "router, own", "direct, own"];
+    let own_runtime = row("with the watchers on their own runtime", ours)
+        .beside([router, direct])
+        .headline("that latency with the watchers on their own runtime, p50");
     // d-engine has the design of the router, and the appendix shows only two peers.
-    compare(&job, &[ROUTER, DIRECT], [median, tail])
+    compare(&job(false), &[ROUTER, DIRECT], [median, tail, as_task])
+        .case(OURS_AS_TASK, OURS_AS_TASK, job(false))
+        .case(ours, OURS, job(true))
+        .case(router, ROUTER, job(true))
+        .case(direct, DIRECT, job(true))
+        .row(own_runtime)
 }
 
 fn same_events(scale: Scale, threads: usize, name: &str) -> Group {

@@ -31,7 +31,8 @@ pub(super) fn groups(scale: Scale) -> Vec<Group> {
             let name = format!("one watcher per key, {} keys", abbreviate(watchers));
             let mut row = RowSpec::new(name, Unit::Events, OURS)
                 .headline(
-                    (watchers == 100_000).then_some("throughput to 100,000 watchers, one per key"),
+                    (watchers == 100_000)
+                        .then_some("throughput to 100,000 polled watchers, one per key"),
                 )
                 .beside([D_ENGINE, DIRECT])
                 .at_least(factor, &[D_ENGINE])
