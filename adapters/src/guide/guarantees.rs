@@ -3,6 +3,7 @@
 //! See also [`Watcher`](crate::Watcher), [`Publisher`](crate::Publisher), [`Builder`](crate::Builder),
 //! [`Lagged`](crate::Lagged), [`Lineage`](crate::Lineage), [`Replay`](crate::Replay).
 //!
+//! [apply-loop]: crate::guide::cost#keep-an-apply-loop-short
 //! [drain]: crate::guide::shutdown#stop-one-consumer-with-select
 //! [freshness]: https://github.com/kvwatch/kvwatch/blob/main/docs/concepts.md#freshness
 //! [in-async-code]: crate::guide::writers#in-async-code
