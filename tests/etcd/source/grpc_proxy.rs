@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use kvwatch::{RecvError, RecvTimeoutError, Selector, Watcher};
-use kvwatch_etcd::source::{EtcdSource, SourceHandle};
+use kvwatch_etcd::source::{EtcdSource, SourceHandle, SourceState};
 use kvwatch_etcd::wire::etcdserverpb::CompactionRequest;
 use kvwatch_tests::etcd::{Client, Cluster, free_port, patient_source, until_answered};
 use kvwatch_tests::{HANG, eventually};
@@ -165,7 +165,8 @@ async fn quiet_range_resumes_after_the_proxys_restart() {
     assert_eq!(handle.status().resets, 0);
 }
 
-/// A paused client keeps its cancelled watch open, and the proxy adds every new watch of that range to it.
+/// A paused client keeps its cancelled watch open, and the proxy adds every new watch of that range to it. The test
+/// needs an etcd with that bug: <https://github.com/etcd-io/etcd/issues/21813>.
 #[tokio::test(flavor = "multi_thread")]
 async fn stuck_proxy_leaves_the_source_stale() {
     let mut etcd = Proxied::start().await;
@@ -185,14 +186,15 @@ async fn stuck_proxy_leaves_the_source_stale() {
     etcd.restart();
     eventually("the lag is healed", || handle.status().resyncs == 1);
     let written = etcd.put("k/b", "3").await;
-    let reconnects = handle.status().reconnects;
-    eventually("the source has left two watches", || {
-        handle.status().reconnects >= reconnects + 2
+    // Any reconnect is stale for a moment, so one sample shows nothing.
+    let mut samples = 0;
+    eventually("the source stays stale with an open watch", || {
+        let is_open = matches!(handle.status().state, SourceState::Live { .. });
+        let is_stuck = is_open && !is_live(&handle);
+        samples = if is_stuck { samples + 1 } else { 0 };
+        std::thread::sleep(Duration::from_millis(10));
+        samples == 30
     });
-    for _ in 0..50 {
-        assert!(!is_live(&handle));
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 
     etcd.restart_proxy().await;
     assert_eq!(revision_after_lags(&mut watcher), written);

@@ -28,7 +28,7 @@ use kvwatch::Revision;
 use tonic::Status;
 
 use super::Session;
-use crate::source::freshness::{Observation, ProbeStart};
+use crate::source::freshness::{Observation, ProbeStart, StallBackoff};
 
 /// The pause after a complete survey, as a multiple of its duration. Surveys then take at most 5 % of the time.
 const SURVEY_PAUSE_FACTOR: u32 = 20;
@@ -135,6 +135,8 @@ impl Session {
             // The keys at the target equal those at the cursor, so the hub is current. A survey cannot see a key that
             // was created and deleted in between.
             self.proofs.reach(target.revision);
+            // An earlier stall at this cursor was a false alarm, as from a member that has diverged.
+            self.stall_backoff = StallBackoff::default();
             self.proofs.note_complete_watch(self.is_unanswered());
         }
         // The source has every change that etcd had when the target was read.
