@@ -5,6 +5,7 @@
 //! [keep-a-copy]: crate::guide::library#keep-a-copy
 //! [raft]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/raft.md
 //! [replay]: https://github.com/kvwatch/kvwatch/blob/main/docs/library/replay.md
+//! [stop-all-watchers]: crate::guide::shutdown#stop-all-watchers
 //! [the-publishing-thread]: crate::guide::cost#the-publishing-thread
 // `kvwatch-tests` runs the programs, which need other crates.
 #![cfg_attr(not(doctest), doc = include_str!("writers.md"))]

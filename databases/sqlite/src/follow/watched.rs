@@ -248,9 +248,11 @@ impl Watched {
     /// published until then, and its watchers get a lag. Default: 1 s.
     ///
     /// A database that never rests is repaired between two transactions after 10 times this delay. With a WAL, an open
-    /// read transaction puts the repair off for at most 60 times the delay. If it begins right after a checkpoint, as after
-    /// a step that writes 4 MB, the limit is 10 times the delay. In the driver's own process and on Windows, the driver cannot see such a
-    /// transaction. Use [`Driver::suspend`] for a migration that needs more.
+    /// read transaction puts the repair off for at most 60 times the delay. These limits count from the last schema change.
+    ///
+    /// For a read that begins after a checkpoint, as after a step that writes 4 MB, the limit is 10 times the delay. Short reads that
+    /// keep overlapping reach it too. In the driver's own process and on Windows, the driver cannot see such a read. Use
+    /// [`Driver::suspend`] for a migration that needs more.
     pub fn repair_delay(mut self, delay: Duration) -> Self {
         self.repair_delay = delay;
         self
