@@ -19,7 +19,7 @@ pub(super) struct GrpcProxy {
 }
 
 impl GrpcProxy {
-    /// Returns once the proxy listens.
+    /// Returns once the proxy reaches its server.
     pub(super) async fn start(server: &str) -> Self {
         Self::start_at(format!("127.0.0.1:{}", free_port()), server).await
     }
@@ -31,7 +31,8 @@ impl GrpcProxy {
         let quiet = etcd.stdout(Stdio::null()).stderr(Stdio::null());
         let process = quiet.spawn().expect("etcd is installed");
         let proxy = Self { process, address };
-        let _it_serves = Client::connect(&proxy.address).await;
+        let client = Client::connect(&proxy.address).await;
+        until_answered(async || client.revision().await).await;
         proxy
     }
 
@@ -50,7 +51,6 @@ impl Drop for GrpcProxy {
 /// One member of etcd behind its proxy.
 struct Proxied {
     cluster: Cluster,
-    client: Client,
     proxy: GrpcProxy,
 }
 
@@ -58,13 +58,8 @@ impl Proxied {
     async fn start() -> Self {
         let cluster = Cluster::start(1);
         let endpoint = cluster.endpoints().remove(0);
-        let client = Client::connect(address(&endpoint)).await;
         let proxy = GrpcProxy::start(address(&endpoint)).await;
-        Self {
-            cluster,
-            client,
-            proxy,
-        }
+        Self { cluster, proxy }
     }
 
     /// Follows `k/` without stall checks, which could hide a stuck watch.
@@ -74,10 +69,16 @@ impl Proxied {
             .silence(10 * HANG)
     }
 
-    /// Writes directly to etcd, once it is up.
+    /// Connects directly to etcd, once it is up. An earlier connection would fail after a restart.
+    async fn client(&self) -> Client {
+        let client = Client::connect(address(&self.cluster.endpoints()[0])).await;
+        until_answered(async || client.revision().await).await;
+        client
+    }
+
     async fn put(&self, key: &str, value: &str) -> u64 {
-        until_answered(async || self.client.revision().await).await;
-        self.client.put(key, value).await.unwrap().cast_unsigned()
+        let written = self.client().await.put(key, value).await;
+        written.unwrap().cast_unsigned()
     }
 
     /// Compacts past the last event in `k/`.
@@ -87,7 +88,7 @@ impl Proxied {
             revision: self.put("other", "2").await.cast_signed(),
             physical: true,
         };
-        self.client.kv().compact(compaction).await.unwrap();
+        self.client().await.kv().compact(compaction).await.unwrap();
     }
 
     async fn restart_proxy(&mut self) {
