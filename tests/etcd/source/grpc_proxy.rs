@@ -10,7 +10,7 @@ use kvwatch_tests::etcd::{Client, Cluster, free_port, patient_source, until_answ
 use kvwatch_tests::{HANG, eventually};
 use tokio::time::timeout;
 
-use super::address;
+use super::{address, connect_to_cluster};
 
 /// etcd's own proxy.
 pub(super) struct GrpcProxy {
@@ -58,6 +58,8 @@ impl Proxied {
     async fn start() -> Self {
         let cluster = Cluster::start(1);
         let endpoint = cluster.endpoints().remove(0);
+        // A proxy that starts before etcd fails its first calls.
+        let _it_listens = Client::connect(address(&endpoint)).await;
         let proxy = GrpcProxy::start(address(&endpoint)).await;
         Self { cluster, proxy }
     }
@@ -104,8 +106,8 @@ impl Proxied {
     }
 }
 
-async fn follow(source: EtcdSource) -> (SourceHandle, Watcher) {
-    let (hub, handle, driver) = source.connect().await.unwrap();
+async fn follow(source: impl Fn() -> EtcdSource) -> (SourceHandle, Watcher) {
+    let (hub, handle, driver) = connect_to_cluster(source).await;
     tokio::spawn(driver.run());
     (handle, hub.watch(Selector::all()).unwrap())
 }
@@ -123,7 +125,7 @@ fn next_revision(watcher: &mut Watcher) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn quiet_range_resumes_after_compaction_and_restart() {
     let mut etcd = Proxied::start().await;
-    let (handle, mut watcher) = follow(etcd.source()).await;
+    let (handle, mut watcher) = follow(|| etcd.source()).await;
     let first = etcd.put("k/a", "1").await;
     assert_eq!(next_revision(&mut watcher), first);
 
@@ -157,7 +159,7 @@ fn revision_after_lags(watcher: &mut Watcher) -> u64 {
 async fn quiet_range_resumes_after_the_proxys_restart() {
     let mut etcd = Proxied::start().await;
     etcd.put("k/a", "1").await;
-    let (handle, mut watcher) = follow(etcd.source()).await;
+    let (handle, mut watcher) = follow(|| etcd.source()).await;
     eventually("the watch is open", || is_live(&handle));
     etcd.compact().await;
     etcd.restart_proxy().await;
@@ -171,7 +173,7 @@ async fn quiet_range_resumes_after_the_proxys_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stuck_proxy_leaves_the_source_stale() {
     let mut etcd = Proxied::start().await;
-    let (hub, _paused, driver) = etcd.source().connect().await.unwrap();
+    let (hub, _paused, driver) = connect_to_cluster(|| etcd.source()).await;
     let mut paused = Box::pin(driver.run());
     let first = etcd.put("k/a", "1").await;
     let mut own = hub.watch(Selector::all()).unwrap();
@@ -179,7 +181,7 @@ async fn stuck_proxy_leaves_the_source_stale() {
         _ = &mut paused => panic!("the source has ended"),
         event = own.recv_async() => assert_eq!(event.unwrap().revision(), first),
     }
-    let (handle, mut watcher) = follow(etcd.source().silence(Duration::from_millis(200))).await;
+    let (handle, mut watcher) = follow(|| etcd.source().silence(Duration::from_millis(200))).await;
     let second = etcd.put("k/a", "2").await;
     assert_eq!(next_revision(&mut watcher), second);
 
@@ -206,7 +208,8 @@ async fn stuck_proxy_leaves_the_source_stale() {
 async fn follows_new_history(replace: impl FnOnce(&mut Cluster, &std::path::Path)) {
     let mut etcd = Proxied::start().await;
     let backup = etcd.cluster.save();
-    let (mut handle, mut watcher) = follow(etcd.source().stale_after(Duration::from_secs(1))).await;
+    let (mut handle, mut watcher) =
+        follow(|| etcd.source().stale_after(Duration::from_secs(1))).await;
     let (mirror, driver) = handle.mirror(Selector::all()).unwrap();
     tokio::spawn(driver.run());
     for _ in 0..5 {
@@ -238,7 +241,7 @@ async fn wiped_etcd_causes_a_reset() {
 #[tokio::test(flavor = "multi_thread")]
 async fn plain_restart_causes_no_reset() {
     let mut etcd = Proxied::start().await;
-    let source = etcd.source().stale_after(Duration::from_millis(50));
+    let source = || etcd.source().stale_after(Duration::from_millis(50));
     let (handle, mut watcher) = follow(source).await;
     for _ in 0..3 {
         let written = etcd.put("k/a", "1").await;
