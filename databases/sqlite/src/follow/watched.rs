@@ -250,9 +250,10 @@ impl Watched {
     /// A database that never rests is repaired between two transactions after 10 times this delay. With a WAL, an open
     /// read transaction puts the repair off for at most 60 times the delay. These limits count from the last schema change.
     ///
-    /// For a read that begins after a checkpoint, as after a step that writes 4 MB, the limit is 10 times the delay. Short reads that
-    /// keep overlapping reach it too. In the driver's own process and on Windows, the driver cannot see such a read. Use
-    /// [`Driver::suspend`] for a migration that needs more.
+    /// A read that begins after a checkpoint of the application, as after a step that writes 4 MB, is a special case:
+    ///
+    /// - The driver cannot see it in its own process, or on Windows. Use [`Driver::suspend`] for such a migration.
+    /// - Short reads that overlap without a gap count as one read, until the next commit.
     pub fn repair_delay(mut self, delay: Duration) -> Self {
         self.repair_delay = delay;
         self

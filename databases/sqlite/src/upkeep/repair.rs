@@ -45,6 +45,8 @@ pub(crate) struct Repairer {
     outdated: Instant,
     /// When the due repair last failed for another reason than a lock.
     failed: Option<Instant>,
+    /// The [`file::data_version`] at which the repair last ran its checkpoints.
+    checkpointed: Option<i64>,
     /// A checked catalog that is to be noted beside the database, with the number of the installed one.
     checked: Option<(Catalog, i64)>,
     /// The result of that check.
@@ -86,6 +88,7 @@ impl Repairer {
             due: None,
             outdated: Instant::now(),
             failed: None,
+            checkpointed: None,
             checked: None,
             migrated: None,
             needed,
@@ -100,6 +103,11 @@ impl Repairer {
 
     pub(crate) fn is_due(&self) -> bool {
         self.due.is_some()
+    }
+
+    /// Whether outdated triggers only wait until the database is at rest, and not for the end of a suspension.
+    pub(crate) fn awaits_rest(&self) -> bool {
+        matches!(self.due, Some(Due::Triggers(end)) if end <= install::now())
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -214,14 +222,10 @@ impl Repairer {
         }
         let rest = self.changed.elapsed();
         let has_waited = |delays| rest >= self.delay.saturating_mul(delays);
+        let is_time = quiet >= self.delay || has_waited(DESPITE_COMMITS);
         let spares_readers = match self.due {
             Some(Due::Log) if rest >= self.delay / URGENT => false,
-            Some(Due::Triggers(end))
-                if end <= install::now()
-                    && (quiet >= self.delay || has_waited(DESPITE_COMMITS)) =>
-            {
-                !has_waited(DESPITE_READERS)
-            }
+            _ if self.awaits_rest() && is_time => !has_waited(DESPITE_READERS),
             _ => return Ok(false),
         };
         let is_pausing = self
@@ -230,15 +234,10 @@ impl Repairer {
         if is_pausing || migration_lock::is_held(log) {
             return Ok(false);
         }
-        // After a checkpoint, the next step of a migration reads past the WAL. So do short reads that overlap for ever, and
-        // their lock looks the same, so it puts the repair off only as long as commits do.
-        if spares_readers && !has_waited(DESPITE_COMMITS) && has_reader_past_wal(log) {
-            return Ok(false);
-        }
         // With a rollback journal, the commit would wait for the readers anyway, and keep new ones out meanwhile.
         if !spares_readers && file::has_wal(log) {
             file::in_transaction(log, |log| self.repair(log, ends))?;
-        } else if begin_alone(log).doing(doing)? {
+        } else if self.begin_alone(log).doing(doing)? {
             file::commit_after(log, |log| self.repair(log, ends))?;
         } else {
             return Ok(false);
@@ -247,6 +246,32 @@ impl Repairer {
         self.due = None;
         self.failed = None;
         Ok(true)
+    }
+
+    /// Begins a write transaction, unless another connection is seen to have a transaction open.
+    fn begin_alone(&mut self, log: &Connection) -> rusqlite::Result<bool> {
+        let begin = || {
+            if file::has_wal(log) {
+                // After the application's own checkpoint, the next step of a migration reads past the WAL. Our checkpoints
+                // send all new readers there too, and short ones may overlap for ever. Such readers therefore count only
+                // until our first checkpoint since the last commit. `Follower::checkpoint` waits for this check.
+                let version = Some(file::data_version(log)?);
+                if self.checkpointed != version && has_reader_past_wal(log) {
+                    return Ok(false);
+                }
+                self.checkpointed = version;
+            }
+            // Only a restart tells of the WAL's other readers. It holds the write lock, so the slow part comes before it.
+            let is_alone = file::checkpoint(log, "PASSIVE")? && file::checkpoint(log, "RESTART")?;
+            if is_alone {
+                log.execute_batch("BEGIN EXCLUSIVE")?;
+            }
+            Ok(is_alone)
+        };
+        match file::retry(log, Duration::ZERO, begin) {
+            Err(error) if file::is_locked(&error) => Ok(false),
+            begun => begun,
+        }
     }
 
     fn repair(&self, log: &Connection, ends: &Ends) -> Result<(), Error> {
@@ -273,20 +298,4 @@ impl Repairer {
 fn has_reader_past_wal(log: &Connection) -> bool {
     let index = file::location(log).map(|path| file::beside(path, "-shm"));
     index.is_some_and(|index| headers::is_locked_by_another_process(&index, READ_LOCK_0))
-}
-
-/// Begins a write transaction, unless another connection is seen to have a transaction open.
-fn begin_alone(log: &Connection) -> rusqlite::Result<bool> {
-    // With a WAL, only a restart tells of readers. It holds the write lock, so the slow part comes before it.
-    let begin = || {
-        let is_alone = file::checkpoint(log, "PASSIVE")? && file::checkpoint(log, "RESTART")?;
-        if is_alone {
-            log.execute_batch("BEGIN EXCLUSIVE")?;
-        }
-        Ok(is_alone)
-    };
-    match file::retry(log, Duration::ZERO, begin) {
-        Err(error) if file::is_locked(&error) => Ok(false),
-        begun => begun,
-    }
 }

@@ -4,7 +4,7 @@
 use super::*;
 
 const TABLE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 1)";
-const DELAY: Duration = Duration::from_secs(1);
+const DELAY: Duration = Duration::from_millis(500);
 
 pub(super) fn play(role: &str, path: &str) {
     let connection = Connection::open(path).unwrap();
@@ -16,7 +16,8 @@ pub(super) fn play(role: &str, path: &str) {
             // SQLite does this by itself after a step that has written 4 MB.
             execute("PRAGMA wal_checkpoint(FULL)");
             execute("BEGIN; SELECT * FROM t");
-            thread::sleep(2 * DELAY);
+            // Longer than commits may put a repair off.
+            thread::sleep(12 * DELAY);
             execute("UPDATE t SET x = 1; COMMIT");
         }
         "readers::overlap" => loop {
@@ -46,15 +47,32 @@ fn repair_waits_for_reader_after_a_checkpoint() {
     assert_lag(&mut watcher);
 }
 
-#[test]
-fn overlapping_readers_postpone_a_repair_only_briefly() {
+/// Migrates with `migrate` beside four processes whose reads overlap, and waits for the repair.
+fn repairs_beside_overlapping_readers(migrate: impl FnOnce(&Connection)) {
     let database = Database::new(TABLE);
-    // A repair that waits 60 times as long, as for one reader, comes too late.
+    // A repair that waits as long as it would for one reader comes too late.
     let (mut watcher, _driver) = follow_with_delay(&database, HANG / 50);
     let _readers = [(); 4].map(|()| Process::test("readers::overlap", &database.path));
-    let migrate = "ALTER TABLE t ADD x; PRAGMA wal_checkpoint(FULL)";
-    database.connect().execute_batch(migrate).unwrap();
+    migrate(&database.connect());
     assert_lag(&mut watcher);
+}
+
+#[test]
+fn overlapping_readers_do_not_postpone_a_repair() {
+    repairs_beside_overlapping_readers(|writer| {
+        writer.execute_batch("ALTER TABLE t ADD x").unwrap();
+    });
+}
+
+/// The follower reads held rows again after two seconds, which must not count as a commit.
+#[test]
+fn repair_follows_a_long_read_among_short_ones() {
+    repairs_beside_overlapping_readers(|writer| {
+        let migrate = "ALTER TABLE t ADD x; UPDATE t SET x = 1; BEGIN; SELECT * FROM t";
+        writer.execute_batch(migrate).unwrap();
+        thread::sleep(Duration::from_secs(4));
+        writer.execute_batch("COMMIT").unwrap();
+    });
 }
 
 /// Closing any descriptor of `-shm` would release all locks of this process on it.
@@ -65,7 +83,7 @@ fn check_for_readers_keeps_the_applications_locks() {
     let writer = database.connect();
     let migrate = "ALTER TABLE t ADD x; BEGIN IMMEDIATE";
     writer.execute_batch(migrate).unwrap();
-    thread::sleep(2 * DELAY);
+    thread::sleep(3 * DELAY);
     driver.notify();
     Process::test("readers::locked_out", &database.path).finish();
 }
