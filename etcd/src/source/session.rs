@@ -488,6 +488,7 @@ impl Session {
             }
             response => response?,
         };
+        self.refuse_joined_watch(&response)?;
         self.proofs.note_response(&response, was_asked);
         for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
             self.received.0 += 1;

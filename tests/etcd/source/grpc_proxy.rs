@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use kvwatch::{RecvError, RecvTimeoutError, Selector, Watcher};
-use kvwatch_etcd::source::{EtcdSource, SourceHandle, SourceState};
+use kvwatch_etcd::source::{EtcdSource, SourceEnd, SourceHandle, SourceState};
 use kvwatch_etcd::wire::etcdserverpb::CompactionRequest;
 use kvwatch_tests::etcd::{Client, Cluster, free_port, patient_source, until_answered};
 use kvwatch_tests::{HANG, eventually};
@@ -168,40 +168,84 @@ async fn quiet_range_resumes_after_the_proxys_restart() {
     assert_eq!(handle.status().resets, 0);
 }
 
-/// A paused client keeps its cancelled watch open, and the proxy adds every new watch of that range to it. The test
-/// needs an etcd with that bug: <https://github.com/etcd-io/etcd/issues/21813>.
-#[tokio::test(flavor = "multi_thread")]
-async fn stuck_proxy_leaves_the_source_stale() {
+/// Two sources behind the proxy. One was paused before etcd compacted and restarted, so it keeps its cancelled watch open,
+/// and the proxy adds every new watch of that range to it.
+///
+/// This needs an etcd with that bug: <https://github.com/etcd-io/etcd/issues/21813>.
+struct Stuck<Paused> {
+    etcd: Proxied,
+    /// The driver of the paused source.
+    paused: Paused,
+    paused_handle: SourceHandle,
+    paused_watcher: Watcher,
+    handle: SourceHandle,
+    watcher: Watcher,
+}
+
+async fn get_stuck() -> Stuck<impl Future<Output = SourceEnd>> {
     let mut etcd = Proxied::start().await;
-    let (hub, _paused, driver) = connect_to_cluster(|| etcd.source()).await;
+    // With different timers and a short backoff, the two sources hardly ever reconnect at once by chance.
+    let source = |silence| {
+        let [silence, first, longest] = [silence, 1, 200].map(Duration::from_millis);
+        etcd.source().silence(silence).backoff(first, longest)
+    };
+    let (hub, paused_handle, driver) = connect_to_cluster(|| source(1_000)).await;
     let mut paused = Box::pin(driver.run());
+    let mut paused_watcher = hub.watch(Selector::all()).unwrap();
     let first = etcd.put("k/a", "1").await;
-    let mut own = hub.watch(Selector::all()).unwrap();
     tokio::select! {
         _ = &mut paused => panic!("the source has ended"),
-        event = own.recv_async() => assert_eq!(event.unwrap().revision(), first),
+        event = paused_watcher.recv_async() => assert_eq!(event.unwrap().revision(), first),
     }
-    let (handle, mut watcher) = follow(|| etcd.source().silence(Duration::from_millis(200))).await;
+    let (handle, mut watcher) = follow(|| source(200)).await;
     let second = etcd.put("k/a", "2").await;
     assert_eq!(next_revision(&mut watcher), second);
 
     etcd.compact().await;
     etcd.restart();
     eventually("the lag is healed", || handle.status().resyncs == 1);
-    let written = etcd.put("k/b", "3").await;
-    // Any reconnect is stale for a moment, so one sample shows nothing.
-    let mut samples = 0;
-    eventually("the source stays stale with an open watch", || {
-        let is_open = matches!(handle.status().state, SourceState::Live { .. });
-        let is_stuck = is_open && !is_live(&handle);
-        samples = if is_stuck { samples + 1 } else { 0 };
-        std::thread::sleep(Duration::from_millis(10));
-        samples == 30
-    });
+    Stuck {
+        etcd,
+        paused,
+        paused_handle,
+        paused_watcher,
+        handle,
+        watcher,
+    }
+}
 
-    etcd.restart_proxy().await;
-    assert_eq!(revision_after_lags(&mut watcher), written);
-    eventually("the source is live", || is_live(&handle));
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_proxy_leaves_the_source_stale() {
+    let mut stuck = get_stuck().await;
+    let written = stuck.etcd.put("k/b", "3").await;
+    eventually("the status names the remedy", || {
+        let state = stuck.handle.status().state;
+        matches!(state, SourceState::Away { error, .. } if error.contains("restart the proxy"))
+    });
+    // Each attempt opens a watch for a moment, so one sample shows nothing.
+    for _ in 0..30 {
+        assert!(!is_live(&stuck.handle));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+
+    stuck.etcd.restart_proxy().await;
+    assert_eq!(revision_after_lags(&mut stuck.watcher), written);
+    eventually("the source is live", || is_live(&stuck.handle));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_sources_leave_a_stuck_watch_together() {
+    let mut stuck = get_stuck().await;
+    tokio::spawn(stuck.paused);
+    eventually("the paused source has healed its lag", || {
+        stuck.paused_handle.status().resyncs == 1
+    });
+    let written = stuck.etcd.put("k/b", "3").await;
+    assert_eq!(revision_after_lags(&mut stuck.watcher), written);
+    while revision_after_lags(&mut stuck.paused_watcher) < written {}
+    eventually("both sources are live", || {
+        is_live(&stuck.handle) && is_live(&stuck.paused_handle)
+    });
 }
 
 /// Replaces etcd's history by a shorter one, and compares a mirror with the new keys.
