@@ -251,7 +251,7 @@ impl Follower {
 
     /// Makes a plain copy of the file whole, once it is at rest. A passive checkpoint blocks no transaction.
     fn checkpoint(&mut self) -> rusqlite::Result<()> {
-        // A checkpoint would hide readers from `Repairer::begin_alone`, which runs its own.
+        // A checkpoint here would make short readers look like a migration to `Repairer::begin_alone`, which checkpoints too.
         let is_due = |at: &mut Instant| *at <= Instant::now() && !self.repairer.awaits_rest();
         if self.checkpoint.take_if(is_due).is_none() || file::is_read_only(&self.log.connection) {
             return Ok(());

@@ -247,13 +247,14 @@ impl Watched {
     /// write, which could make the next step of the migration fail. The changes of a migrated table are not
     /// published until then, and its watchers get a lag. Default: 1 s.
     ///
-    /// A database that never rests is repaired between two transactions after 10 times this delay. With a WAL, an open
-    /// read transaction puts the repair off for at most 60 times the delay. These limits count from the last schema change.
+    /// Each commit puts the repair off by this delay, up to 10 times the delay in all. With a WAL, open read transactions
+    /// do so for at most 60 times the delay. Both limits count from the last schema change. After a checkpoint of the
+    /// application, reads that overlap without a gap count as one long read, until the next commit.
     ///
-    /// A read that begins after a checkpoint of the application, as after a step that writes 4 MB, is a special case:
+    /// The driver cannot see two kinds of read. Use [`Driver::suspend`] for a migration that has them:
     ///
-    /// - The driver cannot see it in its own process, or on Windows. Use [`Driver::suspend`] for such a migration.
-    /// - Short reads that overlap without a gap count as one read, until the next commit.
+    /// - In the driver's own process and on Windows: a read that begins after a checkpoint, as after a step that writes 4 MB.
+    /// - A read that begins after this delay has passed without a commit, as after a long step that changes no row.
     pub fn repair_delay(mut self, delay: Duration) -> Self {
         self.repair_delay = delay;
         self

@@ -3,7 +3,7 @@
 //! This is the only write of a running follower. It would make a transaction fail that has read before it and
 //! writes after it, as those of migrations do. The repair therefore waits until nobody commits or reads.
 
-use std::mem::discriminant;
+use std::mem::{self, discriminant};
 use std::slice;
 use std::time::{Duration, Instant};
 
@@ -21,9 +21,9 @@ use crate::history::doubts::{DoubtfulRanges, Migrated};
 use crate::history::ends::Ends;
 use crate::upkeep::{check, install};
 
-/// After so many delays without a change of the schema, commits no longer put a repair off.
+/// Commits put a repair off for at most so many delays after a change of the schema.
 const DESPITE_COMMITS: u32 = 10;
-/// After so many, open transactions do not either: with a WAL, a reader may stay for ever.
+/// After so many delays, nothing puts it off: with a WAL, a reader may stay for ever.
 const DESPITE_READERS: u32 = 60;
 /// A schema change restarts these waits only within this many delays, because migrations may never end.
 const RENEWABLE: u32 = 60;
@@ -40,6 +40,9 @@ pub(crate) struct Repairer {
     /// The version of the schema that was checked last, and when the waits began.
     schema: Option<i64>,
     changed: Instant,
+    /// How long commits have put the repair off since then, as of the last step.
+    postponed: Duration,
+    last_step: Instant,
     due: Option<Due>,
     /// When the repair became due.
     outdated: Instant,
@@ -85,6 +88,8 @@ impl Repairer {
             delay,
             schema: None,
             changed: Instant::now(),
+            postponed: Duration::ZERO,
+            last_step: Instant::now(),
             due: None,
             outdated: Instant::now(),
             failed: None,
@@ -105,7 +110,7 @@ impl Repairer {
         self.due.is_some()
     }
 
-    /// Whether outdated triggers only wait until the database is at rest, and not for the end of a suspension.
+    /// Whether the triggers are outdated and not suspended.
     pub(crate) fn awaits_rest(&self) -> bool {
         matches!(self.due, Some(Due::Triggers(end)) if end <= install::now())
     }
@@ -203,7 +208,8 @@ impl Repairer {
         let renewable = if due == Due::Log { 1 } else { RENEWABLE };
         // Each step of a migration restarts the waits. That stops after a minute by default, or endless migrations would prevent the repair.
         if now - self.outdated <= self.delay.saturating_mul(renewable) {
-            self.changed = now;
+            (self.changed, self.last_step) = (now, now);
+            self.postponed = Duration::ZERO;
         }
         (self.schema, self.due) = (schema, Some(due));
     }
@@ -220,12 +226,19 @@ impl Repairer {
             let store = || catalog.store_after(ends.connection(), installed);
             ends.write(store).doing(doing)?;
         }
+        // Each commit counts for at most one delay. Otherwise one long step of a migration would use up the limit, and the
+        // repair would begin right after its commit, just as the next step begins to read.
+        let last_step = mem::replace(&mut self.last_step, Instant::now());
+        if quiet < self.delay {
+            self.postponed += self.last_step - last_step;
+        }
         let rest = self.changed.elapsed();
-        let has_waited = |delays| rest >= self.delay.saturating_mul(delays);
-        let is_time = quiet >= self.delay || has_waited(DESPITE_COMMITS);
+        let is_overdue = rest >= self.delay.saturating_mul(DESPITE_READERS);
+        let is_busy = self.postponed >= self.delay.saturating_mul(DESPITE_COMMITS);
+        let is_time = quiet >= self.delay || is_busy || is_overdue;
         let spares_readers = match self.due {
             Some(Due::Log) if rest >= self.delay / URGENT => false,
-            _ if self.awaits_rest() && is_time => !has_waited(DESPITE_READERS),
+            _ if self.awaits_rest() && is_time => !is_overdue,
             _ => return Ok(false),
         };
         let is_pausing = self
@@ -252,9 +265,9 @@ impl Repairer {
     fn begin_alone(&mut self, log: &Connection) -> rusqlite::Result<bool> {
         let begin = || {
             if file::has_wal(log) {
-                // After the application's own checkpoint, the next step of a migration reads past the WAL. Our checkpoints
-                // send all new readers there too, and short ones may overlap for ever. Such readers therefore count only
-                // until our first checkpoint since the last commit. `Follower::checkpoint` waits for this check.
+                // After the application's own checkpoint, the next step of a migration takes read lock 0, which no checkpoint
+                // reports. After ours, all new readers take it, and short ones may overlap for ever. That lock therefore
+                // counts only until our first checkpoint since the last commit. `Follower::checkpoint` waits for this check.
                 let version = Some(file::data_version(log)?);
                 if self.checkpointed != version && has_reader_past_wal(log) {
                     return Ok(false);

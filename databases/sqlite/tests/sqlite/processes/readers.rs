@@ -20,6 +20,20 @@ pub(super) fn play(role: &str, path: &str) {
             thread::sleep(12 * DELAY);
             execute("UPDATE t SET x = 1; COMMIT");
         }
+        "readers::long_steps" => {
+            execute("ALTER TABLE t ADD x; BEGIN; UPDATE t SET x = 1");
+            thread::sleep(12 * DELAY);
+            let schema = || {
+                connection.pragma_query_value(None, "schema_version", |row| row.get::<_, i64>(0))
+            };
+            let (before, began) = (schema().unwrap(), Instant::now());
+            execute("COMMIT");
+            // The tool prepares its next step. A repair that begins now could commit during the read of that step.
+            thread::sleep(DELAY / 2);
+            let is_unchanged = schema().unwrap() == before;
+            // On a busy machine, the pause may have lasted long enough for a repair.
+            assert!(is_unchanged || began.elapsed() >= DELAY);
+        }
         "readers::overlap" => loop {
             execute("BEGIN; SELECT * FROM t");
             thread::sleep(Duration::from_millis(50));
@@ -44,6 +58,14 @@ fn repair_waits_for_reader_after_a_checkpoint() {
     let database = Database::new(TABLE);
     let (mut watcher, _driver) = follow_with_delay(&database, DELAY);
     Process::test("readers::backfill", &database.path).finish();
+    assert_lag(&mut watcher);
+}
+
+#[test]
+fn repair_waits_for_rest_after_a_long_step() {
+    let database = Database::new(TABLE);
+    let (mut watcher, _driver) = follow_with_delay(&database, DELAY);
+    Process::test("readers::long_steps", &database.path).finish();
     assert_lag(&mut watcher);
 }
 
