@@ -22,12 +22,13 @@ use super::options::EtcdSource;
 use super::page_size::PageSizes;
 use crate::keys::KeyRange;
 use crate::wire::etcdserverpb::auth_client::AuthClient;
+use crate::wire::etcdserverpb::cluster_client::ClusterClient;
 use crate::wire::etcdserverpb::kv_client::KvClient;
 use crate::wire::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::wire::etcdserverpb::watch_client::WatchClient;
 use crate::wire::etcdserverpb::{
-    AuthenticateRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest,
-    TxnRequest, TxnResponse, WatchCreateRequest,
+    AuthenticateRequest, MemberListRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    StatusRequest, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 
 /// A connection to one member.
@@ -42,6 +43,8 @@ pub(super) struct Connection {
     pub(super) message_bytes: usize,
     pub(super) page_sizes: PageSizes,
     pub(super) abilities: Abilities,
+    /// Whether the member is `etcd grpc-proxy`.
+    pub(super) is_grpc_proxy: bool,
 }
 
 impl Connection {
@@ -60,6 +63,7 @@ impl Connection {
             message_bytes: options.message_bytes,
             page_sizes: PageSizes::default(),
             abilities: Abilities::default(),
+            is_grpc_proxy: false,
         };
         connection.log_in().await?;
         Ok(connection)
@@ -159,14 +163,19 @@ impl Connection {
         .await
     }
 
-    /// Sets `abilities` from the member's version, and reads the cluster's ID, term and revision.
+    /// Sets `abilities` and `is_grpc_proxy`, and reads the cluster's ID, term and revision.
     pub(super) async fn probe(&mut self) -> Result<Probe, Status> {
         let maintenance = MaintenanceClient::new(self.channel.clone());
         let status = self.call(StatusRequest {}, |request| {
             let mut maintenance = maintenance.clone();
             async move { maintenance.status(request).await }
         });
-        self.abilities = match status.await {
+        let mut cluster = ClusterClient::new(self.channel.clone());
+        let members = self.with_timeout(cluster.member_list(self.request(MemberListRequest {})));
+        let (status, members) = tokio::join!(status, members);
+        // The proxy lists itself without asking etcd. It refuses nobody, and its response has no header.
+        self.is_grpc_proxy = members.is_ok_and(|members| members.get_ref().header.is_none());
+        self.abilities = match status {
             Ok(status) => Abilities::of(&status.version),
             // Some releases, such as 3.6.0, show their version only to the root role. The source then assumes an
             // old server, which is safe with every version.
@@ -208,17 +217,18 @@ impl Connection {
         answer.await.map(drop)
     }
 
-    /// Opens a watch of the range, from revision `start` inclusive.
+    /// Opens a watch of the range, from revision `start` inclusive. `end` replaces the range's `range_end`.
     pub(super) async fn open(
         &self,
         start: Revision,
+        end: Option<Bytes>,
         prev_kv: bool,
         fragment: bool,
     ) -> Result<OpenWatch, Status> {
         let (key, range_end) = self.range.to_wire();
         let create = WatchCreateRequest {
             key,
-            range_end,
+            range_end: end.unwrap_or(range_end),
             start_revision: start.cast_signed(),
             progress_notify: true,
             fragment,

@@ -45,8 +45,6 @@ pub(super) struct StallBackoff {
     stalls: u32,
     /// The number of checks that found the current watch silent at this cursor.
     silences: u32,
-    /// When the last watch was abandoned.
-    last_stall: Option<Instant>,
 }
 
 impl StallBackoff {
@@ -59,28 +57,17 @@ impl StallBackoff {
             };
         }
         self.silences = self.silences.saturating_add(1);
-        self.silences >= self.limit()
-    }
-
-    fn limit(&self) -> u32 {
-        4_u32.saturating_pow(self.stalls)
+        self.silences >= 4_u32.saturating_pow(self.stalls)
     }
 
     /// Quadruples the limit, because the source abandons a stalled watch.
     pub(super) fn note_stall(&mut self) {
         self.stalls += 1;
-        self.last_stall = Some(Instant::now());
     }
 
     /// Whether a watch has stalled at this cursor, so that the source is known to lack changes.
     pub(super) fn has_stalled_at(&self, cursor: Revision) -> bool {
         self.stalls > 0 && self.cursor == cursor
-    }
-
-    /// Whether a watch has stalled at this cursor within the time that the limit allows, at one check per `silence`.
-    pub(super) fn has_just_stalled_at(&self, cursor: Revision, silence: Duration) -> bool {
-        let is_recent = |at: Instant| at.elapsed() < silence.saturating_mul(self.limit());
-        self.cursor == cursor && self.last_stall.is_some_and(is_recent)
     }
 
     /// Gives a new watch the whole limit.

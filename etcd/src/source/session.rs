@@ -12,6 +12,7 @@
 //! - The *fence* is a key in the range that the source writes if etcd cannot answer progress requests. The event of
 //!   that write moves the cursor instead.
 
+mod grpc_proxy;
 mod stall;
 
 use std::future::{pending, poll_fn};
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, timeout_at};
 use tonic::Status;
 
+use self::grpc_proxy::{Sharing, own_range_end};
 use super::answers::{from_etcd, is_compacted, is_final, is_too_large};
 use super::audit::Audits;
 use super::connection::Connection;
@@ -79,7 +81,8 @@ pub(super) struct Session {
     bulk: Bulk,
     /// Whether the source reads the previous values of this watch itself.
     reads_previous: bool,
-    /// Whether `reads_previous` must change, which takes a new watch. Only a response sets this flag: during
+    sharing: Sharing,
+    /// Whether `reads_previous` or `sharing` must change, which takes a new watch. Only a response sets this flag: during
     /// silence, etcd may be preparing a large response, and a new watch would discard that work.
     must_reopen: bool,
     /// The number of failures since the watch was healthy.
@@ -155,6 +158,7 @@ impl Session {
             needs_fragments: false,
             bulk: Bulk::default(),
             reads_previous: false,
+            sharing: Sharing::Allowed,
             must_reopen: false,
             failures: 0,
             live_since: None,
@@ -322,7 +326,10 @@ impl Session {
                 self.bulk.note_distance(self.machine.distance(unread));
                 (self.reads_previous, self.must_reopen) = (self.should_read_previous(), false);
                 let prev_kv = self.options.asks_for_prev_values() && !self.reads_previous;
-                let opened = connection.open(start, prev_kv, self.needs_fragments);
+                let has_stalled = self.stall_backoff.has_stalled_at(self.machine.cursor());
+                self.sharing = Sharing::choose(connection, start, has_stalled).await?;
+                let end = (self.sharing != Sharing::Allowed).then(|| own_range_end(&self.range));
+                let opened = connection.open(start, end, prev_kv, self.needs_fragments);
                 self.watch = Some(opened.await?);
                 self.opened = tokio::time::Instant::now();
                 self.unanswered_since = None;
@@ -488,7 +495,6 @@ impl Session {
             }
             response => response?,
         };
-        self.refuse_joined_watch(&response)?;
         self.proofs.note_response(&response, was_asked);
         for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
             self.received.0 += 1;
@@ -496,8 +502,12 @@ impl Session {
         }
         self.bulk
             .note_events(&response.events, self.machine.cursor());
-        self.must_reopen = self.reads_previous != self.should_read_previous();
+        // In a backlog, the header has etcd's current revision, which is beyond the events.
+        let current = response.header.map_or(0, |header| header.revision);
         let received = self.machine.received(response);
+        let has_caught_up = current.cast_unsigned() <= self.machine.cursor();
+        self.must_reopen = self.reads_previous != self.should_read_previous()
+            || (self.sharing == Sharing::AfterBacklog && has_caught_up);
         received.map_err(|reason| cancelled(&reason))
     }
 

@@ -1,11 +1,12 @@
 //! Sources behind `etcd grpc-proxy`, which keeps their watches open while etcd restarts.
 
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use kvwatch::{RecvError, RecvTimeoutError, Selector, Watcher};
-use kvwatch_etcd::source::{EtcdSource, SourceEnd, SourceHandle, SourceState};
-use kvwatch_etcd::wire::etcdserverpb::CompactionRequest;
+use kvwatch_etcd::source::{EtcdSource, SourceHandle};
+use kvwatch_etcd::wire::etcdserverpb::{CompactionRequest, WatchCreateRequest};
 use kvwatch_tests::etcd::{Client, Cluster, free_port, patient_source, until_answered};
 use kvwatch_tests::{HANG, eventually};
 use tokio::time::timeout;
@@ -168,84 +169,83 @@ async fn quiet_range_resumes_after_the_proxys_restart() {
     assert_eq!(handle.status().resets, 0);
 }
 
-/// Two sources behind the proxy. One was paused before etcd compacted and restarted, so it keeps its cancelled watch open,
-/// and the proxy adds every new watch of that range to it.
-///
-/// This needs an etcd with that bug: <https://github.com/etcd-io/etcd/issues/21813>.
-struct Stuck<Paused> {
-    etcd: Proxied,
-    /// The driver of the paused source.
-    paused: Paused,
-    paused_handle: SourceHandle,
-    paused_watcher: Watcher,
-    handle: SourceHandle,
-    watcher: Watcher,
-}
-
-async fn get_stuck() -> Stuck<impl Future<Output = SourceEnd>> {
+/// Another client keeps its cancelled watch open, and the proxy adds every new watch of that range to it. The test
+/// needs an etcd with that bug: <https://github.com/etcd-io/etcd/issues/21813>.
+async fn leaves_a_stuck_watch(range_end: &'static str, select: fn(EtcdSource) -> EtcdSource) {
     let mut etcd = Proxied::start().await;
-    // With different timers and a short backoff, the two sources hardly ever reconnect at once by chance.
-    let source = |silence| {
-        let [silence, first, longest] = [silence, 1, 200].map(Duration::from_millis);
-        etcd.source().silence(silence).backoff(first, longest)
+    let create = WatchCreateRequest {
+        key: "k/".into(),
+        range_end: range_end.into(),
+        ..WatchCreateRequest::default()
     };
-    let (hub, paused_handle, driver) = connect_to_cluster(|| source(1_000)).await;
-    let mut paused = Box::pin(driver.run());
-    let mut paused_watcher = hub.watch(Selector::all()).unwrap();
-    let first = etcd.put("k/a", "1").await;
-    tokio::select! {
-        _ = &mut paused => panic!("the source has ended"),
-        event = paused_watcher.recv_async() => assert_eq!(event.unwrap().revision(), first),
-    }
-    let (handle, mut watcher) = follow(|| source(200)).await;
-    let second = etcd.put("k/a", "2").await;
-    assert_eq!(next_revision(&mut watcher), second);
+    let other = Client::connect(&etcd.proxy.address).await;
+    let mut held = other.watch_with(create).await.unwrap();
+    assert!(held.next().await.unwrap().created);
+    let silence = Duration::from_millis(200);
+    let (handle, mut watcher) = follow(|| select(etcd.source()).silence(silence)).await;
+    let first = etcd.put("k/", "1").await;
+    assert_eq!(next_revision(&mut watcher), first);
 
     etcd.compact().await;
     etcd.restart();
     eventually("the lag is healed", || handle.status().resyncs == 1);
-    Stuck {
-        etcd,
-        paused,
-        paused_handle,
-        paused_watcher,
-        handle,
-        watcher,
+    while held.next().await.unwrap().compact_revision == 0 {}
+    let written = etcd.put("k/", "2").await;
+    assert_eq!(revision_after_lags(&mut watcher), written);
+    eventually("the source is live", || is_live(&handle));
+
+    // Without another stall, the source does not reconnect.
+    let reconnects = handle.status().reconnects;
+    for _ in 0..3 {
+        let written = etcd.put("k/", "3").await;
+        assert_eq!(next_revision(&mut watcher), written);
     }
+    assert_eq!(handle.status().reconnects, reconnects);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stuck_proxy_leaves_the_source_stale() {
-    let mut stuck = get_stuck().await;
-    let written = stuck.etcd.put("k/b", "3").await;
-    eventually("the status names the remedy", || {
-        let state = stuck.handle.status().state;
-        matches!(state, SourceState::Away { error, .. } if error.contains("restart the proxy"))
-    });
-    // Each attempt opens a watch for a moment, so one sample shows nothing.
-    for _ in 0..30 {
-        assert!(!is_live(&stuck.handle));
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-
-    stuck.etcd.restart_proxy().await;
-    assert_eq!(revision_after_lags(&mut stuck.watcher), written);
-    eventually("the source is live", || is_live(&stuck.handle));
+async fn prefix_leaves_a_stuck_watch() {
+    leaves_a_stuck_watch("k0", |source| source).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_sources_leave_a_stuck_watch_together() {
-    let mut stuck = get_stuck().await;
-    tokio::spawn(stuck.paused);
-    eventually("the paused source has healed its lag", || {
-        stuck.paused_handle.status().resyncs == 1
+async fn single_key_leaves_a_stuck_watch() {
+    leaves_a_stuck_watch("", |source| source.key("k/")).await;
+}
+
+/// etcd sends a backlog in batches of 1,000 revisions. After the first batch, the proxy would move the late source to the
+/// watch of the current source.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_backlog_arrives_whole_beside_another_source() {
+    let etcd = Proxied::start().await;
+    let (current, _) = follow(|| etcd.source()).await;
+    let (hub, _late, driver) = connect_to_cluster(|| etcd.source()).await;
+    let mut watcher = hub.watch(Selector::all()).unwrap();
+    let client = etcd.client().await;
+    let puts = (0..2_500).map(|_| client.put("k/a", "1"));
+    let backlog = join_all(puts).await.into_iter().map(Result::unwrap);
+    let mut backlog = Vec::from_iter(backlog.map(i64::cast_unsigned));
+    backlog.sort_unstable();
+    eventually("the first source is current", || {
+        Some(&current.source().hub().revision()) == backlog.last()
     });
-    let written = stuck.etcd.put("k/b", "3").await;
-    assert_eq!(revision_after_lags(&mut stuck.watcher), written);
-    while revision_after_lags(&mut stuck.paused_watcher) < written {}
-    eventually("both sources are live", || {
-        is_live(&stuck.handle) && is_live(&stuck.paused_handle)
-    });
+    let watches = || etcd.cluster.metric(0, "etcd_debugging_mvcc_watcher_total");
+    let of_one_source = watches();
+
+    tokio::spawn(driver.run());
+    assert_eq!(next_revision(&mut watcher), backlog[0]);
+    backlog.push(etcd.put("k/b", "2").await);
+    for &written in &backlog[1..] {
+        assert_eq!(next_revision(&mut watcher), written);
+    }
+
+    // The sources share one watch again. The proxy merges watches only when they get a response.
+    let deadline = Instant::now() + HANG;
+    while watches() > of_one_source {
+        assert!(Instant::now() < deadline, "the watches stay apart");
+        let written = etcd.put("k/b", "3").await;
+        assert_eq!(next_revision(&mut watcher), written);
+    }
 }
 
 /// Replaces etcd's history by a shorter one, and compares a mirror with the new keys.

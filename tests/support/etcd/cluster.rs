@@ -9,7 +9,7 @@ use kvwatch_etcd::wire::etcdserverpb::{StatusRequest, StatusResponse};
 use tempfile::TempDir;
 
 use super::Client;
-use super::process::{Etcdctl, free_port, scratch};
+use super::process::{Etcdctl, free_port, metric, scratch};
 
 /// etcd 3.5, as `make python` installs it.
 const ETCD_3_5: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/python/bin/etcd");
@@ -89,6 +89,15 @@ impl Cluster {
     pub fn endpoints(&self) -> Vec<String> {
         let url = |member: &Member| format!("http://127.0.0.1:{}", member.client);
         self.members.iter().map(url).collect()
+    }
+
+    /// A metric of one member.
+    ///
+    /// # Panics
+    /// If the member does not answer, or has no such metric.
+    #[must_use]
+    pub fn metric(&self, member: usize, name: &str) -> u64 {
+        metric(&format!("127.0.0.1:{}", self.members[member].client), name)
     }
 
     /// Starts a member, on the data that it left.

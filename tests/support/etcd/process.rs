@@ -397,16 +397,20 @@ impl EtcdProcess {
     /// If etcd does not answer, or has no such figure.
     #[must_use]
     pub fn metric(&self, name: &str) -> u64 {
-        let mut connection = TcpStream::connect(&self.address).expect("it serves");
-        // An answer to HTTP/1.0 is not cut into chunks.
-        let request = b"GET /metrics HTTP/1.0\r\n\r\n";
-        connection.write_all(request).expect("it reads");
-        let mut answer = String::new();
-        connection.read_to_string(&mut answer).expect("text");
-        let mut lines = answer.lines().filter_map(|line| line.split_once(' '));
-        let figure = lines.find(|line| line.0 == name).expect("etcd has it").1;
-        figure.parse().expect("a number")
+        metric(&self.address, name)
     }
+}
+
+pub(super) fn metric(address: &str, name: &str) -> u64 {
+    let mut connection = TcpStream::connect(address).expect("it serves");
+    // An answer to HTTP/1.0 is not cut into chunks.
+    let request = b"GET /metrics HTTP/1.0\r\n\r\n";
+    connection.write_all(request).expect("it reads");
+    let mut answer = String::new();
+    connection.read_to_string(&mut answer).expect("text");
+    let mut lines = answer.lines().filter_map(|line| line.split_once(' '));
+    let figure = lines.find(|line| line.0 == name).expect("etcd has it").1;
+    figure.parse().expect("a number")
 }
 
 impl Drop for EtcdProcess {

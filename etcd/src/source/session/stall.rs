@@ -29,7 +29,6 @@ use tonic::Status;
 
 use super::Session;
 use crate::source::freshness::{Observation, ProbeStart, StallBackoff};
-use crate::wire::etcdserverpb::WatchResponse;
 
 /// The pause after a complete survey, as a multiple of its duration. Surveys then take at most 5 % of the time.
 const SURVEY_PAUSE_FACTOR: u32 = 20;
@@ -78,27 +77,6 @@ impl Session {
         }
         let at = probe.at;
         self.check_for_stall(Observation { at, revision }).await
-    }
-
-    /// Fails if `etcd grpc-proxy` has joined the new watch to another client's watch, soon after a stall.
-    ///
-    /// The proxy keeps a cancelled watch while any client holds it, and joins every new watch of the range to it
-    /// (<https://github.com/etcd-io/etcd/issues/21813>). Two sources that simply reopened would hold it in turns for ever.
-    /// A healthy watch has passed the change that this source lacks, so the proxy would not join the two.
-    ///
-    /// The other watch may only be slow, and then sharing it saves etcd's work. The source therefore stays away only for as
-    /// long as it would wait for a slow watch.
-    pub(super) fn refuse_joined_watch(&self, response: &WatchResponse) -> Result<(), Status> {
-        // The proxy confirms a joined watch by itself, without the cluster's id. Some servers have no id at all.
-        let cluster_id = response.header.map_or(0, |header| header.cluster_id);
-        let is_joined = response.created && cluster_id == 0 && self.machine.cluster_id() != 0;
-        let (cursor, silence) = (self.machine.cursor(), self.options.silence);
-        if is_joined && self.stall_backoff.has_just_stalled_at(cursor, silence) {
-            return Err(Status::unavailable(
-                "etcd's proxy shares a silent watch of this range. If that lasts, restart the proxy",
-            ));
-        }
-        Ok(())
     }
 
     /// Checks whether the watch has every change up to the target. Without a target, `observed` becomes the target.
