@@ -217,18 +217,17 @@ impl Connection {
         answer.await.map(drop)
     }
 
-    /// Opens a watch of the range, from revision `start` inclusive. `end` replaces the range's `range_end`.
+    /// Opens a watch of a range, from revision `start` inclusive.
     pub(super) async fn open(
         &self,
+        (key, range_end): (Bytes, Bytes),
         start: Revision,
-        end: Option<Bytes>,
         prev_kv: bool,
         fragment: bool,
     ) -> Result<OpenWatch, Status> {
-        let (key, range_end) = self.range.to_wire();
         let create = WatchCreateRequest {
             key,
-            range_end: end.unwrap_or(range_end),
+            range_end,
             start_revision: start.cast_signed(),
             progress_notify: true,
             fragment,

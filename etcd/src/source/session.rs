@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, timeout_at};
 use tonic::Status;
 
-use self::grpc_proxy::{Sharing, own_range_end};
+use self::grpc_proxy::Sharing;
 use super::answers::{from_etcd, is_compacted, is_final, is_too_large};
 use super::audit::Audits;
 use super::connection::Connection;
@@ -276,8 +276,6 @@ impl Session {
     /// - If the call needs a connection and there is none, the machine starts over by connecting.
     /// - If etcd has compacted the revision of a read, the step succeeds. The member works, and the machine chooses
     ///   another read.
-    /// - A new watch that starts far back may meet bulk writes, so its distance helps to decide who reads the
-    ///   [previous values](super::previous).
     pub(super) async fn step(
         &mut self,
         publisher: Option<&mut Publisher>,
@@ -321,22 +319,7 @@ impl Session {
                 let too_large = connection.too_large_after(after).await;
                 too_large.map(|too_large| self.machine.found(too_large))
             }
-            Call::Open { start } => {
-                let unread = start.max(self.machine.cursor());
-                self.bulk.note_distance(self.machine.distance(unread));
-                (self.reads_previous, self.must_reopen) = (self.should_read_previous(), false);
-                let prev_kv = self.options.asks_for_prev_values() && !self.reads_previous;
-                let has_stalled = self.stall_backoff.has_stalled_at(self.machine.cursor());
-                self.sharing = Sharing::choose(connection, start, has_stalled).await?;
-                let end = (self.sharing != Sharing::Allowed).then(|| own_range_end(&self.range));
-                let opened = connection.open(start, end, prev_kv, self.needs_fragments);
-                self.watch = Some(opened.await?);
-                self.opened = tokio::time::Instant::now();
-                self.unanswered_since = None;
-                self.stall_backoff.note_new_watch();
-                self.machine.opened();
-                Ok(())
-            }
+            Call::Open { start } => return Ok(self.open(&connection.clone(), start).await?),
             Call::Receive if self.machine.is_live() && self.must_reopen => {
                 self.machine.reopen();
                 Ok(())
@@ -368,6 +351,27 @@ impl Session {
         self.proofs.probes.push(probe.revision, noted);
         self.connection = Some(connection);
         self.machine.probed(probe);
+        Ok(())
+    }
+
+    /// Opens a watch from revision `start` inclusive.
+    async fn open(&mut self, connection: &Connection, start: Revision) -> Result<(), Status> {
+        let cursor = self.machine.cursor();
+        // A watch that starts far back may meet bulk writes, so its distance helps to decide who reads the previous values.
+        self.bulk
+            .note_distance(self.machine.distance(start.max(cursor)));
+        (self.reads_previous, self.must_reopen) = (self.should_read_previous(), false);
+        let prev_kv = self.options.asks_for_prev_values() && !self.reads_previous;
+
+        let has_stalled = self.stall_backoff.has_stalled_at(cursor);
+        self.sharing = Sharing::choose(connection, start, has_stalled).await?;
+        let range = self.sharing.range(connection).await;
+        let opened = connection.open(range, start, prev_kv, self.needs_fragments);
+        self.watch = Some(opened.await?);
+        self.opened = tokio::time::Instant::now();
+        self.unanswered_since = None;
+        self.stall_backoff.note_new_watch();
+        self.machine.opened();
         Ok(())
     }
 

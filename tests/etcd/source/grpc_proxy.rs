@@ -213,28 +213,34 @@ async fn single_key_leaves_a_stuck_watch() {
     leaves_a_stuck_watch("", |source| source.key("k/")).await;
 }
 
-/// etcd sends a backlog in batches of 1,000 revisions. After the first batch, the proxy would move the late source to the
-/// watch of the current source.
-#[tokio::test(flavor = "multi_thread")]
-async fn long_backlog_arrives_whole_beside_another_source() {
+/// etcd sends a backlog in batches of 1,000 revisions. After the first batch, the proxy would move a late source to the
+/// watch of a current source.
+async fn gets_a_whole_backlog(select: fn(EtcdSource) -> EtcdSource) {
     let etcd = Proxied::start().await;
-    let (current, _) = follow(|| etcd.source()).await;
-    let (hub, _late, driver) = connect_to_cluster(|| etcd.source()).await;
+    let (current, _) = follow(|| select(etcd.source())).await;
+    let (early_hub, _early, early) = connect_to_cluster(|| select(etcd.source())).await;
+    let (hub, _late, driver) = connect_to_cluster(|| select(etcd.source())).await;
     let mut watcher = hub.watch(Selector::all()).unwrap();
     let client = etcd.client().await;
     let puts = (0..2_500).map(|_| client.put("k/a", "1"));
     let backlog = join_all(puts).await.into_iter().map(Result::unwrap);
     let mut backlog = Vec::from_iter(backlog.map(i64::cast_unsigned));
     backlog.sort_unstable();
+    etcd.put("other", "1").await;
     eventually("the first source is current", || {
-        Some(&current.source().hub().revision()) == backlog.last()
+        Some(&current.source().hub().revision()) >= backlog.last()
     });
     let watches = || etcd.cluster.metric(0, "etcd_debugging_mvcc_watcher_total");
     let of_one_source = watches();
 
+    // This source catches up first, and keeps the watch of its backlog until the next event.
+    tokio::spawn(early.run());
+    eventually("the second source is current", || {
+        Some(&early_hub.revision()) >= backlog.last()
+    });
     tokio::spawn(driver.run());
     assert_eq!(next_revision(&mut watcher), backlog[0]);
-    backlog.push(etcd.put("k/b", "2").await);
+    backlog.push(etcd.put("k/a", "2").await);
     for &written in &backlog[1..] {
         assert_eq!(next_revision(&mut watcher), written);
     }
@@ -243,9 +249,19 @@ async fn long_backlog_arrives_whole_beside_another_source() {
     let deadline = Instant::now() + HANG;
     while watches() > of_one_source {
         assert!(Instant::now() < deadline, "the watches stay apart");
-        let written = etcd.put("k/b", "3").await;
+        let written = etcd.put("k/a", "3").await;
         assert_eq!(next_revision(&mut watcher), written);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prefix_gets_its_whole_backlog() {
+    gets_a_whole_backlog(|source| source).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_key_gets_its_whole_backlog() {
+    gets_a_whole_backlog(|source| source.key("k/a")).await;
 }
 
 /// Replaces etcd's history by a shorter one, and compares a mirror with the new keys.

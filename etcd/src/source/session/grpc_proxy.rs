@@ -8,19 +8,20 @@
 //! - A watch that a compaction has cancelled stays in the proxy while any client holds it. The proxy merges every new
 //!   watch into it, and all stay silent (<https://github.com/etcd-io/etcd/issues/21813>).
 //!
-//! The proxy shares a watch only if `range_end` is the same. In both cases, the source therefore asks for a
-//! [`range_end` of its own](own_range_end). Otherwise it shares, because the proxy exists to take load off etcd.
+//! The proxy shares a watch only between equal ranges. In both cases, the source therefore watches a
+//! [range of its own](own_range). Otherwise it shares, because the proxy exists to take load off etcd.
 
 use bytes::Bytes;
 use kvwatch::Revision;
 use tonic::Status;
 
-use crate::keys::{End, KeyRange};
+use crate::keys::End;
 use crate::source::connection::Connection;
+use crate::wire::etcdserverpb::RangeRequest;
 
 /// Half of etcd's batch. The other half is for the writes that arrive while the watch opens.
 const MAX_SHARED_BACKLOG: Revision = 500;
-/// A `range_end` of the source's own leaves out only keys that contain so many `0xff` bytes in a row.
+/// The source's own range differs only in keys that contain so many `0xff` bytes in a row.
 const PADDING_BYTES: usize = 1024;
 
 /// Whether the proxy may serve the source's watch together with others.
@@ -52,26 +53,57 @@ impl Sharing {
         }
         Ok(Self::Allowed)
     }
+
+    /// The `key` and `range_end` for the watch.
+    pub(super) async fn range(self, connection: &Connection) -> (Bytes, Bytes) {
+        match self {
+            Self::Allowed => connection.source_range().to_wire(),
+            Self::AfterBacklog | Self::Never => own_range(connection).await,
+        }
+    }
 }
 
-/// A `range_end` that no other client uses, and that needs no further permission. For example, `k0` becomes `k/`,
-/// [padding](PADDING_BYTES) and a random number.
-pub(super) fn own_range_end(range: &KeyRange) -> Bytes {
-    let mut end = match range.end() {
-        // A single key has only one other form. That avoids a cancelled watch, but two backlogs can still merge.
-        End::Key => return [range.start(), &b"\0"[..]].concat().into(),
-        End::Before(end) => end.to_vec(),
-        End::Unbounded => Vec::new(),
+/// A range that has the source's keys, but that no other client watches.
+async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
+    let range = connection.source_range();
+    let (start, _) = range.to_wire();
+    let end = match range.end() {
+        End::Key => [&start, &b"\0"[..]].concat().into(),
+        End::Before(end) => end.clone(),
+        End::Unbounded => Bytes::new(),
     };
-    match end.last_mut() {
-        // Any lower end would leave out the last key of the range, such as `a` before `a\0`.
-        Some(0) => return end.into(),
-        Some(last) => *last -= 1,
-        None => {}
+    // A narrower range needs no further permission.
+    if let Some(lower_end) = just_below(&end) {
+        return (start, lower_end);
     }
-    end.extend([u8::MAX; PADDING_BYTES]);
-    end.extend(fastrand::u64(..).to_be_bytes());
-    end.into()
+    // The range has a last key, so it starts earlier instead, if the user may read that range.
+    if let Some(lower_start) = just_below(&start) {
+        let count = RangeRequest {
+            key: lower_start.clone(),
+            range_end: end.clone(),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        if connection.range(count).await.is_ok() {
+            return (lower_start, end);
+        }
+    }
+    // For a single key, this form still avoids the usual watch. But two sources that catch up at once may share it.
+    (start, end)
+}
+
+/// A random bound so close below `bound` that no real key lies between them. For example, `k0` becomes `k/`,
+/// [padding](PADDING_BYTES) and a number. An empty `bound` stands for the end of all keys.
+///
+/// `None` if a key comes directly before `bound`, as `a` does before `a\0`.
+fn just_below(bound: &[u8]) -> Option<Bytes> {
+    let mut lower = bound.to_vec();
+    if let Some(last) = lower.last_mut() {
+        *last = last.checked_sub(1)?;
+    }
+    lower.extend([u8::MAX; PADDING_BYTES]);
+    lower.extend(fastrand::u64(..).to_be_bytes());
+    Some(lower.into())
 }
 
 #[cfg(test)]
@@ -79,37 +111,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_range_has_the_same_keys() {
-        let keys: [&[u8]; 9] = [
-            b"a",
-            b"k",
-            b"k\0",
-            b"k/",
-            b"k/a",
-            b"k/\xff\xff",
-            b"k0",
-            b"z",
-            b"\xff\xff",
-        ];
-        for range in [
-            KeyRange::one("k"),
-            KeyRange::prefix("k/"),
-            KeyRange::prefix(&b"k/\xff"[..]),
-            KeyRange::from_wire("a", "k\0"),
-            KeyRange::from_wire("k", "\0"),
-            KeyRange::all(),
-        ] {
-            let own = KeyRange::from_wire(range.start().clone(), own_range_end(&range));
-            for key in keys {
-                assert_eq!(own.contains(key), range.contains(key), "{range:?}: {key:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn two_sources_get_different_ends() {
-        for range in [KeyRange::prefix("k/"), KeyRange::all()] {
-            assert_ne!(own_range_end(&range), own_range_end(&range));
-        }
+    fn lower_bound_is_random_and_skips_no_key() {
+        let lower = just_below(b"k0").unwrap();
+        assert!(lower > b"k/\xff\xff\xff"[..] && lower < b"k0"[..]);
+        assert_ne!(just_below(b"k0"), Some(lower));
+        assert!(just_below(b"").unwrap() > b"\xff\xff\xff"[..]);
+        assert_eq!(just_below(b"k\0"), None);
     }
 }
