@@ -173,7 +173,7 @@ impl Connection {
         let mut cluster = ClusterClient::new(self.channel.clone());
         let members = self.with_timeout(cluster.member_list(self.request(MemberListRequest {})));
         let (status, members) = tokio::join!(status, members);
-        // The proxy lists itself without asking etcd. It refuses nobody, and its response has no header.
+        // Unless its `--advertise-client-url` is empty, the proxy responds by itself, and without a header.
         self.is_grpc_proxy = members.is_ok_and(|members| members.get_ref().header.is_none());
         self.abilities = match status {
             Ok(status) => Abilities::of(&status.version),

@@ -357,14 +357,14 @@ impl Session {
     /// Opens a watch from revision `start` inclusive.
     async fn open(&mut self, connection: &Connection, start: Revision) -> Result<(), Status> {
         let cursor = self.machine.cursor();
+        let unread = start.max(cursor);
         // A watch that starts far back may meet bulk writes, so its distance helps to decide who reads the previous values.
-        self.bulk
-            .note_distance(self.machine.distance(start.max(cursor)));
+        self.bulk.note_distance(self.machine.distance(unread));
         (self.reads_previous, self.must_reopen) = (self.should_read_previous(), false);
         let prev_kv = self.options.asks_for_prev_values() && !self.reads_previous;
 
         let has_stalled = self.stall_backoff.has_stalled_at(cursor);
-        self.sharing = Sharing::choose(connection, start, has_stalled).await?;
+        self.sharing = Sharing::choose(connection, unread, has_stalled).await?;
         let range = self.sharing.range(connection).await;
         let opened = connection.open(range, start, prev_kv, self.needs_fragments);
         self.watch = Some(opened.await?);

@@ -57,7 +57,12 @@ struct Proxied {
 
 impl Proxied {
     async fn start() -> Self {
-        let cluster = Cluster::start(1);
+        Self::start_with(&[]).await
+    }
+
+    /// Starts etcd with further arguments.
+    async fn start_with(arguments: &[&str]) -> Self {
+        let cluster = Cluster::start_with(&[arguments]);
         let endpoint = cluster.endpoints().remove(0);
         // A proxy that starts before etcd fails its first calls.
         let _it_listens = Client::connect(address(&endpoint)).await;
@@ -99,6 +104,11 @@ impl Proxied {
         self.proxy.process.wait().unwrap();
         let server = self.cluster.endpoints().remove(0);
         self.proxy = GrpcProxy::start_at(self.proxy.address.clone(), address(&server)).await;
+    }
+
+    /// The number of watches at etcd, including those that the proxy has for itself.
+    fn watches(&self) -> u64 {
+        self.cluster.metric(0, "etcd_debugging_mvcc_watcher_total")
     }
 
     fn restart(&mut self) {
@@ -230,8 +240,7 @@ async fn gets_a_whole_backlog(select: fn(EtcdSource) -> EtcdSource) {
     eventually("the first source is current", || {
         Some(&current.source().hub().revision()) >= backlog.last()
     });
-    let watches = || etcd.cluster.metric(0, "etcd_debugging_mvcc_watcher_total");
-    let of_one_source = watches();
+    let of_one_source = etcd.watches();
 
     // This source catches up first, and keeps the watch of its backlog until the next event.
     tokio::spawn(early.run());
@@ -247,7 +256,7 @@ async fn gets_a_whole_backlog(select: fn(EtcdSource) -> EtcdSource) {
 
     // The sources share one watch again. The proxy merges watches only when they get a response.
     let deadline = Instant::now() + HANG;
-    while watches() > of_one_source {
+    while etcd.watches() > of_one_source {
         assert!(Instant::now() < deadline, "the watches stay apart");
         let written = etcd.put("k/a", "3").await;
         assert_eq!(next_revision(&mut watcher), written);
@@ -262,6 +271,31 @@ async fn prefix_gets_its_whole_backlog() {
 #[tokio::test(flavor = "multi_thread")]
 async fn single_key_gets_its_whole_backlog() {
     gets_a_whole_backlog(|source| source.key("k/a")).await;
+}
+
+/// A resumed watch starts at the last event. The quiet revisions since then are no backlog, once the source has passed them.
+#[tokio::test(flavor = "multi_thread")]
+async fn quiet_range_stops_reopening_its_watch() {
+    let mut etcd = Proxied::start_with(&["--experimental-watch-progress-notify-interval=1s"]).await;
+    let (first, mut watcher) = follow(|| etcd.source()).await;
+    let (second, mut other_watcher) = follow(|| etcd.source()).await;
+    let written = etcd.put("k/a", "1").await;
+    assert_eq!(next_revision(&mut watcher), written);
+    assert_eq!(next_revision(&mut other_watcher), written);
+    let client = etcd.client().await;
+    join_all((0..700).map(|_| client.put("other", "1"))).await;
+
+    etcd.restart_proxy().await;
+    for handle in [&first, &second] {
+        eventually("it has reconnected", || handle.status().reconnects > 0);
+    }
+    // Sources that kept reopening their watches would send requests between any two progress notifications.
+    let requests = r#"grpc_server_msg_received_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
+    eventually("etcd gets no further requests", || {
+        let before = etcd.cluster.metric(0, requests);
+        std::thread::sleep(Duration::from_secs(3));
+        etcd.cluster.metric(0, requests) == before
+    });
 }
 
 /// Replaces etcd's history by a shorter one, and compares a mirror with the new keys.

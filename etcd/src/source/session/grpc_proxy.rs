@@ -28,17 +28,17 @@ const PADDING_BYTES: usize = 1024;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sharing {
     Allowed,
-    /// Not this watch. The source replaces it once it has caught up.
+    /// Unshared until the source has caught up.
     AfterBacklog,
-    /// Not while this watch lasts. The shared one has stalled, and nothing tells when its last client has left.
+    /// Unshared until the next watch. The shared watch has stalled, and nothing tells when its last client has left.
     Never,
 }
 
 impl Sharing {
-    /// Decides for a watch that starts at revision `start`. `has_stalled` tells whether it replaces a stalled watch.
+    /// Decides for a watch whose new events begin at revision `unread`. `has_stalled` tells whether it replaces a stalled watch.
     pub(super) async fn choose(
         connection: &Connection,
-        start: Revision,
+        unread: Revision,
         has_stalled: bool,
     ) -> Result<Self, Status> {
         if !connection.is_grpc_proxy {
@@ -48,7 +48,7 @@ impl Sharing {
             return Ok(Self::Never);
         }
         // The last probe may be from before a long listing.
-        if connection.revision().await?.saturating_sub(start) > MAX_SHARED_BACKLOG {
+        if connection.revision().await?.saturating_sub(unread) > MAX_SHARED_BACKLOG {
             return Ok(Self::AfterBacklog);
         }
         Ok(Self::Allowed)
@@ -63,7 +63,7 @@ impl Sharing {
     }
 }
 
-/// A range that has the source's keys, but that no other client watches.
+/// A range that has the source's keys, but that no other client watches, if permissions allow.
 async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
     let range = connection.source_range();
     let (start, _) = range.to_wire();
@@ -76,7 +76,7 @@ async fn own_range(connection: &Connection) -> (Bytes, Bytes) {
     if let Some(lower_end) = just_below(&end) {
         return (start, lower_end);
     }
-    // The range has a last key, so it starts earlier instead, if the user may read that range.
+    // The end cannot move without dropping a key. Move the start instead, if the user may read that range.
     if let Some(lower_start) = just_below(&start) {
         let count = RangeRequest {
             key: lower_start.clone(),
