@@ -247,8 +247,8 @@ impl Watched {
     /// write, which could make the next step of the migration fail. The changes of a migrated table are not
     /// published until then, and its watchers get a lag. Default: 1 s.
     ///
-    /// Each commit puts the repair off by this delay, up to 10 times the delay in all. With a WAL, open read transactions
-    /// do so for at most 60 times the delay. Both limits count from the last schema change. After a checkpoint of the
+    /// The repair waits for this delay after each commit, and for at most 10 delays in all. With a WAL, open read transactions
+    /// put it off for at most 60 delays. Both limits count from the last schema change. After a checkpoint of the
     /// application, reads that overlap without a gap count as one long read, until the next commit.
     ///
     /// The driver cannot see two kinds of read. Use [`Driver::suspend`] for a migration that has them:

@@ -23,7 +23,7 @@ use crate::upkeep::{check, install};
 
 /// Commits put a repair off for at most so many delays after a change of the schema.
 const DESPITE_COMMITS: u32 = 10;
-/// After so many delays, nothing puts it off: with a WAL, a reader may stay for ever.
+/// After so many delays, readers of a WAL no longer put it off, because one may stay for ever.
 const DESPITE_READERS: u32 = 60;
 /// A schema change restarts these waits only within this many delays, because migrations may never end.
 const RENEWABLE: u32 = 60;
@@ -40,7 +40,7 @@ pub(crate) struct Repairer {
     /// The version of the schema that was checked last, and when the waits began.
     schema: Option<i64>,
     changed: Instant,
-    /// How long commits have put the repair off since then, as of the last step.
+    /// How long commits have put the repair off since `changed`, as of the last step.
     postponed: Duration,
     last_step: Instant,
     due: Option<Due>,
@@ -226,8 +226,8 @@ impl Repairer {
             let store = || catalog.store_after(ends.connection(), installed);
             ends.write(store).doing(doing)?;
         }
-        // Each commit counts for at most one delay. Otherwise one long step of a migration would use up the limit, and the
-        // repair would begin right after its commit, just as the next step begins to read.
+        // Only the delay after each commit counts. Otherwise one long step of a migration would use up the limit, and the repair
+        // would begin right after its commit. With a WAL, the next step could then begin to read during the repair, and fail.
         let last_step = mem::replace(&mut self.last_step, Instant::now());
         if quiet < self.delay {
             self.postponed += self.last_step - last_step;
@@ -267,7 +267,7 @@ impl Repairer {
             if file::has_wal(log) {
                 // After the application's own checkpoint, the next step of a migration takes read lock 0, which no checkpoint
                 // reports. After ours, all new readers take it, and short ones may overlap for ever. That lock therefore
-                // counts only until our first checkpoint since the last commit. `Follower::checkpoint` waits for this check.
+                // counts only until our first checkpoint since the last commit. `Follower::checkpoint` pauses until the repair.
                 let version = Some(file::data_version(log)?);
                 if self.checkpointed != version && has_reader_past_wal(log) {
                     return Ok(false);
