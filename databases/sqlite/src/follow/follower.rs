@@ -266,13 +266,17 @@ impl Follower {
     /// Returns whether it has repaired anything. Only a repair that is due gets a connection that may write.
     fn repair(&mut self) -> Result<bool, Error> {
         let (log, quiet) = (&self.log, self.committed.elapsed());
-        match self.repairer.step(&log.connection, &log.ends, quiet) {
+        let mut step = |connection: &_| {
+            self.repairer
+                .step(connection, &log.ends, quiet, self.version)
+        };
+        match step(&log.connection) {
             Err(Error::Sqlite { source, .. })
                 if source.sqlite_error_code() == Some(ErrorCode::ReadOnly) => {}
             repaired => return repaired,
         }
         let repaired = file::write(&log.connection, Duration::ZERO, |writer| {
-            Ok(!self.place.is_replaced() && self.repairer.step(writer, &log.ends, quiet)?)
+            Ok(!self.place.is_replaced() && step(writer)?)
         });
         match repaired {
             Err(error) if file::is_locked(&error) => Ok(false),

@@ -214,12 +214,15 @@ impl Repairer {
         (self.schema, self.due) = (schema, Some(due));
     }
 
-    /// Repairs what is due, if the time has come. `quiet` is the time since the last commit. Returns whether it has.
+    /// Repairs what is due, if the time has come. Returns whether it has.
+    ///
+    /// `quiet` is the time since the last commit, as of the poll that found the [`file::data_version`] `polled`.
     pub(crate) fn step(
         &mut self,
         log: &Connection,
         ends: &Ends,
         quiet: Duration,
+        polled: Option<i64>,
     ) -> Result<bool, Error> {
         let doing = "repair the triggers";
         if let Some((catalog, installed)) = self.checked.take() {
@@ -247,10 +250,12 @@ impl Repairer {
         if is_pausing || migration_lock::is_held(log) {
             return Ok(false);
         }
+        // A long step may have committed since that poll. Only a busy database is repaired right after a commit.
+        let expected = polled.filter(|_| !is_busy && file::has_wal(log));
         // With a rollback journal, the commit would wait for the readers anyway, and keep new ones out meanwhile.
         if !spares_readers && file::has_wal(log) {
             file::in_transaction(log, |log| self.repair(log, ends))?;
-        } else if self.begin_alone(log).doing(doing)? {
+        } else if self.begin_alone(log, expected).doing(doing)? {
             file::commit_after(log, |log| self.repair(log, ends))?;
         } else {
             return Ok(false);
@@ -261,25 +266,35 @@ impl Repairer {
         Ok(true)
     }
 
-    /// Begins a write transaction, unless another connection is seen to have a transaction open.
-    fn begin_alone(&mut self, log: &Connection) -> rusqlite::Result<bool> {
+    /// Begins a write transaction, unless another connection is seen to have a transaction open, or has committed since the
+    /// `expected` version.
+    fn begin_alone(&mut self, log: &Connection, expected: Option<i64>) -> rusqlite::Result<bool> {
+        let has_new_commit = || match expected {
+            Some(expected) => file::data_version(log).map(|version| version != expected),
+            None => Ok(false),
+        };
         let begin = || {
             if file::has_wal(log) {
                 // After the application's own checkpoint, the next step of a migration takes read lock 0, which no checkpoint
                 // reports. After ours, all new readers take it, and short ones may overlap for ever. That lock therefore
                 // counts only until our first checkpoint since the last commit. `Follower::checkpoint` pauses until the repair.
                 let version = Some(file::data_version(log)?);
-                if self.checkpointed != version && has_reader_past_wal(log) {
+                if has_new_commit()? || (self.checkpointed != version && has_reader_past_wal(log)) {
                     return Ok(false);
                 }
                 self.checkpointed = version;
             }
             // Only a restart tells of the WAL's other readers. It holds the write lock, so the slow part comes before it.
-            let is_alone = file::checkpoint(log, "PASSIVE")? && file::checkpoint(log, "RESTART")?;
-            if is_alone {
-                log.execute_batch("BEGIN EXCLUSIVE")?;
+            if !(file::checkpoint(log, "PASSIVE")? && file::checkpoint(log, "RESTART")?) {
+                return Ok(false);
             }
-            Ok(is_alone)
+            log.execute_batch("BEGIN EXCLUSIVE")?;
+            // Only the write lock rules out a commit during the checkpoints.
+            if has_new_commit()? {
+                file::roll_back(log)?;
+                return Ok(false);
+            }
+            Ok(true)
         };
         match file::retry(log, Duration::ZERO, begin) {
             Err(error) if file::is_locked(&error) => Ok(false),
