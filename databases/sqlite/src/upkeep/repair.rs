@@ -285,15 +285,13 @@ impl Repairer {
                 self.checkpointed = version;
             }
             // Only a restart tells of the WAL's other readers. It holds the write lock, so the slow part comes before it.
-            if !(file::checkpoint(log, "PASSIVE")? && file::checkpoint(log, "RESTART")?) {
-                return Ok(false);
+            for mode in ["PASSIVE", "RESTART"] {
+                // A long step may commit during a checkpoint. The next step would then run into our write lock.
+                if !file::checkpoint(log, mode)? || has_new_commit()? {
+                    return Ok(false);
+                }
             }
             log.execute_batch("BEGIN EXCLUSIVE")?;
-            // Only the write lock rules out a commit during the checkpoints.
-            if has_new_commit()? {
-                file::roll_back(log)?;
-                return Ok(false);
-            }
             Ok(true)
         };
         match file::retry(log, Duration::ZERO, begin) {
@@ -326,4 +324,58 @@ impl Repairer {
 fn has_reader_past_wal(log: &Connection) -> bool {
     let index = file::location(log).map(|path| file::beside(path, "-shm"));
     index.is_some_and(|index| headers::is_locked_by_another_process(&index, READ_LOCK_0))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use kvwatch::Builder;
+    use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+
+    use super::*;
+
+    /// Lets the application commit as the checkpoint of this mode begins. Returns the repair's steps that have followed.
+    fn steps_after_commit_at(mode: &'static str) -> Vec<String> {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.db");
+        let application = Connection::open(&path).unwrap();
+        let setup = "PRAGMA journal_mode = WAL; CREATE TABLE items (name)";
+        application.execute_batch(setup).unwrap();
+        let mut log = Connection::open(&path).unwrap();
+        let polled = file::data_version(&log).unwrap();
+
+        let (sender, steps) = mpsc::channel();
+        let mut has_committed = false;
+        let observe = move |context: AuthContext<'_>| {
+            let step = match context.action {
+                AuthAction::Pragma {
+                    pragma_name: "wal_checkpoint",
+                    pragma_value: Some(mode),
+                } => mode,
+                AuthAction::Transaction { .. } => "a transaction",
+                _ => return Authorization::Allow,
+            };
+            if has_committed {
+                sender.send(step.to_owned()).unwrap();
+            } else if step == mode {
+                let insert = "INSERT INTO items VALUES ('late')";
+                has_committed = application.execute_batch(insert).is_ok();
+            }
+            Authorization::Allow
+        };
+        _ = log.authorizer(Some(observe));
+
+        let (_publisher, hub) = Builder::new().spawn().unwrap();
+        let mut repairer = Repairer::new(Duration::ZERO, Settings::default(), vec![], vec![], &hub);
+        assert!(!repairer.begin_alone(&log, Some(polled)).unwrap());
+        steps.try_iter().collect()
+    }
+
+    #[test]
+    fn takes_no_write_lock_after_a_commit() {
+        for mode in ["PASSIVE", "RESTART"] {
+            assert_eq!(steps_after_commit_at(mode), [""; 0], "at {mode}");
+        }
+    }
 }
