@@ -369,11 +369,12 @@ mod tests {
         let (_publisher, hub) = Builder::new().spawn().unwrap();
         let mut repairer = Repairer::new(Duration::ZERO, Settings::default(), vec![], vec![], &hub);
         assert!(!repairer.begin_alone(&log, Some(polled)).unwrap());
+        assert_ne!(file::data_version(&log).unwrap(), polled);
         steps.try_iter().collect()
     }
 
     #[test]
-    fn takes_no_write_lock_after_a_commit() {
+    fn stops_after_a_commit_during_a_checkpoint() {
         for mode in ["PASSIVE", "RESTART"] {
             assert_eq!(steps_after_commit_at(mode), [""; 0], "at {mode}");
         }
