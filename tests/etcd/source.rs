@@ -2,6 +2,7 @@
 
 mod backups;
 mod bulk;
+mod chains;
 mod chaos;
 mod choices;
 mod compaction;
@@ -23,6 +24,7 @@ use std::thread;
 use std::time::Duration;
 
 use futures::executor::block_on;
+use futures::future::join_all;
 use kvwatch::{EndReason, Hub, Mirror, Selector, Watcher};
 use kvwatch_etcd::source::{ConnectError, EtcdSource, SourceDriver, SourceEnd, SourceHandle};
 use kvwatch_etcd::wire::etcdserverpb::WatchCreateRequest;
@@ -86,6 +88,18 @@ async fn connect_to_cluster(source: impl Fn() -> EtcdSource) -> (Hub, SourceHand
 /// How often a test repeats what `variable` may raise.
 pub(super) fn repeats(variable: &str, usual: u64) -> u64 {
     std::env::var(variable).map_or(usual, |text| text.parse().expect("a number"))
+}
+
+/// Writes each key in a revision of its own, and returns those revisions in order.
+async fn put_all(client: &Client, keys: &[String]) -> Vec<u64> {
+    let mut revisions = Vec::new();
+    // etcd refuses writes while too many wait.
+    for keys in keys.chunks(500) {
+        let puts = join_all(keys.iter().map(|key| client.put(key, "1"))).await;
+        revisions.extend(puts.into_iter().map(|put| put.unwrap().cast_unsigned()));
+    }
+    revisions.sort_unstable();
+    revisions
 }
 
 pub(super) fn address(url: &str) -> &str {
@@ -250,7 +264,7 @@ async fn bookmarkable_a_mirror_is_read_linearizably_behind_a_fence() {
         client.put("app/port", &round.to_string()).await.unwrap();
         let written = client.put("other", "2").await.unwrap().cast_unsigned();
         let syncs = (0..3).map(|_| handle.sync());
-        for synced in futures::future::join_all(syncs).await {
+        for synced in join_all(syncs).await {
             let synced = synced.unwrap();
             assert!(synced >= written);
             let view = mirror.wait_for_async(synced).await.unwrap();

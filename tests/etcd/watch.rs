@@ -74,6 +74,21 @@ async fn watches_go_on_when_the_client_half_closes() {
     assert_eq!(events(&mut stream, 1).await, [2]);
 }
 
+/// A client that resumes after the header's revision must miss nothing.
+#[tokio::test]
+async fn header_names_the_last_events_revision() {
+    let (_local, client) = local().await;
+    let written = client.put("z", "1").await.unwrap();
+    client.put("a", "1").await.unwrap();
+    let mut stream = client.watch().await.unwrap();
+    let replay = WatchCreateRequest {
+        start_revision: written,
+        ..from("z")
+    };
+    created(&mut stream, replay).await;
+    assert_eq!(revision(&stream.next().await.unwrap()), written);
+}
+
 #[tokio::test]
 async fn a_cancel_is_answered_once_and_only_for_a_known_watch() {
     let (_local, client) = local().await;

@@ -506,12 +506,9 @@ impl Session {
         }
         self.bulk
             .note_events(&response.events, self.machine.cursor());
-        // In a backlog, the header has etcd's current revision, which is beyond the events.
-        let current = response.header.map_or(0, |header| header.revision);
         let received = self.machine.received(response);
-        let has_caught_up = current.cast_unsigned() <= self.machine.cursor();
         self.must_reopen = self.reads_previous != self.should_read_previous()
-            || (self.sharing == Sharing::AfterBacklog && has_caught_up);
+            || matches!(self.sharing, Sharing::From(end) if end <= self.machine.cursor());
         received.map_err(|reason| cancelled(&reason))
     }
 

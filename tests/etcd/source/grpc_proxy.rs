@@ -3,7 +3,6 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use kvwatch::{RecvError, RecvTimeoutError, Selector, Watcher};
 use kvwatch_etcd::source::{EtcdSource, SourceHandle};
 use kvwatch_etcd::wire::etcdserverpb::{CompactionRequest, WatchCreateRequest};
@@ -11,7 +10,7 @@ use kvwatch_tests::etcd::{Client, Cluster, free_port, patient_source, until_answ
 use kvwatch_tests::{HANG, eventually};
 use tokio::time::timeout;
 
-use super::{address, connect_to_cluster};
+use super::{address, connect_to_cluster, put_all};
 
 /// etcd's own proxy.
 pub(super) struct GrpcProxy {
@@ -117,7 +116,7 @@ impl Proxied {
     }
 }
 
-async fn follow(source: impl Fn() -> EtcdSource) -> (SourceHandle, Watcher) {
+pub(super) async fn follow(source: impl Fn() -> EtcdSource) -> (SourceHandle, Watcher) {
     let (hub, handle, driver) = connect_to_cluster(source).await;
     tokio::spawn(driver.run());
     (handle, hub.watch(Selector::all()).unwrap())
@@ -127,7 +126,7 @@ fn is_live(handle: &SourceHandle) -> bool {
     handle.source().status().is_live()
 }
 
-fn next_revision(watcher: &mut Watcher) -> u64 {
+pub(super) fn next_revision(watcher: &mut Watcher) -> u64 {
     watcher.recv_timeout(HANG).unwrap().revision()
 }
 
@@ -225,17 +224,13 @@ async fn single_key_leaves_a_stuck_watch() {
 
 /// etcd sends a backlog in batches of 1,000 revisions. After the first batch, the proxy would move a late source to the
 /// watch of a current source.
-async fn gets_a_whole_backlog(select: fn(EtcdSource) -> EtcdSource) {
+async fn gets_a_whole_backlog(keys: &[String], select: fn(EtcdSource) -> EtcdSource) {
     let etcd = Proxied::start().await;
     let (current, _) = follow(|| select(etcd.source())).await;
     let (early_hub, _early, early) = connect_to_cluster(|| select(etcd.source())).await;
     let (hub, _late, driver) = connect_to_cluster(|| select(etcd.source())).await;
     let mut watcher = hub.watch(Selector::all()).unwrap();
-    let client = etcd.client().await;
-    let puts = (0..2_500).map(|_| client.put("k/a", "1"));
-    let backlog = join_all(puts).await.into_iter().map(Result::unwrap);
-    let mut backlog = Vec::from_iter(backlog.map(i64::cast_unsigned));
-    backlog.sort_unstable();
+    let mut backlog = put_all(&etcd.client().await, keys).await;
     etcd.put("other", "1").await;
     eventually("the first source is current", || {
         Some(&current.source().hub().revision()) >= backlog.last()
@@ -265,12 +260,14 @@ async fn gets_a_whole_backlog(select: fn(EtcdSource) -> EtcdSource) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prefix_gets_its_whole_backlog() {
-    gets_a_whole_backlog(|source| source).await;
+    let keys = Vec::from_iter((0..10_000).map(|number| format!("k/{number}")));
+    gets_a_whole_backlog(&keys, |source| source).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn single_key_gets_its_whole_backlog() {
-    gets_a_whole_backlog(|source| source.key("k/a")).await;
+    let keys = vec!["k/a".to_owned(); 2_500];
+    gets_a_whole_backlog(&keys, |source| source.key("k/a")).await;
 }
 
 /// A resumed watch starts at the last event. The quiet revisions since then are no backlog, once the source has passed them.
@@ -282,8 +279,7 @@ async fn quiet_range_stops_reopening_its_watch() {
     let written = etcd.put("k/a", "1").await;
     assert_eq!(next_revision(&mut watcher), written);
     assert_eq!(next_revision(&mut other_watcher), written);
-    let client = etcd.client().await;
-    join_all((0..700).map(|_| client.put("other", "1"))).await;
+    put_all(&etcd.client().await, &vec!["other".to_owned(); 700]).await;
 
     etcd.restart_proxy().await;
     for handle in [&first, &second] {

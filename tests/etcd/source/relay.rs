@@ -23,6 +23,8 @@ use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, async_trait};
 use tower::ServiceExt;
 
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
 /// What answers at the relay's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Answers {
@@ -54,6 +56,7 @@ struct Shared {
     /// The number of calls that the member did not see.
     refused: usize,
     ranges: Vec<RangeRequest>,
+    watches: usize,
 }
 
 #[derive(Clone)]
@@ -71,6 +74,7 @@ impl Relay {
             answers,
             refused: 0,
             ranges: Vec::new(),
+            watches: 0,
         };
         let shared = Arc::new(Mutex::new(shared));
         let member = Member {
@@ -113,6 +117,11 @@ impl Relay {
     pub(in super::super) fn take_ranges(&self) -> Vec<RangeRequest> {
         std::mem::take(&mut lock(&self.shared).ranges)
     }
+
+    /// The number of watch streams that clients have opened.
+    pub(in super::super) fn watches(&self) -> usize {
+        lock(&self.shared).watches
+    }
 }
 
 impl Drop for Relay {
@@ -150,6 +159,9 @@ impl Service<http::Request<Body>> for Member {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if request.uri().path() == WATCH {
+            lock(&self.shared).watches += 1;
+        }
         let answers = lock(&self.shared).answers;
         let answer = match (answers, request.uri().path()) {
             (Answers::NotFound, _) => {
@@ -162,7 +174,7 @@ impl Service<http::Request<Body>> for Member {
                 Status::permission_denied("etcdserver: permission denied").into_http()
             }
             (_, "/etcdserverpb.KV/Range") => return KvServer::new(self.clone()).call(request),
-            (Answers::SlowWatch | Answers::StalledWatch, "/etcdserverpb.Watch/Watch") => {
+            (Answers::SlowWatch | Answers::StalledWatch, WATCH) => {
                 let passing = self.channel.clone().oneshot(request);
                 let shared = Arc::clone(&self.shared);
                 return Box::pin(async {

@@ -25,11 +25,12 @@ const MAX_SHARED_BACKLOG: Revision = 500;
 const PADDING_BYTES: usize = 1024;
 
 /// Whether the proxy may serve the source's watch together with others.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum Sharing {
     Allowed,
-    /// Unshared until the source has caught up.
-    AfterBacklog,
+    /// Unshared until the cursor has reached this revision, which ends the backlog. Each reopening thus follows real
+    /// progress. A response's header cannot replace it: etcd sends the store's revision there, but our server the last event's.
+    From(Revision),
     /// Unshared until the next watch. The shared watch has stalled, and nothing tells when its last client has left.
     Never,
 }
@@ -48,8 +49,9 @@ impl Sharing {
             return Ok(Self::Never);
         }
         // The last probe may be from before a long listing.
-        if connection.revision().await?.saturating_sub(unread) > MAX_SHARED_BACKLOG {
-            return Ok(Self::AfterBacklog);
+        let revision = connection.revision().await?;
+        if revision.saturating_sub(unread) > MAX_SHARED_BACKLOG {
+            return Ok(Self::From(revision));
         }
         Ok(Self::Allowed)
     }
@@ -58,7 +60,7 @@ impl Sharing {
     pub(super) async fn range(self, connection: &Connection) -> (Bytes, Bytes) {
         match self {
             Self::Allowed => connection.source_range().to_wire(),
-            Self::AfterBacklog | Self::Never => own_range(connection).await,
+            Self::From(_) | Self::Never => own_range(connection).await,
         }
     }
 }
