@@ -131,3 +131,36 @@ class StandbyTest(Probed, SlotTest):
         self.stays_live()
         self.insert(1)
         self.expect_row(1)
+
+    def log_in_with_default_role(self):
+        """Only the default role has rights to the table, so every read must run under it."""
+        self.execute("CREATE ROLE app; GRANT SELECT ON events TO app")
+        self.execute("CREATE ROLE job LOGIN REPLICATION NOINHERIT PASSWORD 'word' IN ROLE app; ALTER ROLE job SET role = app")
+        self.flags[0] = self.cluster.url("job:word")
+
+    def test_default_role_notices_a_dead_standby(self):
+        self.order_load()
+        self.log_in_with_default_role()
+        self.listen()
+        self.expect_idle()
+        sender = self.slot("active_pid")
+        self.standby.control("stop", "--mode=immediate")
+        self.insert(1)
+        self.expect("503 stale", ready=0)
+
+        self.standby.start()
+        self.expect_row(1)
+        # A load reads the table on the connection that has checked the standby.
+        self.load("events")
+        eventually(lambda: (self.directory / "log").read_text().count("row 1.") == 2)
+        self.expect_idle()
+        self.assertEqual(self.slot("active_pid"), sender)
+
+    def test_login_that_cannot_see_waits_gets_rows(self):
+        self.log_in_with_default_role()
+        self.execute("REVOKE EXECUTE ON FUNCTION pg_stat_get_activity FROM PUBLIC; GRANT EXECUTE ON FUNCTION pg_stat_get_activity TO app")
+        self.listen()
+        self.expect("200 live")
+        self.stays_live()
+        self.insert(1)
+        self.expect_row(1)

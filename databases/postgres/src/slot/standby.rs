@@ -9,10 +9,11 @@ use crate::error::Error;
 
 /// Whether the sender waits for a standby right now, as it does briefly after each commit.
 ///
-/// `None` if the role cannot see the sender, or if the sender is running. It also runs between two waits.
+/// `None` if the sender has ended or is running. It also runs between two waits.
 pub(super) async fn is_waiting(db: &mut Connection, sender: u32) -> Result<Option<bool>, Error> {
+    // The sender belongs to the login, whose default role may not see it. The role returns when this query ends.
     let sql = format!(
-        "{PREAMBLE} SELECT wait_event FROM pg_stat_get_activity({sender}) WHERE wait_event IS NOT NULL"
+        "{PREAMBLE} SET LOCAL ROLE NONE; SELECT wait_event FROM pg_stat_get_activity({sender}) WHERE wait_event IS NOT NULL"
     );
     let event = db.query(&sql).await?.pop();
     Ok(event.map(|[event]| event == "WaitForStandbyConfirmation"))

@@ -76,7 +76,7 @@ pub(super) struct State {
     pub(super) allowed_bytes: Option<u64>,
     /// The statement that lets this role write messages, if it may not.
     missing_grant: Option<String>,
-    /// Whether the sender may have to wait for a standby, and this role may ask about that. Asking takes another query, because
+    /// Whether the sender may have to wait for a standby, and the login may ask about that. Asking takes another query, because
     /// the server checks the right to a function even in a branch that does not run.
     pub(super) can_see_waits: bool,
     is_standby: bool,
@@ -237,7 +237,7 @@ impl State {
                 'allowed_bytes', pg_size_bytes(nullif(current_setting('max_slot_wal_keep_size'), '-1')), 'is_standby', pg_is_in_recovery(),
                 'is_synchronous', {IS_SYNCHRONOUS}, 'may_log_in', {MAY_LOG_IN},
                 'can_see_waits', (current_setting('synchronized_standby_slots', true) <> ''
-                    AND has_function_privilege('pg_stat_get_activity(integer)', 'EXECUTE')) IS TRUE,
+                    AND has_function_privilege(session_user, 'pg_stat_get_activity(integer)', 'EXECUTE')) IS TRUE,
                 'slot', (SELECT json_build_object(
                     'fits', (database = current_database() AND plugin = 'pgoutput' AND NOT temporary) IS TRUE,
                     'is_lost', wal_status IS NOT DISTINCT FROM 'lost', 'process', active_pid,
