@@ -3,5 +3,6 @@
 //! See also [`RecvError`](crate::RecvError), [`EndReason`](crate::EndReason), [`WatchError`](crate::WatchError),
 //! [`PublishErrorKind`](crate::PublishErrorKind).
 //!
+//! [failures]: crate::guide::writers#failures-between-commit-and-publish
 //! [writers]: crate::guide::writers
 #![doc = include_str!("errors.md")]
