@@ -298,6 +298,9 @@ impl<P: Positions> Subscription<P> {
     /// Also call it periodically while no event arrives, so that the position keeps up with the store
     /// and older history can be discarded.
     ///
+    /// The call blocks the thread, with [`FilePositions`] for two syncs to disk. In a task, call it where
+    /// blocking is allowed, such as in tokio's `spawn_blocking`.
+    ///
     /// ```
     /// # use kvwatch::{Builder, Change, Selector, Subscription, WatchOptions, subscription::FilePositions};
     /// # let folder = std::env::temp_dir().join(format!("kvwatch-ack-{}", std::process::id()));

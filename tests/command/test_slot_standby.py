@@ -13,11 +13,11 @@ from test_probe import Probed
 
 # Longer than the time after which a waiting job is stale.
 LONG = 14
+PAGE = (ROOT / "docs/command/reference/postgres-slots.md").read_text()
 
 
 def printed_settings(server):
-    page = (ROOT / "docs/command/reference/postgres-slots.md").read_text()
-    return re.findall(r"`(\w+ = [^`]+)`", re.search(rf"(?m)^\| {server} \|.*", page)[0])
+    return re.findall(r"`(\w+ = [^`]+)`", re.search(rf"(?m)^\| {server} \|.*", PAGE)[0])
 
 
 class StandbyTest(Probed, SlotTest):
@@ -79,7 +79,7 @@ class StandbyTest(Probed, SlotTest):
             # The standby keeps its copy only once the slot has moved past the standby's own start.
             self.execute("SELECT pg_current_xact_id(), pg_log_standby_snapshot()")
             self.drain()
-            return self.standby.sql("SELECT synced AND NOT temporary FROM pg_replication_slots") == "t"
+            return self.standby.sql(re.search("`(SELECT synced [^`]+)`", PAGE)[1]) == "t"
 
         eventually(is_copied, self.standby.log)
         self.assertNotIn("synchronized_standby_slots", self.kvwatch("status", self.standby.url(), "--slot=mail", status=1))
